@@ -167,7 +167,7 @@ class Soak:
             for server in servers:
                 with suppress(ServerFailed):  # it was killed
                     if server.pid and not server.running:
-                        raise Violation(f"{server.name} ended:\n{server.last_words()}")
+                        raise Violation(f"{server.name} ended:\n{server.log_tail()}")
                 _, _, metrics = await asyncio.to_thread(server.ask, "/metrics")
                 self._judge_turns(server, metrics)
             await asyncio.sleep(SAMPLE_SECONDS)

@@ -30,7 +30,7 @@ class Timer:
     """
     A call on the timeline; also what a member gets from ``callLater``.
 
-    :ivar asked_seconds: delay that ``callLater`` was asked for; None: it
+    :ivar requested_delay_seconds: delay that ``callLater`` was asked for; None: it
         was not that, but a message, or the work of a disk.
     """
 
@@ -40,7 +40,7 @@ class Timer:
     args: tuple[object, ...]
     kwargs: dict[str, object]
     process: SimulatedProcess | None = None
-    asked_seconds: float | None = None
+    requested_delay_seconds: float | None = None
     sequence: int = 0
     state: int = _PENDING
 
@@ -48,23 +48,23 @@ class Timer:
         return self.state == _PENDING
 
     def cancel(self) -> None:
-        self._check()
+        self._check_pending()
         self.state = _CANCELLED
 
     def getTime(self) -> float:
         return self.time
 
     def reset(self, secondsFromNow: float) -> None:
-        self._check()
+        self._check_pending()
         self.time = self._timeline.now + secondsFromNow
         self._timeline.push(self)
 
     def delay(self, secondsLater: float) -> None:
-        self._check()
+        self._check_pending()
         self.time += secondsLater
         self._timeline.push(self)
 
-    def _check(self) -> None:
+    def _check_pending(self) -> None:
         if self.state == _CANCELLED:
             raise AlreadyCancelled
         if self.state == _CALLED:
@@ -122,13 +122,13 @@ class Timeline:
             pass
         self.now = max(self.now, until)
 
-    def is_moving(self) -> bool:
+    def has_work_in_flight(self) -> bool:
         """True if there are more calls to come than those that were to wait."""
         # What comes soon is near the beginning, so this mostly ends early.
         return any(
             timer.state == _PENDING
             and timer.sequence == sequence
-            and not timer.asked_seconds
+            and not timer.requested_delay_seconds
             and (timer.process is None or timer.process.runs)
             for _, sequence, timer in self._heap
         )
@@ -184,7 +184,7 @@ class SimulatedProcess:
     _turned: Callable[[], object] = attrs.field(default=lambda: None, kw_only=True)
     alive: bool = attrs.field(default=True, init=False)
     paused: bool = attrs.field(default=False, init=False)
-    _held: list[tuple[Timer, int]] = attrs.field(factory=list, init=False)
+    _deferred_timers: list[tuple[Timer, int]] = attrs.field(factory=list, init=False)
 
     @property
     def runs(self) -> bool:
@@ -207,14 +207,14 @@ class SimulatedProcess:
             raise ValueError(f"the delay must not be negative, got {delay} s")
         seconds = delay / self.machine.rate + self.late_seconds if delay else 0.0
         timer = self.after(seconds, callable, *args, **kwargs)
-        timer.asked_seconds = delay
+        timer.requested_delay_seconds = delay
         return timer
 
     def getDelayedCalls(self) -> tuple[Timer, ...]:
         return tuple(
             timer
             for timer in self.timeline.pending()
-            if timer.process is self and timer.asked_seconds is not None
+            if timer.process is self and timer.requested_delay_seconds is not None
         )
 
     def after(
@@ -255,12 +255,12 @@ class SimulatedProcess:
         """
         Keep a timer that came due while the process is paused; it is still active.
         """
-        self._held.append((timer, timer.sequence))
+        self._deferred_timers.append((timer, timer.sequence))
 
     def resume(self) -> None:
         """Go on: everything that came due meanwhile happens now, in its order."""
         self.paused = False
-        held, self._held = self._held, []
+        held, self._deferred_timers = self._deferred_timers, []
         for timer, sequence in held:
             if timer.active() and timer.sequence == sequence:
                 timer.reset(0)
@@ -268,4 +268,4 @@ class SimulatedProcess:
     def end(self) -> None:
         self.alive = False
         self.paused = False
-        self._held.clear()
+        self._deferred_timers.clear()

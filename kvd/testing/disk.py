@@ -9,7 +9,7 @@ from random import Random
 
 from kvd.replica.storage.tail import SECTOR_BYTES
 from kvd.testing.clock import SimulatedCrash
-from kvd.testing.files import Folder, Inode, apply
+from kvd.testing.files import Directory, Inode, apply_changes
 from kvd.testing.handles import SimulatedFile, SimulatedHeldFile, SimulatedLock
 
 _ZEROS_IN_8 = 1  # of eight torn tails, so many continue with zeros
@@ -18,8 +18,8 @@ _CALLS_IN_JOB = 4  # an append and its sync, and some more for snapshots
 
 
 def _split(path: str) -> tuple[str, str]:
-    folder, _, name = path.rpartition("/")
-    return folder or "/", name
+    directory, _, name = path.rpartition("/")
+    return directory or "/", name
 
 
 def _whole_sectors(offset: int, size: int) -> int:
@@ -48,7 +48,7 @@ class SimulatedDisk:
 
     def __init__(self, random: Random) -> None:
         self._random = random
-        self._folders: dict[str, Folder] = {"/": Folder()}
+        self._directories: dict[str, Directory] = {"/": Directory()}
         self._dead = False
         self.locked: set[str] = set()
         self.boot = 0
@@ -67,16 +67,16 @@ class SimulatedDisk:
     # -- the protocol ---------------------------------------------------------
 
     def create(self, path: str) -> SimulatedFile:
-        folder, name = self._enter(path, changes=True)
-        if name in folder.names:
+        directory, name = self._resolve_parent(path, changes=True)
+        if name in directory.names:
             raise FileExistsError(errno.EEXIST, "exists", path)
         inode = Inode()
-        folder.change({name: inode})
+        directory.change({name: inode})
         return SimulatedFile(self, inode)
 
     def append_to(self, path: str) -> SimulatedFile:
         inode = self._inode(path)
-        inode.settle()
+        inode.seek_to_end()
         return SimulatedFile(self, inode)
 
     def size(self, path: str) -> int:
@@ -89,70 +89,73 @@ class SimulatedDisk:
         return SimulatedHeldFile(self, self._inode(path))
 
     def read_from(self, inode: Inode, offset: int, size: int) -> bytes:
-        self._alive()
+        self._check_alive()
         return inode.read(offset, size)
 
     def truncate(self, path: str, size: int) -> None:
         inode = self._inode(path, changes=True)
         if size > inode.size:
             raise ValueError("truncate cannot extend a file")
-        self._cut(inode, size)
+        self._truncate_and_sync(inode, size)
 
     def drop_cache(self, path: str) -> None:
         inode = self._inode(path)
         if inode.unsyncable:
             self._tear(inode)
-        self._keep(inode)
+        self._mark_durable(inode)
 
     def rename(self, old: str, new: str) -> None:
-        if old in self._folders:
-            self._rename_folder(old, new)
+        if old in self._directories:
+            self._rename_directory(old, new)
             return
         inode = self._inode(old, changes=True)
-        (old_folder, old_name), (new_folder, new_name) = _split(old), _split(new)
-        target = self._folder(new_folder, new)
-        if old_folder == new_folder:
+        (old_directory, old_name), (new_directory, new_name) = _split(old), _split(new)
+        target = self._directory(new_directory, new)
+        if old_directory == new_directory:
             target.change({old_name: None, new_name: inode})
         else:
             target.change({new_name: inode})
-            self._folders[old_folder].change({old_name: None})
+            self._directories[old_directory].change({old_name: None})
 
-    def _rename_folder(self, old: str, new: str) -> None:
+    def _rename_directory(self, old: str, new: str) -> None:
         """At once and for good, as making one is."""
-        self._change()
+        self._start_mutation()
         self._check_empty(new)
-        for path in list(self._folders):
+        for path in list(self._directories):
             if path == old or path.startswith(old + "/"):
-                self._folders[new + path.removeprefix(old)] = self._folders.pop(path)
+                self._directories[new + path.removeprefix(old)] = self._directories.pop(
+                    path
+                )
 
     def remove_directory(self, path: str) -> None:
-        self._change()
+        self._start_mutation()
         self._check_empty(path)
-        del self._folders[path]
+        del self._directories[path]
 
     def _check_empty(self, path: str) -> None:
-        if path in self._folders and self.list(path):
+        if path in self._directories and self.list(path):
             raise OSError(errno.ENOTEMPTY, "directory not empty", path)
 
     def remove(self, path: str) -> None:
         self._inode(path, changes=True)
-        folder, name = _split(path)
-        self._folders[folder].change({name: None})
+        directory, name = _split(path)
+        self._directories[directory].change({name: None})
 
     def exists(self, path: str) -> bool:
-        self._alive()
-        folder, name = _split(path)
-        return path in self._folders or (
-            folder in self._folders and name in self._folders[folder].names
+        self._check_alive()
+        directory, name = _split(path)
+        return path in self._directories or (
+            directory in self._directories
+            and name in self._directories[directory].names
         )
 
-    def list(self, folder: str) -> list[str]:
-        self._alive()
-        files = list(self._folder(folder, folder).names)
-        prefix = folder.rstrip("/") + "/"
+    def list(self, directory: str) -> list[str]:
+        self._check_alive()
+        files = list(self._directory(directory, directory).names)
+        prefix = directory.rstrip("/") + "/"
         inner = [
             path[len(prefix) :]
-            for path in self._folders
+            for path in self._directories
             if path != "/"
             and path.startswith(prefix)
             and "/" not in path[len(prefix) :]
@@ -160,44 +163,44 @@ class SimulatedDisk:
         return sorted(files + inner)
 
     def make_directory(self, path: str, mode: int = 0o700) -> None:  # noqa: ARG002 -- no users here
-        self._change()
+        self._start_mutation()
         parts = path.strip("/").split("/")
         for depth in range(1, len(parts) + 1):
-            self._folders.setdefault("/" + "/".join(parts[:depth]), Folder())
+            self._directories.setdefault("/" + "/".join(parts[:depth]), Directory())
 
     def sync_directory(self, path: str) -> None:
-        self._alive()
-        folder = self._folder(path, path)
-        self._change()
+        self._check_alive()
+        directory = self._directory(path, path)
+        self._start_mutation()
         self.syncs += 1
-        folder.sync()
+        directory.sync()
 
     def lock(self, path: str) -> SimulatedLock:
-        self._alive()
-        folder, name = _split(path)
+        self._check_alive()
+        directory, name = _split(path)
         if path in self.locked:
             raise BlockingIOError(errno.EAGAIN, "locked", path)
-        place = self._folder(folder, path)
-        if name not in place.names:
-            place.change({name: Inode()})
+        parent = self._directory(directory, path)
+        if name not in parent.names:
+            parent.change({name: Inode()})
         self.locked.add(path)
         return SimulatedLock(self, path)
 
-    def free_bytes(self, folder: str) -> int:
-        self._alive()
-        self._folder(folder, folder)
+    def free_bytes(self, directory: str) -> int:
+        self._check_alive()
+        self._directory(directory, directory)
         return _FREE_BYTES
 
     # -- what files ask for ---------------------------------------------------
 
     def append(self, inode: Inode, data: bytes) -> None:
-        self._alive()
+        self._check_alive()
         try:
-            self._change()
+            self._start_mutation()
         except SimulatedCrash:
             # The power goes while the bytes are on their way.
             written = self._random.randint(0, len(data))
-            if written < min(len(data), inode.ahead):
+            if written < min(len(data), inode.preallocated):
                 written = _whole_sectors(len(inode.data), written)
             inode.append(data[:written])
             raise
@@ -205,31 +208,31 @@ class SimulatedDisk:
 
     def allocate(self, inode: Inode, size: int) -> bool:
         """Add zeros to a file; a part of them if the power goes."""
-        self._alive()
+        self._check_alive()
         try:
-            self._change()
+            self._start_mutation()
         except SimulatedCrash:
-            inode.ahead += self._random.randint(0, size)
+            inode.preallocated += self._random.randint(0, size)
             raise
-        inode.ahead += size
+        inode.preallocated += size
         return True
 
     def trim(self, inode: Inode) -> None:
-        self._change()
-        self._cut(inode, len(inode.data))
+        self._start_mutation()
+        self._truncate_and_sync(inode, len(inode.data))
 
-    def _cut(self, inode: Inode, size: int) -> None:
-        inode.cut(size)
+    def _truncate_and_sync(self, inode: Inode, size: int) -> None:
+        inode.truncate(size)
         self.sync(inode)
 
     def sync(self, inode: Inode) -> None:
-        self._change()
+        self._start_mutation()
         self.syncs += 1
         if not inode.unsyncable:
-            self._keep(inode)
+            self._mark_durable(inode)
 
     @staticmethod
-    def _keep(inode: Inode) -> None:
+    def _mark_durable(inode: Inode) -> None:
         inode.synced = len(inode.data)
         inode.synced_size = inode.size
 
@@ -237,31 +240,31 @@ class SimulatedDisk:
 
     def power_cut(self) -> None:
         """Lose what was not synced, or a part of it; handles and locks are gone."""
-        self._interrupt()
+        self._interrupt_job()
         random = self._random
         undone = False
-        for folder in self._folders.values():
-            if folder.steps:
-                kept = random.randint(0, len(folder.steps))
-                undone = undone or kept < len(folder.steps)
-                for step in folder.steps[:kept]:
-                    apply(folder.durable, step)
-                folder.names = dict(folder.durable)
-                folder.steps.clear()
+        for directory in self._directories.values():
+            if directory.steps:
+                kept = random.randint(0, len(directory.steps))
+                undone = undone or kept < len(directory.steps)
+                for step in directory.steps[:kept]:
+                    apply_changes(directory.durable, step)
+                directory.names = dict(directory.durable)
+                directory.steps.clear()
         self.undone += undone
         tears = list(map(self._tear, self._inodes()))
         self.torn += any(tears)
         self._restart()
 
-    def process_end(self) -> None:
+    def process_exit(self) -> None:
         """
         The process is gone, the machine is not: what was written is still there, and
         seems to be where a sync failed, until :meth:`drop_cache`.
         """
-        self._interrupt()
+        self._interrupt_job()
         self._restart()
 
-    def _interrupt(self) -> None:
+    def _interrupt_job(self) -> None:
         """Carry out the job that had begun, up to one of its changing calls."""
         job, self.job = self.job, None
         if job is not None:
@@ -292,17 +295,17 @@ class SimulatedDisk:
         if kept < unsynced and inode.synced_size > inode.synced:
             kept = _whole_sectors(inode.synced, kept)
         del inode.data[inode.synced + kept :]
-        if inode.ahead and inode.synced_size == inode.synced:
+        if inode.preallocated and inode.synced_size == inode.synced:
             # The space ahead was allocated for this write, and may be lost with it.
-            inode.ahead = self._random.choice((0, inode.ahead))
-            if inode.ahead and kept < unsynced:
+            inode.preallocated = self._random.choice((0, inode.preallocated))
+            if inode.preallocated and kept < unsynced:
                 del inode.data[inode.synced + _whole_sectors(inode.synced, kept) :]
         elif inode.synced_size > inode.synced:
             # In allocated space the file keeps its length, and any part may be missing.
             missing = self._random.choice((0, self._random.randint(0, kept)))
             missing = _whole_sectors(inode.synced, missing)
             inode.data[inode.synced : inode.synced + missing] = bytes(missing)
-            inode.ahead = max(0, inode.synced_size - len(inode.data))
+            inode.preallocated = max(0, inode.synced_size - len(inode.data))
         elif kept < unsynced and self._random.randrange(8) < _ZEROS_IN_8:
             # The length reached the disk, the bytes did not.
             del inode.data[inode.synced + _whole_sectors(inode.synced, kept) :]
@@ -312,40 +315,42 @@ class SimulatedDisk:
         return 0 < kept < unsynced
 
     def _inodes(self) -> Iterator[Inode]:
-        for folder in self._folders.values():
-            yield from folder.names.values()
+        for directory in self._directories.values():
+            yield from directory.names.values()
 
     # -- common ---------------------------------------------------------------
 
-    def _alive(self) -> None:
+    def _check_alive(self) -> None:
         if self._dead:
             raise SimulatedCrash
 
-    def _change(self) -> None:
+    def _start_mutation(self) -> None:
         """Begin a changing call, at which the power may fail."""
-        self._alive()
+        self._check_alive()
         if self.crash_after >= 0:
             if self.crash_after == 0:
                 self._dead = True
                 raise SimulatedCrash
             self.crash_after -= 1
 
-    def _folder(self, folder: str, path: str) -> Folder:
-        found = self._folders.get(folder)
+    def _directory(self, directory: str, path: str) -> Directory:
+        found = self._directories.get(directory)
         if found is None:
             raise FileNotFoundError(errno.ENOENT, "no such file or directory", path)
         return found
 
-    def _enter(self, path: str, *, changes: bool = False) -> tuple[Folder, str]:
-        self._alive()
+    def _resolve_parent(
+        self, path: str, *, changes: bool = False
+    ) -> tuple[Directory, str]:
+        self._check_alive()
         if changes:
-            self._change()
-        folder, name = _split(path)
-        return self._folder(folder, path), name
+            self._start_mutation()
+        directory, name = _split(path)
+        return self._directory(directory, path), name
 
     def _inode(self, path: str, *, changes: bool = False) -> Inode:
-        folder, name = self._enter(path, changes=changes)
-        inode = folder.names.get(name)
+        directory, name = self._resolve_parent(path, changes=changes)
+        inode = directory.names.get(name)
         if inode is None:
             raise FileNotFoundError(errno.ENOENT, "no such file or directory", path)
         return inode

@@ -11,7 +11,7 @@ class Inode:
     The bytes of a file.
 
     :ivar data: the bytes that were appended.
-    :ivar ahead: number of zeros allocated behind them, which are written over as the file
+    :ivar preallocated: number of zeros allocated behind them, which are written over as the file
         grows.
     :ivar synced: number of bytes from the start that survive a power cut.
     :ivar synced_size: the file is at least so long after one.
@@ -21,14 +21,14 @@ class Inode:
     """
 
     data: bytearray = attrs.field(factory=bytearray)
-    ahead: int = 0
+    preallocated: int = 0
     synced: int = 0
     synced_size: int = 0
     unsyncable: bool = False
 
     @property
     def size(self) -> int:
-        return len(self.data) + self.ahead
+        return len(self.data) + self.preallocated
 
     def read(self, offset: int, size: int) -> bytes:
         data = bytes(self.data[offset : offset + size])
@@ -36,23 +36,23 @@ class Inode:
 
     def append(self, data: bytes) -> None:
         self.data += data
-        self.ahead = max(0, self.ahead - len(data))
+        self.preallocated = max(0, self.preallocated - len(data))
 
-    def cut(self, size: int) -> None:
+    def truncate(self, size: int) -> None:
         """Make it shorter."""
-        self.ahead = max(0, size - len(self.data))
+        self.preallocated = max(0, size - len(self.data))
         del self.data[size:]
         self.synced = min(self.synced, size)
         self.synced_size = min(self.synced_size, size)
 
-    def settle(self) -> None:
+    def seek_to_end(self) -> None:
         """Append from now on behind what was allocated, too."""
-        self.data += bytes(self.ahead)
-        self.ahead = 0
+        self.data += bytes(self.preallocated)
+        self.preallocated = 0
 
 
 @attrs.define(eq=False, repr=False)
-class Folder:
+class Directory:
     """
     The names in a folder: as they are seen, as they would be after a power cut, and the
     steps between.
@@ -66,7 +66,7 @@ class Folder:
 
     def change(self, changes: dict[str, Inode | None]) -> None:
         self.steps.append(changes)
-        apply(self.names, changes)
+        apply_changes(self.names, changes)
 
     def sync(self) -> None:
         if self.steps:
@@ -74,7 +74,7 @@ class Folder:
             self.steps.clear()
 
 
-def apply(names: dict[str, Inode], changes: dict[str, Inode | None]) -> None:
+def apply_changes(names: dict[str, Inode], changes: dict[str, Inode | None]) -> None:
     """Carry out one step."""
     for name, inode in changes.items():
         if inode is None:

@@ -23,22 +23,22 @@ class SimulatedFile:
         self._open = True
 
     def append(self, data: bytes) -> None:
-        self._checked().append(self._inode, data)
+        self._disk_if_open().append(self._inode, data)
 
     def allocate(self, size: int) -> bool:
-        return self._checked().allocate(self._inode, size)
+        return self._disk_if_open().allocate(self._inode, size)
 
     def trim(self) -> None:
-        self._checked().trim(self._inode)
+        self._disk_if_open().trim(self._inode)
 
     def sync(self) -> None:
-        self._checked().sync(self._inode)
+        self._disk_if_open().sync(self._inode)
 
     def close(self) -> None:
         if self._boot == self._disk.boot:
             self._open = False
 
-    def _checked(self) -> SimulatedDisk:
+    def _disk_if_open(self) -> SimulatedDisk:
         """The disk, if the file is still open."""
         if self._boot != self._disk.boot:
             raise SimulatedCrash

@@ -24,7 +24,7 @@ from zope.interface import implementer
 from kvd.testing.clock import SimulatedProcess
 
 HOP_SECONDS = 0.0005
-UNDER_WAY_MAX = 64 << 10
+IN_FLIGHT_BYTES_MAX = 64 << 10
 """Bytes that the other end has not taken, from which on a producer is paused."""
 
 
@@ -88,12 +88,12 @@ class Pipe:
     connected: bool = attrs.field(default=False, init=False)
     disconnected: bool = attrs.field(default=False, init=False)
     disconnecting: bool = attrs.field(default=False, init=False)
-    _sent_end: bool = attrs.field(default=False, init=False)
-    _got_end: bool = attrs.field(default=False, init=False)
+    _sent_eof: bool = attrs.field(default=False, init=False)
+    _received_eof: bool = attrs.field(default=False, init=False)
     _reading: bool = attrs.field(default=False, init=False)
     # What came while nothing was read; None: the end.
     _unread: deque[bytes | None] = attrs.field(factory=deque, init=False)
-    _under_way: int = attrs.field(default=0, init=False)
+    _in_flight_bytes: int = attrs.field(default=0, init=False)
     # Any: Twisted's producers have no common type.
     _producer: Any = attrs.field(default=None, init=False)
     _streaming: bool = attrs.field(default=False, init=False)
@@ -110,24 +110,28 @@ class Pipe:
     # -- writing --------------------------------------------------------------------
 
     def write(self, data: bytes) -> None:
-        if self._sent_end or self.disconnected or not data:
+        if self._sent_eof or self.disconnected or not data:
             return
         if self.breaks_at_write:
             self.abortConnection()
             return
-        self._under_way += len(data)
-        self._line.carry(self.other.process, self.other.arrived, bytes(data))
-        if self._under_way > UNDER_WAY_MAX and self._streaming and not self._blocked:
+        self._in_flight_bytes += len(data)
+        self._line.carry(self.other.process, self.other.on_data, bytes(data))
+        if (
+            self._in_flight_bytes > IN_FLIGHT_BYTES_MAX
+            and self._streaming
+            and not self._blocked
+        ):
             self._blocked = True
             self._producer.pauseProducing()
 
     def writeSequence(self, iovec: Iterable[bytes]) -> None:
         self.write(b"".join(iovec))
 
-    def taken(self, size: int) -> None:
+    def on_peer_read(self, size: int) -> None:
         """The other end has read so much."""
-        self._under_way -= size
-        if self._blocked and self._under_way <= UNDER_WAY_MAX // 2:
+        self._in_flight_bytes -= size
+        if self._blocked and self._in_flight_bytes <= IN_FLIGHT_BYTES_MAX // 2:
             self._blocked = False
             self.process.after(0, self._produce)
 
@@ -139,7 +143,7 @@ class Pipe:
             self._pull()
 
     def _pull(self) -> None:
-        if self._under_way > UNDER_WAY_MAX:
+        if self._in_flight_bytes > IN_FLIGHT_BYTES_MAX:
             self._blocked = True
         else:
             self.process.after(0, self._produce)
@@ -157,7 +161,7 @@ class Pipe:
 
     def unregisterProducer(self) -> None:
         self._producer, self._streaming, self._blocked = None, False, False
-        if self.disconnecting and not self._sent_end:
+        if self.disconnecting and not self._sent_eof:
             self._finish()
 
     # -- ending ---------------------------------------------------------------------
@@ -169,41 +173,41 @@ class Pipe:
                 self._finish()
 
     def _finish(self) -> None:
-        self._send_end()
+        self._send_eof()
         self.process.after(0, self.end, ConnectionDone())
 
     def loseWriteConnection(self) -> None:
-        if self.disconnected or self._sent_end:
+        if self.disconnected or self._sent_eof:
             return
-        self._send_end()
+        self._send_eof()
         if IHalfCloseableProtocol.providedBy(self.protocol):
             self.process.after(0, self.protocol.writeConnectionLost)
-        if self._got_end:
+        if self._received_eof:
             self.process.after(0, self.end, ConnectionDone())
 
-    def _send_end(self) -> None:
-        if not self._sent_end:
-            self._sent_end = True
-            self._line.carry(self.other.process, self.other.arrived, None)
+    def _send_eof(self) -> None:
+        if not self._sent_eof:
+            self._sent_eof = True
+            self._line.carry(self.other.process, self.other.on_data, None)
 
     def abortConnection(self) -> None:
         if not self.disconnected:
-            self.disconnecting = self._sent_end = True
-            self._break_other()
+            self.disconnecting = self._sent_eof = True
+            self._reset_peer()
             self.process.after(0, self.end, ConnectionAborted())
 
-    def broken(self) -> None:
+    def on_reset(self) -> None:
         """The other end is gone without a goodbye."""
         self.end(ConnectionLost())
 
-    def vanish(self) -> None:
+    def drop_silently(self) -> None:
         """Our process is gone; there is no protocol left to tell."""
         if not self.disconnected:
             self.disconnected = True
-            self._break_other()
+            self._reset_peer()
 
-    def _break_other(self) -> None:
-        self._line.carry(self.other.process, self.other.broken)
+    def _reset_peer(self) -> None:
+        self._line.carry(self.other.process, self.other.on_reset)
 
     def end(self, reason: Exception) -> None:
         """End the connection at once."""
@@ -223,11 +227,11 @@ class Pipe:
 
     # -- reading --------------------------------------------------------------------
 
-    def arrived(self, data: bytes | None) -> None:
+    def on_data(self, data: bytes | None) -> None:
         """Bytes, or the end, from the other side."""
         if self.disconnected:
             if data:
-                self._break_other()  # as a system answers for a closed socket
+                self._reset_peer()  # as a system answers for a closed socket
         elif self._unread or not self._reading:
             self._unread.append(data)
         else:
@@ -235,15 +239,15 @@ class Pipe:
 
     def _read(self, data: bytes | None) -> None:
         if data is not None:
-            self.other.taken(len(data))
+            self.other.on_peer_read(len(data))
             self.protocol.dataReceived(data)
             return
-        self._got_end = True
+        self._received_eof = True
         half = self.protocol
-        if IHalfCloseableProtocol.providedBy(half) and not self._sent_end:
+        if IHalfCloseableProtocol.providedBy(half) and not self._sent_eof:
             half.readConnectionLost()
         else:
-            self._send_end()
+            self._send_eof()
             self.end(ConnectionDone())
 
     def pauseProducing(self) -> None:
@@ -252,12 +256,12 @@ class Pipe:
     def resumeProducing(self) -> None:
         self._reading = True
         if self._unread:
-            self.process.after(0, self._catch_up)
+            self.process.after(0, self._deliver_unread)
 
     def stopProducing(self) -> None:
         self.loseConnection()
 
-    def _catch_up(self) -> None:
+    def _deliver_unread(self) -> None:
         while self._unread and self._reading and not self.disconnected:
             self._read(self._unread.popleft())
 

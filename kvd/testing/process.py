@@ -56,7 +56,7 @@ class MemberProcess:
     _options: Mapping[str, object] | None = None
     _directory: Path | None = attrs.field(default=None, kw_only=True)
     _server: Server | None = attrs.field(default=None, init=False)
-    _end: weakref.finalize[..., MemberProcess] | None = attrs.field(
+    _finalizer: weakref.finalize[..., MemberProcess] | None = attrs.field(
         default=None, init=False
     )
 
@@ -69,7 +69,7 @@ class MemberProcess:
 
         :raises ServerFailed: the member has not been started or is closed.
         """
-        return self._begun().url
+        return self._started_server().url
 
     @property
     def host(self) -> str:
@@ -83,7 +83,7 @@ class MemberProcess:
 
         :raises ServerFailed: the member has not been started or is closed.
         """
-        return self._begun().port
+        return self._started_server().port
 
     @property
     def is_running(self) -> bool:
@@ -104,29 +104,29 @@ class MemberProcess:
         if self._server is not None:
             self._server.start()
             self._server.wait_ready()
-            _check_own(self._server)
+            _check_server_identity(self._server)
             return self
-        for again in reversed(range(_STARTS_MAX)):
+        for retries_left in reversed(range(_STARTS_MAX)):
             try:
-                self._begin()
+                self._start_new_server()
             except ServerFailed as failure:
-                if not again or _IN_USE not in str(failure):
+                if not retries_left or _IN_USE not in str(failure):
                     raise
             else:
                 break
         return self
 
-    def _begin(self) -> None:
-        folder = self._directory or Path(tempfile.mkdtemp(prefix="kvd-testing-"))
+    def _start_new_server(self) -> None:
+        directory = self._directory or Path(tempfile.mkdtemp(prefix="kvd-testing-"))
         client_port, peer_port = free_ports(2)
         # A unique name, so that another server's answers are not taken for its own.
         name = f"testing-{secrets.token_hex(8)}"
         peer_url = f"http://{HOST}:{peer_port}"
         server = Server(
-            ServerLocation(folder, client_port, peer_port),
+            ServerLocation(directory, client_port, peer_port),
             {
                 "name": name,
-                "data-dir": str(folder / "data"),
+                "data-dir": str(directory / "data"),
                 "listen-client-urls": f"http://{HOST}:{client_port}",
                 "advertise-client-urls": f"http://{HOST}:{client_port}",
                 "listen-peer-urls": peer_url,
@@ -135,13 +135,15 @@ class MemberProcess:
                 **(self._options or {}),
             },
         )
-        removed = folder if self._directory is None else None
-        self._end = weakref.finalize(self, _end, server, removed, os.getpid())
+        removed = directory if self._directory is None else None
+        self._finalizer = weakref.finalize(
+            self, _clean_up, server, removed, os.getpid()
+        )
         self._server = server
         try:
             server.start()
             server.wait_ready(index=_SETTLED_INDEX)
-            _check_own(server)
+            _check_server_identity(server)
         except BaseException:
             self.close()
             raise
@@ -152,11 +154,11 @@ class MemberProcess:
 
         :raises ServerFailed: the member did not exit in time and was killed.
         """
-        self._begun().stop()
+        self._started_server().stop()
 
     def kill(self) -> None:
         """Send SIGKILL and wait for the exit."""
-        self._begun().kill()
+        self._started_server().kill()
 
     def restart(self) -> None:
         """Kill and start the member, and wait until it is serving."""
@@ -165,9 +167,9 @@ class MemberProcess:
 
     def close(self) -> None:
         """Kill the member and remove its temporary directory."""
-        if self._end is not None:
-            self._end()
-        self._end = self._server = None
+        if self._finalizer is not None:
+            self._finalizer()
+        self._finalizer = self._server = None
 
     def __enter__(self) -> Self:
         return self.start()
@@ -175,7 +177,7 @@ class MemberProcess:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _begun(self) -> Server:
+    def _started_server(self) -> Server:
         if self._server is None:
             raise ServerFailed("the member was not started")
         return self._server
@@ -192,18 +194,18 @@ class MemberProcess:
         :raises ServerFailed: the member rejected a request, for example because
             authentication is enabled.
         """
-        status, _, body = self._begun().ask(_KEYS)
+        status, _, body = self._started_server().ask(_KEYS)
         if status != HTTPStatus.OK:
             raise ServerFailed(f"the keys cannot be listed: {status} {body!r}")
         for node in json.loads(body)["node"].get("nodes", []):
             self._remove(node["key"])
-        for lease in self._ask_v3("lease/leases").get("leases", []):
-            self._ask_v3("lease/revoke", ID=lease["ID"])
-        self._ask_v3("kv/deleterange", key=_ZERO, range_end=_ZERO)
+        for lease in self._call_v3("lease/leases").get("leases", []):
+            self._call_v3("lease/revoke", ID=lease["ID"])
+        self._call_v3("kv/deleterange", key=_ZERO, range_end=_ZERO)
 
-    def _ask_v3(self, method: str, **request: str) -> dict[str, Any]:
+    def _call_v3(self, method: str, **request: str) -> dict[str, Any]:
         """The JSON of an answer; Any: each method has another one."""
-        status, _, body = self._begun().ask(
+        status, _, body = self._started_server().ask(
             f"/v3/{method}", "POST", json.dumps(request)
         )
         if (
@@ -218,7 +220,7 @@ class MemberProcess:
 
     def _remove(self, key: str) -> None:
         path = f"{_KEYS}{quote(key.strip('/'))}?recursive=true"
-        status, _, body = self._begun().ask(path, "DELETE")
+        status, _, body = self._started_server().ask(path, "DELETE")
         if status not in {HTTPStatus.OK, HTTPStatus.NOT_FOUND}:
             raise ServerFailed(f"{key} cannot be removed: {status} {body!r}")
 
@@ -238,16 +240,16 @@ class MemberProcess:
             self.start()
 
 
-def _check_own(server: Server) -> None:
+def _check_server_identity(server: Server) -> None:
     """:raises ServerFailed: it is another server that answers, at what was its port."""
     status, _, body = server.ask("/v2/stats/self")
     if status != HTTPStatus.OK or json.loads(body)["name"] != server.name:
         raise ServerFailed(f"port {server.port} is {_IN_USE} by another process")
 
 
-def _end(server: Server, folder: Path | None, pid: int) -> None:
+def _clean_up(server: Server, directory: Path | None, pid: int) -> None:
     """End the process, unless this is a fork of the one that has started it."""
     if pid == os.getpid():
         server.kill()
-        if folder is not None:
-            shutil.rmtree(folder, ignore_errors=True)
+        if directory is not None:
+            shutil.rmtree(directory, ignore_errors=True)

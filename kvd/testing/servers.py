@@ -19,7 +19,7 @@ import attrs
 
 START_SECONDS = 120.0
 STOP_SECONDS = 120.0
-ANSWER_SECONDS = 30.0
+RESPONSE_SECONDS = 30.0
 HOST = "127.0.0.1"
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 
@@ -31,25 +31,25 @@ class ServerFailed(Exception):
 # Below the ports that the system gives to connections by itself, and for each process
 # of pytest-xdist other ones, so that no other takes one between the search and its use.
 _PORTS = range(11_000, 31_000)
-_PORTS_EACH = 5_000
+_PORTS_PER_WORKER = 5_000
 
 
-def _candidates() -> Iterator[int]:
+def _candidate_ports() -> Iterator[int]:
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    first = _PORTS.start + worker * _PORTS_EACH % len(_PORTS)
-    begin = os.getpid() % _PORTS_EACH
+    first = _PORTS.start + worker * _PORTS_PER_WORKER % len(_PORTS)
+    offset = os.getpid() % _PORTS_PER_WORKER
     while True:
-        yield first + begin
-        begin = (begin + 1) % _PORTS_EACH
+        yield first + offset
+        offset = (offset + 1) % _PORTS_PER_WORKER
 
 
-_next_port = _candidates()
+_next_port = _candidate_ports()
 
 
 def free_ports(count: int) -> list[int]:
     """Find ports of loopback that are free at the moment, all different."""
     found: list[int] = []
-    for port in islice(_next_port, _PORTS_EACH):
+    for port in islice(_next_port, _PORTS_PER_WORKER):
         with socket.socket() as attempt, contextlib.suppress(OSError):
             attempt.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             attempt.bind((HOST, port))
@@ -146,9 +146,9 @@ class Server:
             if self.healthy() and self.etcd_index() >= index:
                 return
             time.sleep(0.02)
-        raise ServerFailed(f"the server did not start:\n{self.last_words()}")
+        raise ServerFailed(f"the server did not start:\n{self.log_tail()}")
 
-    def last_words(self) -> str:
+    def log_tail(self) -> str:
         """The end of its log."""
         with open(self.location.folder / "log", "rb") as log:
             log.seek(max(0, os.fstat(log.fileno()).st_size - 4000))
@@ -161,16 +161,16 @@ class Server:
         Send a request on a connection of its own; status 0 when there is no answer, as of
         a server that is down. A busy one may take half a minute.
         """
-        connection = HTTPConnection(HOST, self.port, timeout=ANSWER_SECONDS)
+        connection = HTTPConnection(HOST, self.port, timeout=RESPONSE_SECONDS)
         try:
             connection.request(method, path, form, FORM if form else {})
-            answer = connection.getresponse()
-            body = answer.read()
+            response = connection.getresponse()
+            body = response.read()
         except (OSError, HTTPException):
             return 0, {}, b""
         finally:
             connection.close()
-        return answer.status, dict(answer.getheaders()), body
+        return response.status, dict(response.getheaders()), body
 
     def healthy(self) -> bool:
         """True if ``/health`` says so; False too when there is no answer."""
@@ -185,22 +185,20 @@ class Server:
         Stop it by SIGTERM, and wait; returns the exit status (killed after a while:
         ServerFailed).
         """
-        return self._end(signal.SIGTERM)
+        return self._signal_and_wait(signal.SIGTERM)
 
     def kill(self) -> None:
         """Kill it by SIGKILL, as when the power goes."""
-        self._end(signal.SIGKILL)
+        self._signal_and_wait(signal.SIGKILL)
 
-    def _end(self, how: signal.Signals) -> int:
+    def _signal_and_wait(self, signal_number: signal.Signals) -> int:
         process, self._process = self._process, None
         if process is None:
             return 0
-        process.send_signal(how)
+        process.send_signal(signal_number)
         try:
             return process.wait(STOP_SECONDS)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
-            raise ServerFailed(
-                f"the server did not stop:\n{self.last_words()}"
-            ) from None
+            raise ServerFailed(f"the server did not stop:\n{self.log_tail()}") from None

@@ -47,12 +47,12 @@ class SimulatedWorker:
         self, told: Callable[[Any], None], job: Callable[[], object]
     ) -> None:
         if self._stopped is not None:
-            refusal = Failure(StorageError("the storage is closed"))  # type: ignore[no-untyped-call]  # as below
-            told(refusal)
+            failure = Failure(StorageError("the storage is closed"))  # type: ignore[no-untyped-call]  # as below
+            told(failure)
             return
         self._jobs.append((job, told))
         if not self._running:
-            self._begin()
+            self._schedule_next_job()
 
     def stop(self) -> Deferred[None]:
         if self._stopped is None:
@@ -62,7 +62,7 @@ class SimulatedWorker:
             return self._stopped
         return succeed(None)
 
-    def _begin(self) -> None:
+    def _schedule_next_job(self) -> None:
         self._running = True
         disk = self._disk
         disk.job = self._jobs[0][0]
@@ -87,7 +87,7 @@ class SimulatedWorker:
 
     def _report(self, told: Callable[[Any], None], result: object) -> None:
         if self._jobs:
-            self._begin()
+            self._schedule_next_job()
         else:
             self._running = False
             if self._stopped is not None:

@@ -36,7 +36,7 @@ def write(
 def start_without_health(server: Server) -> None:
     """Start a member that is not going to be well, and wait for its page."""
     server.start()
-    until(lambda: server.ask("/ui/")[0] == 200, server.last_words)
+    until(lambda: server.ask("/ui/")[0] == 200, server.log_tail)
 
 
 def put(server: Server, path: str, value: str, **options: object) -> None:

@@ -119,7 +119,7 @@ def found(service, tmp_path_factory) -> Iterator[list[Server]]:
         for each in members[:2]:
             each.start()
         text = "2 of 3 members have registered; waiting for 1 more"
-        until(lambda: text in log_of(members[0]), members[0].last_words)
+        until(lambda: text in log_of(members[0]), members[0].log_tail)
         members[1].kill()  # it goes on where it was
         members[1].start()
         members[2].start()
@@ -314,7 +314,7 @@ def test_a_service_that_comes_later_is_waited_for_through_a_proxy(started, tmp_p
             discovery=url,
             **{"discovery-proxy": f"{HOST}:{proxy.server_port}"},
         )
-        until(lambda: "retrying in 2 s" in log_of(member), member.last_words)
+        until(lambda: "retrying in 2 s" in log_of(member), member.log_tail)
         late.start()
         member.wait_ready()
         assert any(path.startswith(f"{url}/") for path in Forwarding.seen)
@@ -356,7 +356,7 @@ def test_a_member_that_dials_a_silent_address_can_be_stopped(started):
         (member,) = started(1, discovery=f"http://{address}/token")
         until(
             lambda: "discovering the other initial members" in log_of(member),
-            member.last_words,
+            member.log_tail,
         )
         assert member.stop() == 0
     assert "stopped" in log_of(member)

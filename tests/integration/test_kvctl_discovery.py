@@ -74,7 +74,7 @@ def namespace(tmp_path_factory):
             stdout=subprocess.PIPE,
         )
         assert dns.stdout.readline() == b"53\n"
-        until(lambda: typed(name, "kvctl", "set /a found")[0] == 0, member.last_words)
+        until(lambda: typed(name, "kvctl", "set /a found")[0] == 0, member.log_tail)
         yield name
     finally:
         kill_all([member])

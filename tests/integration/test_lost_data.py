@@ -73,7 +73,7 @@ def with_a_write_that_second_has_not(make_cluster) -> list[Server]:
     second.kill()
     until(
         lambda: first.ask("/v2/keys/precious", "PUT", "value=1")[0] == 201,
-        first.last_words,
+        first.log_tail,
     )
     third.kill()
     shutil.rmtree(third.options["data-dir"])
@@ -92,7 +92,7 @@ def test_an_empty_member_waits_for_founders_that_are_down(make_cluster):
     first, second, third = with_a_write_that_second_has_not(make_cluster)
     first.kill()
     third.start()
-    until(lambda: WAITS in log_of(third), third.last_words)
+    until(lambda: WAITS in log_of(third), third.log_tail)
     second.start()
     assert third._process.wait(PATIENCE_SECONDS) == 1
     assert BOOTSTRAPPED in log_of(third)
@@ -105,11 +105,11 @@ def test_an_empty_member_waits_for_founders_that_are_silent(make_cluster):
     first, second, third = with_a_write_that_second_has_not(make_cluster)
     os.kill(first.pid, signal.SIGSTOP)
     second.start()
-    until(lambda: "listening for peers on" in log_of(second), second.last_words)
+    until(lambda: "listening for peers on" in log_of(second), second.log_tail)
     time.sleep(1)
     os.kill(second.pid, signal.SIGSTOP)
     third.start()
-    until(lambda: WAITS in log_of(third), third.last_words)
+    until(lambda: WAITS in log_of(third), third.log_tail)
     os.kill(second.pid, signal.SIGCONT)
     assert third._process.wait(PATIENCE_SECONDS) == 1
     assert BOOTSTRAPPED in log_of(third)

@@ -48,7 +48,7 @@ def run_proxy(started, server: Server, endpoints: int) -> Server:
     """Start it, and wait until it has so many endpoints."""
     started.append(server)
     server.start()
-    until(lambda: has(server, endpoints), server.last_words)
+    until(lambda: has(server, endpoints), server.log_tail)
     return server
 
 
@@ -115,7 +115,7 @@ def test_watches_and_streams_pass_through_as_they_come(started, open_watch, tmp_
     gone = open_watch(proxy, "/v2/keys/a?wait=true&stream=true")
     assert watchers(member) == 3
     gone.close()
-    until(lambda: watchers(member) == 2, proxy.last_words)
+    until(lambda: watchers(member) == 2, proxy.log_tail)
     for number in range(3):
         assert put(proxy, "/a", number) in {200, 201}
         assert value_of(stream.read_chunk()) == str(number)
@@ -128,7 +128,7 @@ def test_watches_and_streams_pass_through_as_they_come(started, open_watch, tmp_
     assert stream.read_chunk() == b""
     with pytest.raises(Closed):
         stream.read_chunk()
-    until(lambda: watchers(member) == 0, member.last_words)
+    until(lambda: watchers(member) == 0, member.log_tail)
     assert "Traceback" not in log_of(proxy)
 
 
@@ -163,8 +163,8 @@ def test_members_die_one_after_the_other_and_the_proxy_finds_the_rest(
         return proxy.endpoints() == sorted(each.url for each in rest)
 
     # No read fails, and no write for long: there is an election at most.
-    until(is_left_out, proxy.last_words)
-    until(lambda: put(proxy, "/b", 2) in {200, 201}, proxy.last_words)
+    until(is_left_out, proxy.log_tail)
+    until(lambda: put(proxy, "/b", 2) in {200, 201}, proxy.log_tail)
     index = json.loads(proxy.ask("/v2/keys/b")[2])["node"]["modifiedIndex"]
     again = open_watch(proxy, f"/v2/keys/b?wait=true&waitIndex={index}")
     assert value_of(again.read_chunk()) == "2"
@@ -180,7 +180,7 @@ def test_it_follows_a_cluster_that_grows_and_starts_again_without_being_told(
     proxy = proxy_before(Make.KVD, tmp_path / "proxy", peers(servers), **REFRESHED)
     run_proxy(started, proxy, 1)
     kept = tmp_path / "proxy" / "data" / "proxy" / "cluster"
-    until(kept.exists, proxy.last_words)
+    until(kept.exists, proxy.log_tail)
     assert json.loads(kept.read_bytes()) == {"PeerURLs": peers(servers)}
     assert kept.stat().st_mode & 0o777 == 0o600
     client_port, peer_port = free_ports(2)
@@ -201,14 +201,14 @@ def test_it_follows_a_cluster_that_grows_and_starts_again_without_being_told(
     }
     started.append(second)
     second.start()
-    until(lambda: has(proxy, 2), proxy.last_words)
-    until(lambda: peer_url in kept.read_text(), proxy.last_words)
+    until(lambda: has(proxy, 2), proxy.log_tail)
+    until(lambda: peer_url in kept.read_text(), proxy.log_tail)
     # Started again with nothing but its folder, it is a proxy for the same cluster.
     assert proxy.stop() == 0
     del proxy.options["proxy"]
     proxy.options["initial-cluster"] = "elsewhere=http://127.0.0.1:1"
     proxy.start()
-    until(lambda: has(proxy, 2), proxy.last_words)
+    until(lambda: has(proxy, 2), proxy.log_tail)
     assert "contains a proxy's data; starting as a proxy" in log_of(proxy)
     assert put(proxy, "/a", 1) == 201
     assert "Traceback" not in log_of(proxy)
@@ -251,7 +251,7 @@ def test_a_member_that_stands_still_is_given_up(started, connect, tmp_path):
         os.kill(member.pid, signal.SIGCONT)
     assert answer.code == 502
     assert b"the request may have taken effect" in answer.body
-    until(lambda: put(proxy, "/small", 1) in {200, 201}, proxy.last_words)
+    until(lambda: put(proxy, "/small", 1) in {200, 201}, proxy.log_tail)
 
 
 def test_a_proxy_of_kvds_before_a_member_of_etcds(started, tmp_path):
@@ -293,7 +293,7 @@ def test_with_tls_on_every_side(started, tmp_path, curl_installed):
     }
     started.append(member)
     member.start()
-    until(lambda: "ready to serve" in log_of(member), member.last_words)
+    until(lambda: "ready to serve" in log_of(member), member.log_tail)
     (plain_port,) = free_ports(1)
     proxy = proxy_before(Make.KVD, tmp_path / "proxy", peers([member]), **peers_own)
     secure, plain = f"https://127.0.0.1:{proxy.port}", f"http://127.0.0.1:{plain_port}"
@@ -305,7 +305,7 @@ def test_with_tls_on_every_side(started, tmp_path, curl_installed):
     }
     started.append(proxy)
     proxy.start()
-    until(lambda: "ready to serve" in log_of(proxy), proxy.last_words)
+    until(lambda: "ready to serve" in log_of(proxy), proxy.log_tail)
 
     def curl(*words: str) -> str:
         done = run("curl", "-sS", *words)

@@ -143,7 +143,7 @@ def test_a_member_starts_with_what_k3s_writes_for_an_etcd(files, tmp_path):
         with urllib.request.urlopen(url, timeout=10, context=context) as answer:
             assert answer.status == 200
         assert not refused(server, context)
-        assert '"level":"warn"' not in server.last_words()
+        assert '"level":"warn"' not in server.log_tail()
     finally:
         server.kill()
 
@@ -241,8 +241,8 @@ def test_a_stop_does_not_wait_for_hanging_clients(files, members):
         assert passive.recv(1) == b""  # a goodbye; who is cut off gets an error
         with contextlib.suppress(ConnectionResetError):
             assert silent.recv(1) == b""
-    assert "rejected" not in server.last_words()
-    assert "Traceback" not in server.last_words()
+    assert "rejected" not in server.log_tail()
+    assert "Traceback" not in server.log_tail()
 
 
 def test_a_plain_or_foreign_member_is_no_peer(files, members, tmp_path):
@@ -264,7 +264,7 @@ def test_a_plain_or_foreign_member_is_no_peer(files, members, tmp_path):
         if not secure.recv(1):
             raise ConnectionError("closed")
     until(
-        lambda: "it is signed by an untrusted CA" in server.last_words(),
+        lambda: "it is signed by an untrusted CA" in server.log_tail(),
         "who was refused is in the log",
     )
     assert server.healthy()
@@ -294,7 +294,7 @@ def test_a_start_with_bad_files_is_a_line_for_each(files, tmp_path):
         (files.path / name).write_text("rubbish")
     server.start()
     assert exit_status(server) == 1
-    words = server.last_words()
+    words = server.log_tail()
     assert "cannot start: key-file: " in words
     assert "cannot start: peer-cert-file: " in words
     assert "Traceback" not in words

@@ -41,7 +41,7 @@ def test_members_killed_under_writers_keep_every_promise(make_cluster):
     for server in servers:
         said = (server.location.folder / "log").read_text()
         for word in ("Traceback", "critical"):
-            assert word not in said, f"{server.name}; {again}\n{server.last_words()}"
+            assert word not in said, f"{server.name}; {again}\n{server.log_tail()}"
     assert book.has_enough(), again
 
 

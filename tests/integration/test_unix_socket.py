@@ -79,7 +79,7 @@ def test_a_socket_in_the_file_system_serves_and_leaves_nothing(server, monkeypat
     path.unlink()
     assert server.stop() == 0
     assert not path.exists()
-    assert "Traceback" not in server.last_words()
+    assert "Traceback" not in server.log_tail()
 
 
 @pytest.mark.parametrize("name", ["notify", "@kvd-notify"])

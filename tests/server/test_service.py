@@ -888,7 +888,7 @@ def test_a_founding_that_was_cut_short_is_done_again(house):
     house.worker.hold_when = lambda: house.disk.exists("/data/member/identity")
     house.run(0.1)
     assert not any("new cluster" in text for _, text in house.lines)
-    house.disk.process_end()  # the first entries were not written
+    house.disk.process_exit()  # the first entries were not written
     house.lines.clear()
     house.start()
     house.run()
@@ -904,7 +904,7 @@ def test_a_founding_that_was_cut_short_is_not_another_ones(house):
     house.worker.hold_when = lambda: house.disk.exists("/data/member/identity")
     house.run(0.1)
     assert not any("new cluster" in text for _, text in house.lines)
-    house.disk.process_end()
+    house.disk.process_exit()
     house.start(attrs.evolve(CONFIG, initial_cluster_token="another"))
     house.run()
     house.line(level="critical", text="initial-cluster: the value has changed")

@@ -324,7 +324,7 @@ class JudgedCluster(SimulatedCluster):
 
     def _leave(self, run: JudgedRun) -> None:
         run.end()
-        run.machine.disk.process_end()
+        run.machine.disk.process_exit()
 
     def happened(self, what: str) -> None:
         self.counts[what] += 1

@@ -6,7 +6,7 @@ import errno
 from random import Random
 
 from kvd.testing.disk import SimulatedDisk
-from kvd.testing.files import Folder, Inode
+from kvd.testing.files import Directory, Inode
 from kvd.testing.handles import SimulatedFile
 
 _TAIL_BYTES = 80  # about one record, and less than a segment header
@@ -31,7 +31,7 @@ class FaultyDisk(SimulatedDisk):
         """Flip a durable bit, often near the end of the WAL; False if there is none."""
         files = {
             f"{path}/{name}": inode
-            for path, folder in self._folders.items()
+            for path, folder in self._directories.items()
             for name, inode in folder.names.items()
             if inode.synced
         }
@@ -55,11 +55,11 @@ class FaultyDisk(SimulatedDisk):
             inode, offset, mask = self.flips.pop()
             inode.data[offset] ^= mask
 
-    def _cut(self, inode: Inode, size: int) -> None:
+    def _truncate_and_sync(self, inode: Inode, size: int) -> None:
         self.flips = [
             flip for flip in self.flips if flip[0] is not inode or flip[1] < size
         ]
-        super()._cut(inode, size)
+        super()._truncate_and_sync(inode, size)
 
     def heal(self) -> None:
         super().heal()
@@ -86,19 +86,19 @@ class FaultyDisk(SimulatedDisk):
         return max(0, self.capacity - self.used)
 
     def append(self, inode: Inode, data: bytes) -> None:
-        room = max(0, self.capacity - self.used) + inode.ahead
+        room = max(0, self.capacity - self.used) + inode.preallocated
         super().append(inode, data[:room])
         if len(data) > room:
             raise OSError(errno.ENOSPC, "no space left on device")
 
     def allocate(self, inode: Inode, size: int) -> bool:
         if size > self.capacity - self.used:
-            self._change()
+            self._start_mutation()
             return False
         return super().allocate(inode, size)
 
     def read_from(self, inode: Inode, offset: int, size: int) -> bytes:
-        self._alive()
+        self._check_alive()
         if self.failing_reads > 0:
             self.failing_reads -= 1
             raise OSError(errno.EIO, "input/output error")
@@ -106,7 +106,7 @@ class FaultyDisk(SimulatedDisk):
 
     def sync(self, inode: Inode) -> None:
         if self.failing_syncs > 0:
-            self._change()
+            self._start_mutation()
             self.syncs += 1
             self.failing_syncs -= 1
             inode.unsyncable = True
@@ -114,19 +114,19 @@ class FaultyDisk(SimulatedDisk):
         super().sync(inode)
 
     def sync_directory(self, path: str) -> None:
-        self._alive()
-        if self.crash_in_folder and self._folder(path, path).steps:
+        self._check_alive()
+        if self.crash_in_folder and self._directory(path, path).steps:
             self.crash_after = 0
         super().sync_directory(path)
 
 
 def take_over(disk: SimulatedDisk, other: SimulatedDisk) -> None:
     """Give a disk all files of another one, durable."""
-    for path, folder in other._folders.items():
-        mine = disk._folders[path] = Folder()
+    for path, folder in other._directories.items():
+        mine = disk._directories[path] = Directory()
         for name, inode in folder.names.items():
             mine.names[name] = Inode(
-                bytearray(inode.data), inode.ahead, len(inode.data), inode.size
+                bytearray(inode.data), inode.preallocated, len(inode.data), inode.size
             )
         mine.durable = dict(mine.names)
     disk._restart()

@@ -240,7 +240,7 @@ class JudgedRun(Run):
         self._identity = PeerIdentity(
             identity.member_id, identity.cluster_id, self.directory_id
         )
-        self._folders = DirectoryIds(
+        self._directories = DirectoryIds(
             founders=self._folder.founders,
             begun=True,
             own_id=identity.member_id,
@@ -305,7 +305,7 @@ class JudgedRun(Run):
             peers=self.transport.peers,
             is_removed=lambda member_id: member_id in cluster.removed,
             may_go=lambda: raft.is_established,
-            folders=self._folders,
+            folders=self._directories,
             may_lead=raft.may_be_led_by,
             facts=facts,
             deliver=lambda _: None,
@@ -328,7 +328,7 @@ class JudgedRun(Run):
             expected=member_id,
             purpose=ConnectionPurpose.MESSAGES,
             directory_id=own.directory_id,
-            expected_directory_id=self._folders.of(member_id),
+            expected_directory_id=self._directories.of(member_id),
         )
 
     def admits(self, hello: HelloFields) -> bool:

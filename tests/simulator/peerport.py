@@ -107,7 +107,7 @@ class PeerPort:
         """Break all connections: the process is gone."""
         pipes, self._pipes = self._pipes, set()
         for pipe in pipes:
-            pipe.vanish()
+            pipe.drop_silently()
 
     def connect(self, url: str) -> IStreamClientEndpoint:
         """Make an endpoint for a peer URL."""
@@ -155,7 +155,7 @@ class PeerPort:
     def drop(self, pipe: Pipe) -> None:
         """End a connection that was never used here."""
         self._pipes.discard(pipe)
-        pipe.vanish()
+        pipe.drop_silently()
 
     def pipe(self, line: Line, *, own: IPv4Address, peer: IPv4Address) -> Pipe:
         """This member's end of a connection."""

@@ -86,7 +86,7 @@ class SimulatedCluster:
         """Kill a member's process; its machine goes on."""
         if machine.run is not None:
             machine.run.end()
-        machine.disk.process_end()
+        machine.disk.process_exit()
 
     def power_cut(self, machine: Machine) -> None:
         """Cut a machine's power: un-synced data may be lost."""

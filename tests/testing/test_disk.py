@@ -219,7 +219,7 @@ def test_steps_of_a_folder_are_kept_in_their_order():
 def test_the_end_of_a_process_alone_loses_nothing(disk):
     file = disk.create("/d/a")
     file.append(b"x")
-    disk.process_end()
+    disk.process_exit()
     assert content(disk, "/d/a") == b"x"
     with pytest.raises(SimulatedCrash):
         file.append(b"y")
@@ -237,7 +237,7 @@ def test_after_a_failed_sync_later_ones_lie():
             file.sync()
         assert caught.value.errno == errno.EIO
         file.sync()
-        disk.process_end()
+        disk.process_exit()
         assert content(disk, "/d/a") == b"abcd"
         disk.drop_cache("/d/a")
         lost += content(disk, "/d/a") != b"abcd"
@@ -303,7 +303,7 @@ def test_a_lock_is_held_until_released_or_the_process_is_gone(disk):
         disk.lock("/d/lock")
     lock.release()
     disk.lock("/d/lock")
-    disk.process_end()
+    disk.process_exit()
     disk.lock("/d/lock")
     lock.release()
     with pytest.raises(BlockingIOError):

@@ -137,7 +137,7 @@ def test_a_job_that_has_begun_ends_with_its_process(world):
     saving(world)
     world.timeline.run(0.2)
     world.process.end()
-    world.disk.process_end()
+    world.disk.process_exit()
     assert world.disk.read("/d/f", 0, 9) in {b"", b"a", b"ab"}
     assert world.disk.job is None
     world.disk.append_to("/d/f").append(b"c")  # the machine goes on

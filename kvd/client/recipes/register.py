@@ -66,12 +66,12 @@ class Register:
     at most once all the same. The first one, which has nothing to compare with, is only
     safe if no client removes the key.
 
-    :ivar asked_seconds: clock time until which the latest change was certainly not made.
+    :ivar requested_delay_seconds: clock time until which the latest change was certainly not made.
     """
 
     _client: Tree
     _key: str
-    asked_seconds: float = attrs.field(default=0.0, init=False)
+    requested_delay_seconds: float = attrs.field(default=0.0, init=False)
 
     async def read(self, until_seconds: float = math.inf) -> KeyState:
         """
@@ -109,7 +109,7 @@ class Register:
 
         async def send() -> Response:
             if unknown_outcome is None:
-                self.asked_seconds = self._client.clock.seconds()
+                self.requested_delay_seconds = self._client.clock.seconds()
             return await self._write_once(seen, value, ttl)
 
         while True:
@@ -141,7 +141,7 @@ class Register:
                 raise AmbiguousWrite(unknown_outcome.attempts)
             if self._client.clock.seconds() >= until_seconds:
                 raise unknown_outcome
-            self.asked_seconds = read_seconds
+            self.requested_delay_seconds = read_seconds
             await self._client.retries.wait(unknown_outcome)
 
     async def _write_once(

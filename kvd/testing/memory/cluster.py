@@ -25,7 +25,10 @@ from kvd.testing.memory.errors import LeftoverWarning, WaitTimeout
 from kvd.testing.memory.fault_plan import Faults
 from kvd.testing.memory.member import Member
 from kvd.testing.memory.net import MemoryReactor
-from kvd.testing.memory.timeline_runner import place_of, waiting_calls
+from kvd.testing.memory.timeline_runner import (
+    describe_await_location,
+    describe_delayed_calls,
+)
 from kvd.testing.memory.world import World
 
 T = TypeVar("T")
@@ -34,7 +37,7 @@ SERVING_SECONDS = 60.0
 RESULT_SECONDS = 60.0
 CLIENTS_MAX = 1000
 _SHOWN_MAX = 5
-_REST_SECONDS_MAX = 1.0
+_SETTLE_SECONDS_MAX = 1.0
 
 
 class InMemory:
@@ -51,7 +54,7 @@ class InMemory:
     _world: World
     members: tuple[Member, ...]
 
-    def _begin(self, world: World) -> None:
+    def _start_members(self, world: World) -> None:
         self._world = world
         self._clients: list[ClusterClient] = []
         self._closed = False
@@ -63,7 +66,7 @@ class InMemory:
             lambda: all(each.is_serving for each in self.members),
             SERVING_SECONDS,
         )
-        world.turn_while(world.timeline.is_moving, _REST_SECONDS_MAX)
+        world.run_while(world.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
 
     # -- its users ------------------------------------------------------------------
 
@@ -145,7 +148,7 @@ class InMemory:
         world = self._world
         world.wait(
             "the cluster to become idle",
-            lambda: not world.timeline.is_moving(),
+            lambda: not world.timeline.has_work_in_flight(),
             seconds,
         )
 
@@ -161,18 +164,18 @@ class InMemory:
         :raises TooManyIterations: the reactor is in an infinite loop.
         """
         self._check_open()
-        got: list[T | Failure] = []
-        ensureDeferred(awaited).addBoth(got.append)
-        if not self._world.turn_while(lambda: not got, seconds):
-            place = ""
+        outcomes: list[T | Failure] = []
+        ensureDeferred(awaited).addBoth(outcomes.append)
+        if not self._world.run_while(lambda: not outcomes, seconds):
+            location = ""
             if not isinstance(awaited, Deferred):
-                place = f", which is waiting at {place_of(awaited)}"
+                location = f", which is waiting at {describe_await_location(awaited)}"
             raise WaitTimeout(
                 f"waited {seconds:g} s of virtual time for the result of "
-                f"{getattr(awaited, '__qualname__', 'a Deferred')}{place}; "
-                f"{self._world.tell()}"
+                f"{getattr(awaited, '__qualname__', 'a Deferred')}{location}; "
+                f"{self._world.describe_state()}"
             )
-        outcome = got[0]
+        outcome = outcomes[0]
         if isinstance(outcome, Failure):
             outcome.raiseException()
         return outcome
@@ -190,29 +193,29 @@ class InMemory:
             return
         world = self._world
         try:
-            world.turn_while(world.timeline.is_moving, _REST_SECONDS_MAX)
+            world.run_while(world.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
             watches = [str(each) for each in world.pending_requests() if each.is_watch]
             # Twice, since a request that ends meanwhile leaves a connection behind.
             for _ in range(2):
                 for client in self._clients:
                     client.close()
-                world.turn_while(world.timeline.is_moving, _REST_SECONDS_MAX)
+                world.run_while(world.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
             connections = [
                 f"to {each.getPeer().host}:{each.getPeer().port}"
                 for each in world.reactor.pipes
             ]
             ports = [str(each.getHost().port) for each in world.reactor.ports]
-            timers = waiting_calls(world.reactor)
+            timers = describe_delayed_calls(world.reactor)
         finally:
             self._closed = True
             for host in world.hosts:
-                host.end()
-        unmet = [str(each) for each in world.plan.planned if not each.met]
-        _warn("injected faults that matched no request", unmet)
-        _warn("watches that were not closed", watches)
-        _warn("client connections that were not closed", connections)
-        _warn("ports that were not closed", ports)
-        _warn("timers that were not canceled", timers)
+                host.kill()
+        unmet = [str(each) for each in world.plan.planned if not each.triggered]
+        _warn_leftovers("injected faults that matched no request", unmet)
+        _warn_leftovers("watches that were not closed", watches)
+        _warn_leftovers("client connections that were not closed", connections)
+        _warn_leftovers("ports that were not closed", ports)
+        _warn_leftovers("timers that were not canceled", timers)
 
     def __enter__(self) -> Self:
         return self
@@ -265,7 +268,7 @@ class InMemoryCluster(InMemory, Faults):
     ) -> None:
         world = World(members, seed=seed, iterations_max=iterations_max)
         self._plan = world.plan
-        self._begin(world)
+        self._start_members(world)
 
     @property
     def leader(self) -> Member | None:
@@ -285,11 +288,11 @@ class InMemoryCluster(InMemory, Faults):
         """
         self._check_open()
 
-        def found() -> bool:
+        def has_leader() -> bool:
             leader = self.leader
             return leader is not None and leader is not other_than
 
-        self._world.wait("a leader", found, seconds)
+        self._world.wait("a leader", has_leader, seconds)
         leader = self.leader
         assert leader is not None  # noqa: S101 -- for the type checker
         return leader
@@ -350,10 +353,10 @@ class InMemoryMember(InMemory, Member):
     def __init__(self, *, seed: int = 0, iterations_max: int = 100_000) -> None:
         world = World(1, seed=seed, iterations_max=iterations_max)
         Member.__init__(self, world, world.hosts[0])
-        self._begin(world)
+        self._start_members(world)
 
 
-def _warn(what: str, leftovers: Sequence[str]) -> None:
+def _warn_leftovers(what: str, leftovers: Sequence[str]) -> None:
     if leftovers:
         shown = ", ".join(leftovers[:_SHOWN_MAX])
         more = len(leftovers) - _SHOWN_MAX

@@ -16,7 +16,7 @@ class FaultKind(Enum):
 
     FAIL = "fail"
     LOSE_REQUEST = "lose the request"
-    LOSE_ANSWER = "lose the response"
+    LOSE_RESPONSE = "lose the response"
     DELAY = "delay"
 
 
@@ -28,7 +28,7 @@ class PlannedFault:
     :ivar member: its name; empty: any member.
     :ivar method: HTTP method; None: any.
     :ivar path: path of the URL; None: any.
-    :ivar met: whether there was one already.
+    :ivar triggered: whether there was one already.
     """
 
     kind: FaultKind
@@ -38,9 +38,9 @@ class PlannedFault:
     path: str | None
     seconds: float = 0.0
     status: int = 500
-    met: bool = False
+    triggered: bool = False
 
-    def concerns(self, member: str, method: str, path: str) -> bool:
+    def matches(self, member: str, method: str, path: str) -> bool:
         return (
             self.member in {"", member}
             and self.method in {None, method}
@@ -71,12 +71,12 @@ class FaultPlan:
 
     def take(self, member: str, method: str, path: str) -> PlannedFault | None:
         """The fault for this request; None: there is none."""
-        for place, planned in enumerate(self.planned):
-            if planned.concerns(member, method, path):
-                planned.met = True
+        for position, planned in enumerate(self.planned):
+            if planned.matches(member, method, path):
+                planned.triggered = True
                 planned.count -= 1
                 if not planned.count:
-                    del self.planned[place]
+                    del self.planned[position]
                 return planned
         return None
 
@@ -91,7 +91,7 @@ class Faults:
     """
 
     _plan: FaultPlan
-    _faulty = ""  # the member's name; empty: any one's
+    _target_member = ""  # the member's name; empty: any one's
 
     def fail_next(
         self,
@@ -108,19 +108,19 @@ class Faults:
             raise ValueError(
                 f"status must be a server error (500 to 599), got {status}"
             )
-        self._next(FaultKind.FAIL, count, method, key, status=status)
+        self._add_fault(FaultKind.FAIL, count, method, key, status=status)
 
     def lose_next_request(
         self, count: int = 1, *, method: str | None = None, key: str | None = None
     ) -> None:
         """Drop the connection when the next requests arrive, without applying them."""
-        self._next(FaultKind.LOSE_REQUEST, count, method, key)
+        self._add_fault(FaultKind.LOSE_REQUEST, count, method, key)
 
     def lose_next_response(
         self, count: int = 1, *, method: str | None = None, key: str | None = None
     ) -> None:
         """Apply the next requests, and drop the connection instead of responding."""
-        self._next(FaultKind.LOSE_ANSWER, count, method, key)
+        self._add_fault(FaultKind.LOSE_RESPONSE, count, method, key)
 
     def delay_next(
         self,
@@ -131,9 +131,9 @@ class Faults:
         key: str | None = None,
     ) -> None:
         """Delay the next requests. A request is dropped if its client disconnects."""
-        self._next(FaultKind.DELAY, count, method, key, seconds=seconds)
+        self._add_fault(FaultKind.DELAY, count, method, key, seconds=seconds)
 
-    def _next(
+    def _add_fault(
         self,
         kind: FaultKind,
         count: int,
@@ -145,5 +145,7 @@ class Faults:
     ) -> None:
         path = None if key is None else "/v2/keys/" + key.strip("/")
         self._plan.add(
-            PlannedFault(kind, self._faulty, count, method, path, seconds, status)
+            PlannedFault(
+                kind, self._target_member, count, method, path, seconds, status
+            )
         )

@@ -35,7 +35,7 @@ _BCRYPT_COST = 4  # the least there is
 _HEARTBEAT_MS = 200  # the longest that fits into the usual election timeout
 
 
-class _Turns(LowPriorityThreads):
+class _InlineThreads(LowPriorityThreads):
     """Runs calls in a later turn of the member, in the place of threads."""
 
     def run(self, call: Callable[[], T]) -> Deferred[T]:
@@ -51,7 +51,7 @@ class MemoryService(KvdService):
         super().__init__(
             reactor=reactor,
             config=config,
-            process=Embedded(lambda _: host.end()),
+            process=Embedded(lambda _: host.kill()),
             disk=host.disk,
             worker=SimulatedWorker(reactor, host.disk, host.random),
         )
@@ -75,7 +75,7 @@ class MemoryService(KvdService):
             randbelow=random.randrange,
             random=random.random,
             secret=random.randbytes(32),
-            threads=_Turns,
+            threads=_InlineThreads,
             client_port=partial(MemorySite, self._host.world.plan),
         )
 
@@ -94,7 +94,7 @@ class Host:
     The host of a member: its disk, its clock and its address stay when the member's process ends.
 
     :ivar service: the member that runs; None: none does.
-    :ivar is_cut_off: true if a test has cut it off from the other members.
+    :ivar is_isolated: true if a test has cut it off from the other members.
     """
 
     def __init__(self, world: World, number: int, *, seed: int) -> None:
@@ -105,7 +105,7 @@ class Host:
         self.random = Random(f"{seed} member {number}")
         self.clock = MachineClock(world.timeline, epoch_ns=EPOCH_NS)
         self.service: MemoryService | None = None
-        self.is_cut_off = False
+        self.is_isolated = False
         world.net.add_host(self.name, self.address)
 
     @property
@@ -163,12 +163,12 @@ class Host:
         self.service = MemoryService(self, process, config)
         process.after(0, self.service.startService)
 
-    def end(self, *, loses_power: bool = False) -> None:
+    def kill(self, *, loses_power: bool = False) -> None:
         """End the process at once; with the power some of what was not synced is lost."""
         if self.process is not None:
-            self.process.end()
+            self.process.kill()
             self.service = None
         if loses_power:
             self.disk.power_cut()
         else:
-            self.disk.process_end()
+            self.disk.process_exit()

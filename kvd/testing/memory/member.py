@@ -30,7 +30,7 @@ class Member(Faults):
         self._world = world
         self._plan = world.plan
         self._host = host
-        self.name = self._faulty = host.name
+        self.name = self._target_member = host.name
         self.url = host.url
 
     def __repr__(self) -> str:
@@ -45,7 +45,7 @@ class Member(Faults):
 
         :raises RuntimeError: the member is not running.
         """
-        return self._running(self._host.parts).node.member_id
+        return self._require_running(self._host.parts).node.member_id
 
     @property
     def is_running(self) -> bool:
@@ -74,9 +74,9 @@ class Member(Faults):
 
         :raises RuntimeError: the member is not running.
         """
-        return self._running(self._host.parts).v2.index
+        return self._require_running(self._host.parts).v2.index
 
-    def _running(self, part: T | None) -> T:
+    def _require_running(self, part: T | None) -> T:
         """:raises RuntimeError: it is down, and has no such part."""
         if part is None:
             raise RuntimeError(f"member {self.name} is not running")
@@ -90,13 +90,13 @@ class Member(Faults):
 
         One virtual millisecond passes, during which its clients are disconnected.
         """
-        self._host.end()
-        self._world.let_know()
+        self._host.kill()
+        self._world.deliver_disconnects()
 
     def power_cut(self) -> None:
         """Kill the member, and lose some or all writes that were not fsynced."""
-        self._host.end(loses_power=True)
-        self._world.let_know()
+        self._host.kill(loses_power=True)
+        self._world.deliver_disconnects()
 
     def stop(self, seconds: float = 30.0) -> None:
         """
@@ -139,11 +139,11 @@ class Member(Faults):
 
     def pause(self) -> None:
         """Suspend the member, like SIGSTOP. Its connections stay open."""
-        self._running(self._host.process).pause()
+        self._require_running(self._host.process).pause()
 
     def resume(self) -> None:
         """Resume the member, like SIGCONT. Overdue timers fire immediately."""
-        self._running(self._host.process).resume()
+        self._require_running(self._host.process).resume()
 
     # -- its network, disk and history --------------------------------------------------
 
@@ -156,7 +156,7 @@ class Member(Faults):
             carry no data.
         """
         if members:
-            self._host.is_cut_off = True
+            self._host.is_isolated = True
             for line in self._world.peer_lines(self._host).values():
                 line.cut = True
         if clients:
@@ -169,9 +169,9 @@ class Member(Faults):
         This does not restart a stopped member, or reconnect other members that are
         isolated.
         """
-        self._host.is_cut_off = False
+        self._host.is_isolated = False
         for other, line in self._world.peer_lines(self._host).items():
-            if not other.is_cut_off:
+            if not other.is_isolated:
                 line.heal()
         self._world.clients_line(self._host).heal()
         self._host.disk.heal()
@@ -192,5 +192,5 @@ class Member(Faults):
         Watches from an older index then fail. A restart restores the events that are
         still in the member's WAL.
         """
-        store = self._running(self._host.parts).v2._store  # noqa: SLF001 -- nothing else needs a way to it
+        store = self._require_running(self._host.parts).v2._store  # noqa: SLF001 -- nothing else needs a way to it
         store.history = EventHistory(store.history.events_max)

@@ -34,11 +34,11 @@ from zope.interface import implementer
 from kvd.testing.clock import MachineClock, SimulatedProcess, Timeline
 from kvd.testing.pipes import Line, Pipe
 
-OWN_HOST = "127.0.0.1"
-_OWN_PORTS = range(49_152, 65_536)  # those that a system gives by itself
+LOCALHOST = "127.0.0.1"
+_EPHEMERAL_PORTS = range(49_152, 65_536)  # those that a system gives by itself
 
 
-class Net:
+class MemoryNetwork:
     """
     The network: its hosts, their ports, and the lines between them.
 
@@ -52,10 +52,10 @@ class Net:
         self.kernel = SimulatedProcess(
             timeline, MachineClock(timeline, epoch_ns=0), crashed=lambda: None
         )
-        self.hosts = {"localhost": OWN_HOST, OWN_HOST: OWN_HOST}
-        self.ports: dict[tuple[str, int], Listening] = {}
+        self.hosts = {"localhost": LOCALHOST, LOCALHOST: LOCALHOST}
+        self.ports: dict[tuple[str, int], ListeningPort] = {}
         self._lines: dict[frozenset[str], Line] = {}
-        self.unused_ports = cycle(_OWN_PORTS)
+        self.unused_ports = cycle(_EPHEMERAL_PORTS)
 
     def add_host(self, name: str, address: str) -> None:
         """Add a host that can be reached from all others."""
@@ -65,11 +65,11 @@ class Net:
         """The line between two addresses, for both directions."""
         return self._lines.setdefault(frozenset((one, other)), Line())
 
-    def connecting(self, connector: Connector) -> None:
+    def start_connection(self, connector: Connector) -> None:
         """Connect to a port, in a turn of the caller."""
         line = self.line(connector.process.address, connector.host)
         if connector.host in self.hosts:
-            line.carry(self.kernel, self._arrive, connector, line)
+            line.carry(self.kernel, self._on_connection_request, connector, line)
         else:
             self.kernel.after(0, self._refuse, connector, line)
 
@@ -77,22 +77,28 @@ class Net:
         refused = error.ConnectionRefusedError(111, "Connection refused")
         line.carry(connector.process, connector.failed, refused)
 
-    def _arrive(self, connector: Connector, line: Line) -> None:
+    def _on_connection_request(self, connector: Connector, line: Line) -> None:
         listening = self.ports.get((connector.host, connector.port))
         if listening is None:
             self._refuse(connector, line)
             return
-        here = IPv4Address("TCP", connector.host, connector.port)
-        there = IPv4Address("TCP", connector.process.address, next(self.unused_ports))
+        server_address = IPv4Address("TCP", connector.host, connector.port)
+        client_address = IPv4Address(
+            "TCP", connector.process.address, next(self.unused_ports)
+        )
         accepted = Pipe(
             line,
             listening.process,
-            own=here,
-            peer=there,
+            own=server_address,
+            peer=client_address,
             lost=lambda pipe, _: listening.pipes.discard(pipe),
         )
         connected = Pipe(
-            line, connector.process, own=there, peer=here, lost=connector.lost
+            line,
+            connector.process,
+            own=client_address,
+            peer=server_address,
+            lost=connector.lost,
         )
         accepted.other, connected.other = connected, accepted
         listening.pipes.add(accepted)
@@ -107,7 +113,7 @@ class Connector:
     def __init__(
         self,
         reactor: MemoryReactor,
-        net: Net,
+        net: MemoryNetwork,
         host: str,
         port: int,
         factory: Any,  # noqa: ANN401 -- a ClientFactory of any protocol
@@ -134,7 +140,7 @@ class Connector:
         if not self._factory_started:
             self._factory_started = True
             self.factory.doStart()
-        self._net.connecting(self)
+        self._net.start_connection(self)
         if self._timeout is not None:
             late = error.TimeoutError()
             self._timer = self.process.callLater(self._timeout, self.failed, late)
@@ -153,16 +159,16 @@ class Connector:
     def failed(self, reason: Exception) -> None:
         """Fail the connection attempt, if one is in progress."""
         if self.state == "connecting":
-            self._ended(self.factory.clientConnectionFailed, Failure(reason))
+            self._on_disconnected(self.factory.clientConnectionFailed, Failure(reason))
 
     def succeeded(self, pipe: Pipe) -> None:
         """The connection is there; close it if the caller has given up meanwhile."""
         protocol = None
         if self.state == "connecting":
-            self._enter("connected", pipe)
+            self._set_state("connected", pipe)
             protocol = self.factory.buildProtocol(self.getDestination())
         if protocol is None:
-            pipe.vanish()
+            pipe.drop_silently()
             return
         self.process.pipes.add(pipe)
         pipe.open(protocol)
@@ -170,15 +176,15 @@ class Connector:
     def lost(self, pipe: Pipe, reason: Failure) -> None:
         """The connection is over."""
         self.process.pipes.discard(pipe)
-        self._ended(self.factory.clientConnectionLost, reason)
+        self._on_disconnected(self.factory.clientConnectionLost, reason)
 
-    def _enter(self, state: str, transport: Pipe | None) -> None:
+    def _set_state(self, state: str, transport: Pipe | None) -> None:
         self.state, self.transport = state, transport
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
-    def _ended(self, notify: Callable[..., object], reason: Failure) -> None:
-        self._enter("disconnected", None)
+    def _on_disconnected(self, notify: Callable[..., object], reason: Failure) -> None:
+        self._set_state("disconnected", None)
         notify(self, reason)
         if self.state == "disconnected":  # the factory may have reconnected
             self._factory_started = False
@@ -186,7 +192,7 @@ class Connector:
 
 
 @implementer(IListeningPort)
-class Listening:
+class ListeningPort:
     """
     The port that ``listenTCP`` returns.
 
@@ -194,22 +200,26 @@ class Listening:
     """
 
     def __init__(
-        self, reactor: MemoryReactor, net: Net, factory: IProtocolFactory, port: int
+        self,
+        reactor: MemoryReactor,
+        net: MemoryNetwork,
+        factory: IProtocolFactory,
+        port: int,
     ) -> None:
         self.process = reactor
         self.factory = factory
         self.pipes: set[Pipe] = set()
         self._net = net
-        self._place = reactor.address, port or next(net.unused_ports)
+        self._address = reactor.address, port or next(net.unused_ports)
         self._waiting: list[Pipe] | None = None  # None: connections are accepted
 
     def startListening(self) -> None:
         """:raises CannotListenError: the port is taken."""
-        if self._place in self._net.ports:
+        if self._address in self._net.ports:
             raise error.CannotListenError(
-                *self._place, OSError("address already in use")
+                *self._address, OSError("address already in use")
             )
-        self._net.ports[self._place] = self
+        self._net.ports[self._address] = self
         self.process.ports.add(self)
         self.factory.doStart()
 
@@ -223,7 +233,7 @@ class Listening:
     def close(self) -> None:
         """Close the port; its factory is not told."""
         self.process.ports.remove(self)
-        del self._net.ports[self._place]
+        del self._net.ports[self._address]
 
     def stopReading(self) -> None:
         """Let new connections wait."""
@@ -240,16 +250,16 @@ class Listening:
         if self._waiting is not None:
             self._waiting.append(pipe)
             return
-        is_there = not pipe.disconnected
-        protocol = self.factory.buildProtocol(pipe.getPeer()) if is_there else None
+        is_open = not pipe.disconnected
+        protocol = self.factory.buildProtocol(pipe.getPeer()) if is_open else None
         if protocol is None:
             self.pipes.discard(pipe)
-            pipe.vanish()
+            pipe.drop_silently()
         else:
             pipe.open(protocol)
 
     def getHost(self) -> IPv4Address:
-        return IPv4Address("TCP", *self._place)
+        return IPv4Address("TCP", *self._address)
 
 
 @implementer(IHostResolution)
@@ -264,10 +274,10 @@ class _Resolution:
 
 @implementer(IHostnameResolver)
 @attrs.frozen
-class _Names:
+class _NameResolver:
     """The addresses of the hosts, by name."""
 
-    _net: Net
+    _net: MemoryNetwork
 
     def resolveHostName(
         self,
@@ -310,15 +320,15 @@ class MemoryReactor(SimulatedProcess):
         self,
         timeline: Timeline,
         clock: MachineClock,
-        net: Net,
-        address: str = OWN_HOST,
+        net: MemoryNetwork,
+        address: str = LOCALHOST,
     ) -> None:
         super().__init__(timeline, clock, crashed=lambda: None)
         self.address = address
         self._net = net
-        self.nameResolver: IHostnameResolver = _Names(net)
+        self.nameResolver: IHostnameResolver = _NameResolver(net)
         self.pipes: set[Pipe] = set()
-        self.ports: set[Listening] = set()
+        self.ports: set[ListeningPort] = set()
 
     def installNameResolver(self, resolver: IHostnameResolver) -> IHostnameResolver:
         previous, self.nameResolver = self.nameResolver, resolver
@@ -343,8 +353,8 @@ class MemoryReactor(SimulatedProcess):
         factory: IProtocolFactory,
         backlog: int = 50,  # noqa: ARG002 -- Twisted's
         interface: str = "",  # noqa: ARG002 -- a host has one only
-    ) -> Listening:
-        listening = Listening(self, self._net, factory, port)
+    ) -> ListeningPort:
+        listening = ListeningPort(self, self._net, factory, port)
         listening.startListening()
         return listening
 
@@ -364,4 +374,4 @@ class MemoryReactor(SimulatedProcess):
             port.close()
             self.pipes |= port.pipes
         for pipe in self.pipes:
-            pipe.vanish()
+            pipe.drop_silently()

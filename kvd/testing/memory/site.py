@@ -27,19 +27,19 @@ from kvd.testing.memory.fault_plan import FaultKind, FaultPlan
 from kvd.testing.pipes import Pipe
 
 
-class _Connected(Client):
+class _PipeClient(Client):
     """
     A client whose connection can be broken.
 
-    :ivar began: the time of its latest request, by the member's clock.
+    :ivar start_seconds: the time of its latest request, by the member's clock.
     """
 
-    __slots__ = ("began", "pipe")
+    __slots__ = ("start_seconds", "pipe")
 
     def __init__(self, client: Client, pipe: Pipe) -> None:
         super().__init__(client.address, client.names)
         self.pipe = pipe
-        self.began = 0.0
+        self.start_seconds = 0.0
 
 
 @attrs.frozen(order=True)
@@ -47,10 +47,10 @@ class PendingRequest:
     """
     A request that a member has not answered yet.
 
-    :ivar began: virtual seconds.
+    :ivar start_seconds: virtual seconds.
     """
 
-    began: float
+    start_seconds: float
     method: str
     target: str
     member: str
@@ -77,51 +77,51 @@ class MemorySite(ClientPort):
         self._plan = plan
 
     def identify(self, client: Client, transport: Any) -> Client:  # noqa: ANN401 -- a Pipe, as the channel knows
-        return _Connected(super().identify(client, transport), transport)
+        return _PipeClient(super().identify(client, transport), transport)
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
         path, handler, limit = super().route(line, fields)
-        return path, partial(self._begin, handler), limit
+        return path, partial(self._handle_with_faults, handler), limit
 
-    def _begin(
+    def _handle_with_faults(
         self, handler: Handler, request: Request
     ) -> AnyResponse | Deferred[AnyResponse] | PendingResponse:
-        client = cast(_Connected, request.client)
-        client.began = self.clock.seconds()
+        client = cast(_PipeClient, request.client)
+        client.start_seconds = self.clock.seconds()
         planned = self._plan.take(self._name, request.method, request.path)
         if planned is None:
             return handler(request)
         match planned.kind:
             case FaultKind.FAIL:
-                refusal = RequestError(
+                error = RequestError(
                     ErrorCode.RAFT_INTERNAL_ERROR, "fault injected by the test"
                 )
                 cluster_id = f"{self.member.node.cluster_id:x}"
-                response = error_response(refusal, cluster_id)
+                response = error_response(error, cluster_id)
                 return response._replace(status=planned.status)
             case FaultKind.LOSE_REQUEST:
                 client.pipe.abortConnection()
                 return Deferred()
-            case FaultKind.LOSE_ANSWER:
+            case FaultKind.LOSE_RESPONSE:
                 client.pipe.breaks_at_write = True
                 return handler(request)
             case FaultKind.DELAY:
-                later = self._later(planned.seconds, handler, request)
+                later = self._handle_after_delay(planned.seconds, handler, request)
                 return Deferred.fromCoroutine(later)
 
-    async def _later(
+    async def _handle_after_delay(
         self, seconds: float, handler: Handler, request: Request
     ) -> AnyResponse:
         await deferLater(self.clock, seconds)
-        answer = as_chainable(handler(request))
-        return await answer if isinstance(answer, Deferred) else answer
+        result = as_chainable(handler(request))
+        return await result if isinstance(result, Deferred) else result
 
     def pending(self) -> Iterator[PendingRequest]:
         """The requests that are not answered yet."""
         for connection in self.connections:
             request: Request | None = getattr(connection, "_request", None)
             if request is not None:
-                began = cast(_Connected, request.client).began
+                start_seconds = cast(_PipeClient, request.client).start_seconds
                 query = f"?{request.query}" if request.query else ""
                 target = request.path + query
-                yield PendingRequest(began, request.method, target, self._name)
+                yield PendingRequest(start_seconds, request.method, target, self._name)

@@ -15,10 +15,10 @@ from kvd.testing.clock import SimulatedProcess, Timeline, Timer
 from kvd.testing.memory.errors import TooManyIterations
 
 _SHOWN_MAX = 5
-_LOOKED_AT = 200  # of the last turns, when there are too many
+_SAMPLED_CALLS = 200  # of the last turns, when there are too many
 
 
-def name_of(timer: Timer) -> str:
+def describe_timer(timer: Timer) -> str:
     """
     The name of the function that a timer will call, as a program's author would know
     it.
@@ -32,20 +32,20 @@ def name_of(timer: Timer) -> str:
     deferred = getattr(function, "__self__", None)
     if isinstance(deferred, Deferred):
         for coroutine in awaiting_coroutines(deferred):
-            return place_of(coroutine)
+            return describe_await_location(coroutine)
     module = getattr(function, "__module__", "")
     name = getattr(function, "__qualname__", repr(function))
     return f"{module}.{name}" if module else name
 
 
-def place_of(coroutine: object) -> str:
+def describe_await_location(coroutine: object) -> str:
     """The place where a coroutine waits, from the outside to the inside."""
-    places: list[str] = []
+    locations: list[str] = []
     while iscoroutine(coroutine) and coroutine.cr_frame is not None:
         frame = coroutine.cr_frame
-        places.append(f"{frame.f_code.co_qualname} (line {frame.f_lineno})")
+        locations.append(f"{frame.f_code.co_qualname} (line {frame.f_lineno})")
         coroutine = coroutine.cr_await
-    return " > ".join(places) or "its end"
+    return " > ".join(locations) or "its end"
 
 
 @attrs.define(eq=False, repr=False)
@@ -61,7 +61,7 @@ class TimelineRunner:
     _iterations_max: int
     _after_each: Callable[[], None]
     _second: float = attrs.field(default=0.0, init=False)
-    _turns: int = attrs.field(default=0, init=False)
+    _iterations: int = attrs.field(default=0, init=False)
     is_running: bool = attrs.field(default=False, init=False)
     """True if the caller was itself called by this runner."""
 
@@ -81,7 +81,7 @@ class TimelineRunner:
         self.is_running = True
         try:
             while condition():
-                self._count()
+                self._count_iteration()
                 if not timeline.step(until):
                     timeline.now = max(timeline.now, until)
                     return not condition()
@@ -90,36 +90,36 @@ class TimelineRunner:
             self.is_running = False
         return True
 
-    def _count(self) -> None:
+    def _count_iteration(self) -> None:
         now = self._timeline.now
         if now >= self._second + 1:
-            self._second, self._turns = now, 0
-        self._turns += 1
-        if self._turns > self._iterations_max:
-            self._turns = 0
+            self._second, self._iterations = now, 0
+        self._iterations += 1
+        if self._iterations > self._iterations_max:
+            self._iterations = 0
             raise TooManyIterations(
                 f"probable infinite loop: {self._iterations_max} event-loop "
                 f"iterations within one second of virtual time, at {now:.3f} s; the "
-                f"next {_LOOKED_AT} calls were {self._look()}"
+                f"next {_SAMPLED_CALLS} calls were {self._sample_repeated_calls()}"
             )
 
-    def _look(self) -> str:
+    def _sample_repeated_calls(self) -> str:
         """Find the calls that come again and again."""
         calls: Counter[str] = Counter()
-        for _ in range(_LOOKED_AT):
+        for _ in range(_SAMPLED_CALLS):
             pending = self._timeline.pending()
             if not pending:
                 break
-            calls[name_of(pending[0])] += 1
+            calls[describe_timer(pending[0])] += 1
             self._timeline.step(pending[0].time)
         return ", ".join(
             f"{count} x {name}" for name, count in calls.most_common(_SHOWN_MAX)
         )
 
 
-def waiting_calls(process: SimulatedProcess) -> list[str]:
+def describe_delayed_calls(process: SimulatedProcess) -> list[str]:
     """The delayed calls of the program under test, soonest first."""
     return [
-        f"{name_of(timer)} in {timer.time - process.timeline.now:.3g} s"
+        f"{describe_timer(timer)} in {timer.time - process.timeline.now:.3g} s"
         for timer in process.getDelayedCalls()
     ]

@@ -8,15 +8,15 @@ from kvd.testing.clock import MachineClock, Timeline
 from kvd.testing.memory.errors import WaitTimeout
 from kvd.testing.memory.fault_plan import FaultPlan
 from kvd.testing.memory.host import EPOCH_NS, Host
-from kvd.testing.memory.net import OWN_HOST, MemoryReactor, Net
+from kvd.testing.memory.net import LOCALHOST, MemoryNetwork, MemoryReactor
 from kvd.testing.memory.site import MemorySite, PendingRequest
-from kvd.testing.memory.timeline_runner import TimelineRunner, waiting_calls
+from kvd.testing.memory.timeline_runner import TimelineRunner, describe_delayed_calls
 from kvd.testing.pipes import HOP_SECONDS, Line
 
 MEMBERS_MAX = 9
 _SHOWN_MAX = 8
 _EXPIRY_SECONDS_MAX = 1.0  # a leader looks for what is over twice a second
-_REST_SECONDS_MAX = 1.0
+_SETTLE_SECONDS_MAX = 1.0
 
 
 class World:
@@ -36,14 +36,16 @@ class World:
             raise ValueError("iterations_max must be at least 1")
         self.timeline = Timeline()
         self.plan = FaultPlan()
-        self.net = Net(self.timeline)
+        self.net = MemoryNetwork(self.timeline)
         self.problems: list[BaseException] = []
         self.reactor = MemoryReactor(
             self.timeline, MachineClock(self.timeline, epoch_ns=EPOCH_NS), self.net
         )
         self.hosts = [Host(self, number, seed=seed) for number in range(1, members + 1)]
-        self._turning = TimelineRunner(
-            self.timeline, iterations_max=iterations_max, after_each=self._raise_problem
+        self._runner = TimelineRunner(
+            self.timeline,
+            iterations_max=iterations_max,
+            after_each=self._raise_fatal_error,
         )
 
     def leader(self) -> Host | None:
@@ -57,7 +59,7 @@ class World:
 
     def clients_line(self, host: Host) -> Line:
         """The line between a member and its clients."""
-        return self.net.line(OWN_HOST, host.address)
+        return self.net.line(LOCALHOST, host.address)
 
     def peer_lines(self, host: Host) -> dict[Host, Line]:
         """The lines between a member and the others."""
@@ -69,22 +71,22 @@ class World:
 
     # -- time -----------------------------------------------------------------------
 
-    def _raise_problem(self) -> None:
+    def _raise_fatal_error(self) -> None:
         if self.problems:
             raise self.problems[0]
 
-    def turn_while(self, condition: Callable[[], bool], seconds: float) -> bool:
+    def run_while(self, condition: Callable[[], bool], seconds: float) -> bool:
         """See :meth:`TimelineRunner.run_while`; seconds from now."""
-        return self._turning.run_while(condition, self.timeline.now + seconds)
+        return self._runner.run_while(condition, self.timeline.now + seconds)
 
     def pass_time(self, seconds: float) -> None:
         """Let so many seconds pass, and then finish what came due by their end."""
-        due = self._due_then(seconds)
-        self.turn_while(lambda: True, seconds + 1e-6)
-        self.turn_while(due, _EXPIRY_SECONDS_MAX)
-        self.turn_while(self.timeline.is_moving, _REST_SECONDS_MAX)
+        due = self._has_expired_keys_after(seconds)
+        self.run_while(lambda: True, seconds + 1e-6)
+        self.run_while(due, _EXPIRY_SECONDS_MAX)
+        self.run_while(self.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
 
-    def _due_then(self, seconds: float) -> Callable[[], bool]:
+    def _has_expired_keys_after(self, seconds: float) -> Callable[[], bool]:
         until = self.timeline.now + seconds
 
         def due() -> bool:
@@ -97,10 +99,10 @@ class World:
 
         return due
 
-    def let_know(self) -> None:
+    def deliver_disconnects(self) -> None:
         """Tell clients that a process has gone, unless one of them has asked for it."""
-        if not self._turning.is_running:
-            self.turn_while(lambda: True, 2 * HOP_SECONDS)
+        if not self._runner.is_running:
+            self.run_while(lambda: True, 2 * HOP_SECONDS)
 
     def wait(
         self, for_what: str, condition: Callable[[], bool], seconds: float
@@ -110,9 +112,9 @@ class World:
 
         :raises WaitTimeout: it is not, after so many seconds.
         """
-        if not self.turn_while(lambda: not condition(), seconds):
+        if not self.run_while(lambda: not condition(), seconds):
             raise WaitTimeout(
-                f"waited {seconds:g} s of virtual time for {for_what}; {self.tell()}"
+                f"waited {seconds:g} s of virtual time for {for_what}; {self.describe_state()}"
             )
 
     def pending_requests(self) -> list[PendingRequest]:
@@ -127,39 +129,39 @@ class World:
 
     # -- what there is to tell ----------------------------------------------------------
 
-    def tell(self) -> str:
+    def describe_state(self) -> str:
         """Describe the state of everything, for a test in which nothing happens."""
         now = self.timeline.now
         lines = [
-            _listed(
+            _format_list(
                 "requests in flight",
                 [
-                    f"{each}, for {now - each.began:.3g} s"
+                    f"{each}, for {now - each.start_seconds:.3g} s"
                     for each in self.pending_requests()
                 ],
             ),
-            _listed("undelivered", self._held()),
-            _listed("pending timers", waiting_calls(self.reactor)),
-            _listed("injected faults", [str(each) for each in self.plan.planned]),
+            _format_list("undelivered", self._describe_undelivered()),
+            _format_list("pending timers", describe_delayed_calls(self.reactor)),
+            _format_list("injected faults", [str(each) for each in self.plan.planned]),
         ]
         leader = self.leader()
         leads = leader.name if leader is not None else "none"
         states = [
             f"{host.name} {state}"
             for host in self.hosts
-            if (state := self._state(host))
+            if (state := self._describe_host(host))
         ]
         lines.append(", ".join([f"leader: {leads}", *states]))
         return "; ".join(each for each in lines if each)
 
-    def _held(self) -> list[str]:
+    def _describe_undelivered(self) -> list[str]:
         return [
             f"{held} packets between the clients and {host.name}"
             for host in self.hosts
             if (held := self.clients_line(host).held)
         ]
 
-    def _state(self, host: Host) -> str:
+    def _describe_host(self, host: Host) -> str:
         if host.process is None:
             return "is down"
         words = []
@@ -175,7 +177,7 @@ class World:
         return " and ".join(words)
 
 
-def _listed(title: str, what: list[str]) -> str:
+def _format_list(title: str, what: list[str]) -> str:
     if not what:
         return ""
     more = [f"and {len(what) - _SHOWN_MAX} more"] if len(what) > _SHOWN_MAX else []

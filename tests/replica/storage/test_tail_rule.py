@@ -207,7 +207,7 @@ def test_a_record_whose_sync_failed_is_read_from_the_disk(ahead_bytes):
         disk.failing_syncs = 1
         with pytest.raises(StorageError):
             machine.save(None, entries(2, 2))
-        disk.process_end()
+        disk.process_exit()
         machine.open()
         last = len(machine.recovered.entries)
         kept.add(last)

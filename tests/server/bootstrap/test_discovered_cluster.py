@@ -111,7 +111,7 @@ def test_a_founding_that_was_cut_short_finds_its_own_entry(house, discovery):
     house.worker.hold_when = lambda: house.disk.exists("/data/member/identity")
     house.run(0.1)
     assert not any("new cluster" in text for _, text in house.lines)
-    house.disk.process_end()  # the first entries were not written
+    house.disk.process_exit()  # the first entries were not written
     house.lines.clear()
     house.start(DISCOVERED)
     house.run()

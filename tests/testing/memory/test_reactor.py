@@ -32,7 +32,7 @@ from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
 from kvd.testing import InMemoryCluster
-from kvd.testing.pipes import UNDER_WAY_MAX
+from kvd.testing.pipes import IN_FLIGHT_BYTES_MAX
 
 
 class Talker(Protocol):
@@ -205,12 +205,12 @@ def test_a_side_that_does_not_read_pauses_a_producer(member, ends):
     member.settle()
     assert producer.paused
     assert ends.client.heard == b""
-    assert UNDER_WAY_MAX < producer.made < 2 * UNDER_WAY_MAX
+    assert IN_FLIGHT_BYTES_MAX < producer.made < 2 * IN_FLIGHT_BYTES_MAX
 
     ends.client.transport.resumeProducing()
     member.settle()
 
-    assert producer.made > 2 * UNDER_WAY_MAX
+    assert producer.made > 2 * IN_FLIGHT_BYTES_MAX
     ends.server.transport.loseConnection()  # it waits for the producer
     ends.server.transport.unregisterProducer()
     member.settle()
@@ -228,7 +228,7 @@ class Producer:
 
     def resumeProducing(self):
         self.paused = False
-        while not self.paused and self.made < 4 * UNDER_WAY_MAX:
+        while not self.paused and self.made < 4 * IN_FLIGHT_BYTES_MAX:
             self.made += 1024
             self._transport.write(b"x" * 1024)
 
