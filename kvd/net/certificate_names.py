@@ -1,4 +1,4 @@
-"""Reads the names in certificates, of members, of clients and in files."""
+"""Reads common names and host names from X.509 certificates."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.x509.oid import NameOID
 
-# The errors of cryptography for data that is no certificate or list, or a damaged one.
-# OpenSSL reads some that are not well-formed, and parts are looked at when asked for.
+# What the cryptography package raises for a malformed certificate or CRL. OpenSSL
+# accepts some malformed certificates, and cryptography parses their fields lazily, so
+# any attribute access can raise these.
 PARSE_ERRORS: Final = (
     TypeError,
     ValueError,
@@ -27,9 +28,9 @@ _NO_NAME: Final = "(no name)"
 
 def read_common_name(certificate: x509.Certificate) -> str:
     """
-    Read the subject's common name; the last of several, as Go.
+    Return the subject's common name, or "" if it is missing or malformed.
 
-    Empty when it has none, or none that can be read.
+    If there are several, the last one is used, as in Go.
     """
     try:
         found = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
@@ -40,9 +41,9 @@ def read_common_name(certificate: x509.Certificate) -> str:
 
 def display_name(certificate: x509.Certificate | None) -> str:
     """
-    Read the owner's name for the log: its common name, or its whole subject.
+    Return a printable name for log messages: the common name or the full subject.
 
-    :param certificate: None: one that cannot be read.
+    :param certificate: None if the certificate could not be parsed.
     """
     if certificate is None:
         return _NO_NAME
@@ -56,8 +57,9 @@ def display_name(certificate: x509.Certificate | None) -> str:
 
 def name_key(name: x509.Name) -> NameKey:
     """
-    Normalise a name: equal for names that OpenSSL takes for the same, whatever their
-    encoding, case and number of spaces.
+    Normalize an X.509 name for comparison.
+
+    Like OpenSSL, this ignores the string encoding, case and repeated whitespace.
     """
     return tuple(
         frozenset(
@@ -72,17 +74,17 @@ def name_key(name: x509.Name) -> NameKey:
 
 
 def dns_names(certificate: x509.Certificate) -> list[str]:
-    """The host names of a certificate."""
+    """Return the DNS names among a certificate's subject alternative names."""
     names = _alternative_names(certificate)
     return names.get_values_for_type(x509.DNSName) if names is not None else []
 
 
 def is_valid_for_host(certificate: x509.Certificate, host: str) -> bool:
     """
-    True if a certificate is for a host, by its name or its address (RFC 9525).
+    Return whether a certificate is valid for a host name or IP address (RFC 9525).
 
-    As in Go, names in it that no host can have make the others worth no less: many a
-    certificate has ``*.local``, or an address among the names.
+    As in Go, an invalid name in the certificate does not invalidate the others. Many
+    certificates contain ``*.local``, or list an IP address as a DNS name.
     """
     names = _alternative_names(certificate)
     if names is None:
@@ -99,7 +101,7 @@ def is_valid_for_host(certificate: x509.Certificate, host: str) -> bool:
 
 
 def certificate_hosts(certificate: x509.Certificate) -> list[str]:
-    """The host names and IP addresses of a certificate, in their order."""
+    """Return a certificate's DNS names and IP addresses, in their original order."""
     return [
         str(name.value)
         for name in _alternative_names(certificate) or ()

@@ -1,4 +1,4 @@
-"""Renders a ``twisted.web`` resource for requests that kvd's own listener has read."""
+"""Renders a ``twisted.web`` resource for requests parsed by kvd's own HTTP server."""
 
 # Twisted leaves its requests and Failure without annotations:
 # mypy: allow-untyped-calls
@@ -70,7 +70,7 @@ class Bridge:
 
 
 def _close(result: AnyResponse | Failure, request: Request) -> AnyResponse | Failure:
-    """Notify the request's observers, and release what the client sent."""
+    """Notify the request's observers, and release the request's path and headers."""
     if not request.finished:
         if isinstance(result, Failure):
             request.connectionLost(result)

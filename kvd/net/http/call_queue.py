@@ -1,4 +1,4 @@
-"""A queue of calls in front of a port that opens after them and closes before them."""
+"""Queues in-process requests until the member's HTTP port exists."""
 
 from __future__ import annotations
 
@@ -12,25 +12,26 @@ if TYPE_CHECKING:
 
 class CallQueue:
     """
-    Passes calls to the port of a member; keeps them while there is no port yet.
+    Passes in-process requests to a member's port, and queues them until it exists.
 
-    :param waiting_max: calls that wait for the port at one time; more are refused.
+    :param waiting_max: the maximum number of queued requests. Further ones are
+        rejected.
     """
 
     def __init__(self, *, waiting_max: int) -> None:
         self._waiting_max = waiting_max
-        self._waiting: dict[Call, None] = {}  # in the order in which they came
+        self._waiting: dict[Call, None] = {}  # used as an ordered set
         self._port: HttpPort | None = None
         self._closed = ""
 
     def connect(self, port: HttpPort) -> None:
-        """Pass the waiting calls, and all later ones, to this port."""
+        """Submit the queued calls, and all future ones, to this port."""
         self._port = port
         waiting, self._waiting = self._waiting, {}
         for call in waiting:
             if (
                 not call.is_finished()
-            ):  # the answer to an earlier one may have cancelled it
+            ):  # The response to an earlier call may have canceled this one.
                 port.submit(call)
 
     def close(self, reason: str = STOPPING) -> None:
@@ -45,7 +46,7 @@ class CallQueue:
             call.refuse(self._closed)
 
     def submit(self, call: Call) -> None:
-        """Begin the call now or later, or refuse it."""
+        """Pass the call to the port, queue it, or reject it if closed or full."""
         if self._closed:
             call.refuse(self._closed)
         elif self._port is not None:
@@ -57,5 +58,5 @@ class CallQueue:
             call.wait(self)
 
     def call_ended(self, call: Call) -> None:
-        """See ``HttpPort.call_ended``."""
+        """Remove a finished call from the queue."""
         self._waiting.pop(call, None)

@@ -1,9 +1,12 @@
 """
-Calls: requests without a connection of our own, from a client in the same process or
-through another web server. A port routes and answers them as it does all others.
+HTTP requests that do not arrive on one of the port's HTTP/1 connections.
+
+Such a request is a *call*. It comes from an in-process client, a ``twisted.web`` site
+that embeds kvd, or an HTTP/2 stream. The port routes and serves it like any other
+request.
 """
 
-# Twisted leaves Failure without annotations:
+# Twisted's Failure has no type annotations.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations
@@ -68,42 +71,43 @@ class CallRequest:
 
 class ResponseSink(Protocol):
     """
-    Takes the answer to a call: a whole response, or a head, the pieces of its body and
-    their end, or a refusal.
+    Receives the response to a :class:`Call`.
 
-    :param cors: CORS headers, which belong to the head.
+    It gets either a complete response, or headers followed by body chunks and
+    :meth:`finish`, or a rejection. The ``cors`` arguments are encoded CORS headers to
+    add to the response headers.
     """
 
     def write_response(self, response: Response, cors: bytes) -> None:
-        """Take a whole response; nothing follows."""
+        """Write a complete response. No other method is called afterward."""
 
     def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:
-        """Take the head of a response whose body follows at any time."""
+        """Write the status and headers of a streamed response."""
 
     def write_chunk(self, chunk: bytes) -> None:
-        """Take the next piece of the body."""
+        """Write the next chunk of a streamed response body."""
 
     def finish(self) -> None:
-        """Take the end of the body."""
+        """Complete a streamed response."""
 
     def refuse(self, reason: str) -> None:
-        """Take a refusal: no handler has seen the request, nor will."""
+        """Report that the request was rejected before it reached any handler."""
 
     def abort(self) -> None:
-        """Give up a response that stays incomplete, or that never comes."""
+        """Abort a response that is incomplete or will never be sent."""
 
 
 class Call:
     """
-    One request without a connection, on its way through a port; the outlet of its answer.
+    The state of one HTTP request that has no HTTP/1 connection of its own.
 
-    ::
+    The call is also the ``BodySink`` of its response, if that is streamed. ::
 
-        waiting -> under way -> streaming -> over
-           |           |                      ^
-           +-----------+----------------------+  answered, refused, aborted or cancelled
+        waiting -> in flight -> streaming -> finished
+           |           |                        ^
+           +-----------+------------------------+  served, rejected, aborted or canceled
 
-    :ivar blocked: the sink takes no more pieces for the moment.
+    :ivar blocked: true while the response sink cannot accept more chunks.
     """
 
     _log = Logger()
@@ -120,49 +124,49 @@ class Call:
         self._finished = False
         self.blocked = False
 
-    # -- the client's side ----------------------------------------------------------------
+    # -- Called by the client ----------------------------------------------------------
 
     @property
     def address(self) -> str:
-        """The address of the client's host; empty where it has none."""
+        """The client's IP address, or "" if it has none."""
         return self._request.client.address
 
     @property
     def has_started(self) -> bool:
-        """True if a port has begun to answer the request."""
+        """Whether a port has started to serve the request."""
         return self._server is not None
 
     def starts_with(self, starts: tuple[bytes, ...]) -> bool:
-        """True if the request line would have one of these beginnings."""
+        """Return whether the request line would start with one of these prefixes."""
         request = self._request
         return (b"%b %b " % (request.method, request.target)).startswith(starts)
 
     @property
     def is_idle(self) -> bool:
-        """True if the answer waits for an event, as that of a watch or a lock."""
+        """Whether the response is waiting for an event, as for a watch or a lock."""
         if self._stream is not None:
             return self._stream.is_idle
         return self._parsed_request is not None and self._parsed_request.is_open_ended
 
     def resume(self) -> None:
-        """Go on with the body: the sink takes pieces again."""
+        """Resume the streamed body, because the sink accepts chunks again."""
         self.blocked = False
         if self._stream is not None:
             self._stream.resume()
 
     def cancel(self) -> None:
-        """End the call because its client has gone; the sink gets nothing more."""
+        """Cancel the call because its client has left. The sink gets nothing more."""
         if not self._finished:
             self._end()
 
-    # -- the side of the port, and of the queue before there is one -----------------------
+    # -- Called by the port and the call queue -----------------------------------------
 
     def wait(self, owner: CallQueue | HttpPort) -> None:
-        """Belong to this queue or port until the call is over."""
+        """Set the queue or port to notify when the call finishes."""
         self._owner = owner
 
     def begin(self, server: HttpPort) -> None:
-        """Route the request and answer it; the port is open."""
+        """Route the request and run its handler. The port must be serving."""
         if self._finished:
             return
         self._server = server
@@ -190,13 +194,18 @@ class Call:
             self._on_write_failure(Failure())
 
     def refuse(self, reason: str) -> None:
-        """End a call that has not begun."""
+        """Reject a call that has not started."""
         if not self._finished:
             self._end()
             self._sink.refuse(reason)
 
     def drain(self) -> None:
-        """Refuse the call if it has not begun; end a stream; let other answers finish."""
+        """
+        Wind down the call for a graceful shutdown.
+
+        A call that has not started is rejected. Streams and open-ended requests are
+        ended, and other requests may complete.
+        """
         if self._server is None:
             self.refuse(STOPPING)
         elif self._stream is not None:
@@ -206,15 +215,15 @@ class Call:
             if response is not None:
                 response.cancel()
 
-    # -- the outlet of a stream -----------------------------------------------------------
+    # -- BodySink methods for a streamed response --------------------------------------
 
     def send(self, chunk: bytes) -> None:
-        """See ``Outlet.send``."""
+        """Send one chunk of the response body to the sink."""
         if not self._finished:
             self._sink.write_chunk(chunk)
 
     def end(self, last: bytes = b"") -> None:
-        """See ``Outlet.end``."""
+        """Send an optional last chunk, and complete the response."""
         if self._finished:
             return
         if last:
@@ -224,15 +233,19 @@ class Call:
         self._sink.finish()
 
     def abort(self) -> None:
-        """See ``Outlet.abort``; also of a call that takes too long while a port drains."""
+        """Abort the response. The port also calls this when its drain times out."""
         if not self._finished:
             self._end()
             self._sink.abort()
 
-    # -- inside ---------------------------------------------------------------------------
+    # -- Internals ---------------------------------------------------------------------
 
     def _parse_and_route(self, server: HttpPort) -> tuple[Handler, Request]:
-        """:raises Refusal: this is no request."""
+        """
+        Parse and route the request, and read its body if the route takes one.
+
+        :raises RequestRejected: the request is malformed.
+        """
         call = self._request
         line, block = _parse_head(server, call)
         if call.web_request is None:
@@ -271,7 +284,7 @@ class Call:
             stream.finish()
 
     def is_finished(self) -> bool:
-        """True if the sink gets nothing any more; the call may end while it is written to."""
+        """Return whether the call has finished. Any write to the sink can finish it."""
         return self._finished
 
     def _on_handler_failure(self, failure: Failure) -> None:
@@ -281,11 +294,11 @@ class Call:
         self._write(INTERNAL_ERROR)
 
     def _on_write_failure(self, failure: Failure) -> None:
-        """Abort the call after a bug of ours, or of the sink while it was written to."""
+        """Abort the call after an unexpected error while writing the response."""
         self._log.failure("internal error after sending a response", failure)
         if not self._finished:
             self._end()
-        self._sink.abort()  # also where a response was begun, but not finished
+        self._sink.abort()  # even if the call finished partway through its response
 
     def _end(self) -> None:
         self._finished = True
@@ -300,7 +313,7 @@ class Call:
 
 
 def body_bytes_max(server: HttpPort, request: CallRequest) -> int:
-    """Bytes of a body that a request's route takes (0: none); its own is not read."""
+    """Return the body size limit of a request's route, or 0 if it takes no body."""
     try:
         return server.route(*_parse_head(server, request))[2]
     except RequestRejected:
@@ -308,7 +321,7 @@ def body_bytes_max(server: HttpPort, request: CallRequest) -> int:
 
 
 def header_lines(headers: bytes) -> list[tuple[bytes, bytes]]:
-    """Split the headers of a response into names and values."""
+    """Split encoded response headers into (name, value) pairs."""
     lines = (line.partition(b": ") for line in headers.split(b"\r\n") if line)
     return [(name, value) for name, _, value in lines]
 
@@ -316,7 +329,11 @@ def header_lines(headers: bytes) -> list[tuple[bytes, bytes]]:
 def _parse_head(
     server: HttpPort, request: CallRequest
 ) -> tuple[RequestLine, HeaderBlock]:
-    """:raises Refusal: this is no request."""
+    """
+    Parse a call's request line and headers by the HTTP/1 rules.
+
+    :raises RequestRejected: the request is malformed.
+    """
     line = parse_request_line(
         b"%b %b HTTP/1.%d" % (request.method, request.target, not request.is_http10),
         first=False,
@@ -326,7 +343,11 @@ def _parse_head(
 
 
 def _parse_header_block(blocks: HeaderBlockCache, request: CallRequest) -> HeaderBlock:
-    """:raises Refusal: for header fields that HTTP/1 would not take either."""
+    """
+    Validate a call's header fields by the HTTP/1 rules.
+
+    :raises RequestRejected: a header field is invalid.
+    """
     data = b"\r\n".join([b"%b: %b" % field for field in request.fields])
     if not request.is_http10:
         known = blocks.known.get(data) or blocks.lookup_ignoring_credentials(data)
@@ -336,7 +357,7 @@ def _parse_header_block(blocks: HeaderBlockCache, request: CallRequest) -> Heade
 
 
 def _rejection_response(rejection: RequestRejected) -> Response:
-    """Make the response that :func:`kvd.net.http.response_framing.encode_rejection` writes."""
+    """Build the error response that an HTTP/1 connection sends for a rejection."""
     status = int(rejection.status.partition(" ")[0])
     body = rejection.body.encode("ascii")
     return Response(status, PLAIN_TEXT, body, last=True, cors=False)

@@ -1,10 +1,10 @@
 """
-An HTTP connection, between a transport and the handlers of a port.
+An HTTP/1 server connection, between a transport and the handlers of a port.
 
-A request is read completely, then answered, then the next one is read: answers keep
-the order of requests, and what one request wrote the next one reads. Bytes that come
-meanwhile wait unread; when there are many, the transport is paused. When the client
-does not take its answers, nothing more is begun for it until it does.
+Each request is read completely and served before the next one is parsed. Responses
+therefore stay in order, and a pipelined read sees the preceding write. Data that
+arrives meanwhile is buffered, and the transport is paused if there is too much. No new
+request starts while the client is not reading its responses.
 """
 
 from __future__ import annotations
@@ -51,16 +51,18 @@ if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
 
 _log: Final = Logger(__name__)
-_READ_AHEAD_MAX: Final = 16 << 10  # unread bytes beyond which the transport is paused
-# Approximate memory that the transport holds for a client that reads nothing.
+_READ_AHEAD_MAX: Final = 16 << 10  # pause the transport beyond this many unparsed bytes
+# Approximate memory that the transport holds for a client that is not reading.
 _UNSENT_BYTES: Final = 64 << 10
 _SERVICE_UNAVAILABLE = "503 Service Unavailable"
 
 
 class Connection:
     """
-    One client's connection: reads requests, writes answers in their order. Also the
-    outlet of streams, and the producer of its transport.
+    An HTTP/1 connection that reads requests and writes their responses in order.
+
+    It is also the ``BodySink`` of streamed responses, and its transport's push
+    producer.
     """
 
     _transport: Transport
@@ -73,22 +75,22 @@ class Connection:
         self._client = client
         self._parser = RequestParser(port)
         self._is_processing = False
-        self._paused = False  # the transport does not read
-        self.blocked = False  # the client does not read
-        self._yielded = False  # more is to be done in a later turn
-        self._closing = False  # nothing is read any more
-        self._close_after_response = False  # the present answer is the last
-        self._linger = False  # after the last answer, let the client finish talking
-        self._awaits_body = False  # a head was read, and its body is awaited
-        self._is_large = False  # the request needs memory that others may wait for
-        self._input_ended = False  # the client will send no more
-        self.served = 0  # answers completed
-        self._chunked = False  # the stream's pieces are sent as chunks
-        self._request: Request | None = None  # being answered
+        self._paused = False  # reading from the transport is paused
+        self.blocked = False  # the client is not reading its responses
+        self._yielded = False  # pipelined requests wait for a later reactor iteration
+        self._closing = False  # further input is ignored
+        self._close_after_response = False
+        self._linger = False  # half-close first, so the client can finish sending
+        self._awaits_body = False  # the headers are parsed, but the body is incomplete
+        self._is_large = False  # the request counts against the large-request budget
+        self._input_ended = False  # the client has half-closed the connection
+        self.served = 0  # number of completed responses
+        self._chunked = False  # the streamed response uses chunked encoding
+        self._request: Request | None = None  # the request being served
         self._pending_response: Deferred[AnyResponse] | PendingResponse | None = None
         self._stream: BodyProducer | None = None
 
-    # -- the transport's side -----------------------------------------------------------
+    # -- Called by the transport -------------------------------------------------------
 
     def makeConnection(self, transport: ITransport) -> None:
         self._transport = cast(Transport, transport)
@@ -111,7 +113,7 @@ class Connection:
 
     def dataReceived(self, data: bytes) -> None:
         if self._closing:
-            return  # the client sends on while we close
+            return  # Discard data that arrives while the connection is closing.
         self._parser.feed(data)
         if self._can_start_request():
             self._process_requests()
@@ -128,15 +130,15 @@ class Connection:
         self._port.connection_closed(self)
 
     def readConnectionLost(self) -> None:
-        """Note that the client sends no more; it may still listen."""
+        """Handle a half-close: the client sends no more, but may still be reading."""
         if self._closing:
             self._transport.loseConnection()
             return
         self._input_ended = True
         serves_half_closed = self._port.serves_half_closed
         if self._stream is not None and (serves_half_closed or self._stream.is_idle):
-            # A client that listens on looks like one that is gone, and a watch may
-            # take for ever: end it, as etcd does.
+            # A half-closed client is indistinguishable from a disconnected one, and a
+            # watch could run forever. End the stream, as etcd does.
             self._close_after_response = True
             self._stream.finish()
         elif not serves_half_closed:
@@ -164,23 +166,23 @@ class Connection:
 
     def stopProducing(self) -> None: ...
 
-    # -- the site's side ----------------------------------------------------------------
+    # -- Called by the port ------------------------------------------------------------
 
     def resume(self) -> None:
-        """Begin the next request, once the port is open or a turn has passed."""
+        """Process buffered requests, once the port is serving or after yielding."""
         self._yielded = False
         if self._can_start_request():
             self._process_requests()
 
     def time_out(self) -> None:
-        """Refuse a request that comes too late, or cut off a close that takes too long."""
+        """Respond with 408 to an overdue request, or abort a close that is too slow."""
         if self._closing:
             self._transport.abortConnection()
         else:
             self._reject(RequestRejected("408 Request Timeout"))
 
     def drain(self) -> None:
-        """Answer the request under way, end a stream, then close."""
+        """Close gracefully: complete the request in flight, but end a watch early."""
         self._close_after_response = True
         if self._stream is not None:
             self._stream.finish()
@@ -190,19 +192,21 @@ class Connection:
             self._cancel()
 
     def abort(self) -> None:
-        """Close at once; what is unsent is lost, and no answer is awaited any more."""
+        """
+        Close immediately, discarding unsent data and canceling a pending response.
+        """
         self._closing = True
         self._cancel()
         self._transport.abortConnection()
 
     @property
     def address(self) -> str:
-        """The address of the client's host; empty where it has none."""
+        """The client's IP address, or "" if it has none."""
         return self._client.address
 
     @property
     def is_serving(self) -> bool:
-        """See ``PortConnection.is_serving``."""
+        """Whether a request is being served, excluding ones that wait for an event."""
         if self._request is None:
             return False
         if self._stream is None:
@@ -211,7 +215,7 @@ class Connection:
 
     @property
     def is_idle(self) -> bool:
-        """See ``PortConnection.is_idle``."""
+        """Whether there is no request, or only one that is waiting for an event."""
         parser = self._parser
         if self._request is None:
             return not (parser.in_body or parser.unread)
@@ -219,11 +223,11 @@ class Connection:
 
     @property
     def held_bytes(self) -> int:
-        """Memory held for a client that takes nothing, about."""
+        """The approximate memory held for this client if it is not reading."""
         stream = self._stream
         return _UNSENT_BYTES + (0 if stream is None else stream.held_bytes)
 
-    # -- reading ------------------------------------------------------------------------
+    # -- Reading requests --------------------------------------------------------------
 
     def _can_start_request(self) -> bool:
         if self._request is not None or self._is_processing or self.blocked:
@@ -233,7 +237,9 @@ class Connection:
         return self._port.is_open or self._parser.starts_with(self._port.early)
 
     def _process_requests(self) -> None:
-        """Begin requests until one is incomplete, or not answered at once."""
+        """
+        Serve buffered requests until one is incomplete or responds asynchronously.
+        """
         self._is_processing = True
         parser = self._parser
         left = self._settings.pipelined_max
@@ -262,7 +268,7 @@ class Connection:
             self._wait_for_more()
 
     def _upgrade_to_http2(self, preface: Http2PrefaceError) -> None:
-        """Let another protocol go on: the client speaks HTTP/2."""
+        """Hand the transport to an HTTP/2 connection after its preface has arrived."""
         data = preface.read + self._parser.rest()
         successor = self._port.upgrade_to_http2(self, self._client)
         if successor is None:
@@ -295,7 +301,7 @@ class Connection:
         if parser.in_body:
             if not self._awaits_body:
                 self._awaits_body = True
-                # The head came in time; the body gets a time limit of its own.
+                # The headers arrived in time. The body gets its own timeout.
                 self._port.clear_timeout(self)
             if parser.continue_due:
                 parser.continue_due = False
@@ -310,7 +316,7 @@ class Connection:
             self._transport.resumeProducing()
 
     def _finish_input(self) -> None:
-        """Answer what is left of the input, which will not be completed, and close."""
+        """Respond to a request truncated by the end of input, if any, or else close."""
         try:
             parsed = self._parser.end()
         except RequestRejected as rejection:
@@ -335,7 +341,7 @@ class Connection:
             self._paused = True
             self._transport.pauseProducing()
 
-    # -- answering ----------------------------------------------------------------------
+    # -- Sending responses -------------------------------------------------------------
 
     def _start_request(self, handler: Handler, request: Request, unread: bool) -> None:
         self._request = request
@@ -366,7 +372,8 @@ class Connection:
         if isinstance(response, PendingResponse):
             self._pending_response = response
             response.listen(self._on_pending_response)
-        # Response is tested first: most answers are one, and the test for a Deferred is slow.
+        # Test for Response first: it is the common case, and isinstance() is slow for
+        # Deferred.
         elif isinstance(response, Response) or not isinstance(response, Deferred):
             self._send_response(request, response)
         else:
@@ -378,7 +385,7 @@ class Connection:
                 self._cancel()
 
     def _on_pending_response(self, response: AnyResponse) -> None:
-        """Answer as :meth:`_on_deferred_response`; others wait behind the one who calls."""
+        """Send a pending response without raising, since the caller serves others."""
         try:
             self._on_deferred_response(response)
         except Exception:  # noqa: BLE001 -- a bug of ours costs this connection alone
@@ -402,7 +409,7 @@ class Connection:
         self._on_deferred_response(INTERNAL_ERROR)
 
     def _on_write_failure(self, failure: Failure) -> None:
-        """Close after a bug of ours that showed behind an answer."""
+        """Abort the connection after an unexpected error while sending a response."""
         _log.failure("internal error after sending a response", failure)
         self.abort()
 
@@ -447,7 +454,7 @@ class Connection:
                 stream.finish()
 
     def _on_response_complete(self) -> None:
-        """Go on after a complete answer."""
+        """Close the connection or start the next request after a complete response."""
         self.served += 1
         self._request = None
         self._stream = None
@@ -459,26 +466,26 @@ class Connection:
             else:
                 self._buffer.flush()
 
-    # -- the outlet of a stream ---------------------------------------------------------
+    # -- BodySink methods for a streamed response --------------------------------------
 
     def send(self, data_chunk: bytes) -> None:
-        """See ``Outlet.send``."""
+        """Send one chunk of the response body."""
         self._buffer.put(chunk(data_chunk) if self._chunked else data_chunk)
         if not self._is_processing:
             self._buffer.flush()
 
     def end(self, last: bytes = b"") -> None:
-        """See ``Outlet.end``."""
+        """Send an optional last chunk, and complete the response."""
         if last:
             self._buffer.put(chunk(last) if self._chunked else last)
         if self._chunked:
             self._buffer.put(LAST_CHUNK)
         self._on_response_complete()
 
-    # -- writing and closing --------------------------------------------------------------
+    # -- Closing -----------------------------------------------------------------------
 
     def _reject(self, rejection: RequestRejected) -> None:
-        """Send a refusal, if it has a status, and close."""
+        """Send the rejection's error response, if it has a status, and close."""
         if rejection.status:
             self._buffer.put(encode_rejection(rejection.status, rejection.body))
             self._linger = True
@@ -505,5 +512,6 @@ class Connection:
             self._buffer.close()
 
 
-# A decorator, or Twisted's Protocol as a base, would keep the class from being native.
+# Using @implementer, or subclassing Twisted's Protocol, would keep mypyc from compiling
+# this as a native class.
 classImplements(Connection, IProtocol, IPushProducer, IHalfCloseableProtocol)

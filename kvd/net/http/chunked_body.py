@@ -1,4 +1,4 @@
-"""Decoder of chunked bodies, piece by piece, with a limit; errors in Go's words."""
+"""An incremental decoder for chunked request bodies, with Go's error messages."""
 
 from __future__ import annotations
 
@@ -6,25 +6,25 @@ import re
 
 from kvd.base.gocompat import strings
 
-_LINE_MAX = 4096  # a chunk's size and extensions
-_TRAILER_MAX = 64 << 10  # all trailers
+_LINE_MAX = 4096  # bytes in a chunk-size line, including extensions
+_TRAILER_MAX = 64 << 10  # bytes in all trailer fields together
 _HEX = re.compile(rb"[0-9a-fA-F]+")
-# A chunk's size line. The group leaves out blanks at the line's end, and extensions.
+# A chunk-size line. The group excludes trailing whitespace and chunk extensions.
 _SIZE_LINE = re.compile(rb"([0-9a-fA-F]{1,15}+)(?:;[^\n]{0,4000}+|[ \t\r]{0,4000}+)\n")
 TOO_LARGE = "http: POST too large"
 
 
 class ChunkedBody:
     """
-    Decodes a chunked body from bytes as they arrive.
+    Decodes a chunked body incrementally, as its bytes arrive.
 
-    :ivar data: the content so far.
-    :ivar complete: the end of the body was seen.
-    :ivar problem: reason why it cannot be read on, empty while it can.
+    The decoder passes through these states::
 
-    States: the size line, the data and its line end, the trailers::
+        size -> data -> CRLF -> size ... size 0 -> trailers -> complete
 
-        size -> data -> line end -> size ... size 0 -> trailers -> complete
+    :ivar data: the content decoded so far.
+    :ivar complete: true once the end of the body has been read.
+    :ivar problem: the error message if decoding failed, otherwise "".
     """
 
     _SIZE = -1
@@ -34,16 +34,18 @@ class ChunkedBody:
         self.data = bytearray()
         self.complete = False
         self.problem = ""
-        # Bytes left of this chunk with its line end; if negative, a state such as _SIZE.
+        # Bytes remaining in this chunk, including its CRLF. A negative value is one of
+        # the states _SIZE and _TRAILERS.
         self._left = self._SIZE
         self._pending = bytearray()
         self._trailer_bytes = 0
 
     def feed(self, data: bytes, *, limit: int) -> bytes:
         """
-        Take what belongs to the body; what is left belongs to the next request.
+        Decode more of the body, and return any bytes that follow its end.
 
-        :param limit: bytes of content; more is :data:`TOO_LARGE`.
+        :param limit: the maximum content size in bytes. Exceeding it sets ``problem``
+            to :data:`TOO_LARGE`.
         """
         pending = self._pending
         pending += data
@@ -62,7 +64,7 @@ class ChunkedBody:
         return rest
 
     def _read_complete_chunks(self) -> None:
-        """Take as many as have come; a body may be nothing but chunks of one byte."""
+        """Decode all complete chunks in one loop, which keeps one-byte chunks cheap."""
         pending, data = self._pending, self.data
         at = 0
         while line := _SIZE_LINE.match(pending, at):
@@ -115,7 +117,7 @@ class ChunkedBody:
         return True
 
     def _start_chunk(self, line: bytes) -> None:
-        # Go trims blanks at the end of the line, then cuts off the extensions.
+        # Go trims trailing whitespace first, and then removes the chunk extensions.
         size = line.rstrip(b" \t\n\r").partition(b";")[0]
         if size and not _HEX.fullmatch(size):
             self.problem = "invalid byte in chunk length"

@@ -25,17 +25,17 @@ INTERNAL_ERROR = Response(500, _CLOSE, b"", last=True)
 
 
 def plain_error(status: int, text: str, extra: bytes = b"") -> Response:
-    """An error as Go's ``http.Error`` writes it; ``extra`` headers come last."""
+    """Build an error response like Go's ``http.Error``, with ``extra`` headers last."""
     return Response(status, _PLAIN + extra, f"{text}\n".encode())
 
 
 def plain_text(status: int, text: str) -> Response:
-    """Text that browsers must not take for another type."""
+    """Build a plain-text response that disables content sniffing in browsers."""
     return Response(status, _PLAIN, text.encode())
 
 
 def method_not_allowed(allowed: Sequence[str]) -> Response:
-    """405 with the allowed methods in the order given."""
+    """Build a 405 response that lists the allowed methods in the given order."""
     return Response(
         405,
         b"Allow: %b\r\n%b" % (",".join(allowed).encode("ascii"), _PLAIN),
@@ -44,17 +44,27 @@ def method_not_allowed(allowed: Sequence[str]) -> Response:
 
 
 def sniffed_text(body: bytes) -> Response:
-    """Text for which etcd sets no type, so that Go finds it out and adds it late."""
+    """
+    Build a text response with ``Content-Type`` after ``Content-Length``.
+
+    Go uses this header order when etcd sets no type and Go has to detect it.
+    """
     return Response(200, b"", body, late=PLAIN_TEXT)
 
 
 def message(status: int, text: str, extra: bytes = b"") -> Response:
-    """``{"message": ...}``: an error of the APIs beside keys."""
+    """
+    Build a ``{"message": ...}`` error, as the v2 APIs other than ``/v2/keys`` use.
+    """
     return Response(status, JSON + extra, message_json(text))
 
 
 def moved_permanently(method: str, redirect: Redirect) -> Response:
-    """301 to a clean path; only GET gets a body, HEAD not even its length."""
+    """
+    Build a 301 redirect to a normalized path.
+
+    As in Go, only a GET gets a body, and a HEAD gets no ``Content-Length``.
+    """
     location = b"Location: %b\r\n" % redirect.location
     if method not in {"GET", "HEAD"}:
         return Response(301, location, b"")
@@ -65,7 +75,11 @@ def moved_permanently(method: str, redirect: Redirect) -> Response:
 
 
 def misdirected(host: bytes) -> Response:
-    """421 for a host not in ``host-whitelist`` (DNS rebinding, CVE-2018-5702)."""
+    """
+    Build the 421 response for a host that is not in ``host-whitelist``.
+
+    This protects against DNS rebinding (CVE-2018-5702).
+    """
     shown = host.decode("utf-8", "backslashreplace")
     return plain_error(
         421,

@@ -1,4 +1,4 @@
-"""Requests and answers as handlers see them, without a transport."""
+"""The request and response types that HTTP handlers use, independent of transport."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from kvd.net.http.headers import HeaderBlock
 
 class Client:
     """
-    The other end of a connection: its address, and the names in its certificate.
+    The identity of an HTTP client: its address and the names in its certificate.
 
-    :ivar address: address of its host; empty where it has none.
-    :ivar names: the names that its certificate was verified for, in the order of the
-        chains; none without TLS.
-    :ivar authenticated: the credentials last accepted on this connection, and their user.
+    :ivar address: the client's IP address, or "" if it has none.
+    :ivar names: the common names of its verified certificate chains. Empty without TLS.
+    :ivar authenticated: the credentials last accepted on this connection, and their
+        user.
     """
 
     def __init__(self, address: str = "", names: tuple[str, ...] = ()) -> None:
@@ -83,14 +83,17 @@ class Request:
 
 class Response(ValueClass):
     """
-    A complete response.
+    A complete HTTP response.
 
-    :ivar headers: the application's own, each ``Name: value`` with its line end, in
-        the order of their names; framing, date and CORS are the channel's.
-    :ivar framed: False where etcd sends no length, or ``headers`` have it already.
-    :ivar last: close the connection afterwards; ``headers`` say so already.
-    :ivar late: headers that Go adds itself, behind the length.
-    :ivar cors: False where etcd answers before it looks at origins.
+    :ivar headers: the handler's headers as CRLF-terminated ``Name: value`` lines,
+        sorted by name. The connection adds framing, ``Date`` and CORS headers.
+    :ivar framed: false to add no ``Content-Length``, because etcd sends none or
+        ``headers`` already has one.
+    :ivar last: true to close the connection afterward. ``headers`` must already
+        announce this.
+    :ivar late: headers to send after ``Content-Length``, where Go adds its own.
+    :ivar cors: false to omit CORS headers, where etcd responds before checking the
+        origin.
     """
 
     __slots__ = ("status", "headers", "body", "framed", "last", "late", "cors")
@@ -115,52 +118,56 @@ class Response(ValueClass):
 
 
 class BodySink(Protocol):
-    """The open end of an answer whose body is sent piece by piece."""
+    """The destination to which a streamed response writes its body chunks."""
 
     @property
     def blocked(self) -> bool:
-        """True if the client does not take what it was sent."""
+        """Whether the client has stopped reading, so that the producer should pause."""
 
     def send(self, chunk: bytes) -> None:
-        """Send one more piece at once."""
+        """Send one chunk of the body immediately."""
 
     def end(self, last: bytes = b"") -> None:
-        """Send a last piece, and end the body."""
+        """Send an optional last chunk, and complete the body."""
 
     def abort(self) -> None:
-        """Close the connection; the body stays incomplete."""
+        """Abort the response, leaving its body incomplete."""
 
 
 class BodyProducer(Protocol):
-    """The source of a body that is sent piece by piece: a watch, a long listing."""
+    """Produces the body of a streamed response, such as a watch or a large listing."""
 
     @property
     def is_idle(self) -> bool:
-        """True if the stream waits for an event, as a watch does between two."""
+        """
+        Whether the producer is waiting for an event, like a watch with no changes.
+        """
 
     @property
     def held_bytes(self) -> int:
-        """Memory held for a client that does not read, without the transport's."""
+        """Memory held for a client that is not reading, excluding transport buffers."""
 
     def resume(self) -> None:
-        """Send again: the client takes data, the outlet is not blocked any more."""
+        """Resume sending, because the client is reading again."""
 
     def stop(self) -> None:
-        """Stop and send nothing more: the client is gone."""
+        """Stop producing, because the client has disconnected."""
 
     def finish(self) -> None:
-        """End the body now, cleanly: the server is stopping."""
+        """End the body cleanly now, because the server is stopping."""
 
 
 class StreamedResponse(NamedTuple):
     """
-    A response whose head leaves now and whose body comes piece by piece.
+    A response whose headers are sent immediately and whose body follows in chunks.
 
-    :ivar length: bytes that the body will have, as in ``headers`` (0 where the method
-        or the status allows none); None: it is sent in chunks.
-    :ivar phrase: reason phrase of an answer that another server gave. ``headers`` are then
-        complete but for CORS and the framing.
-    :ivar cors: False for what no other site may read, whatever ``cors`` says.
+    :ivar begin: starts the body's producer, given the sink to write to.
+    :ivar length: the body size declared in ``headers``, or 0 if the method or status
+        allows no body. None selects chunked encoding.
+    :ivar phrase: the reason phrase of a response relayed from another server. If it is
+        set, only CORS and framing headers are added to ``headers``.
+    :ivar cors: false if no other origin may read the response, regardless of the
+        ``cors`` option.
     """
 
     status: int
@@ -174,7 +181,7 @@ class StreamedResponse(NamedTuple):
 AnyResponse: TypeAlias = Response | StreamedResponse
 
 ResponseObserver: TypeAlias = Callable[[Request, AnyResponse | None], None]
-"""Is told of the answer to a request; None: its client has left."""
+"""Called with a request and its response, or with None if the client disconnected."""
 
 
 class PendingResponse:
@@ -191,19 +198,25 @@ class PendingResponse:
         self._on_cancel = on_cancel
         self._listener: Callable[[AnyResponse], None] | None = None
         self._observer: ResponseObserver | None = None
-        self._request: Request | None = None  # there is one with an observer
+        self._request: Request | None = None  # set together with the observer
 
     def observe(self, observer: ResponseObserver, request: Request) -> None:
-        """Tell an observer of the answer to this request, before the listener gets it."""
+        """
+        Register an observer, which receives the response before the listener does.
+        """
         self._observer = observer
         self._request = request
 
     def listen(self, listener: Callable[[AnyResponse], None]) -> None:
-        """Set the listener, in the turn in which this was made; it must not raise."""
+        """
+        Set the listener, which must not raise.
+
+        Call this in the reactor iteration that created the pending response.
+        """
         self._listener = listener
 
     def deliver(self, response: AnyResponse) -> None:
-        """Give the answer, unless it was cancelled."""
+        """Pass the response to the observer and the listener, unless canceled."""
         listener, self._listener = self._listener, None
         if listener is not None:
             if self._request is not None and self._observer is not None:
@@ -211,7 +224,7 @@ class PendingResponse:
             listener(response)
 
     def cancel(self) -> None:
-        """Listen no more."""
+        """Stop waiting for the response, and notify its producer and the observer."""
         if self._listener is not None:
             self._listener = None
             self._on_cancel()
@@ -219,14 +232,14 @@ class PendingResponse:
                 self._observer(self._request, None)
 
     def deferred(self) -> Deferred[AnyResponse]:
-        """Make a Deferred that fires with the answer."""
+        """Return a Deferred that fires with the response."""
         response: Deferred[AnyResponse] = Deferred(lambda _: self.cancel())
         self.listen(response.callback)
         return response
 
 
 RouteResult: TypeAlias = AnyResponse | Deferred[Response] | Deferred[AnyResponse]
-"""The result of most routes: an answer at once, or in a later turn."""
+"""What most routes return: a response, or a Deferred that fires with one."""
 
 Handler: TypeAlias = Callable[
     [Request], AnyResponse | Deferred[AnyResponse] | PendingResponse
@@ -236,5 +249,5 @@ Handler: TypeAlias = Callable[
 def as_chainable(
     response: AnyResponse | Deferred[AnyResponse] | PendingResponse,
 ) -> AnyResponse | Deferred[AnyResponse]:
-    """Convert a pending answer to a Deferred, to which callbacks can be added."""
+    """Convert a pending response to a Deferred. Return other values unchanged."""
     return response.deferred() if isinstance(response, PendingResponse) else response

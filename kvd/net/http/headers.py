@@ -1,8 +1,8 @@
 """
-Header fields of a request, parsed and checked by Go's rules.
+Parses and validates request headers by the rules of Go's ``net/http``.
 
-A header block is judged once and remembered by its bytes, because a client sends the same
-block again and again; this is what makes reading a head cheap (``docs/design/http.rst``).
+A client usually sends identical headers with every request. Each header block is
+therefore validated once and cached by its bytes (see ``docs/design/http.rst``).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from kvd.base.gocompat import strings
 from kvd.base.value_class import ValueClass
 
 HOST: Final = re.compile(rb"[A-Za-z0-9!$%&()*+,\-.:;='\[\]_~]*")
-"""The ``Host`` that a request of HTTP/1 may have; no other HTTP has such a rule."""
+"""Matches a valid HTTP/1 ``Host`` value. HTTP/2 has no such restriction."""
 
 _NOT_IN_VALUE = bytes((*range(0x09), *range(0x0A, 0x20), 0x7F))
 _DIGITS = re.compile(rb"[0-9]+")
@@ -23,18 +23,18 @@ _CREDENTIALS = b"authorization"
 _CREDENTIALS_LINE = re.compile(
     rb"(?:\A|(?<=\r\n))Authorization: ([!-~][ -~]*+)(?<! )(?:\r\n(?![ \t])|\Z)"
 )
-_TOKENS_MAX = 1000  # in all fields of one name
-_CACHE_ENTRIES_MAX = 1024  # number of header blocks in the cache
-_CACHED_BLOCK_BYTES_MAX = 2048  # of one block
+_TOKENS_MAX = 1000  # comma-separated tokens in all header fields with the same name
+_CACHE_ENTRIES_MAX = 1024
+_CACHED_BLOCK_BYTES_MAX = 2048
 # Maximum size of a header block that is cached without its ``Authorization`` line.
 _CREDENTIALS_BYTES_MAX = 16384
 
 
 class RequestRejected(Exception):
     """
-    Raised for bytes that are no HTTP request that can be served: answer so and close.
+    Raised for a malformed or unsupported request. The server responds and closes.
 
-    :ivar status: status and reason, which is also the body unless one is given.
+    :ivar status: the status code and reason phrase, which is also the default body.
     """
 
     def __init__(self, status: str, body: str = "") -> None:
@@ -44,7 +44,7 @@ class RequestRejected(Exception):
 
 
 class NotHttpError(RequestRejected):
-    """Raised for a first line that is not HTTP/1: close without an answer."""
+    """Raised if the first line is not HTTP/1. The server closes without responding."""
 
     def __init__(self) -> None:
         super().__init__("")
@@ -118,7 +118,7 @@ class HeaderBlock(ValueClass):
         return f"HeaderBlock(length={self.length}, {len(self.fields)} fields)"
 
     def get(self, name: bytes) -> bytes:
-        """The first value of a field, empty when there is none; lower-case name."""
+        """Return the first value of a header, given its lowercase name, or ``b""``."""
         for field_name, value in self.fields:
             if field_name == name:
                 return value
@@ -127,9 +127,9 @@ class HeaderBlock(ValueClass):
 
 class HeaderBlockCache:
     """
-    Parses header blocks, and remembers the usual ones.
+    Parses request header blocks, and caches the results by their bytes.
 
-    :ivar known: remembered blocks, all of HTTP/1.1 requests whose every line ends in CR LF.
+    :ivar known: the cache. It holds only HTTP/1.1 blocks whose lines all end in CRLF.
     """
 
     def __init__(self, *, count_max: int) -> None:
@@ -168,8 +168,9 @@ class HeaderBlockCache:
 
     def lookup_ignoring_credentials(self, block: bytes) -> HeaderBlock | None:
         """
-        Find a remembered block that differs in its ``Authorization`` line only; that
-        line is never remembered.
+        Look up a header block that is cached apart from its ``Authorization`` line.
+
+        Credentials are never stored in the cache, which all connections share.
         """
         if len(block) > _CACHED_BLOCK_BYTES_MAX:
             return None
@@ -184,7 +185,7 @@ class HeaderBlockCache:
 
 
 def _without_credentials(block: bytes) -> tuple[bytes, bytes]:
-    """The block without its usual ``Authorization`` line, and the line's value."""
+    """Split a header block into its other lines and its ``Authorization`` value."""
     if len(block) > _CREDENTIALS_BYTES_MAX or b"Authorization: " not in block:
         return block, b""
     line = _CREDENTIALS_LINE.search(block)
@@ -209,7 +210,7 @@ def _split_fields(block: bytes, count_max: int) -> list[tuple[bytes, bytes]]:
             raise RequestRejected(BAD_REQUEST)
     fields = []
     for lines in unfolded:
-        # What continues a line is joined to it with a space, as RFC 9112 5.2 wants it.
+        # Replace obsolete line folding with a space (RFC 9112 5.2).
         line = b" ".join(filter(None, (part.strip(b" \t") for part in lines)))
         name, colon, value = line.partition(b":")
         if not colon:
@@ -285,7 +286,7 @@ def _parse_tokens(values: list[bytes]) -> set[bytes]:
 
 
 def _parse_form_type(content_type: bytes) -> tuple[bool, str]:
-    """True if PUT and POST read their body as a form; and why they cannot."""
+    """Return whether a ``Content-Type`` denotes a form, and its parse error if any."""
     if not content_type:
         return False, ""
     try:

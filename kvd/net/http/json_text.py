@@ -1,4 +1,4 @@
-"""JSON text as Go writes it, whole and in pieces."""
+"""Encodes JSON text exactly as Go does, either at once or in chunks."""
 
 from __future__ import annotations
 
@@ -12,12 +12,13 @@ from kvd.net.http.slices import SLICE_BYTES
 
 _incremental_decoder = getincrementaldecoder("utf-8")
 _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 -- naive on purpose: printed with Z
-# Bytes that are escaped at one time. Each may become six, and the last piece stays in memory for a
-# client that does not read.
+# Bytes to escape per chunk. Each byte can expand to six, and the last chunk stays in
+# memory while a client is not reading.
 _ESCAPED_BYTES = 8 << 10
-# Maximum number of short texts in one piece; so many take as long as one long text.
+# Maximum number of short strings per chunk. They take as long to process as one long
+# string.
 _CHUNK_TEXTS_MAX = 256
-# Characters that Go escapes beyond what JSON needs.
+# Characters that Go escapes although JSON does not require it.
 _ESCAPES = {
     "<": "\\u003c",
     ">": "\\u003e",
@@ -29,9 +30,10 @@ _ESCAPES = {
 
 def quoted(text: str) -> str:
     """
-    A JSON string with its quotes.
+    Return a string as a quoted JSON literal.
 
-    Surrogates, which stand for bytes that are no UTF-8, are left for :func:`encode`.
+    Surrogates, which represent bytes that are not valid UTF-8, are left for
+    :func:`encode` to replace.
     """
     if (
         '"' not in text
@@ -39,16 +41,18 @@ def quoted(text: str) -> str:
         and "<" not in text
         and ">" not in text
         and "&" not in text
-        and text.isprintable()  # neither a control character nor one of _ESCAPES
+        and text.isprintable()  # excludes control characters, U+2028 and U+2029
     ):
         return f'"{text}"'
     out = _plain_quote(text)
     if len(text) > SLICE_BYTES:
-        # In pieces: one wide character makes Python store a whole string, escapes too, as wide.
+        # Escape in chunks, because a single wide character makes Python store the
+        # entire string, including its escapes, with wide characters.
         return f'"{"".join(escape_in_chunks(text))}"'
     if "\b" in text or "\f" in text:
-        # Go has no short escapes for these two. An escaped backslash before a letter
-        # looks like one, so NUL, of which none is left, stands in for it meanwhile.
+        # Go has no short escapes for backspace and form feed. An escaped backslash
+        # followed by "b" or "f" looks like one, so it is temporarily replaced with NUL,
+        # which can no longer occur in the text.
         out = out.replace("\\\\", "\0")
         out = out.replace("\\b", "\\u0008").replace("\\f", "\\u000c")
         out = out.replace("\0", "\\\\")
@@ -62,22 +66,22 @@ def encode(document: str) -> bytes:
     try:
         return document.encode()
     except UnicodeEncodeError:
-        # No control character is left in the document, so NUL can stand in for "?"
-        # while the codec marks all surrogates with one, at its own speed.
+        # Let the codec replace all surrogates with "?", which is fast. NUL cannot occur
+        # in the document, so it temporarily stands in for real question marks.
         marked = document.replace("?", "\0").encode("utf-8", "replace")
         return marked.replace(b"?", b"\\ufffd").replace(b"\0", b"?")
 
 
 def message_json(message: str) -> bytes:
-    """The JSON of an error of the APIs beside keys; it has no line end."""
+    """Encode a ``{"message": ...}`` error body, without a trailing newline."""
     return encode(f'{{"message":{quoted(message)}}}')
 
 
 def rfc3339_nano(time_ns: int, *, offset_seconds: int = 0) -> str:
     """
-    A time with up to nine digits of fraction, without zeros at its end.
+    Format a timestamp like Go's ``time.RFC3339Nano``, without trailing zeros.
 
-    :param offset_seconds: offset of its time zone, east of UTC; whole minutes of it are shown.
+    :param offset_seconds: the time zone's offset east of UTC, shown in whole minutes.
     """
     seconds, nanos = divmod(time_ns, 1_000_000_000)
     moment = _EPOCH + timedelta(seconds=seconds + offset_seconds)
@@ -90,7 +94,11 @@ def rfc3339_nano(time_ns: int, *, offset_seconds: int = 0) -> str:
 
 
 def join_into_chunks(texts: Iterable[str]) -> Iterator[bytes]:
-    """Join texts to pieces of about ``SLICE_BYTES``; an empty one ends a piece."""
+    """
+    Join strings into encoded chunks of about ``SLICE_BYTES``.
+
+    An empty string ends the current chunk early.
+    """
     joined: list[str] = []
     left = SLICE_BYTES
     for text in texts:
@@ -104,12 +112,12 @@ def join_into_chunks(texts: Iterable[str]) -> Iterator[bytes]:
 
 
 def escape_in_chunks(data: str | bytes | memoryview | Cause) -> Iterator[str]:
-    """Escape a text for a JSON string, in pieces and without the quotes."""
+    """Yield the JSON-escaped form of a string in chunks, without the quotes."""
     decode = _incremental_decoder("surrogateescape").decode
     for part in data if isinstance(data, tuple) else (data,):
         for at in range(0, len(part), _ESCAPED_BYTES):
             chunk = part[at : at + _ESCAPED_BYTES]
-            # A character may be cut into two; its beginning is kept for the next piece.
+            # The incremental decoder handles a character split across two chunks.
             text = chunk if isinstance(chunk, str) else decode(chunk)
             yield quoted(text)[1:-1]
     left = decode(b"", final=True)

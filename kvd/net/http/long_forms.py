@@ -1,4 +1,4 @@
-"""Parser of forms that are too long for one turn of the reactor: works in slices."""
+"""Parses large form bodies incrementally, so that they do not block the reactor."""
 
 from __future__ import annotations
 
@@ -13,25 +13,24 @@ from kvd.net.http.query import form_problem
 from kvd.net.http.slices import SLICE_BYTES, SliceQueue, run_in_slices
 
 LONG_BYTES: Final = 4 * SLICE_BYTES
-"""Maximum size of a form that is parsed at once; a longer one is parsed in steps."""
+"""Forms larger than this are parsed over several reactor iterations."""
 
 
 def read_long_form(slices: SliceQueue, request: Request) -> Deferred[Request]:
     """
-    Parse the form in the body of a request.
+    Parse a request's form body in time slices.
 
-    :returns: fires with the request, which then has the fields and no body any more, or
-        says what is wrong with it. Cancelling leaves off.
+    :returns: a Deferred that fires with the request, whose body has been replaced by
+        ``form`` or ``form_problem``. Canceling it stops the parsing.
     """
     return run_in_slices(slices, _parse_form(request))
 
 
 def _parse_form(request: Request) -> Generator[None, None, Request]:
     """
-    Parse a form as :func:`kvd.net.http.query.add_fields` does, about ``SLICE_BYTES`` in
-    a step.
+    Parse a form like ``query.add_fields``, yielding about every ``SLICE_BYTES``.
 
-    The body is let go as soon as it is read: it and what it says may be 10 MiB each.
+    The body is released after parsing, because it and its fields can each take 10 MiB.
     """
     data, request.body = request.body, b""
     problem = form_problem(data)
@@ -59,13 +58,18 @@ def _parse_form(request: Request) -> Generator[None, None, Request]:
 
 
 def _unescape_in_steps(data: bytes, at: int, end: int) -> Generator[None, None, bytes]:
-    """:raises BadEscapeError: as :func:`kvd.base.gocompat.strings.unescape_query`."""
+    """
+    Percent-decode ``data[at:end]``, yielding about every ``SLICE_BYTES``.
+
+    :raises BadEscapeError: an escape is malformed.
+    """
     parts = []
     while end - at > SLICE_BYTES:
         cut = at + SLICE_BYTES
         escape = data.find(b"%", cut - 2, cut)
-        cut = cut if escape < 0 else escape  # an escape is not cut into two
-        # An error shows a bad escape with the two bytes behind it, wherever the cut is.
+        cut = cut if escape < 0 else escape  # do not split a percent escape
+        # The error for a bad escape quotes the next two bytes, which may be past the
+        # cut.
         original = data[at : min(cut + 2, end)]
         parts.append(strings.unescape_query(data[at:cut], original))
         at = cut

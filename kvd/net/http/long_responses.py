@@ -1,6 +1,4 @@
-"""
-Long responses, made in slices over several turns of the reactor as clients take them.
-"""
+"""Renders large responses in time slices, as fast as the client reads them."""
 
 from __future__ import annotations
 
@@ -39,7 +37,7 @@ def incremental_response(
     """
 
     def render_first_chunks() -> Generator[None, None, AnyResponse]:
-        """Make the first pieces, until it is known how the body will be sent."""
+        """Render chunks until it is clear whether the body needs chunked encoding."""
         body = b""
         for chunk in chunks:
             body += chunk
@@ -67,10 +65,12 @@ def whole_or_incremental_response(
     on_incremental: Callable[[], None] = lambda: None,
 ) -> Response | Deferred[AnyResponse]:
     """
-    Make a whole response if two pieces are enough and this turn has time, else a long
-    one.
+    Render a small response immediately, or else fall back to time slices.
 
-    :param on_incremental: is called before this turn ends, if the rest is made in later ones.
+    The response is immediate if it takes about two chunks at most, and this reactor
+    iteration has rendering budget left.
+
+    :param on_incremental: called before returning if rendering will continue later.
     """
     body = next(chunks)
     for chunk in chunks:
@@ -86,10 +86,9 @@ def whole_or_incremental_response(
 
 class BodyWriter:
     """
-    Stream of a long body: writes a piece in each slice, for as long as the client
-    reads.
+    Writes one chunk of a large body per time slice, while the client keeps reading.
 
-    :ivar held_bytes: see ``Stream.held_bytes``.
+    :ivar held_bytes: the memory that stays in use until the last chunk is written.
     """
 
     is_idle = False
@@ -105,22 +104,22 @@ class BodyWriter:
         self._slices = slices
         self._chunks: Iterator[bytes] | None = chunks
         self._outlet = outlet
-        self._is_waiting = False  # for its turn
+        self._is_waiting = False  # a write is already queued
         self.resume()
 
     def resume(self) -> None:
-        """See ``Stream.resume``."""
+        """Schedule the next chunk, unless the client is not reading."""
         if self._chunks is None or self._is_waiting or self._outlet.blocked:
             return
         self._is_waiting = True
         self._slices.later(self._write)
 
     def stop(self) -> None:
-        """See ``Stream.stop``."""
+        """Drop the remaining chunks, because the client has disconnected."""
         self._chunks = None
 
     def finish(self) -> None:
-        """See ``Stream.finish``: what was begun comes to its own end."""
+        """Do nothing: the body is finite, so it may complete during shutdown."""
 
     def _write(self) -> None:
         self._is_waiting = False

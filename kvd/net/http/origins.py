@@ -1,4 +1,4 @@
-"""Origins of requests: tells the pages of other sites, which may not write."""
+"""Detects cross-origin browser requests, to prevent cross-site request forgery."""
 
 from __future__ import annotations
 
@@ -16,12 +16,13 @@ CROSS_ORIGIN_MESSAGE: Final = (
 
 class OriginPolicy:
     """
-    Judges the ``Origin`` that browsers add to each write, and other clients to none.
+    Checks the ``Origin`` header, which browsers send with every write.
 
-    Without it any page that an operator opens could write to a member that asks for no
-    password, or that knows the browser by its certificate: a form needs no permission.
+    Submitting an HTML form needs no CORS permission. Without this check, any page that
+    an operator opens could write to a member that requires no password, or that
+    authenticates the browser by its certificate.
 
-    :param cors: origins whose pages may write; ``*`` names none of them.
+    :param cors: the origins that may write. ``*`` does not grant write access.
     """
 
     def __init__(self, cors: Sequence[str]) -> None:
@@ -33,12 +34,14 @@ class OriginPolicy:
         self, origin: bytes, host: bytes, fields: Collection[tuple[bytes, bytes]]
     ) -> bool:
         """
-        True if a request comes from a page of another site that ``cors`` does not name.
+        Return whether a request comes from another origin that ``cors`` omits.
 
-        :param host: host that was asked, with its port.
-        :param fields: fields of the request, with names in lower case. Where browsers say
-            in one of them whether a page is of the same site, that counts: a proxy may
-            change ``Host``, and ``http://kvd`` may be another's who asks ``https://kvd``.
+        ``Sec-Fetch-Site`` takes precedence over comparing the origin with the host. A
+        proxy may rewrite ``Host``, and ``http://kvd`` is a different origin from
+        ``https://kvd``.
+
+        :param host: the requested host, including its port.
+        :param fields: the request's header fields, with lowercase names.
         """
         if not origin or origin in self._allowed_origins:
             return False

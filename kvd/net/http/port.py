@@ -1,7 +1,4 @@
-"""
-HTTP port: accepts connections, keeps their deadlines and limits, drains them at the
-end.
-"""
+"""The HTTP server factory: connection limits, timeouts and graceful shutdown."""
 
 from __future__ import annotations
 
@@ -37,23 +34,28 @@ _LINGER_SECONDS = 2.0
 _RESUME_SECONDS = 0.01  # per reactor iteration, for all connections that yielded
 REJECTIONS_MAX = 64
 """
-Connections at one time that get a 503 for want of room, or fewer where the process may have few
-descriptors; more are closed at once.
+Maximum number of connections being rejected with status 503 at one time.
+
+Further connections are closed immediately. The limit is lower if file descriptors are
+scarce.
 """
 
 
 class HttpPort(Factory):
     """
-    Speaks HTTP/1.0 and 1.1 on every connection; a subclass has the routes.
+    A factory for HTTP/1.0 and HTTP/1.1 connections. Subclasses provide the routes.
 
-    Connections are accepted at once but answered only after
+    Connections are accepted immediately, but their requests wait until
     :meth:`start_serving`.
 
-    :ivar serves_half_closed: a client that sends no more is answered: it may still listen.
-    :ivar any_host: requests for every host are answered.
-    :ivar connections_max: the option, or less by :meth:`limit_connections`.
-    :ivar early: beginnings of request lines that are answered before that.
-    :param wall_time_ns: returns the time of day, for dates.
+    :ivar serves_half_closed: whether a client that has half-closed still gets its
+        responses.
+    :ivar any_host: true if ``host-whitelist`` allows every host.
+    :ivar connections_max: the configured limit, unless :meth:`limit_connections`
+        lowered it.
+    :ivar early: prefixes of request lines that are served even before
+        :meth:`start_serving`.
+    :param wall_time_ns: returns the wall-clock time, for ``Date`` headers.
     """
 
     noisy = False
@@ -74,20 +76,20 @@ class HttpPort(Factory):
         self.early: tuple[bytes, ...] = ()
         self.is_draining = False
         self.connections: set[PortConnection] = set()
-        self.calls: dict[Call, None] = {}  # in the order in which they came
-        # The places for these calls, shared out among the clients' addresses.
+        self.calls: dict[Call, None] = {}  # used as an ordered set
+        # Limits concurrent calls, with a fair share for each client address.
         self._call_quota = ClientShares(config.connections_max)
-        # Connections that were refused for want of room, and are not yet closed.
+        # Connections that were rejected or evicted at the limit, but are still open.
         self._rejected: set[PortConnection] = set()
         self._rejections_max = REJECTIONS_MAX
         self._shares = AddressShares()
-        # End of the time for an arriving request, a close, or an idle connection.
+        # When each connection's request, close or idle timeout expires.
         self.deadlines: dict[PortConnection, float] = {}
-        # Connections that wait for the first byte of their next request.
+        # Connections that are waiting for the first byte of their next request.
         self._idle: set[PortConnection] = set()
         self._idle_seconds = config.idle_timeout / 1000
         self.clock = clock
-        # The time limit for a body is the one for taking some of an answer, too.
+        # body-timeout also limits how long a client may leave a response unread.
         self.stalled_clients = StalledClients(clock.seconds, config.body_timeout / 1000)
         self.admission: Admission[LargeRequest] = Admission(
             clock.seconds, self.resume_later
@@ -103,7 +105,11 @@ class HttpPort(Factory):
         self._hosts = frozenset(host.encode("utf-8") for host in config.host_whitelist)
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
-        """Clean path, handler, and bytes of a body that it takes (0: none)."""
+        """
+        Return a request's normalized path, its handler and its body size limit.
+
+        A limit of 0 means that the route reads no body.
+        """
         raise NotImplementedError
 
     def route_mounted(
@@ -112,15 +118,17 @@ class HttpPort(Factory):
         """Like :meth:`route`, for a request that a ``twisted.web`` site received."""
         raise NotImplementedError
 
-    # -- life ---------------------------------------------------------------------------
+    # -- Life cycle --------------------------------------------------------------------
 
-    # Factory declares a type of its own for what it returns.
+    # Factory declares a narrower return type.
     def buildProtocol(  # type: ignore[override]
         self, addr: IAddress | None
     ) -> Connection | None:
         """
-        Make a connection; None, which closes it at once, while the port drains, and where
-        too many others are told already that there is no room.
+        Create a connection, or return None to close the socket immediately.
+
+        That happens during shutdown, and when too many connections are already being
+        rejected with status 503.
         """
         address = getattr(addr, "host", "")
         if self.is_draining or (
@@ -132,12 +140,12 @@ class HttpPort(Factory):
         return Connection(self, Client(address))
 
     def limit_connections(self, connections: int) -> None:
-        """Accept no more than so many connections, for want of descriptors."""
+        """Lower the connection limit, because file descriptors are scarce."""
         self.connections_max = min(self.connections_max, connections)
         self._rejections_max = min(self._rejections_max, max(connections // 4, 1))
 
     def start_serving(self) -> None:
-        """Begin to answer: the member has a leader and has published itself."""
+        """Start serving requests, once the member has a leader and is published."""
         self.is_open = True
         for connection in list(self.connections):
             connection.resume()
@@ -147,10 +155,10 @@ class HttpPort(Factory):
 
     def drain(self, seconds: float) -> Deferred[None]:
         """
-        Finish all requests and close; fires when no connection and no call is left.
+        Shut down gracefully, and fire when no connection or call remains.
 
-        Requests under way are answered, watches end, idle connections close; what is
-        still there after so many seconds is cut off.
+        In-flight requests complete, watches end and idle connections close. Anything
+        that remains after ``seconds`` is aborted.
         """
         self.is_draining = True
         drained: Deferred[None] = Deferred()
@@ -184,17 +192,18 @@ class HttpPort(Factory):
         drained.callback(None)
 
     def identify(self, client: Client, transport: object) -> Client:  # noqa: ARG002 -- of use to subclasses
-        """Add what a new connection shows of its client, such as a certificate."""
+        """Return the client's identity. Subclasses add the names in its certificate."""
         return client
 
-    # -- calls: requests without a connection of ours ---------------------------------------
+    # -- Calls: requests that have no HTTP/1 connection --------------------------------
 
     def submit(self, call: Call) -> None:
         """
-        Answer a call like any other request, once the port answers requests.
+        Serve a call like any other request, as soon as the port is serving.
 
-        There is room for as many as for connections, beside these; more are refused. An
-        address on the network gets no more of it than it leaves to others.
+        ``connections-max`` limits calls separately from connections, and calls beyond
+        it are rejected. A remote address may use no more of the limit than it leaves
+        free for others.
         """
         if self.is_draining:
             call.refuse(STOPPING)
@@ -207,21 +216,22 @@ class HttpPort(Factory):
                 call.begin(self)
 
     def call_ended(self, call: Call) -> None:
-        """Forget a call that is over."""
+        """Release the slot of a finished call."""
         if self.calls.pop(call, self) is None:
             self._call_quota.give_back(call.address, 1)
         self._check_drained()
 
-    # -- what connections tell ------------------------------------------------------------
+    # -- Called by connections ---------------------------------------------------------
 
     def admit(self, connection: PortConnection) -> bool:
         """
-        True if there is room for a connection, or is made.
+        Register a new connection. Return False if it must be rejected.
 
-        One address cannot keep all others out: where it has most connections, one of them
-        ends, as at the end of the server; one without a request if possible. Where too many
-        are amid such an end, or are told that there is no room, further ones are cut off:
-        they would take all descriptors, also those that the log needs.
+        At the connection limit, a connection from the address that has the most is
+        closed gracefully, preferably an idle one. One address therefore cannot lock out
+        the others. If too many connections are already closing or being rejected, the
+        evicted one is aborted instead. Otherwise they could use up the file descriptors
+        that the WAL needs.
         """
         if len(self.connections) >= self.connections_max:
             is_crowded = len(self._rejected) >= self._rejections_max
@@ -246,8 +256,9 @@ class HttpPort(Factory):
         client: Client,
     ) -> IProtocol | None:
         """
-        Make the connection that takes the place of one whose client speaks HTTP/2; None
-        if the port does not.
+        Replace an HTTP/1 connection with a new HTTP/2 connection, and return it.
+
+        Return None if this port does not support HTTP/2.
         """
         successor = self.http2_connection(client)
         if successor is None:
@@ -260,11 +271,13 @@ class HttpPort(Factory):
         return cast(IProtocol, successor)
 
     def http2_connection(self, client: Client) -> PortConnection | None:  # noqa: ARG002 -- of use to subclasses
-        """Make a connection for a client that speaks HTTP/2, where a port does."""
+        """
+        Create an HTTP/2 connection, or return None if this port does not support it.
+        """
         return None
 
     def connection_closed(self, connection: PortConnection) -> None:
-        """Forget a closed connection."""
+        """Remove a closed connection from all of the port's bookkeeping."""
         self.connections.discard(connection)
         self._rejected.discard(connection)
         self._shares.remove(connection, connection.address)
@@ -274,10 +287,7 @@ class HttpPort(Factory):
         self._check_drained()
 
     def start_request_timeout(self, connection: PortConnection, *, body: bool) -> bool:
-        """
-        Limit the time for the rest of a head or body; the first call counts, and returns
-        true.
-        """
+        """Start the header or body timeout. Return False if one is already running."""
         if connection in self._idle:
             self.clear_timeout(connection)
         if connection in self.deadlines:
@@ -288,31 +298,31 @@ class HttpPort(Factory):
         return True
 
     def clear_timeout(self, connection: PortConnection) -> None:
-        """End the time limit of a connection."""
+        """Cancel a connection's timeout."""
         self.deadlines.pop(connection, None)
         self._idle.discard(connection)
 
     def start_idle_timeout(self, connection: PortConnection) -> None:
-        """Limit the time until the next request; the first call counts."""
+        """Start the idle timeout, unless it is disabled or a timeout is running."""
         if self._idle_seconds and self.is_open and connection not in self.deadlines:
             self._idle.add(connection)
             self._set_deadline(connection, self._idle_seconds)
 
     def start_linger_timeout(self, connection: PortConnection) -> None:
-        """Limit the time that a client has to finish talking after our last answer."""
+        """Limit how long a client may keep sending after the server has half-closed."""
         self._set_deadline(connection, _LINGER_SECONDS)
 
     def start_close_timeout(self, connection: PortConnection) -> None:
-        """Limit the time that a client has to take what was sent before the close."""
+        """Limit how long a client may take to read the data sent before a close."""
         self._set_deadline(connection, self.settings.body_timeout / 1000)
 
     def client_stalled(self, connection: PortConnection) -> None:
-        """Note that a client does not take what it was sent."""
+        """Start timing a client that has stopped reading its responses."""
         self.stalled_clients.begin(connection)
         self._schedule_sweep()
 
     def resume_later(self, connection: LargeRequest) -> None:
-        """Go on with pipelined requests in a later turn; others have theirs first."""
+        """Resume a connection in a later reactor iteration, after other clients."""
         self._yielded.append(connection)
         if self._resume_call is None:
             self._resume_call = self.clock.callLater(0, self._resume_yielded)
@@ -362,24 +372,25 @@ class HttpPort(Factory):
         if self.deadlines or self.stalled_clients:
             self._schedule_sweep()
 
-    # -- what is the same for every route -------------------------------------------------
+    # -- Checks that apply to every route ----------------------------------------------
 
     def disallowed_host_handler(
         self, line: RequestLine, fields: HeaderBlock
     ) -> Handler | None:
-        """Handler for a request whose host is not in ``host-whitelist``; else None."""
-        if self.any_host or line.secure:  # a browser checks the names of certificates
+        """Return an error handler if ``host-whitelist`` omits the host, else None."""
+        # TLS hostname verification already prevents DNS rebinding.
+        if self.any_host or line.secure:
             return None
         host = fields.host if line.host is None else line.host
         return None if _host_name(host or b"") in self._hosts else _misdirected
 
     def is_cross_origin(self, line: RequestLine, fields: HeaderBlock) -> bool:
-        """True for the request of another site's page that may not write."""
+        """Return whether a request comes from another origin that may not write."""
         host = fields.host if line.host is None else line.host
         return self.origins.is_cross_origin(fields.origin, host or b"", fields.fields)
 
     def unclean_path_handler(self, line: RequestLine) -> Handler | None:
-        """Handler for ``*`` and for an unclean path; else None."""
+        """Return a handler for ``*`` or for a path that needs a redirect, else None."""
         if line.clean or line.method == CONNECT:
             return None
         if line.path == "*":
@@ -392,7 +403,7 @@ class HttpPort(Factory):
 
 
 def _host_name(host: bytes) -> bytes:
-    """A host without its port, as Go's SplitHostPort; as it is when it has none."""
+    """Strip the port from a host, if there is one, like Go's ``net.SplitHostPort``."""
     if host.startswith(b"["):
         name, bracket, port = host[1:].partition(b"]")
         return name if bracket and port.startswith(b":") else host
@@ -400,7 +411,7 @@ def _host_name(host: bytes) -> bytes:
 
 
 def constant_handler(response: Response) -> Handler:
-    """Make a handler that answers every request alike."""
+    """Return a handler that gives the same response to every request."""
     return lambda _request: response
 
 
@@ -408,12 +419,12 @@ empty = constant_handler(common_responses.EMPTY)
 """Handler for OPTIONS: an empty 200."""
 
 not_found = constant_handler(common_responses.NOT_FOUND)
-"""Handler for paths of an API that is switched off."""
+"""Handler for the paths of a disabled API."""
 
 reject_cross_origin_write = constant_handler(
     common_responses.plain_error(403, CROSS_ORIGIN_MESSAGE)
 )
-"""Handler for a write that :class:`OriginPolicy` do not allow."""
+"""Handler for a cross-origin write that :class:`OriginPolicy` does not allow."""
 
 _empty_star = constant_handler(common_responses.EMPTY_STAR)
 _bad_star = constant_handler(common_responses.BAD_STAR)

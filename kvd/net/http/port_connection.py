@@ -1,4 +1,4 @@
-"""A connection as its port sees it, whatever it speaks."""
+"""The interface through which a port manages HTTP/1 and HTTP/2 connections."""
 
 from __future__ import annotations
 
@@ -6,36 +6,36 @@ from typing import Protocol
 
 
 class PortConnection(Protocol):
-    """A connection of HTTP/1 or HTTP/2, with its limits and deadlines."""
+    """An HTTP/1 or HTTP/2 connection, as needed to enforce limits and timeouts."""
 
     @property
     def address(self) -> str:
-        """The address of the client's host; empty where it has none."""
+        """The client's IP address, or "" if it has none."""
 
     @property
     def served(self) -> int:
-        """Number of answers completed."""
+        """The number of completed responses."""
 
     @property
     def is_serving(self) -> bool:
-        """True if a complete request waits for its answer, or for the rest of it."""
+        """Whether a complete request is waiting for all or part of its response."""
 
     @property
     def is_idle(self) -> bool:
-        """True if it has no request, or one that waits for an event, as a watch does."""
+        """Whether every request, if any, is only waiting for an event, like a watch."""
 
     @property
     def held_bytes(self) -> int:
-        """Memory held for a client that takes nothing, about."""
+        """The approximate memory held for this client if it is not reading."""
 
     def resume(self) -> None:
-        """Go on, once the port is open or a turn has passed."""
+        """Process buffered requests, once the port is serving or after yielding."""
 
     def time_out(self) -> None:
-        """End what takes too long: a request that comes, or a close."""
+        """Handle the expiry of the timeout for an incoming request or for a close."""
 
     def drain(self) -> None:
-        """Answer the requests under way, end streams, then close."""
+        """Close gracefully: complete the requests in flight, but end watches early."""
 
     def abort(self) -> None:
-        """Close at once; what is unsent is lost, and no answer is awaited any more."""
+        """Close immediately, discarding unsent data and canceling pending responses."""

@@ -1,4 +1,4 @@
-"""Parser of forms and queries: names and values, as Go reads them."""
+"""Parses URL-encoded forms and query strings as Go does."""
 
 from __future__ import annotations
 
@@ -9,18 +9,19 @@ from kvd.errors import ErrorCode, RequestError
 from kvd.net.http.exchange import Request
 
 FIELDS_MAX: Final = 1000
-"""Maximum number of fields of a form or a query; etcd knows fourteen."""
-# As numbers: looking for a byte costs a tenth of looking for bytes.
+"""Maximum number of fields in a form or query string. etcd defines only 14."""
+# Stored as integers, because searching for one is ten times faster than for bytes.
 _SEMICOLON, _PERCENT, _PLUS = b";%+"
 _TOO_MANY = f"more than {FIELDS_MAX} fields"
 
 
 def form_fields(request: Request) -> dict[bytes, bytes]:
     """
-    Merge the fields of body and query; the first value of a name counts, the body's
-    before the query's.
+    Return the merged fields of a request's form body and query string.
 
-    :raises RequestError: 210.
+    The first value of each name wins, and the body takes precedence.
+
+    :raises RequestError: error code 210, if either is malformed.
     """
     fields = {} if request.form is None else request.form
     block = request.block
@@ -37,15 +38,16 @@ def form_fields(request: Request) -> dict[bytes, bytes]:
 
 
 def add_query(fields: dict[bytes, bytes], query: str) -> str:
-    """Do what :func:`add_fields` does, with the query of a URL."""
+    """Parse a query string into ``fields``, like :func:`add_fields`."""
     return add_fields(fields, query.encode("utf-8", "surrogateescape"))
 
 
 def add_fields(fields: dict[bytes, bytes], data: bytes) -> str:
     """
-    Add the fields of a form to those that are there; returns the first problem.
+    Parse a form into ``fields``, keeping the existing value of a repeated name.
 
-    With a problem, not all of it may have been read.
+    :returns: the first error message, or "". After an error, ``fields`` may be
+        incomplete.
     """
     raw_fields = data.split(b"&", FIELDS_MAX)
     if _SEMICOLON in data or len(raw_fields) > FIELDS_MAX:
@@ -67,7 +69,11 @@ def add_fields(fields: dict[bytes, bytes], data: bytes) -> str:
 
 
 def form_problem(data: bytes) -> str:
-    """Find a mistake in a form as a whole; Go reports a semicolon before all else."""
+    """
+    Return an error message if a form has a semicolon or too many fields, else "".
+
+    Go reports a semicolon before any other error.
+    """
     if _SEMICOLON in data:
         return "invalid semicolon separator in query"
     return _TOO_MANY if data.count(b"&") >= FIELDS_MAX else ""
@@ -75,8 +81,9 @@ def form_problem(data: bytes) -> str:
 
 def all_values(query: str) -> dict[str, list[str]]:
     """
-    Collect every value of each name, in their order; without malformed fields, and
-    without those after the first thousand.
+    Return all values of each query parameter, in order.
+
+    Malformed fields and fields beyond the first 1,000 are ignored.
     """
     values: dict[str, list[str]] = {}
     for field in query.split("&", FIELDS_MAX)[:FIELDS_MAX]:

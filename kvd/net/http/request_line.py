@@ -1,6 +1,4 @@
-"""
-Parser of request lines: method, path, query and version, and redirects to clean paths.
-"""
+"""Parses HTTP request lines, and builds redirects to normalized paths."""
 
 from __future__ import annotations
 
@@ -22,9 +20,9 @@ _CONTROL = bytes((*range(0x21), 0x7F))
 _ABSOLUTE = re.compile(rb"[A-Za-z][A-Za-z0-9+.\-]*:")
 _PORT = re.compile(rb"(?::[0-9]*)?")
 _IN_HEADER = [chr(byte) if byte < 0x80 else f"%{byte:02x}" for byte in range(256)]
-_REDIRECTED_BYTES_MAX = 64 << 10  # of path and query
+_REDIRECTED_BYTES_MAX = 64 << 10  # path and query together
 
-# What every client sends; others are looked at more closely.
+# The common methods. Any other method takes the fully validating slow path.
 _METHODS: Final = {
     method.encode(): method
     for method in ("GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH")
@@ -36,9 +34,9 @@ _HTTP2: Final = b"PRI * HTTP/2.0"
 
 class Http2PrefaceError(NotHttpError):
     """
-    Raised for a first line with which HTTP/2 begins (RFC 9113, 3.4).
+    Raised if the first line is the HTTP/2 connection preface (RFC 9113 3.4).
 
-    :ivar read: the bytes that were read as a head; a second half of the preface follows.
+    :ivar read: the first half of the preface, which the HTTP/1 parser has consumed.
     """
 
     read: ClassVar[bytes] = _HTTP2 + b"\r\n\r\n"
@@ -90,7 +88,7 @@ class RequestLine(ValueClass):
 
 
 def parse_common_line(line: bytes) -> RequestLine | None:
-    """Parse what clients nearly always send; None for all that needs a closer look."""
+    """Parse a typical HTTP/1.1 request line quickly, or return None for any other."""
     words = line.split(b" ")
     if len(words) == 3 and words[2] == b"HTTP/1.1":
         method = _METHODS.get(words[0])
@@ -109,7 +107,7 @@ def parse_common_line(line: bytes) -> RequestLine | None:
 
 
 def is_http(line: bytes) -> bool:
-    """True if a first line looks like HTTP at all."""
+    """Return whether a line looks like an HTTP/1 request line or the HTTP/2 preface."""
     words = line.split(b" ", 2)
     version = _VERSION.fullmatch(words[2]) if len(words) == 3 else None
     return version is not None and (version[1] == b"1" or line == _HTTP2)
@@ -117,11 +115,11 @@ def is_http(line: bytes) -> bool:
 
 def parse_request_line(line: bytes, *, first: bool) -> RequestLine:
     """
-    Parse any request line.
+    Parse and validate any request line.
 
-    :param line: the line without its end.
-    :param first: the first one of its connection.
-    :raises Refusal: for a malformed request line.
+    :param line: the line, without its line ending.
+    :param first: true for the first request on a connection.
+    :raises RequestRejected: the line is malformed.
     """
     common = parse_common_line(line)
     if common is not None:
@@ -153,7 +151,7 @@ def parse_request_line(line: bytes, *, first: bool) -> RequestLine:
 
 
 def _parse_target(target: bytes, method: str) -> tuple[bytes, bytes, bytes | None]:
-    """Decoded path, raw query and host of a request target."""
+    """Split a request target into its decoded path, raw query and host."""
     if not target or len(target.translate(None, _CONTROL)) < len(target):
         raise RequestRejected(BAD_REQUEST)
     if target == b"*":
@@ -198,18 +196,18 @@ def _parse_authority(authority: bytes) -> bytes:
 
 
 class Redirect(NamedTuple):
-    """A redirect to the clean form of a path."""
+    """A redirect to the normalized form of a path."""
 
-    location: bytes  # as in the header
-    body: bytes  # for GET
+    location: bytes  # the value of the Location header
+    body: bytes  # the HTML body, sent only for GET
 
 
 def redirect(path: bytes, query: str, prefix: bytes = b"") -> Redirect | None:
     """
-    Make the redirect for a path that is not clean; None when it is.
+    Return a redirect to the normalized path, or None if it is already normalized.
 
     :param prefix: see :class:`RequestLine`.
-    :raises Refusal: it is not, and with its query longer than 64 KiB.
+    :raises RequestRejected: a redirect is needed, but the path and query exceed 64 KiB.
     """
     if strings.is_clean(path):
         return None

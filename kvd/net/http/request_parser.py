@@ -1,11 +1,11 @@
 """
-Parser of one connection's bytes: HTTP/1.0 and 1.1 requests by Go's rules.
+An incremental parser for HTTP/1.0 and HTTP/1.1 requests that follows Go's rules.
 
-States::
+The parser passes through these states::
 
-    between requests -> head incomplete -> body incomplete -> between requests
+    between requests -> headers incomplete -> body incomplete -> between requests
 
-Each call parses one request; what follows stays unread.
+Each call parses at most one request, and leaves the following bytes in the buffer.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ from kvd.net.http.request_line import (
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
 
-_UNWANTED_BODY_MAX = 256 << 10  # of a body that no handler reads, as Go
+# Bytes to discard from a body that the route does not read, as in Go.
+_UNWANTED_BODY_MAX = 256 << 10
 _HEAD_END = re.compile(rb"\n\r?\n")
 
 
@@ -43,7 +44,8 @@ class ParsedRequest(ValueClass):
     """
     A complete request and its handler.
 
-    :ivar last: true if its body was not read to the end, so nothing more can be read.
+    :ivar last: true if the body was not read to its end, so no further request can be
+        parsed.
     """
 
     __slots__ = ("handler", "request", "last")
@@ -55,7 +57,7 @@ class ParsedRequest(ValueClass):
 
 
 class _PartialBody:
-    """A body that has not arrived completely."""
+    """A request body that has not arrived completely."""
 
     def __init__(self, request: Request, handler: Handler, limit: int) -> None:
         self.request = request
@@ -69,10 +71,10 @@ class _PartialBody:
 
 class RequestParser:
     """
-    Parses requests from the bytes of a connection, and keeps what is unread.
+    Buffers the bytes of one connection and parses requests from them.
 
-    :ivar continue_due: the client waits for ``100 Continue`` and should get it.
-    :ivar secure: true if the connection has TLS.
+    :ivar continue_due: true if the connection should send ``100 Continue``.
+    :ivar secure: true if the connection uses TLS.
     """
 
     def __init__(self, port: HttpPort) -> None:
@@ -81,17 +83,17 @@ class RequestParser:
         self._blocks = port.blocks
         self.secure = False
         self._data: bytes | bytearray = b""
-        self._position = 0  # read so far
-        self._scanned = 0  # searched for the end of a head, from _position
-        self._line_bytes = -1  # of the first line of an unusual head, once it is there
-        self._first = True  # no request was read yet
+        self._position = 0  # offset of the first unparsed byte
+        self._scanned = 0  # bytes after _position already searched for the header end
+        self._line_bytes = -1  # length of the request line on the slow path, once known
+        self._first = True  # no request has been parsed yet
         self._credentials_block = b""
         self._credentials_fields: HeaderBlock | None = None
         self._body: _PartialBody | None = None
         self.continue_due = False
 
     def feed(self, data: bytes) -> None:
-        """Add bytes that have arrived."""
+        """Append received bytes to the buffer."""
         buffer = self._data
         if self._position >= len(buffer):
             self._data = data
@@ -104,32 +106,32 @@ class RequestParser:
             self._position = 0
 
     def clear(self) -> None:
-        """Drop all unread bytes; the connection reads no more."""
+        """Discard all buffered input, because the connection is closing."""
         self._data = b""
         self._position = 0
         self._body = None
 
     def rest(self) -> bytes:
-        """All bytes that were not read."""
+        """Return all unparsed bytes."""
         return bytes(self._data[self._position :])
 
     @property
     def unread(self) -> int:
-        """Number of bytes that belong to no request yet."""
+        """The number of buffered bytes that have not been parsed."""
         return len(self._data) - self._position
 
     def starts_with(self, starts: tuple[bytes, ...]) -> bool:
-        """True if the next request has one of these beginnings."""
+        """Return whether the next request line starts with one of these prefixes."""
         return self._body is None and self._data.startswith(starts, self._position)
 
     @property
     def in_body(self) -> bool:
-        """True if the head of a request was read, but not its body."""
+        """Whether a request's headers have been parsed but its body is incomplete."""
         return self._body is not None
 
     @property
     def needed_bytes(self) -> int:
-        """Bytes that the arriving request may take; 0 for a head that is not long."""
+        """The memory that the incoming request may need, or 0 while it is small."""
         body = self._body
         if body is None:
             is_long = self.unread > LARGE_BYTES
@@ -140,9 +142,9 @@ class RequestParser:
 
     def next(self) -> ParsedRequest | None:
         """
-        Parse the next request; None when it is not complete.
+        Parse the next request, or return None if it is incomplete.
 
-        :raises Refusal: it is none; nothing more can be read.
+        :raises RequestRejected: the request is malformed. The parser cannot continue.
         """
         if self._body is not None:
             return self._read_body(self._body)
@@ -154,7 +156,7 @@ class RequestParser:
         if at or self._scanned or not isinstance(buffer, bytes):
             end = buffer.find(b"\r\n\r\n", at + self._scanned)
             head = bytes(buffer[at:end]) if end >= 0 else b""
-        else:  # nearly always, and at half the cost
+        else:  # the common case, which costs half as much
             head, found, _ = buffer.partition(b"\r\n\r\n")
             end = len(head) if found else -1
         if end < 0 or len(head) > settings.header_bytes_max:
@@ -180,8 +182,10 @@ class RequestParser:
 
     def _lookup_with_credentials(self, block: bytes) -> HeaderBlock | None:
         """
-        Find a block that is known but for its credentials. Only the connection that
-        they came on remembers them, because it will send them again.
+        Look up a header block that is cached apart from its ``Authorization`` line.
+
+        The client will send the same credentials again, so the result is also cached,
+        but only for this connection.
         """
         if block == self._credentials_block:
             return self._credentials_fields
@@ -192,11 +196,11 @@ class RequestParser:
         return known
 
     def _parse_next_slow_path(self) -> ParsedRequest | None:
-        """Parse a head with bare line feeds, or an incomplete or too large one."""
+        """Parse headers that use bare line feeds, are incomplete, or are too large."""
         buffer = self._data
         at = self._position
         settings = self._settings
-        # What was searched before is not searched again, however little came since.
+        # Resume the search where it stopped, so that trickled bytes are not rescanned.
         found = _HEAD_END.search(buffer, at + self._scanned)
         size = (found.start() if found else len(buffer)) - at
         line_bytes = self._line_bytes
@@ -221,7 +225,7 @@ class RequestParser:
         return self._parse_head(line, block.removesuffix(b"\n").removesuffix(b"\r"))
 
     def _first_line(self, size: int) -> bytes:
-        """The first line of a head, which has so many bytes before its line feed."""
+        """Return the request line, given the number of bytes before its line feed."""
         return bytes(self._data[self._position : self._position + size]).removesuffix(
             b"\r"
         )
@@ -246,7 +250,7 @@ class RequestParser:
         return self._route(parsed, self._blocks.parse(block, parsed.is_http10))
 
     def _route(self, line: RequestLine, fields: HeaderBlock) -> ParsedRequest | None:
-        """Find the handler for a complete head, and begin its body if it has one."""
+        """Route a request whose headers are complete, and start reading its body."""
         is_http10 = line.is_http10
         line.secure = self.secure
         path, handler, limit = self._port.route(line, fields)
@@ -258,7 +262,7 @@ class RequestParser:
             return ParsedRequest(handler, request, False)
         at = self._position
         if length <= limit and len(self._data) - at >= length > 0:
-            # The usual case: all of it came with the head.
+            # The common case: the whole body arrived with the headers.
             request.body = bytes(self._data[at : at + length])
             self._consume_to(at + length)
             self.continue_due = fields.awaits_continue and not is_http10
@@ -304,13 +308,15 @@ class RequestParser:
 
     def end(self) -> ParsedRequest | None:
         """
-        Finish at the end of the input, when :meth:`next` has nothing to give.
+        Handle the end of input, after :meth:`next` has returned None.
 
-        :raises Refusal: a head is incomplete.
+        :returns: the request whose body was truncated, if any.
+        :raises RequestRejected: the input ended within a request's headers.
         """
         body = self._body
         if body is not None:
-            # Go says that the connection ends, but not after a body whose length it knew.
+            # Go sends "Connection: close" here, except when it was reading a body of
+            # known length.
             says_end = body.chunked is not None or not body.wanted
             cut_off = self._complete_request(body, b"", "unexpected EOF")
             return cut_off._replace(last=says_end)

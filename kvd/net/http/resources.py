@@ -45,7 +45,8 @@ from kvd.net.http.exchange import (
     as_chainable,
 )
 
-_METHOD_ORDER: Final = ("GET", "PUT", "POST", "DELETE")  # in etcd's Allow headers
+# the order in etcd's Allow headers
+_METHOD_ORDER: Final = ("GET", "PUT", "POST", "DELETE")
 # Routes that accept longer paths only match on a prefix, and use the parsed path.
 _ROUTED_LENGTH_MAX: Final = 64 << 10
 _DEPTH_MAX: Final = 8  # segments that mount points may consume
@@ -83,7 +84,7 @@ class ResponseResource(Resource):
         self._result = result
 
     def render(self, request: Request) -> int:
-        """Pass the result on, unless the port has stopped waiting for it."""
+        """Pass the result to the port, unless the port has stopped waiting for it."""
         pending = request.getComponent(_IExchange)
         if pending is not None:
             pending.response.callback(self._result)
@@ -166,7 +167,7 @@ def endpoint(route: _Route) -> Callable[..., Deferred[IResource]]:
         ):
             raise MethodNotAllowed(allowed)
         decoded = {name: _unescape(value) for name, value in variables.items()}
-        # Any: chainable() returns Deferreds and coroutines unchanged.
+        # Typed as Any, because as_chainable() also passes coroutines through.
         running: Deferred[Any] = maybeDeferred(
             lambda: as_chainable(cast(Any, route(self, request, **decoded)))
         )

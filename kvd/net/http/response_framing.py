@@ -1,4 +1,4 @@
-"""Encoder of responses: status line, CORS, date, length or chunks."""
+"""Encodes HTTP/1 responses: the status line, CORS and date headers, and framing."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import Final
 from kvd.net.http.exchange import Request, Response, StreamedResponse
 
 _SECOND_NS: Final = 1_000_000_000
-LENGTH_MAX: Final = 2048  # bytes of a body that is sent with its length, as Go does
-# Newer releases of Python have another name for 413.
+LENGTH_MAX: Final = 2048  # As in Go, a larger body is sent with chunked encoding.
+# Newer Python releases use a different reason phrase for 413 than Go does.
 REASONS = {http_status.value: http_status.phrase for http_status in HTTPStatus}
 REASONS[413] = "Request Entity Too Large"
 _CORS = (
@@ -24,7 +24,7 @@ LAST_CHUNK = b"0\r\n\r\n"
 
 
 def encode_rejection(status: str, body: str) -> bytes:
-    """Encode a refusal, which has no date and no CORS headers."""
+    """Encode the response to a rejected request, without date or CORS headers."""
     return (
         f"HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\n"
         f"Connection: close\r\n\r\n{body}"
@@ -32,19 +32,19 @@ def encode_rejection(status: str, body: str) -> bytes:
 
 
 def chunk(data: bytes) -> bytes:
-    """Encode one chunk of a chunked body; the piece is not empty."""
+    """Encode non-empty data as one chunk of a chunked body."""
     return b"%x\r\n%b\r\n" % (len(data), data)
 
 
 def _connection_header(*, is_http10: bool, last: bool) -> bytes:
-    """Encode what becomes of the connection, where that is not the rule of the version."""
+    """Return a ``Connection`` header, unless the HTTP version's default applies."""
     if is_http10 == last:
         return b""
     return b"Connection: keep-alive\r\n" if is_http10 else b"Connection: close\r\n"
 
 
 class ResponseEncoder:
-    """Encodes responses; renews their date once a second."""
+    """Encodes HTTP/1 responses, and caches the ``Date`` header for one second."""
 
     def __init__(self, *, cors: Sequence[str], wall_time_ns: Callable[[], int]) -> None:
         self._any_origin = "*" in cors
@@ -65,7 +65,7 @@ class ResponseEncoder:
         }
 
     def encode_keep_alive(self, response: Response, origin: bytes) -> bytes:
-        """Encode a response for HTTP/1.1, not for HEAD; the connection stays open."""
+        """Encode the common case: an HTTP/1.1 keep-alive response, not to HEAD."""
         body = response.body
         size = len(body)
         if (
@@ -92,14 +92,14 @@ class ResponseEncoder:
         self, response: Response, request: Request, *, last: bool
     ) -> tuple[bytes, bool]:
         """
-        Encode a response to HEAD or HTTP/1.0, or the last one of a connection.
+        Encode a response to HEAD or HTTP/1.0, or the last response on a connection.
 
         :returns: the bytes, and whether the connection must be closed after them.
         """
-        # An HTTP/1.0 client sees the end of such a body by the end of the connection.
+        # HTTP/1.0 has no chunked encoding, so closing the connection ends a large body.
         endless = request.is_http10 and len(response.body) > LENGTH_MAX
         last = last or endless or response.last
-        # A response that itself ends the connection has a header that says so already.
+        # A response with ``last`` set already has its own Connection header.
         connection = (
             b""
             if response.last
@@ -158,9 +158,10 @@ class ResponseEncoder:
         self, status: int, headers: bytes, *, origin: bytes | None, is_http10: bool
     ) -> bytes:
         """
-        Encode status line and headers up to the date, without the empty line.
+        Encode the status line and the headers up to ``Date``, with no blank line.
 
-        :param origin: origin of the request, empty when it has none; None: no CORS headers.
+        :param origin: the request's origin, ``b""`` if it has none, or None to omit
+            CORS headers.
         """
         start = (self._bare_starts if origin is None else self._starts)[status]
         if is_http10:
@@ -170,7 +171,7 @@ class ResponseEncoder:
     def encode_stream_headers(
         self, response: StreamedResponse, request: Request, *, last: bool
     ) -> bytes:
-        """Encode the complete head of a body that is sent piece by piece."""
+        """Encode the status line and all headers of a streamed response."""
         is_http10 = request.is_http10
         origin = request.block.origin if response.cors else None
         if response.phrase:
@@ -188,20 +189,20 @@ class ResponseEncoder:
         )
 
     def date(self) -> bytes:
-        """Encode the date as a header."""
+        """Return the current ``Date`` header line."""
         second = self._wall_time_ns() // _SECOND_NS
         if second != self._second:
             self._update_date(second)
         return self._date
 
     def cors(self, origin: bytes) -> bytes:
-        """CORS headers for a request of this origin."""
+        """Return the CORS headers for a request from this origin."""
         return self._any_cors + self._cors_for(origin)
 
     def _encode_relayed_headers(
         self, response: StreamedResponse, *, origin: bytes | None, is_http10: bool
     ) -> bytes:
-        """Encode the head of another server's response, with our CORS headers."""
+        """Encode the status line and headers of a proxied response, adding CORS."""
         any_cors = b"" if origin is None else self._any_cors
         start = b"HTTP/1.%d %d %b\r\n" % (
             0 if is_http10 else 1,
@@ -211,7 +212,7 @@ class ResponseEncoder:
         return b"".join((start, any_cors, self._cors_for(origin), response.headers))
 
     def _cors_for(self, origin: bytes | None) -> bytes:
-        """CORS headers for one of the allowed origins; others get none."""
+        """Return CORS headers if the origin is explicitly allowed, else ``b""``."""
         if self._any_origin or origin is None or origin not in self._origins:
             return b""
         return _CORS.format(origin=origin.decode("utf-8")).encode("utf-8")

@@ -1,4 +1,4 @@
-"""Write buffer of a connection: joins answers into one write, and closes in halves."""
+"""Coalesces a connection's responses into one write, and closes its transport."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from twisted.protocols.policies import ProtocolWrapper
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 
 _BUFFER_BYTES: Final = 16 << 10
-_JOINED_MAX: Final = 64 << 10  # bytes of answers that are joined into one write
+_JOINED_MAX: Final = 64 << 10  # flush early beyond this many buffered bytes
 _UNSENT_BYTES: Final = 128 << 10
 _UNSENT_OPTION: int | None = getattr(socket, "TCP_NOTSENT_LOWAT", None)
 
@@ -37,9 +37,10 @@ class Transport(Protocol):
 
 def limit_buffers(transport: object) -> None:
     """
-    Make the transport's buffers smaller, so that a slow client is noticed earlier.
+    Shrink the transport's buffers, so that a slow client is noticed earlier.
 
-    Twisted's 64 KiB, each way, would be most of what an idle connection can cost.
+    Twisted's default of 64 KiB in each direction would be most of the memory that an
+    idle connection can hold.
     """
     while isinstance(transport, TLSMemoryBIOProtocol):
         transport = transport.transport
@@ -49,37 +50,37 @@ def limit_buffers(transport: object) -> None:
 
 def limit_unsent(transport: object) -> None:
     """
-    Let the kernel take little more than the client does, where it can be told so.
+    Keep the kernel's send queue short with ``TCP_NOTSENT_LOWAT``, if available.
 
-    Linux would take megabytes of a long answer, and what is written later has to wait
-    behind them.
+    Linux would otherwise queue megabytes of a large response, and later writes would
+    have to wait behind them.
     """
     while isinstance(transport, TLSMemoryBIOProtocol):
         transport = transport.transport
     handle = transport.getHandle() if ISystemHandle.providedBy(transport) else None
     if isinstance(handle, socket.socket) and _UNSENT_OPTION is not None:
-        with suppress(OSError):  # not TCP
+        with suppress(OSError):  # not a TCP socket
             handle.setsockopt(socket.IPPROTO_TCP, _UNSENT_OPTION, _UNSENT_BYTES)
 
 
 def is_secure(transport: object) -> bool:
-    """True if a transport speaks TLS."""
+    """Return whether a transport uses TLS."""
     return INegotiated.providedBy(transport)
 
 
 def replace_protocol(transport: Transport, protocol: IProtocol, data: bytes) -> None:
-    """Let another protocol go on with a connection, beginning with these bytes."""
+    """Hand a transport to another protocol, and deliver ``data`` to that protocol."""
     if isinstance(transport, ProtocolWrapper):
         transport.wrappedProtocol = protocol
     else:
-        owner: Any = transport  # no interface has the protocol of a transport
+        owner: Any = transport  # no interface declares a transport's protocol
         owner.protocol = protocol
     protocol.makeConnection(cast(ITransport, transport))
     protocol.dataReceived(data)
 
 
 class WriteBuffer:
-    """Joins the bytes of several answers before they go to the transport."""
+    """Coalesces several responses into one write to the transport."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -87,17 +88,14 @@ class WriteBuffer:
         self._joined_bytes = 0
 
     def put(self, data: bytes) -> None:
-        """
-        Add bytes; they leave with the next :meth:`flush`, or earlier when there are
-        many.
-        """
+        """Buffer data until the next :meth:`flush`, or until the buffer is full."""
         self._joined.append(data)
         self._joined_bytes += len(data)
         if self._joined_bytes > _JOINED_MAX:
             self.flush()
 
     def flush(self) -> None:
-        """Write all that was put, at once."""
+        """Send all buffered data in a single write."""
         joined = self._joined
         if joined:
             self._joined = []
@@ -106,10 +104,10 @@ class WriteBuffer:
 
     def close(self) -> None:
         """
-        Close the connection, without waiting for the client.
+        Close the connection without waiting for the client.
 
-        Twisted would wait for a TLS client's close_notify. A client that looks at its
-        connection only when it has a request never sends one.
+        Twisted would wait for a TLS client's close_notify. A client that only touches
+        its connection when it has a request never sends one.
         """
         transport: object = self._transport
         self._transport.loseConnection()
@@ -118,10 +116,11 @@ class WriteBuffer:
 
     def half_close(self) -> None:
         """
-        Close our sending side; the client may go on.
+        Close the sending side of the connection, and keep reading from the client.
 
-        Closing a socket with unread bytes would reset the connection, and the client
-        might never see its answer. TLS has its own way to close.
+        Closing a socket that has unread input resets the connection, so the client
+        might never see its response. TLS and Unix connections are closed normally
+        instead.
         """
         transport: object = self._transport
         if is_secure(transport) or not ITCPTransport.providedBy(transport):
