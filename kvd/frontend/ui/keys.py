@@ -141,7 +141,7 @@ class KeysEndpoints:
         """
         remembered = self.past.recent_changes("v3", path)
         found = {cast(int, change["index"]): change for change in remembered}
-        times = self.past.past("v3").times
+        times = self.past.store_history("v3").times
         for change in changes_from_v3_history(path, tree.history(path)):
             if change[0] not in found:
                 result = change_json("v3", change, text_max=LONG_BYTES)
@@ -158,7 +158,7 @@ class KeysEndpoints:
         compacted = self.member.v3.compacted_revision
         if remembered is None or not compacted:
             return None
-        time = self.past.past("v3").times.time_of(compacted)
+        time = self.past.store_history("v3").times.time_of(compacted)
         return remembered if time is None else min(remembered, time)
 
     async def _lease_ttl(self, lease_id: int) -> dict[str, object]:

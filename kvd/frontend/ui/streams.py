@@ -232,7 +232,10 @@ class LiveUpdateStreams:
     def _metrics_message(self) -> bytes:
         now = self._member.wall_time_ns() // 10**9
         roots: tuple[Root, ...] = "v2", "v3"
-        rate = sum(self._memory.store_history(root).rates.now(now) for root in roots)
+        rate = sum(
+            self._memory.store_history(root).rates.changes_last_second(now)
+            for root in roots
+        )
         return encode_sse_event(
             "figures", {**self._cluster.status_summary(), "rate": rate}
         )
@@ -304,7 +307,7 @@ class LiveUpdateStreams:
         if tab not in self._tabs:
             return
         # First tell the other pages the pending changes, which this page gets from the past.
-        self._memory.try_send()
+        self._memory.flush()
         if after is not None:
             for _ in self._send_history(tab, scope, after):
                 pass

@@ -21,8 +21,8 @@ def test_seconds_are_exact_for_five_minutes():
     found = rates.by_second(now)
     assert found[0] == (NOW + 100, (NOW + 100) % 50 + 1)
     assert len(found) == 300
-    assert rates.now(now) == (now - 1) % 50 + 1
-    assert rates.now(now + 5) == 0
+    assert rates.changes_last_second(now) == (now - 1) % 50 + 1
+    assert rates.changes_last_second(now + 5) == 0
     assert rates.by_second(now + 299) == [found[-1]]
     assert ChangeRates().now(now) == 0
 
