@@ -31,7 +31,7 @@ from kvd.replica.node.context import NodeContext
 from kvd.replica.node.node import Node
 from kvd.replica.node.settings import NodeSettings
 from kvd.replica.storage.data_dir import Identity
-from kvd.replica.storage.folder import DirectoryIdentity
+from kvd.replica.storage.directory_identity import DirectoryIdentity
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
@@ -338,9 +338,10 @@ class Components:
             context=context,
             cluster=self.cluster,
             users=self.auth,
-            prove=lambda value, client: self.site.roots.authenticate_root(
+            # The lambda is needed: the client port is created from these services.
+            prove=lambda value, client: self.site.roots.authenticate_root(  # noqa: PLW0108
                 value, client
-            ),  # noqa: PLW0108 -- the site needs these services
+            ),
             checks=self.checks,
             secret=world.secret,
             audit=audit,

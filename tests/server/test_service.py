@@ -38,7 +38,7 @@ from kvd.replica.apply.request import (
     peek_request_id,
 )
 from kvd.replica.storage.data_dir import Identity
-from kvd.replica.storage.folder import (
+from kvd.replica.storage.directory_identity import (
     DIRECTORY_IDENTITY_BYTES_MAX,
     DirectoryIdentity,
     decode_directory_identity,

@@ -2,7 +2,7 @@
 
 import attrs
 
-from kvd.replica.storage.folder import DirectoryIdentity
+from kvd.replica.storage.directory_identity import DirectoryIdentity
 from kvd.server.bootstrap import start
 from kvd.server.bootstrap.join import JoinRequest
 from kvd.store.membership.directory_ids import InitialMembers

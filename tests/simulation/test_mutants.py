@@ -41,7 +41,7 @@ from kvd.raft.progress import Progress
 from kvd.raft.state import State
 from kvd.replica.apply.applier import Applier
 from kvd.replica.node import driver
-from kvd.replica.node.disk_room import (
+from kvd.replica.node.disk_space import (
     REQUIRED_SPACE_BY_PROPOSAL,
     DiskSpaceGuard,
     RequiredSpace,

@@ -21,8 +21,8 @@ from kvd.replica.node.interfaces import Persistence
 from kvd.replica.storage.backup import back_up
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.open import OpenedStorage
-from kvd.replica.transport.accepted_connection import HelloFields
 from kvd.replica.transport.commands import ConnectionPurpose, RejectionCode
+from kvd.replica.transport.inbound_connection import HelloFields
 from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.snapshot_receiver import SnapshotReceiver

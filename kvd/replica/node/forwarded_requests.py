@@ -21,7 +21,7 @@ from kvd.replica.apply.request import (
     peek_request_id,
     untag_change,
 )
-from kvd.replica.node.disk_room import DiskSpaceGuard
+from kvd.replica.node.disk_space import DiskSpaceGuard
 
 SEEN_MAX = 65_536
 

@@ -47,12 +47,12 @@ from kvd.replica.apply.request import (
     tag_change,
     untag_change,
 )
-from kvd.replica.node.comparison import CorruptionCheck
 from kvd.replica.node.context import NodeContext
-from kvd.replica.node.disk_room import MEMBERSHIP, DiskSpaceGuard
+from kvd.replica.node.corruption_check import CorruptionCheck
+from kvd.replica.node.disk_space import MEMBERSHIP, DiskSpaceGuard
 from kvd.replica.node.driver import Driver, DriverCallbacks
 from kvd.replica.node.forwarded_requests import ForwardedRequests
-from kvd.replica.node.handover import choose_successor, run_leadership_transfer
+from kvd.replica.node.housekeeping import Housekeeping
 from kvd.replica.node.interfaces import (
     AppliedResult,
     ApplyObserver,
@@ -60,6 +60,10 @@ from kvd.replica.node.interfaces import (
     ProposalListener,
 )
 from kvd.replica.node.leader_requests import LeaderRequests
+from kvd.replica.node.leadership_transfer import (
+    choose_successor,
+    run_leadership_transfer,
+)
 from kvd.replica.node.linearizable_reads import LinearizableReads
 from kvd.replica.node.membership import MembershipTracker
 from kvd.replica.node.promotion import LearnerPromoter
@@ -69,7 +73,6 @@ from kvd.replica.node.readiness import Readiness
 from kvd.replica.node.slow_disk import SlowDiskDetector
 from kvd.replica.node.snapshots import Snapshotter
 from kvd.replica.node.timeout_reasons import TimeoutReasons
-from kvd.replica.node.upkeep import Housekeeping
 from kvd.store.membership.members import MemberRecord
 
 _log: Final = Logger(__name__)

@@ -21,14 +21,14 @@ from zlib import crc32
 import attrs
 
 from kvd.errors import CorruptionError, StorageError, invariant
-from kvd.replica.storage.disk import Disk, Lock
-from kvd.replica.storage.etcd_files import reject_etcd_files
-from kvd.replica.storage.folder import (
+from kvd.replica.storage.directory_identity import (
     DIRECTORY_IDENTITY_BYTES_MAX,
     DirectoryIdentity,
     decode_directory_identity,
     encode_directory_identity,
 )
+from kvd.replica.storage.disk import Disk, Lock
+from kvd.replica.storage.etcd_files import reject_etcd_files
 from kvd.replica.storage.records import FORMAT_VERSION
 
 TEMPORARY = ".tmp"

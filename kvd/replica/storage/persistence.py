@@ -28,8 +28,8 @@ from kvd.replica.storage.data_dir import (
     StorageSettings,
     storage_error_from,
 )
+from kvd.replica.storage.directory_identity import DirectoryIdentity
 from kvd.replica.storage.disk import DISK_FULL, Disk
-from kvd.replica.storage.folder import DirectoryIdentity
 from kvd.replica.storage.records import SaveRecord, SnapshotMark
 from kvd.replica.storage.snapshots import (
     READ_BYTES_MAX,

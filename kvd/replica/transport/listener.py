@@ -12,15 +12,15 @@ from twisted.logger import Logger
 
 from kvd.errors import PeerError
 from kvd.raft.messages import NOBODY, InstallSnapshot, Message
-from kvd.replica.transport.accepted_connection import (
-    HelloFields,
-    HelloRejection,
-    InboundConnection,
-)
 from kvd.replica.transport.commands import (
     DIRECTORY_CHANGED_REASON,
     ConnectionPurpose,
     RejectionCode,
+)
+from kvd.replica.transport.inbound_connection import (
+    HelloFields,
+    HelloRejection,
+    InboundConnection,
 )
 from kvd.replica.transport.peer import Peer
 from kvd.replica.transport.send_queue import SendQueue

@@ -23,7 +23,7 @@ from kvd.replica.transport.commands import (
     ConnectionPurpose,
     RejectionCode,
 )
-from kvd.replica.transport.dialled_connection import (
+from kvd.replica.transport.outbound_connection import (
     Dialer,
     HelloRejected,
     OutboundConnection,

@@ -15,7 +15,6 @@ from kvd.base.completion import completion_of
 from kvd.errors import InsufficientDiskSpace, PeerError, StorageError
 from kvd.raft.messages import InstallSnapshot
 from kvd.replica.node.interfaces import Persistence, SnapshotWriter
-from kvd.replica.transport.accepted_connection import InboundConnection
 from kvd.replica.transport.box_connection import printable
 from kvd.replica.transport.commands import (
     CHUNKS_IN_FLIGHT_MAX,
@@ -23,6 +22,7 @@ from kvd.replica.transport.commands import (
     Declined,
     Received,
 )
+from kvd.replica.transport.inbound_connection import InboundConnection
 from kvd.replica.transport.settings import PeerSettings
 
 

@@ -26,7 +26,7 @@ from kvd.replica.transport.commands import (
     SnapshotEnd,
     SnapshotStart,
 )
-from kvd.replica.transport.dialled_connection import OutboundConnection
+from kvd.replica.transport.outbound_connection import OutboundConnection
 from kvd.replica.transport.settings import PeerSettings
 
 _READ_BYTES = 8 * CHUNK_BYTES

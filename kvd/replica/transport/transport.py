@@ -20,9 +20,9 @@ from kvd.raft.codec import encode_message
 from kvd.raft.messages import InstallSnapshot, Message
 from kvd.replica.node.interfaces import Persistence, TransportEvents
 from kvd.replica.transport.commands import URGENT, ConnectionPurpose, Declined
-from kvd.replica.transport.dialled_connection import Dialer, OutboundConnection
 from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.message_connection import MessageConnection
+from kvd.replica.transport.outbound_connection import Dialer, OutboundConnection
 from kvd.replica.transport.peer import Peer
 from kvd.replica.transport.peer_counts import PeerMetrics
 from kvd.replica.transport.send_queue import SendQueue

@@ -17,8 +17,8 @@ from kvd.net.listeners.listeners import ListenerGroup
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.open import OpenedStorage
 from kvd.replica.storage.persistence import Storage
+from kvd.replica.transport.bootstrap_transport import BootstrapTransport
 from kvd.replica.transport.connector import Connect
-from kvd.replica.transport.founding_port import BootstrapTransport
 from kvd.replica.transport.settings import PeerIdentity
 from kvd.server.bootstrap.agreement import BootstrapAgreement
 from kvd.server.bootstrap.directories import storage_settings
@@ -222,7 +222,7 @@ class Bootstrap:
             connect=self._connect,
             lookup=partial(resolve_host, self._reactor),
             clock=self._reactor,
-            begun=existing,
+            stored_identity=existing,
             feature_level_max=self._feature_level_max,
         )
         joined = await self._run_cancellable(request.run())
@@ -253,7 +253,7 @@ class Bootstrap:
             )
         except DiscoveryFailed as failed:
             # Others founded the cluster, their URLs are known, and a proxy is wanted.
-            is_full = isinstance(failed, ClusterIsFull) and failed.founders
+            is_full = isinstance(failed, ClusterIsFull) and failed.initial_members
             if is_full and self._config.discovery_fallback == "proxy":
                 raise
             raise ConfigError(
@@ -365,8 +365,8 @@ class Bootstrap:
             port.tell(initial_member_records)
 
         agreement = BootstrapAgreement(
-            founders=own_list,
-            folder_id=directory.directory_id,
+            bootstrap_list=own_list,
+            directory_id=directory.directory_id,
             others={
                 record.member_id: f"{name} at {','.join(record.peer_urls)}"
                 for (name, _), record in zip(
@@ -374,9 +374,9 @@ class Bootstrap:
                 )
                 if record.member_id != own
             },
-            ask=port.run,
-            keep=persist,
-            waiting=self._on_waiting,
+            query=port.ask,
+            persist=persist,
+            on_waiting=self._on_waiting,
             clock=self._reactor,
         )
         return await self._run_cancellable(agreement.agree())

@@ -14,7 +14,7 @@ from kvd.replica.storage.data_dir import (
     encode_identity,
     storage_error_from,
 )
-from kvd.replica.storage.folder import (
+from kvd.replica.storage.directory_identity import (
     DirectoryIdentity,
     decode_directory_identity,
     encode_directory_identity,

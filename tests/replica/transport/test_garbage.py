@@ -17,9 +17,9 @@ import kvd
 from kvd.errors import PeerError
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.messages import AppendEntries, Heartbeat
-from kvd.replica.transport.accepted_connection import InboundConnection
 from kvd.replica.transport.box_connection import BoxConnection
 from kvd.replica.transport.commands import Hello, UInt64
+from kvd.replica.transport.inbound_connection import InboundConnection
 from kvd.replica.transport.message_stream import MessageReassembler, batch_box, frame
 from kvd.replica.transport.settings import PeerSettings
 from tests.replica.transport.network import World

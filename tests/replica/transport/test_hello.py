@@ -6,8 +6,8 @@ from twisted.protocols import amp
 
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import Heartbeat, InstallSnapshot, RequestVote
-from kvd.replica.transport.accepted_connection import InboundConnection
 from kvd.replica.transport.commands import ConnectionPurpose, Hello, RejectionCode
+from kvd.replica.transport.inbound_connection import InboundConnection
 from kvd.replica.transport.listener import REJECTION_LOG_SECONDS, PeerListener
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PROTOCOL_VERSION, PeerSettings

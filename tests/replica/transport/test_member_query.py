@@ -7,12 +7,12 @@ from twisted.protocols import amp
 from kvd.errors import PeerError
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import RequestVote
-from kvd.replica.transport.accepted_connection import InboundConnection
 from kvd.replica.transport.commands import (
     MEMBER_LIST_BYTES_MAX,
     PIECE_BYTES_MAX,
     Members,
 )
+from kvd.replica.transport.inbound_connection import InboundConnection
 from kvd.replica.transport.member_query import QUERY_TIMEOUT_SECONDS, query_members
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PROTOCOL_VERSION, PeerSettings

@@ -104,7 +104,7 @@ def test_several_mebibytes_of_a_snapshot_are_in_flight_and_no_more():
 
 def test_a_receiver_that_names_no_window_gets_the_window_of_kvd_1_0(monkeypatch):
     monkeypatch.setattr(
-        "kvd.replica.transport.accepted_connection.CHUNKS_IN_FLIGHT_MAX", None
+        "kvd.replica.transport.inbound_connection.CHUNKS_IN_FLIGHT_MAX", None
     )
     assert chunks_in_flight_when_the_disk_stalls(*ready(bytes(20 << 20))) == 8
 

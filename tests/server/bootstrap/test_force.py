@@ -34,8 +34,8 @@ from kvd.replica.apply.request import (
 from kvd.replica.storage.backup import back_up
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.open import OpenedStorage
-from kvd.replica.transport.accepted_connection import HelloFields
 from kvd.replica.transport.commands import ConnectionPurpose, RejectionCode
+from kvd.replica.transport.inbound_connection import HelloFields
 from kvd.server.bootstrap.force import force_new_cluster
 from kvd.server.bootstrap.forced_log import replay_membership
 from kvd.server.bootstrap.identity import bootstrap_log
@@ -169,9 +169,9 @@ def test_the_removed_are_not_talked_to_even_before_that_is_applied(house):
         applied = 0
         while applied < 9:
             house.one_call()
-            if service._parts is not None:
-                assert service._parts.transport._peers == {}
-                applied = service._parts.node.applied_index
+            if service._components is not None:
+                assert service._components.transport._peers == {}
+                applied = service._components.node.applied_index
         house.run()
         assert house.reactor.tcpClients == []
         house.stop()
@@ -195,7 +195,7 @@ def test_where_no_folder_of_a_founder_is_known_none_begins_again(house):
     house.disk = machine.disk
     service = house.start(CONFIG)
     house.run()
-    judge = service._parts.transport._listener.check_hello
+    judge = service._components.transport._listener.check_hello
     hello = HelloFields(IDENTITY.cluster_id, 2, ME, ConnectionPurpose.FOUNDING, 0xF2)
     assert judge(hello).refusal is RejectionCode.BOOTSTRAPPED
     assert judge(attrs.evolve(hello, purpose=ConnectionPurpose.MESSAGES)) is None
@@ -211,10 +211,10 @@ def test_the_list_of_members_is_empty_until_all_known_commits_are_applied(house)
     seen = set()
     while 5 not in seen:
         house.one_call()
-        if service._parts is not None:
-            applied = service._parts.node.applied_index
+        if service._components is not None:
+            applied = service._components.node.applied_index
             told = decode_cluster_info(
-                service._parts.transport._listener.facts()
+                service._components.transport._listener.facts()
             ).members
             assert len(told) == (3 if applied == 5 else 0)
             seen.add(applied)
@@ -228,11 +228,11 @@ def test_nothing_is_heard_before_the_snapshot_is_in_the_machines(house):
     machine.close()
     house.disk = machine.disk
     service = house.start(CONFIG)
-    while service._parts is None:
+    while service._components is None:
         house.one_call()
-    node = service._parts.node
+    node = service._components.node
     hello = HelloFields(IDENTITY.cluster_id, 2, ME, ConnectionPurpose.MESSAGES)
-    assert service._parts.transport._listener.check_hello(hello) is None
+    assert service._components.transport._listener.check_hello(hello) is None
     news = AppendEntries(ME, 2, 3, 7, 2, (entry(8, 3),), 8)
     node.received(news)
     house.run(0.5)
@@ -290,7 +290,7 @@ def test_a_term_that_no_election_made_is_left_behind_by_a_backup(house, snapshot
     service = house.start(RESTORED)
     house.run()
     assert b"201 Created" in house.ask(PUT)
-    assert service._parts.node.status().raft.term < 10
+    assert service._components.node.status().raft.term < 10
     house.stop()
 
 

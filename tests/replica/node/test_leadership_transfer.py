@@ -5,9 +5,9 @@ import pytest
 
 from kvd.raft.messages import Configuration, Role
 from kvd.raft.status import ProgressStatus, RaftStatus
-from kvd.replica.node.handover import choose_successor
+from kvd.replica.node.housekeeping import TRANSFER_PAUSE_ELECTIONS
 from kvd.replica.node.interfaces import AppliedResult
-from kvd.replica.node.upkeep import TRANSFER_PAUSE_ELECTIONS
+from kvd.replica.node.leadership_transfer import choose_successor
 from kvd.store.v2.commands import Command, Op, encode_command
 
 from .fakes import World

@@ -11,7 +11,7 @@ from kvd.raft.messages import ChangeKind, ConfigChange, EntryKind
 from kvd.replica.apply import checksums
 from kvd.replica.apply.request import Request as Envelope
 from kvd.replica.apply.request import RequestId, encode_request
-from kvd.replica.node.disk_room import (
+from kvd.replica.node.disk_space import (
     MEMBERSHIP,
     REQUIRED_SPACE_BY_PROPOSAL,
     DiskSpaceGuard,

@@ -6,7 +6,7 @@ from kvd.errors import StateDiverged, StorageError
 from kvd.raft.messages import EntryKind, Propose
 from kvd.replica.apply.checksums import CHECK_REQUEST, NAME, encode_checksum_report
 from kvd.replica.apply.request import Request, RequestId, encode_request
-from kvd.replica.node.comparison import REPORT_TIMEOUT_SECONDS
+from kvd.replica.node.corruption_check import REPORT_TIMEOUT_SECONDS
 from tests.replica.node.fakes import World
 from tests.replica.node.test_node import put
 

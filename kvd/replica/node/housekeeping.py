@@ -14,7 +14,7 @@ from kvd.base.timers import Timers
 from kvd.errors import Unavailable
 from kvd.raft.messages import Role
 from kvd.replica.node.context import NodeContext
-from kvd.replica.node.disk_room import DiskSpaceGuard
+from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import encode_level, encode_publish, encode_version
 

@@ -4,8 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvd.raft.messages import Heartbeat
-from kvd.replica.transport.accepted_connection import HelloFields
 from kvd.replica.transport.commands import ConnectionPurpose
+from kvd.replica.transport.inbound_connection import HelloFields
 from tests.replica.transport.network import World, folder_of
 from tests.replica.transport.test_hello import Raw
 

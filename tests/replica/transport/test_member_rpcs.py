@@ -137,7 +137,7 @@ def test_a_member_that_reads_no_answers_is_cut_off():
 
 
 def test_a_member_of_an_older_release_is_not_asked(monkeypatch):
-    monkeypatch.setattr("kvd.replica.transport.accepted_connection.PROTOCOL_VERSION", 2)
+    monkeypatch.setattr("kvd.replica.transport.inbound_connection.PROTOCOL_VERSION", 2)
     world, one, _ = connected()
     assert one.transport.connected() == {2}
     refusal = outcome(world, one.transport.ask(2, b"echo", b""))

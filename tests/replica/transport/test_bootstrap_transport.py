@@ -6,8 +6,8 @@ from twisted.internet.defer import CancelledError, Deferred
 from kvd.errors import DataLost, PeerError
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import RequestVote
-from kvd.replica.transport.accepted_connection import InboundConnection
-from kvd.replica.transport.founding_port import BootstrapTransport
+from kvd.replica.transport.bootstrap_transport import BootstrapTransport
+from kvd.replica.transport.inbound_connection import InboundConnection
 from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.member_query import query_members
 from kvd.replica.transport.message_stream import batch_box, frame
@@ -163,7 +163,7 @@ def test_silence_has_a_reason_for_each_url():
 
 def test_founders_that_cannot_be_read_are_no_answer(monkeypatch):
     monkeypatch.setattr(
-        "kvd.replica.transport.accepted_connection.encode_initial_members",
+        "kvd.replica.transport.inbound_connection.encode_initial_members",
         lambda _: b"x" * 17,
     )
     world, _ = begun()

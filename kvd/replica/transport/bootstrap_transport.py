@@ -17,8 +17,8 @@ from kvd.errors import MISSING_DATA_ADVICE, DataLost, PeerError
 from kvd.replica.node.interfaces import Persistence
 from kvd.replica.transport.commands import ConnectionPurpose, RejectionCode
 from kvd.replica.transport.connector import Connect
-from kvd.replica.transport.dialled_connection import Dialer, HelloRejected
 from kvd.replica.transport.listener import PeerListener
+from kvd.replica.transport.outbound_connection import Dialer, HelloRejected
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.snapshot_receiver import SnapshotReceiver
 from kvd.store.membership.cluster_info import ClusterInfo
