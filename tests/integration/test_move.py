@@ -12,7 +12,7 @@ from itertools import pairwise
 
 import pytest
 
-from kvd.cli.kvctl.move.mover import SMALL_STORE_KEYS
+from kvd.cli.kvctl.move.migrator import SMALL_STORE_KEYS
 from tests.integration.conftest import run
 from tests.integration.secure import Folder
 from tests.integration.writers import Writer, fill, held, revisions

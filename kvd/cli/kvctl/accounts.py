@@ -13,7 +13,7 @@ from kvd.cli.kvctl.endpoint import escape_path
 from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.node import encode_json
 from kvd.cli.kvctl.streams import prompt_password
-from kvd.cli.kvctl.wire import JSON, EndpointResponse, Request
+from kvd.cli.kvctl.transport import JSON, EndpointResponse, Request
 
 _NEW_PASSWORD: Final = "New password: "  # noqa: S105 -- a prompt
 _AUTH_ENABLE_PATH: Final = "/v2/auth/enable"

@@ -18,7 +18,7 @@ from kvd.cli.kvctl.errors import (
     NoEndpoints,
 )
 from kvd.cli.kvctl.member_list import MEMBERS_PATH, parse_members
-from kvd.cli.kvctl.wire import JSON, EndpointResponse, HttpTransport, Request
+from kvd.cli.kvctl.transport import JSON, EndpointResponse, HttpTransport, Request
 
 ENDPOINTS_MAX: Final = 1024
 """Maximum number of endpoints, given or discovered."""

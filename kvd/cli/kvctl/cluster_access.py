@@ -19,7 +19,7 @@ from kvd.cli.kvctl.errors import (
 from kvd.cli.kvctl.flags import GLOBAL_FLAGS
 from kvd.cli.kvctl.streams import prompt_password
 from kvd.cli.kvctl.tls import TlsFiles
-from kvd.cli.kvctl.wire import HttpTransport, TransportSettings
+from kvd.cli.kvctl.transport import HttpTransport, TransportSettings
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context

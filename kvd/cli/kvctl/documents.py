@@ -9,7 +9,7 @@ from http import HTTPStatus
 from typing import Any, Final, TypeVar
 
 from kvd.cli.kvctl.errors import ClusterError, CommandError, InvalidResponse
-from kvd.cli.kvctl.wire import EndpointResponse
+from kvd.cli.kvctl.transport import EndpointResponse
 
 ObjectPairsHook = Callable[[list[tuple[str, Any]]], dict[str, Any]]  # JSON
 T = TypeVar("T", str, list[Any], dict[str, Any])

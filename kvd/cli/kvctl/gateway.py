@@ -19,7 +19,7 @@ from kvd.cli.kvctl.errors import (
     InvalidResponse,
     etcdctl_error,
 )
-from kvd.cli.kvctl.wire import JSON, Request
+from kvd.cli.kvctl.transport import JSON, Request
 
 # Exit statuses of etcdctl 3.
 ERROR: Final = 1

@@ -16,7 +16,7 @@ from kvd.cli.kvctl.node import (
     print_response,
     walk,
 )
-from kvd.cli.kvctl.wire import FORM, Request
+from kvd.cli.kvctl.transport import FORM, Request
 
 
 def key_argument(context: Context) -> str:

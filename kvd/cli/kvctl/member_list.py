@@ -8,7 +8,7 @@ from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.errors import (
     InvalidResponse,
 )
-from kvd.cli.kvctl.wire import EndpointResponse
+from kvd.cli.kvctl.transport import EndpointResponse
 from kvd.frontend.checks.member import Member
 
 MEMBERS_PATH: Final = "/v2/members"

@@ -15,8 +15,8 @@ from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.errors import ClusterError, InvalidResponse
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_list import MEMBERS_PATH, V3_MEMBERS_PATH, parse_members
+from kvd.cli.kvctl.transport import EndpointResponse
 from kvd.cli.kvctl.tree import printable
-from kvd.cli.kvctl.wire import EndpointResponse
 from kvd.frontend.checks.member import Member
 from kvd.frontend.checks.observations import (
     Observation,

@@ -21,7 +21,7 @@ from kvd.cli.kvctl.errors import (
 )
 from kvd.cli.kvctl.member_list import MEMBERS_PATH, parse_member, parse_members
 from kvd.cli.kvctl.node import encode_json
-from kvd.cli.kvctl.wire import JSON, Request
+from kvd.cli.kvctl.transport import JSON, Request
 from kvd.frontend.checks.member import Member
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from kvd.cli.kvctl.endpoint import escape_path
 from kvd.cli.kvctl.errors import EMPTY_BODY, NOT_JSON, InvalidResponse, KeysApiError
 
 if TYPE_CHECKING:
-    from kvd.cli.kvctl.wire import EndpointResponse
+    from kvd.cli.kvctl.transport import EndpointResponse
 
 KEYS: Final = "/v2/keys"
 

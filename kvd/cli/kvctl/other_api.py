@@ -9,7 +9,7 @@ from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import ClusterError, CommandError, KeysApiError
 from kvd.cli.kvctl.gateway import Gateway, as_bytes, prefix_range_end
 from kvd.cli.kvctl.node import key_target, parse_response, walk
-from kvd.cli.kvctl.wire import Request
+from kvd.cli.kvctl.transport import Request
 
 
 def missing_key_hint(context: Context, cluster: Cluster, key: str) -> str:

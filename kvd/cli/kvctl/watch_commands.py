@@ -19,7 +19,7 @@ from kvd.cli.kvctl.errors import (
 )
 from kvd.cli.kvctl.keys import key_argument
 from kvd.cli.kvctl.node import KeysResponse, key_target, parse_response, print_response
-from kvd.cli.kvctl.wire import Request
+from kvd.cli.kvctl.transport import Request
 
 RUNNING_MAX: Final = 1000
 """Commands of one ``exec-watch`` that run at a time; then it waits for one to end."""

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests.cli.kvctl.answering import run
+from tests.cli.kvctl.fake_transport import run
 from tests.replica.storage.fakes import entries, state
 from tests.replica.storage.test_disk import opened
 

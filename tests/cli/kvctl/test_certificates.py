@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from tests.cli.kvctl.answering import run
+from tests.cli.kvctl.fake_transport import run
 
 
 def test_certificates_are_made_in_a_folder(tmp_path):

@@ -15,7 +15,7 @@ from kvd.cli.kvctl.errors import (
     InvalidResponse,
     NoEndpoints,
 )
-from kvd.cli.kvctl.wire import EndpointResponse, Request
+from kvd.cli.kvctl.transport import EndpointResponse, Request
 
 TOTAL_SECONDS = 5.0
 A, B, C = (f"http://{name}:2379" for name in "abc")

@@ -4,7 +4,7 @@ import pytest
 
 from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
 from kvd.cli.kvctl.members import check_health, health_summary, parse_health
-from tests.cli.kvctl.answering import context_of, ended, run
+from tests.cli.kvctl.fake_transport import context_of, ended, run
 
 WELL = {"health": "true"}
 ILL = (503, {"health": "false"})

@@ -7,7 +7,7 @@ import pytest
 from kvd.cli.kvctl.errors import AllEndpointsFailed, EndpointFailed
 from kvd.cli.kvctl.node import KeysResponse, Node, response_json
 from kvd.cli.kvctl.watch_commands import run_on_each_change
-from tests.cli.kvctl.answering import URL, context_of, ended, run
+from tests.cli.kvctl.fake_transport import URL, context_of, ended, run
 
 FILE = {
     "action": "set",

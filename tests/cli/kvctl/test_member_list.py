@@ -5,7 +5,7 @@ import pytest
 from kvd.cli.kvctl.errors import InvalidResponse
 from kvd.cli.kvctl.member_list import parse_members
 from kvd.frontend.checks.member import Member
-from tests.cli.kvctl.looks import said
+from tests.cli.kvctl.observations import said
 
 
 def test_a_member_that_never_started_has_an_id_only():

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from kvd.cli.kvctl.member_survey import MemberListUnavailable
-from tests.cli.kvctl.looks import said, survey
+from tests.cli.kvctl.observations import said, survey
 
 M1, M2, M3, PROXY = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3, 9))
 LIST = {

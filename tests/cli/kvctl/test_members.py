@@ -5,7 +5,7 @@ import pytest
 from kvd.cli.kvctl.errors import EndpointFailed
 from kvd.cli.kvctl.members import new_member_environment
 from kvd.frontend.checks.member import Member
-from tests.cli.kvctl.answering import run
+from tests.cli.kvctl.fake_transport import run
 
 ONE = {
     "id": "a1",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 
 from kvd.cli.kvctl.progress import progress_bar
-from tests.cli.kvctl.answering import context_of
+from tests.cli.kvctl.fake_transport import context_of
 
 
 class Terminal(io.StringIO):

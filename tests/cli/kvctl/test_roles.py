@@ -6,7 +6,7 @@ import pytest
 
 from kvd.cli.kvctl.accounts import checked_path
 from kvd.cli.kvctl.errors import CommandError
-from tests.cli.kvctl.answering import run
+from tests.cli.kvctl.fake_transport import run
 
 NONE = {"kv": {"read": None, "write": None}}
 R = {"role": "r", "permissions": NONE}

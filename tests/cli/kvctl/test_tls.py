@@ -9,7 +9,7 @@ import pytest
 
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.tls import TlsFiles
-from kvd.cli.kvctl.wire import error_text
+from kvd.cli.kvctl.transport import error_text
 from tests.certificates import make_certificates
 
 

@@ -18,7 +18,7 @@ from kvd.cli.kvctl.top import (
 )
 from kvd.frontend.checks.observations import format_bytes, replication_lag
 from tests.cli.kvctl.conftest import typed
-from tests.cli.kvctl.looks import member, missing, seen
+from tests.cli.kvctl.observations import member, missing, seen
 
 NAMES = [heading.lower() for heading in HEADINGS]
 GETS, PUTS = (

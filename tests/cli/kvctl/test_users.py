@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.cli.kvctl.answering import run
+from tests.cli.kvctl.fake_transport import run
 
 GONE = (404, {"message": "auth: User ann does not exist."})
 NO_ROLE = (404, {"message": "auth: Role r does not exist."})

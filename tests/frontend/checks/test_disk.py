@@ -15,7 +15,7 @@ from kvd.frontend.checks.disk import (
     measure_fsync_latency,
 )
 from kvd.frontend.checks.findings import Level
-from tests.cli.kvctl.looks import seen
+from tests.cli.kvctl.observations import seen
 
 MOUNTS = """\
 /dev/sda1 / ext4 rw 0 0

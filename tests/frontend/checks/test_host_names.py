@@ -6,7 +6,7 @@ import pytest
 
 from kvd.frontend.checks.findings import Level
 from kvd.frontend.checks.host_names import advertised_hosts, check_names, host_of
-from tests.cli.kvctl.looks import member
+from tests.cli.kvctl.observations import member
 
 DNS = {
     "a.example": ["10.0.0.1"],

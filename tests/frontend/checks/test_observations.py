@@ -7,7 +7,7 @@ import pytest
 from kvd.cli.kvctl.errors import InvalidResponse
 from kvd.cli.kvctl.member_survey import DiscoveredCluster
 from kvd.frontend.checks.observations import parse_metrics, unreachable_observation
-from tests.cli.kvctl.looks import member, said, survey
+from tests.cli.kvctl.observations import member, said, survey
 
 URL = "http://m1"
 METRICS = b"""\

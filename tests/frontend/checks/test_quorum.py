@@ -6,7 +6,7 @@ import pytest
 
 from kvd.frontend.checks.findings import Level
 from kvd.frontend.checks.quorum import LAG_ENTRIES_MAX, check_quorum
-from tests.cli.kvctl.looks import member, missing, seen
+from tests.cli.kvctl.observations import member, missing, seen
 
 LEADER = seen("m1", state="leader")
 

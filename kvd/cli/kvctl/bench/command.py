@@ -16,7 +16,7 @@ from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import SERVER_ERROR, ClusterError, CommandError
 from kvd.cli.kvctl.node import encode_json
 from kvd.cli.kvctl.progress import progress_bar
-from kvd.cli.kvctl.wire import Request
+from kvd.cli.kvctl.transport import Request
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context

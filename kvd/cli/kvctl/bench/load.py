@@ -17,7 +17,7 @@ import attrs
 from httptools import HttpParserError, HttpResponseParser
 
 from kvd.cli.kvctl.endpoint import Endpoint
-from kvd.cli.kvctl.wire import HttpTransport, Request, error_text
+from kvd.cli.kvctl.transport import HttpTransport, Request, error_text
 
 ERRORS_MAX: Final = 100
 PAUSE_SECONDS: Final = 0.1  # after a request that failed

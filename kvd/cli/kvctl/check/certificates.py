@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives import serialization
 
 from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.tls import TlsFiles
-from kvd.cli.kvctl.wire import error_text
+from kvd.cli.kvctl.transport import error_text
 from kvd.frontend.checks.certificate_expiry import check_days_left
 from kvd.frontend.checks.findings import Finding, findings_about
 from kvd.net.certificate_names import PARSE_ERRORS, certificate_hosts, display_name

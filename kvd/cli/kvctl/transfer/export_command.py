@@ -21,17 +21,17 @@ from kvd.cli.kvctl.errors import (
 from kvd.cli.kvctl.gateway import ERROR
 from kvd.cli.kvctl.other_api import warn_about_unexported_keys
 from kvd.cli.kvctl.progress import progress_bar
-from kvd.cli.kvctl.transfer.cluster_side import (
+from kvd.cli.kvctl.transfer.blocking_clients import (
     connect_cluster,
     iterate_blocking,
     make_blocking_clients,
     run_blocking,
 )
+from kvd.cli.kvctl.transfer.clients import ClusterClients
 from kvd.cli.kvctl.transfer.records import EndMarker, Header, Record, encode
-from kvd.cli.kvctl.transfer.side import ClusterClients
 from kvd.cli.kvctl.transfer.v2_store import V2Store
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
-from kvd.cli.kvctl.wire import error_text
+from kvd.cli.kvctl.transport import error_text
 from kvd.client import ClientError
 from kvd.client.v3 import prefix as keys_of
 

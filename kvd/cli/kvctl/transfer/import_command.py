@@ -12,7 +12,10 @@ from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
 from kvd.cli.kvctl.errors import SERVER_ERROR, ClusterError, CommandError, etcdctl_error
 from kvd.cli.kvctl.progress import progress_bar
-from kvd.cli.kvctl.transfer.cluster_side import connect_cluster, make_blocking_clients
+from kvd.cli.kvctl.transfer.blocking_clients import (
+    connect_cluster,
+    make_blocking_clients,
+)
 from kvd.cli.kvctl.transfer.export_command import normalize_prefix
 from kvd.cli.kvctl.transfer.import_file import (
     InvalidExportFile,
@@ -25,8 +28,8 @@ from kvd.cli.kvctl.transfer.record_writer import Outcome, RecordWriter, Store
 from kvd.cli.kvctl.transfer.records import Header
 from kvd.cli.kvctl.transfer.v2_store import V2Store
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
+from kvd.cli.kvctl.transport import error_text
 from kvd.cli.kvctl.tree import printable
-from kvd.cli.kvctl.wire import error_text
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context

@@ -10,7 +10,7 @@ from typing import TypeAlias
 
 import attrs
 
-from kvd.cli.kvctl.transfer.cluster_side import run_blocking
+from kvd.cli.kvctl.transfer.blocking_clients import run_blocking
 from kvd.cli.kvctl.transfer.records import Header, Record
 from kvd.cli.kvctl.transfer.v2_store import V2Store, encode_lossy
 from kvd.cli.kvctl.transfer.v3_store import V3Store

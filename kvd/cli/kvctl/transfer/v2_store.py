@@ -10,14 +10,14 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from kvd.cli.kvctl.transfer.records import REPLACEMENT, Record, Revisions
-from kvd.cli.kvctl.transfer.side import (
+from kvd.cli.kvctl.transfer.clients import (
     MARKER,
     ClusterClients,
     KeyFilter,
     for_each,
     is_supported,
 )
+from kvd.cli.kvctl.transfer.records import REPLACEMENT, Record, Revisions
 from kvd.client import (
     BadResponse,
     CompareFailed,

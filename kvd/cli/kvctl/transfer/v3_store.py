@@ -9,8 +9,7 @@ from typing import Any, Final, TypeVar
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.cli.kvctl.transfer.records import Record, Revisions
-from kvd.cli.kvctl.transfer.side import (
+from kvd.cli.kvctl.transfer.clients import (
     MARKER,
     ClusterClients,
     KeyFilter,
@@ -18,6 +17,7 @@ from kvd.cli.kvctl.transfer.side import (
     for_each,
     is_supported,
 )
+from kvd.cli.kvctl.transfer.records import Record, Revisions
 from kvd.client import BadResponse
 from kvd.client.v3 import (
     Changes,

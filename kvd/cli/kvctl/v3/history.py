@@ -13,9 +13,9 @@ from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.gateway import Message
 from kvd.cli.kvctl.jobs import JobPool
+from kvd.cli.kvctl.transport import Request
 from kvd.cli.kvctl.tree import TreeStyle, printable, style_for_locale, truncate_value
 from kvd.cli.kvctl.v3.keys import print_response, usage_error
-from kvd.cli.kvctl.wire import Request
 
 _HEADINGS: Final = ("REVISION", "TIME", "ACTION", "BY", "VALUE")
 _UNKNOWN: Final = "-"

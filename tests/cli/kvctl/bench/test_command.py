@@ -10,7 +10,7 @@ from kvd.cli.kvctl.bench.command import remove_keys
 from kvd.cli.kvctl.bench.load import LoadResult
 from kvd.cli.kvctl.bench.report import build_report, format_report
 from kvd.cli.kvctl.errors import EndpointFailed
-from tests.cli.kvctl.answering import context_of
+from tests.cli.kvctl.fake_transport import context_of
 
 SETTING = {"kind": "put", "clients": 2, "keys": 3, "sizeBytes": 4, "endpoints": 1}
 

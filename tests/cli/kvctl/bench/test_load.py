@@ -14,7 +14,7 @@ from kvd.cli.kvctl.bench.load import (
     encode_request,
 )
 from kvd.cli.kvctl.endpoint import parse_endpoint
-from kvd.cli.kvctl.wire import Request
+from kvd.cli.kvctl.transport import Request
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 GET = Request("GET", "/v2/keys/a")

@@ -7,7 +7,7 @@ from itertools import islice
 from random import Random
 
 from kvd.cli.kvctl.bench.command import build_writes, generate_requests
-from kvd.cli.kvctl.wire import Request
+from kvd.cli.kvctl.transport import Request
 
 WRITES = build_writes("/bench", keys=3, size=4)
 

@@ -21,7 +21,7 @@ from kvd.cli.kvctl.tls import TlsFiles
 from kvd.frontend.checks.certificate_expiry import check_reported_certificates
 from kvd.frontend.checks.findings import Level
 from kvd.net.tls.certificates import issue, make_ca
-from tests.cli.kvctl.looks import seen
+from tests.cli.kvctl.observations import seen
 
 NOW = datetime(2026, 6, 1, tzinfo=UTC)
 CA = make_ca("authority", now=NOW, days=365)

@@ -11,9 +11,9 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from kvd.cli.kvctl.errors import CommandError
-from kvd.cli.kvctl.move.mover import StoreMigrator
-from kvd.cli.kvctl.move.run import Migration
-from kvd.cli.kvctl.transfer.side import ClusterClients
+from kvd.cli.kvctl.move.migration import Migration
+from kvd.cli.kvctl.move.migrator import StoreMigrator
+from kvd.cli.kvctl.transfer.clients import ClusterClients
 from kvd.cli.kvctl.transfer.v2_store import MigratedStore
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import Limits, RequestRejected

@@ -10,10 +10,10 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from kvd.cli.kvctl.errors import CommandError
-from kvd.cli.kvctl.move import run
-from kvd.cli.kvctl.move.mover import StoreMigrator
-from kvd.cli.kvctl.move.run import Migration
-from kvd.cli.kvctl.transfer.side import MARKER, is_supported
+from kvd.cli.kvctl.move import migration
+from kvd.cli.kvctl.move.migration import Migration
+from kvd.cli.kvctl.move.migrator import StoreMigrator
+from kvd.cli.kvctl.transfer.clients import MARKER, is_supported
 from kvd.cli.kvctl.transfer.v2_store import MigratedStore, V2Store
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import EventIndexCleared, KeyNotFound, RequestRejected
@@ -48,7 +48,7 @@ class OldV3Store(WithoutImport, V3Store):
 
 @pytest.fixture(autouse=True)
 def _small_margin(monkeypatch):
-    monkeypatch.setattr(run, "REVISION_MARGIN", 0)
+    monkeypatch.setattr(migration, "REVISION_MARGIN", 0)
 
 
 def move_of(clusters, api, imports, **options):

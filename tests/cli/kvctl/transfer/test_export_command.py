@@ -9,14 +9,14 @@ import pytest
 
 from kvd.cli.kvctl.errors import CommandError, EndpointFailed
 from kvd.cli.kvctl.transfer.export_command import normalize_prefix
-from tests.cli.kvctl import answering
+from tests.cli.kvctl import fake_transport
 
 COUNT = "/v3/kv/range"
 
 
 def run(line, first, *others, keys_of_v3="0"):
     """The outcome of an export, which asks for the number of keys of the other API, too."""
-    ended = answering.run(line, first, {"count": keys_of_v3}, *others)
+    ended = fake_transport.run(line, first, {"count": keys_of_v3}, *others)
     return ended._replace(asked=[each for each in ended.asked if each[1] != COUNT])
 
 
@@ -138,7 +138,7 @@ def test_a_folder_is_no_file(tmp_path):
 
 
 def test_an_answer_that_cannot_be_read_may_be_asked_for_in_pieces():
-    ended = answering.run("export -", b"<html>")
+    ended = fake_transport.run("export -", b"<html>")
     assert ended.status == 4
     assert ended.err.endswith(
         "kvctl: try --piecewise, which reads one directory per request\n"
@@ -146,14 +146,14 @@ def test_an_answer_that_cannot_be_read_may_be_asked_for_in_pieces():
 
 
 def test_what_is_not_there_cannot_be_exported():
-    ended = answering.run("export - --prefix /none", NOT_FOUND)
+    ended = fake_transport.run("export - --prefix /none", NOT_FOUND)
     assert (ended.status, ended.out) == (4, "")
     assert "100: Key not found" in ended.err
 
 
 @pytest.mark.parametrize("line", ["export", "export a b"])
 def test_one_file_is_wanted(line):
-    ended = answering.run(line)
+    ended = fake_transport.run(line)
     assert ended.status == 1
     assert ended.err == "export: expected one file, or - for standard output\n"
 

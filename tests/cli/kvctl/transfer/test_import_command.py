@@ -8,8 +8,8 @@ import pytest
 
 from kvd.cli.kvctl.errors import EndpointFailed
 from kvd.cli.kvctl.transfer.records import EndMarker, Header, encode
-from tests.cli.kvctl.answering import context_of, ended
-from tests.cli.kvctl.transfer.store import Store, StoreWire, refusal, v2_record
+from tests.cli.kvctl.fake_transport import context_of, ended
+from tests.cli.kvctl.transfer.fake_store import Store, StoreWire, refusal, v2_record
 
 RECORDS = (
     v2_record("/p/a", b"1"),

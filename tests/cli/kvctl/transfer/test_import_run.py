@@ -9,7 +9,7 @@ import pytest
 from kvd.cli.kvctl.transfer.import_run import NOTES_MAX, ImportRun, ImportStopped
 from kvd.cli.kvctl.transfer.record_writer import Outcome
 from kvd.client import RequestRejected
-from tests.cli.kvctl.transfer.store import v2_record
+from tests.cli.kvctl.transfer.fake_store import v2_record
 
 
 class AtOnce(Executor):

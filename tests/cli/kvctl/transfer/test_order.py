@@ -4,7 +4,7 @@ import pytest
 
 from kvd.cli.kvctl.transfer.record_writer import Outcome
 from kvd.cli.kvctl.transfer.records import Revisions, decode, encode
-from tests.cli.kvctl.transfer.store import Store, v2_record
+from tests.cli.kvctl.transfer.fake_store import Store, v2_record
 from tests.cli.kvctl.transfer.test_import_command import imported, text_of
 from tests.cli.kvctl.transfer.test_import_run import importing, numbered
 

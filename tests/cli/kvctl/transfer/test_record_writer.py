@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from kvd.cli.kvctl.errors import InvalidResponse
-from kvd.cli.kvctl.transfer.cluster_side import make_blocking_clients
+from kvd.cli.kvctl.transfer.blocking_clients import make_blocking_clients
 from kvd.cli.kvctl.transfer.record_writer import Outcome, RecordWriter
 from kvd.cli.kvctl.transfer.records import Header
 from kvd.cli.kvctl.transfer.v2_store import V2Store, encode_lossy
 from kvd.client import ClientError
-from tests.cli.kvctl.transfer.store import Store, refusal, said, v2_record
+from tests.cli.kvctl.transfer.fake_store import Store, refusal, said, v2_record
 
 ALL = (Outcome.CONFLICT, Outcome.SKIPPED, Outcome.REPLACED)
 BYTES = b"\xff\xfe"

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from kvd.cli.kvctl.transfer.cluster_side import iterate_blocking, make_blocking_clients
+from kvd.cli.kvctl.transfer.blocking_clients import (
+    iterate_blocking,
+    make_blocking_clients,
+)
 from kvd.cli.kvctl.transfer.v2_store import V2Store
 from kvd.client import Node
-from tests.cli.kvctl import answering
-from tests.cli.kvctl.transfer.store import v2_record
+from tests.cli.kvctl import fake_transport
+from tests.cli.kvctl.transfer.fake_store import v2_record
 
 NOT_FOUND = (404, {"errorCode": 100, "message": "Key not found", "index": 7})
 
@@ -26,7 +29,7 @@ def root(*nodes):
 
 def store_of(*answers, **options):
     """A store whose cluster gives these answers, and the requests for them."""
-    context = answering.context_of("export -", *answers)
+    context = fake_transport.context_of("export -", *answers)
     return V2Store(
         make_blocking_clients(context.cluster), implied=False, **options
     ), context.transport.asked

@@ -9,7 +9,7 @@ import pytest
 
 from kvd.cli.kvctl.errors import ClusterError, EndpointFailed
 from kvd.cli.kvctl.transfer import export_command
-from kvd.cli.kvctl.transfer.cluster_side import make_blocking_clients
+from kvd.cli.kvctl.transfer.blocking_clients import make_blocking_clients
 from kvd.cli.kvctl.transfer.import_file import InvalidExportFile, validate_file
 from kvd.cli.kvctl.transfer.record_writer import Outcome, RecordWriter
 from kvd.cli.kvctl.transfer.records import (
@@ -22,7 +22,7 @@ from kvd.cli.kvctl.transfer.records import (
 )
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import RequestRejected
-from tests.cli.kvctl import answering
+from tests.cli.kvctl import fake_transport
 
 HEADER = Header(prefix="/a", index=7, api="3")
 RECORD = Record(b"/a\xff", b"\xff", ttl=5, lease=42)
@@ -35,7 +35,7 @@ def refused(message):
 
 def writer(*answers):
     """A writer below another prefix, and the list of its requests."""
-    context = answering.context_of("import -", *answers)
+    context = fake_transport.context_of("import -", *answers)
     side = make_blocking_clients(context.cluster)
     store = V3Store(side, LeaseMirror(side, side))
     return RecordWriter(
@@ -74,7 +74,9 @@ def test_an_export_asks_once_for_the_time_of_each_lease_that_it_remembers(monkey
     for leases_max, asked_for in ((2, [7, 8]), (1, [7, 8, 7])):
         monkeypatch.setattr(export_command, "LEASES_MAX", leases_max)
         answers = [{"TTL": "5"}, {"TTL": "-1"}, {"TTL": "4"}][: len(asked_for)]
-        context = answering.context_of("export -", header | {"kvs": leased}, *answers)
+        context = fake_transport.context_of(
+            "export -", header | {"kvs": leased}, *answers
+        )
         side = make_blocking_clients(context.cluster)
         store = V3Store(side, LeaseMirror(side, side), b"/a", 9)
         records = export_command.with_lease_ttls(

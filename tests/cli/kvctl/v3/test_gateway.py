@@ -10,7 +10,7 @@ from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import CommandError, EndpointFailed
 from kvd.cli.kvctl.gateway import Gateway
-from tests.cli.kvctl.answering import Wire
+from tests.cli.kvctl.fake_transport import Wire
 
 OLD = (401, {"message": "etcdserver: invalid auth token", "code": 16})
 RANGE = ("POST", "/v3/kv/range", "{}")

@@ -6,7 +6,12 @@ import pytest
 
 from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
-from kvd.cli.kvctl.wire import HttpTransport, Request, TransportSettings, curl_command
+from kvd.cli.kvctl.transport import (
+    HttpTransport,
+    Request,
+    TransportSettings,
+    curl_command,
+)
 from tests.conformance.oddserver import EVENT, odd_server
 
 

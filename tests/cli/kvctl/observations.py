@@ -7,7 +7,7 @@ from functools import partial
 
 from kvd.cli.kvctl.errors import EndpointFailed
 from kvd.cli.kvctl.member_survey import MemberSurvey
-from kvd.cli.kvctl.wire import EndpointResponse
+from kvd.cli.kvctl.transport import EndpointResponse
 from kvd.frontend.checks.member import Member
 from kvd.frontend.checks.observations import Observation
 

@@ -19,9 +19,9 @@ from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError
 from kvd.cli.kvctl.move.backlog import Backlog, BacklogReader
 from kvd.cli.kvctl.move.comparison import Batch, Comparison, ProblemKeys, join_by_key
 from kvd.cli.kvctl.move.timeline import Step, Timeline
+from kvd.cli.kvctl.transfer.clients import for_each
 from kvd.cli.kvctl.transfer.record_writer import Store
 from kvd.cli.kvctl.transfer.records import Record
-from kvd.cli.kvctl.transfer.side import for_each
 from kvd.cli.kvctl.transfer.v2_store import MigratedStore
 from kvd.client import (
     ClientError,

@@ -10,7 +10,7 @@ from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.transfer.records import Record
 from kvd.cli.kvctl.transfer.v2_store import encode_lossy
-from kvd.cli.kvctl.wire import EndpointResponse
+from kvd.cli.kvctl.transport import EndpointResponse
 
 
 def v2_record(key, value=None, **others):

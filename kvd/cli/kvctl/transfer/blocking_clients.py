@@ -28,8 +28,8 @@ from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import NOT_JSON, InvalidResponse
 from kvd.cli.kvctl.gateway import connect_gateway
-from kvd.cli.kvctl.transfer.side import ClusterClients, P
-from kvd.cli.kvctl.wire import Request
+from kvd.cli.kvctl.transfer.clients import ClusterClients, P
+from kvd.cli.kvctl.transport import Request
 from kvd.client.v3 import Client as V3Client
 
 T = TypeVar("T")

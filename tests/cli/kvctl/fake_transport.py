@@ -15,7 +15,7 @@ from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.flags import GLOBAL_FLAGS, move_flags_to_front, parse
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.table import PROGRAM
-from kvd.cli.kvctl.wire import EndpointResponse
+from kvd.cli.kvctl.transport import EndpointResponse
 
 URL = "http://m1:2379"
 
