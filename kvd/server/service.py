@@ -134,7 +134,7 @@ class KvdService(PortService):
             connect=tls.connect,
             peer_ports=self._peer_ports,
             wall_time_ns=lambda: self._environment().wall_time_ns(),
-            waiting=process.waiting,
+            on_waiting=process.waiting,
         )
         self._late_imports = LateImports(reactor.callFromThread)
         self._failed = False
@@ -314,7 +314,7 @@ class KvdService(PortService):
             return
         super()._start_failed(failure)
 
-    def _lines_about(self, error: BaseException | None) -> Sequence[str]:
+    def _describe_start_error(self, error: BaseException | None) -> Sequence[str]:
         match error:
             case ClusterIsFull():
                 return describe_discovery_failure(error, self.config)
@@ -326,7 +326,7 @@ class KvdService(PortService):
             case UpgradeRequired():
                 return [str(error)]
             case _:
-                return super()._lines_about(error)
+                return super()._describe_start_error(error)
 
     # -- stop -----------------------------------------------------------------------
 

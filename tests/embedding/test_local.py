@@ -122,7 +122,7 @@ def test_a_member_that_ends_by_itself_leaves_a_write_unknown(house):
     house.worker.held = True
     write = client.set("/a", "1")
     house.run(0.1)
-    service._fatal(StorageError("gone"))
+    service._on_fatal_error(StorageError("gone"))
     late = client.set("/b", "1")
     house.run(0.1)
     with pytest.raises(NoResponse, match="the member has stopped"):

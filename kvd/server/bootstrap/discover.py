@@ -112,9 +112,9 @@ class InitialMemberDiscovery:
             url=config.discovery,
             member_id=self._member_id(),
             value=Members().show(((config.name, tuple(sorted(urls))),)),
-            read=Members().read,
-            may_be_ours=is_retry,
-            before=before,
+            parse_members=Members().read,
+            may_be_registered=is_retry,
+            before_register=before,
         )
 
     def _make_srv_discovery(self) -> SrvDiscovery:
@@ -132,7 +132,7 @@ class InitialMemberDiscovery:
             suffix=config.discovery_srv_name,
             name=config.name,
             advertised=config.initial_advertise_peer_urls,
-            read=Members().read,
+            parse_members=Members().read,
         )
 
 

@@ -137,7 +137,7 @@ class Registry:
             for node in nodes
             if isinstance(node, dict) and not node.get("dir")
         ]
-        entries = [each for each in entries if each.member_id != "_config"]
+        entries = [entry for entry in entries if entry.member_id != "_config"]
         entries.sort(key=lambda entry: entry.created_index)
         return RegistrySnapshot(response.index, tuple(entries))
 

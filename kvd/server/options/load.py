@@ -119,7 +119,7 @@ class _SettingsCollector:
         self.given: dict[str, Setting] = {}
         self.warnings: list[str] = []
         self.problems: list[str] = []
-        self.bad: set[str] = set()  # options whose own text is refused
+        self.invalid: set[str] = set()  # options whose own text is refused
         self.incomplete = False  # a file that may set more was not read
         self.unread = False  # a flag has a text that its option cannot read
         self.may_pass = False  # the disk with the file or the data may not be there yet
@@ -127,7 +127,7 @@ class _SettingsCollector:
 
     def unreliable_options(self) -> frozenset[str]:
         """Options whose default stands in for a value that could not be read."""
-        unreliable = set(self.bad)
+        unreliable = set(self.invalid)
         if self.incomplete:
             unreliable |= BY_NAME.keys() - self.given.keys()
         # The defaults of these two options follow from the name.
@@ -177,10 +177,10 @@ class _SettingsCollector:
             if name not in FILE_FLAGS:
                 self._add(name, Setting(text, f"flag --{name}", flag=True))
 
-    def refuse(self, name: str, error: ValueError, given: Setting) -> None:
+    def reject_value(self, name: str, error: ValueError, given: Setting) -> None:
         """Record a value that the option cannot have."""
         self.problems.append(format_problem({name: given}, name, str(error)))
-        self.bad.add(name)
+        self.invalid.add(name)
         if given.flag and not isinstance(error, UnusableValueError):
             self.unread = True
 
@@ -219,7 +219,7 @@ class _SettingsCollector:
             if not option.is_fatal:
                 read(option.kind, given)
         except ValueError as error:
-            self.refuse(name, error, given)
+            self.reject_value(name, error, given)
             return
         if option.is_fatal:
             self.problems.append(format_problem({name: given}, name, option.why))
@@ -264,7 +264,7 @@ def _build_config(collector: _SettingsCollector) -> Config:
             values[option.field] = read(option.kind, given)
         except ValueError as error:
             if given.text or given.flag or given.nested:
-                collector.refuse(option.name, error, given)
+                collector.reject_value(option.name, error, given)
             else:  # an empty text in a file, as templates leave them: not set, as for etcd
                 del collector.given[option.name]
     name = values.get("name", _DEFAULTS.name)

@@ -60,14 +60,14 @@ class ForwardingStats:
     """
     Counts of requests, responses and failures since the start, by method.
 
-    :ivar taken_seconds: durations until a member's response; not of watches.
+    :ivar latency_seconds: durations until a member's response; not of watches.
     """
 
     def __init__(self) -> None:
         self.requests = Counter[str]()
         self.handled = Counter[tuple[str, int]]()
         self.dropped = Counter[tuple[str, DropReason]]()
-        self.taken_seconds = defaultdict[str, Histogram](
+        self.latency_seconds = defaultdict[str, Histogram](
             lambda: Histogram(_LATENCY_BUCKETS)
         )
 
@@ -164,7 +164,9 @@ class Forwarder:
             else:
                 counts.handled[label, response.code] += 1
                 if not endless:
-                    counts.taken_seconds[label].observe(self._clock.seconds() - started)
+                    counts.latency_seconds[label].observe(
+                        self._clock.seconds() - started
+                    )
                 return relay_response(
                     response,
                     method,

@@ -53,7 +53,7 @@ class ProxyCollector(Collector):
             yield Sample("etcd_proxy_handled_total", count, (method, str(status)))
         for (method, why), count in counts.dropped.items():
             yield Sample("etcd_proxy_dropped_total", count, (method, why.value))
-        for method, taken in sorted(counts.taken_seconds.items()):
+        for method, taken in sorted(counts.latency_seconds.items()):
             yield Sample("etcd_proxy_handling_duration_seconds", taken, (method,))
         yield Sample("kvd_version", 1, (release(),))
         yield from unlabeled_samples(

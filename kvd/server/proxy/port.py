@@ -74,7 +74,7 @@ class ProxyPort(HttpPort):
         if own is not None:
             return path, own, 0
         host = fields.host if line.host is None else line.host
-        forward = partial(self._forwarder.answer, host=host)
+        forward = partial(self._forwarder.forward, host=host)
         return path, forward, self._request_bytes_max
 
     def _local_handler(self, line: RequestLine, fields: HeaderBlock) -> Handler | None:

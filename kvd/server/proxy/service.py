@@ -106,10 +106,10 @@ class ProxyService(PortService):
         self._endpoint_refresh = EndpointRefresh(
             clock=reactor,
             endpoints=self._endpoints,
-            ask=MemberQuery(
+            fetch_members=MemberQuery(
                 connect=self._tls.connect, clock=reactor, upstream=self._peers
             ).fetch_members,
-            keep=self._write_peer_urls,
+            save_peer_urls=self._write_peer_urls,
             interval_seconds=config.proxy_refresh_interval / 1000,
         )
         self._port = self._make_port()
@@ -188,10 +188,10 @@ class ProxyService(PortService):
         if self._worker is not None:
             await self._worker.call(partial(self._data_dir.write, peer_urls))
 
-    def _lines_about(self, error: BaseException | None) -> Sequence[str]:
+    def _describe_start_error(self, error: BaseException | None) -> Sequence[str]:
         if isinstance(error, StorageError):
             return [f"data-dir: {error}"]
-        return super()._lines_about(error)
+        return super()._describe_start_error(error)
 
     # -- stop -----------------------------------------------------------------------
 

@@ -79,9 +79,9 @@ class MemoryService(KvdService):
             client_port=partial(MemorySite, self._host.world.plan),
         )
 
-    def _fatal(self, error: BaseException) -> None:
+    def _on_fatal_error(self, error: BaseException) -> None:
         self._host.world.problems.append(error)
-        super()._fatal(error)
+        super()._on_fatal_error(error)
 
     def _start_failed(self, failure: Failure) -> None:
         if failure.value is not None:

@@ -46,12 +46,12 @@ class Asking:
         self.waiting = []
         self.result = None
         founding = BootstrapAgreement(
-            founders=alone(1).founders,
-            folder_id=0xF1,
+            bootstrap_list=alone(1).founders,
+            directory_id=0xF1,
             others={2: "two at http://m2:2380", 3: "three at http://m3:2380"},
-            ask=self.ask,
-            keep=self.keep,
-            waiting=self.waiting.append,
+            query=self.ask,
+            persist=self.keep,
+            on_waiting=self.waiting.append,
             clock=self.clock,
         )
         self.question = Deferred.fromCoroutine(founding.agree())
@@ -240,12 +240,12 @@ class Founder:
             self.world.random.randint(1, 3),
         )
         asking = BootstrapAgreement(
-            founders=self.told,
-            folder_id=self.directory_id,
+            bootstrap_list=self.told,
+            directory_id=self.directory_id,
             others=others,
-            ask=self.ask,
-            keep=self.keep,
-            waiting=lambda _: None,
+            query=self.ask,
+            persist=self.keep,
+            on_waiting=lambda _: None,
             clock=self.world.clock,
         )
         self.question = Deferred.fromCoroutine(asking.agree())

@@ -43,7 +43,7 @@ def asked(world, config=CONFIG, begun=None, looked_up=None):
         connect=world.network.endpoint,
         lookup=lookup,
         clock=world.clock,
-        begun=begun,
+        stored_identity=begun,
     )
     found = []
     Deferred.fromCoroutine(joining.run()).addBoth(found.append)

@@ -63,7 +63,7 @@ def asking(
         suffix=suffix,
         name=name,
         advertised=own,
-        read=kw.get("read", read),
+        parse_members=kw.get("read", read),
     )
     found = []
     Deferred.fromCoroutine(discovery.observe() if look else discovery.join()).addBoth(

@@ -28,8 +28,8 @@ class Member:
             url=URL,
             member_id=member_id,
             value=value,
-            read=Members().read,
-            may_be_ours=again,
+            parse_members=Members().read,
+            may_be_registered=again,
         )
         self.joining = Deferred.fromCoroutine(
             discovery.observe() if look else discovery.join()

@@ -14,7 +14,7 @@ def test_what_a_member_answered_is_handled(house):
     assert house.counts.requests == {"GET": 3}
     assert house.counts.handled == {("GET", 200): 1, ("GET", 404): 2}
     assert house.counts.dropped == {}
-    taken = house.counts.taken_seconds["GET"]
+    taken = house.counts.latency_seconds["GET"]
     assert sum(taken.counts) == 3
     assert 0.89 < taken.total < 0.91
 
@@ -23,7 +23,7 @@ def test_the_time_of_a_watch_says_nothing(house):
     house.send("GET /v2/keys/a?wait=true")
     house.upstream.last.answer()
     assert house.counts.handled == {("GET", 200): 1}
-    assert house.counts.taken_seconds == {}
+    assert house.counts.latency_seconds == {}
 
 
 def test_each_attempt_that_failed_is_told_and_what_got_no_answer(house):
@@ -63,7 +63,7 @@ def test_methods_that_clients_invent_are_one(house):
     house.upstream.last.fail(ResponseLostError("reset"))
     assert house.counts.requests == {"other": 51}
     assert house.counts.handled == {("other", 405): 50}
-    assert list(house.counts.taken_seconds) == ["other"]
+    assert list(house.counts.latency_seconds) == ["other"]
     assert set(house.counts.dropped) == {
         ("other", DropReason.NOT_SENT),
         ("other", DropReason.NO_RESPONSE),

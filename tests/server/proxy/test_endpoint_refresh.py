@@ -26,8 +26,8 @@ class House:
         self.refreshing = EndpointRefresh(
             clock=self.clock,
             endpoints=self.endpoints,
-            ask=self.ask,
-            keep=self.keep,
+            fetch_members=self.ask,
+            save_peer_urls=self.keep,
             interval_seconds=interval_seconds,
         )
 
