@@ -1,6 +1,8 @@
 """
-HTTP client parts that Twisted leaves to its users: a plain cancellation, a body in memory,
-an answer of limited length, and whether the other end may have seen a failed request.
+Helpers for Twisted's HTTP client.
+
+They provide uniform cancellation, in-memory request bodies and response size limits,
+and determine whether the server may have received a failed request.
 """
 
 # Twisted leaves Failure and parts of its HTTP client without annotations:
@@ -46,27 +48,27 @@ from kvd.errors import KvdError
 from kvd.net.certificate_names import display_name, is_valid_for_host
 
 HEADER_BYTES_MAX: Final = 1 << 20
-"""Size limit of what comes before the body of an answer."""
+"""Maximum size of a response's status line and headers."""
 
 T = TypeVar("T")
 
 _REJECTION: Final = re.compile(
     "certificate|unknown ca|handshake|version|unsupported protocol|http request"
 )
-"""Matches, in lower case, OpenSSL's errors for a connection that never carried a request."""
+"""Matches lowercased OpenSSL errors that occur before any request is sent."""
 
 
 class RequestNotSentError(KvdError):
-    """The other end has certainly not seen the request."""
+    """Raised if the server has certainly not received the request."""
 
 
 class ResponseLostError(KvdError):
-    """The other end may have taken the request, but its answer did not come."""
+    """Raised if no response arrived, but the server may have processed the request."""
 
 
 class ResponseTooLargeError(ResponseLostError):
     """
-    The answer is longer than the client takes; it would be the same a second time.
+    Raised if the response exceeds the client's size limit. A retry would not help.
     """
 
 
@@ -75,12 +77,12 @@ def cancellable(
     failed: Callable[[Failure], Failure] = lambda failure: failure,
 ) -> Deferred[T]:
     """
-    Fires as this Deferred does, but fails with a plain ``CancelledError`` once cancelled.
+    Wrap a Deferred so that canceling it always raises a plain ``CancelledError``.
 
-    Twisted wraps a cancellation, and not always in the same way; a name lookup that is
-    cancelled says that the name has no address.
+    Twisted wraps cancellations inconsistently. A canceled DNS lookup, for example,
+    reports that the name has no address.
 
-    :param failed: makes the failure that the caller sees of any other one.
+    :param failed: translates every failure other than a cancellation.
     """
     is_cancelled = False
 
@@ -101,9 +103,9 @@ def cancellable(
 
 def connection_pool(reactor: Reactor, *, persistent: bool = True) -> HTTPConnectionPool:
     """
-    Make a pool of connections for an agent.
+    Create an agent's connection pool, with protection against misbehaving servers.
 
-    :param persistent: whether they are used again.
+    :param persistent: whether to reuse connections.
     """
     pool = HTTPConnectionPool(reactor, persistent=persistent)
     guard_responses(pool, HEADER_BYTES_MAX)
@@ -113,10 +115,10 @@ def connection_pool(reactor: Reactor, *, persistent: bool = True) -> HTTPConnect
 @implementer(IOpenSSLClientConnectionCreator)
 class HostnameVerifier:
     """
-    Makes the TLS connections of Twisted's options, and checks itself that a certificate is for
-    the host.
+    Wraps Twisted's client TLS options, and verifies the hostname itself.
 
-    Twisted 26.10 takes one for any host if a name in it is odd, such as ``*.local``.
+    Twisted 26.10 accepts a certificate for any host if it contains an unusual name,
+    such as ``*.local``.
     """
 
     def __init__(self, options: IOpenSSLClientConnectionCreator, host: str) -> None:
@@ -149,7 +151,7 @@ class HostnameVerifier:
 
 @implementer(IBodyProducer)
 class BytesProducer:
-    """A request's body that is in memory and written at once."""
+    """An in-memory request body that is written all at once."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -168,9 +170,9 @@ class BytesProducer:
 
 def collect_body(response: IResponse, *, bytes_max: int) -> Deferred[bytes]:
     """
-    Read the body of an answer. Cancelling ends the connection.
+    Read a response body into memory. Canceling closes the connection.
 
-    :raises ResponseTooLargeError: more than so many bytes.
+    :raises ResponseTooLargeError: the body exceeds ``bytes_max``.
     """
     collector = _BodyCollector(bytes_max)
     response.deliverBody(cast(IProtocol, collector))
@@ -178,7 +180,7 @@ def collect_body(response: IResponse, *, bytes_max: int) -> Deferred[bytes]:
 
 
 class _BodyCollector(Protocol):
-    """Collects an answer's body, up to a limit."""
+    """Collects a response body, up to a size limit."""
 
     def __init__(self, bytes_max: int) -> None:
         self._max = bytes_max
@@ -198,7 +200,8 @@ class _BodyCollector(Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if self.body.called:
             return
-        # PotentialDataLoss: a body without a length; its JSON shows whether it is whole.
+        # PotentialDataLoss means that the body had no declared length. Parsing its JSON
+        # will reveal any truncation.
         if reason.check(ResponseDone, PotentialDataLoss):
             self.body.callback(bytes(self._data))
         else:
@@ -217,11 +220,13 @@ def classify_failures(
     spent_seconds: float = 0.0,
 ) -> Deferred[T]:
     """
-    Turn every failure of a request into :class:`RequestNotSentError` or :class:`ResponseLostError`, but for a
-    cancellation and for errors that are kvd's own already.
+    Apply a timeout to a request, and classify its failures by whether it was sent.
 
-    :param seconds: time limit for the answer; None: there is none.
-    :param spent_seconds: part of that time that has passed already.
+    Failures become :class:`RequestNotSentError` or :class:`ResponseLostError`.
+    Cancellations and kvd's own errors pass through unchanged.
+
+    :param seconds: the timeout for the response, or None for no timeout.
+    :param spent_seconds: how much of the timeout has already elapsed.
     """
 
     def failed(failure: Failure, message: str = "") -> Failure:
@@ -240,15 +245,13 @@ def classify_failures(
 
 
 def was_not_sent(failure: Failure) -> bool:
-    """
-    True if the other end has certainly not seen a request that failed with this reason.
-    """
+    """Return whether a failure proves that the server never received the request."""
     causes = [failure.value, *(reason.value for reason in _reasons(failure))]
     return any(map(_is_before_sending, causes))
 
 
 def describe_failure(failure: Failure) -> str:
-    """Describe a failure by the reasons that Twisted has wrapped in it, if any."""
+    """Return a failure's error message, unwrapping any nested Twisted failures."""
     return "; ".join(map(_describe_reason, _reasons(failure)))
 
 

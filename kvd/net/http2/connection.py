@@ -1,4 +1,4 @@
-"""An HTTP/2 connection between a transport and a port: limits, deadlines and its end."""
+"""An HTTP/2 server connection: transport I/O, timeouts, keepalive and shutdown."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
 
 WAITING_FRAMES_MAX: Final = 10_000
-"""Maximum number of control frames that wait for a client that reads nothing."""
+"""Maximum number of control frames to queue for a client that is not reading."""
 
 STREAMS_PER_SLICE: Final = 4
-"""Streams that end in one slice of a turn, when all of a connection do."""
+"""Number of streams to end per time slice when a connection ends all of them."""
 
-# Approximate memory that the transport holds for a client that reads nothing.
+# Approximate memory that the transport holds for a client that is not reading.
 _UNSENT_BYTES: Final = 64 << 10
 
 
@@ -60,11 +60,12 @@ def _drain(stream: Stream) -> None:
 @attrs.frozen
 class Http2SharedResources:
     """
-    The resources that all connections of a port share.
+    The resources that all HTTP/2 connections of a port share.
 
-    :ivar places: places for their streams.
-    :ivar memory: memory for their answers.
-    :ivar after_reading: sends what their streams say in one turn together.
+    :ivar places: the budget for concurrent streams.
+    :ivar memory: the memory budget for unsent responses.
+    :ivar after_reading: batches the output that streams produce in one reactor
+        iteration.
     """
 
     places: ClientShares
@@ -74,16 +75,15 @@ class Http2SharedResources:
 
 class Http2Connection:
     """
-    One client's connection: gives its streams to receivers, and their answers to the
-    transport. Also the producer of its transport.
+    An HTTP/2 connection, which links the frame layer to a transport and a port.
 
-    ::
+    It is also its transport's push producer. ::
 
         open --> draining --> closing --> lost
-          `---------fault--------^
+          `-----protocol error---^
 
-    :param receiver_for: finds the receiver of a request that is more than HTTP; None: it is
-        for the port's routes.
+    :param receiver_for: returns the receiver for a gRPC request, or None if the request
+        belongs to the port's HTTP routes.
     """
 
     _transport: Transport
@@ -111,7 +111,7 @@ class Http2Connection:
             flush=self._flush_soon,
             seconds=clock.seconds,
         )
-        # The client is asked whether it lives; as with etcd, not all the time.
+        # As in etcd, keepalive pings are sent at most once a second.
         keepalive_ms = config.grpc_keepalive_interval
         self._keepalive_seconds = (
             max(keepalive_ms, 1000) / 1000 if keepalive_ms else 0.0
@@ -123,23 +123,24 @@ class Http2Connection:
         self._http = HttpRequests(port, client)
         self._closing = False
         self._draining = False
-        self._sent_bytes = 0  # when the client was last looked at
-        # The count of PING answers at which a drain sends its final GOAWAY; 0: none is awaited.
+        self._sent_bytes = 0  # the frame layer's count at the last progress check
+        # The PING acknowledgment count at which a draining connection sends its final
+        # GOAWAY, or 0 if it is not waiting for one.
         self._pongs_awaited = 0
-        self._is_flush_due = False  # at the end of this turn
-        self._is_resuming = False  # more output is sent in a later turn
-        self._is_paused = False  # the transport does not read
-        # Requests that were incomplete when a time limit for their bodies ended.
+        self._is_flush_due = False  # a flush is scheduled for this reactor iteration
+        self._is_resuming = False  # more output is scheduled for a later iteration
+        self._is_paused = False  # reading from the transport is paused
+        # Streams whose bodies were incomplete when the body timeout last expired.
         self._overdue_streams: set[Stream] = set()
-        # The frame layer's ``completed`` count when the time limit began.
+        # The frame layer's ``completed`` count when the timeout started.
         self._completed = 0
 
     def route(self, head: RequestHeaders) -> None:
-        """Set the receiver of a new head."""
+        """Choose the stream receiver for requests with these headers."""
         receiver = self._receiver_for(head, self._client)
         head.receiver = self._http if receiver is None else receiver
 
-    # -- the transport's side -------------------------------------------------------------
+    # -- Called by the transport -------------------------------------------------------
 
     def makeConnection(self, transport: ITransport) -> None:
         self._transport = cast(Transport, transport)
@@ -158,7 +159,7 @@ class Http2Connection:
             return
         self._last_received_at = self._clock.seconds()
         if self._layer.has_backlog:
-            self._layer.keep(data)  # TLS has more, although the transport is paused
+            self._layer.keep(data)  # TLS can deliver buffered data while paused.
         else:
             self._receive(data)
 
@@ -177,7 +178,7 @@ class Http2Connection:
         if layer.fault:
             self._close(linger=True)
         elif self._draining or self._closing:
-            pass  # the time limit for closing is running, and stays
+            pass  # Keep the close timeout that is already running.
         elif (
             layer.has_partial_frame
             or not self._arrivals.is_empty
@@ -202,10 +203,10 @@ class Http2Connection:
 
     def stopProducing(self) -> None: ...
 
-    # -- the port's side ------------------------------------------------------------------
+    # -- Called by the port ------------------------------------------------------------
 
     def resume(self) -> None:
-        """Go on with requests that have waited for a turn."""
+        """Process the frames that were left over when the connection last yielded."""
         if not self._closing:
             self._receive(b"")
 
@@ -214,7 +215,7 @@ class Http2Connection:
         self.flush()
 
     def time_out(self) -> None:
-        """End requests that take too long, a silent connection, or a slow close."""
+        """End overdue requests, a stalled connection, or a close that is too slow."""
         arriving = self._arrivals.streams
         if self._closing:
             self._transport.abortConnection()
@@ -236,14 +237,16 @@ class Http2Connection:
 
     def _is_frame_stalled(self) -> bool:
         """
-        True if the frame that is incomplete is the one whose time has ended. A client that
-        sends without a pause has always begun another one.
+        Return whether the same frame has been incomplete since the timeout started.
+
+        A partial frame alone proves nothing, because a client that sends continuously
+        nearly always has one.
         """
         layer = self._layer
         return layer.has_partial_frame and layer.completed == self._completed
 
     def drain(self) -> None:
-        """Tell the client to go elsewhere, answer what is under way, then close."""
+        """Shut down gracefully: send GOAWAY, complete in-flight requests, and close."""
         if self._closing or self._draining:
             return
         self._draining = True
@@ -255,7 +258,7 @@ class Http2Connection:
         self._for_each_stream(list(layer.streams.values()), _drain)
 
     def abort(self) -> None:
-        """Close at once; what is unsent is lost, and no answer is awaited any more."""
+        """Close immediately, discarding unsent data and canceling pending responses."""
         self._closing = True
         self._cancel_keepalive()
         self._drop_streams()
@@ -263,17 +266,17 @@ class Http2Connection:
 
     @property
     def address(self) -> str:
-        """The address of the client's host; empty where it has none."""
+        """The client's IP address, or "" if it has none."""
         return self._client.address
 
     @property
     def served(self) -> int:
-        """See ``PortConnection``."""
+        """The number of completed responses."""
         return self._layer.served
 
     @property
     def is_serving(self) -> bool:
-        """See ``PortConnection.is_serving``."""
+        """Whether a request is being served, excluding ones that wait for an event."""
         streams = self._layer.streams.values()
         return any(
             stream.has_ended and not stream.receiver.is_idle for stream in streams
@@ -281,29 +284,33 @@ class Http2Connection:
 
     @property
     def is_idle(self) -> bool:
-        """See ``PortConnection.is_idle``."""
+        """Whether every stream, if any, is only waiting for an event, like a watch."""
         return all(stream.receiver.is_idle for stream in self._layer.streams.values())
 
     @property
     def held_bytes(self) -> int:
-        """Memory held for a client that takes nothing, about."""
+        """The approximate memory held for this client if it is not reading."""
         return _UNSENT_BYTES + self._held_bytes()
 
     def _held_bytes(self) -> int:
         """
-        Estimate the size of untaken answers: what is not made yet keeps its records in
-        memory.
+        Estimate the memory that unsent responses use.
+
+        Data that is not rendered yet counts a quarter, for the records that it keeps
+        alive.
         """
         return self._layer.held_bytes + (self._layer.unsent_bytes >> 2)
 
-    # -- all streams ----------------------------------------------------------------------
+    # -- Operations on all streams -----------------------------------------------------
 
     def _for_each_stream(
         self, streams: list[Stream], action: Callable[[Stream], None]
     ) -> None:
         """
-        Do something with some streams, and with the others in later turns: to end
-        thousands of calls takes a second, if each of them gives up its place for a lock.
+        Apply an action to a few streams now, and to the rest in later time slices.
+
+        Ending thousands of RPCs at once can take a second if each one was waiting for a
+        lock.
         """
         known = self._layer.streams
         for stream in streams[:STREAMS_PER_SLICE]:
@@ -319,10 +326,12 @@ class Http2Connection:
         layer.close()
         self._for_each_stream(list(layer.streams.values()), layer.drop)
 
-    # -- signs of life --------------------------------------------------------------------
+    # -- Keepalive ---------------------------------------------------------------------
 
     def _schedule_keepalive(self) -> None:
-        """Ask the client whether it lives, once it has been silent for too long."""
+        """
+        Send a PING if the client has been silent too long, else check again later.
+        """
         self._keepalive_call = None
         if not self._keepalive_seconds:
             return
@@ -349,12 +358,14 @@ class Http2Connection:
         else:
             self.abort()
 
-    # -- sending and closing --------------------------------------------------------------
+    # -- Sending and closing -----------------------------------------------------------
 
     def _flush_soon(self) -> None:
         """
-        Send what a stream has said: at once if all are answered, else with what is said in the
-        rest of this turn. A stream may have thousands of watchers that hear of one event.
+        Flush now if no stream is open, and otherwise later in this iteration.
+
+        Deferring the flush batches the output when one event notifies thousands of
+        watchers on a stream.
         """
         if not self._layer.streams:
             self.flush()
@@ -367,18 +378,19 @@ class Http2Connection:
         self.flush()
 
     def flush(self) -> None:
-        """Send what the client takes now; the rest later."""
+        """Write as much output as flow control allows, and schedule the rest."""
         layer = self._layer
         if self._closing:
             return
         if layer.is_blocked:
             if layer.waiting_frames > WAITING_FRAMES_MAX:
-                # Not now: one of the streams may be amid an answer.
+                # Abort later, because a stream may be in the middle of writing.
                 self._port.slices.later(self.abort)
             return
         self._write_output()
-        # The more is held for a client, the more it must read to count as reading: otherwise a few
-        # bytes now and then would keep all of it in memory.
+        # The more memory a client holds, the more it must read to count as making
+        # progress. Otherwise it could keep that memory by reading a few bytes now and
+        # then.
         enough = min(self._held_bytes() >> 7, _UNSENT_BYTES)
         if layer.sent_bytes - self._sent_bytes > enough:
             self._sent_bytes = layer.sent_bytes
@@ -400,7 +412,7 @@ class Http2Connection:
             self._transport.write(data)
 
     def _continue_draining(self) -> None:
-        """Say the last word after a round trip; close once all is answered."""
+        """Send the final GOAWAY after the PING round trip, and close once idle."""
         layer = self._layer
         if self._pongs_awaited:
             if layer.pongs < self._pongs_awaited:
@@ -411,17 +423,22 @@ class Http2Connection:
             self._close(linger=False)
 
     def _send_final_goaway(self) -> None:
-        """Refuse what comes from now on, and what has not come completely."""
+        """Send the final GOAWAY, and reject the requests that are still incomplete."""
         self._pongs_awaited = 0
         self._layer.send_goaway(final=True)
         for stream in self._arrivals.streams:
             self._layer.reset(stream, frames.REFUSED_STREAM)
         self._port.start_close_timeout(self)
-        # Also drain the streams that have begun since the first GOAWAY.
+        # Also drain the streams that were opened after the first GOAWAY.
         self._for_each_stream(list(self._layer.streams.values()), _drain)
 
     def _close(self, *, linger: bool) -> None:
-        """:param linger: the client may still talk, and must see our last frame."""
+        """
+        Flush the output, drop all streams and close the transport.
+
+        :param linger: true to half-close first, so that a client that is still sending
+            receives the last frame.
+        """
         if self._closing:
             return
         self._write_output()
@@ -442,7 +459,7 @@ class Http2Connection:
             self._buffer.close()
 
     def _set_deadline(self) -> None:
-        """Limit the time for what is incomplete, or for silence."""
+        """Start the timeout for an incomplete frame or body, or the idle timeout."""
         layer = self._layer
         port = self._port
         if layer.has_partial_frame or not self._arrivals.is_empty:

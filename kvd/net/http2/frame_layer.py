@@ -1,11 +1,9 @@
 """
-Frame layer of an HTTP/2 connection: bytes to streams and back, without a transport.
+The sans-IO framing layer of an HTTP/2 connection: bytes to streams and back. ::
 
-::
-
-    bytes --> receive --> receivers of streams
+    bytes --> receive --> stream receivers
                               |
-    bytes <-- take_output <-- answer, send ...    (kvd.net.http2.frame_sender)
+    bytes <-- take_output <-- send, end ...    (kvd.net.http2.frame_sender)
 """
 
 from __future__ import annotations
@@ -26,29 +24,32 @@ from kvd.net.http2.request_headers import RequestHeaders
 from kvd.net.http2.stream import Stream
 
 OVERHEAD_FRAMES_PER_SECOND: Final = 10_000
-"""Frames a second that cost work and carry nothing: PING, SETTINGS, empty data ..."""
+"""Rate limit for frames that carry no request data, such as PING and SETTINGS."""
 
 RECEIVE_SECONDS: Final = 0.01
 """
-Time after which a connection yields to the others, whatever frames it sent. Counting
-frames is not enough: nine bytes can complete a request that takes milliseconds.
+How long a connection may process frames before it yields to other connections.
+
+Counting frames is not enough, because nine bytes can complete a request that takes
+milliseconds.
 """
 
 _HEADER_BLOCK_BYTES_MAX: Final = 32 << 10
-_RECEIVE_WINDOW: Final = 4 << 20  # of the connection
-# Part of the allowance that a stream costs if it is reset or refused.
+_RECEIVE_WINDOW: Final = 4 << 20  # the connection-level flow-control window
+# What a reset or rejected stream counts against the overhead frame limit.
 _RESET_COST: Final = 2
-# Part of the allowance that a SETTINGS frame costs, or a frame that continues a head.
+# What a SETTINGS or CONTINUATION frame counts against the overhead frame limit.
 _SETTINGS_COST: Final = 10
 
-# Least work that a request counts for; the work limits what is read before other connections have
-# their turn. Each byte of a header block counts 2, since it may be a whole field.
+# The minimum work units for one request. A connection yields to others when its work
+# budget is spent. Each byte of a header block counts 2, because it may encode a whole
+# field.
 _REQUEST_WORK: Final = 128
-_PART_WORK: Final = 32  # of a part of a body: maybe a message of its own
+_PART_WORK: Final = 32  # per DATA frame, which may hold a whole gRPC message
 
 
 class Http2ConnectionError(Exception):
-    """An error after which nothing more can be read; the client gets its code."""
+    """A connection error (RFC 9113 5.4.1). Its code is sent in a GOAWAY frame."""
 
     def __init__(self, code: int, reason: str) -> None:
         super().__init__(reason)
@@ -57,14 +58,17 @@ class Http2ConnectionError(Exception):
 
 class FrameLayer(FrameSender):
     """
-    The streams of a connection, and its frames. The sending half is its base.
+    Parses incoming HTTP/2 frames and dispatches them to their streams.
 
-    :param places: places for the streams that are open at one time.
-    :param pipelined_max: requests that are begun in one call of :meth:`receive`.
+    The base class implements the sending side.
+
+    :param places: limits the number of concurrent streams.
+    :param pipelined_max: the maximum number of requests to start per :meth:`receive`.
     :param seconds: returns the current time.
-    :ivar has_backlog: true if frames wait for another call of :meth:`receive`.
-    :ivar fault: reason why the connection must end; empty while it need not.
-    :ivar completed: changes whenever a frame, or a head of several, was completed.
+    :ivar has_backlog: true if buffered frames need another call to :meth:`receive`.
+    :ivar fault: the message of a connection error, or "" if there was none.
+    :ivar completed: a counter that changes whenever a frame or a multi-frame header
+        block is completed.
     """
 
     def __init__(
@@ -84,19 +88,20 @@ class FrameLayer(FrameSender):
         self._heads = HeaderReader(route)
         self._places = places
         self._seconds = seconds
-        self._left = 0  # work that may be done before others have their turn
+        self._left = 0  # work units left before yielding to other connections
         self._unread = b""
-        self._has_preface = False  # the preface has come
+        self._has_preface = False
         self._has_settings = False
-        # A head that continues in further frames: stream, flags, block.
+        # The stream ID, flags and data of a header block that awaits CONTINUATION
+        # frames.
         self._open_block: tuple[int, int, bytes] | None = None
-        self._stream_window = WINDOW_BYTES  # of new streams
+        self._stream_window = WINDOW_BYTES  # the send window for new streams
         self._receive_window = _RECEIVE_WINDOW
         self._allowance = OVERHEAD_FRAMES_PER_SECOND
         self._allowed_since = seconds()
         self.has_backlog = False
         self.fault = ""
-        self.pongs = 0  # answers to our own PINGs
+        self.pongs = 0  # number of PING acknowledgments received
         self.completed = 0
         self._output.append(
             frames.settings(
@@ -108,10 +113,10 @@ class FrameLayer(FrameSender):
             + frames.window_update(0, _RECEIVE_WINDOW - WINDOW_BYTES)
         )
 
-    # -- input ----------------------------------------------------------------------------
+    # -- Input -------------------------------------------------------------------------
 
     def receive(self, data: bytes) -> None:
-        """Take bytes of the client; after a fault they are ignored."""
+        """Process bytes from the client. They are ignored after a connection error."""
         if self.fault:
             return
         self._is_busy = True
@@ -129,12 +134,12 @@ class FrameLayer(FrameSender):
             self._is_busy = False
 
     def keep(self, data: bytes) -> None:
-        """Leave bytes for the next call of :meth:`receive`; it is behind anyway."""
+        """Buffer bytes for the next :meth:`receive`, while there is a backlog."""
         self._unread += data
 
     @property
     def has_partial_frame(self) -> bool:
-        """True if a frame, or a head of several, has begun and is not complete."""
+        """Whether the preface, a frame or a header block is only partly received."""
         if self.has_backlog:
             return False
         return (
@@ -176,7 +181,8 @@ class FrameLayer(FrameSender):
                 )
             if kind == frames.DATA:
                 if stream_id < charged_from and flags & frames.END_STREAM:
-                    # The request runs now, but its headers counted in an earlier call.
+                    # The request runs now, but an earlier receive() was charged for its
+                    # headers.
                     self._left -= _REQUEST_WORK
                 self._read_data(stream_id, flags, content)
             elif kind == frames.HEADERS:
@@ -231,7 +237,7 @@ class FrameLayer(FrameSender):
             self._charge_overhead(1)
 
     def _read_data_on_closed_stream(self, stream_id: int) -> None:
-        """Judge data for a stream that is closed, or never was open."""
+        """Handle a DATA frame for a stream that is closed or was never opened."""
         if not stream_id or stream_id > self._last_id or not stream_id & 1:
             raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "DATA frame on an idle stream"
@@ -283,7 +289,9 @@ class FrameLayer(FrameSender):
             self._open_block = stream_id, first_flags, block
 
     def _read_block(self, stream_id: int, flags: int, block: bytes) -> None:
-        """Read a complete header block: of a new stream, or trailers of an open one."""
+        """
+        Process a complete header block, which opens a stream or holds its trailers.
+        """
         self._left -= max(2 * len(block), _REQUEST_WORK)
         if stream_id <= self._last_id:
             self._read_trailers(stream_id, flags, block)
@@ -376,7 +384,7 @@ class FrameLayer(FrameSender):
     def _read_other_frame(
         self, kind: int, stream_id: int, flags: int, content: bytes
     ) -> None:
-        """Read a frame of any other kind; unknown ones mean nothing."""
+        """Process any of the less common frame types, and ignore unknown ones."""
         if kind == frames.CONTINUATION:
             self._read_continuation(stream_id, flags, content)
         elif kind == frames.RST_STREAM:
@@ -478,7 +486,7 @@ class FrameLayer(FrameSender):
         self._output.append(frames.frame(frames.PING, frames.ACK, 0, content))
 
     def _read_priority(self, stream_id: int, content: bytes) -> None:
-        """Check a priority, which is ignored: streams have equal turns."""
+        """Validate a PRIORITY frame and ignore it. Streams are served round-robin."""
         self._charge_overhead(1)
         if not stream_id:
             raise Http2ConnectionError(
@@ -497,13 +505,13 @@ class FrameLayer(FrameSender):
             self._output.append(frames.reset(stream_id, code))
 
     def _reject_stream(self, stream_id: int, code: int) -> None:
-        """Reset a stream that does not begin."""
+        """Reset a new stream without starting its request."""
         self._charge_overhead(_RESET_COST)
         self._abandon(stream_id)
         self._output.append(frames.reset(stream_id, code))
 
     def _charge_overhead(self, cost: int) -> None:
-        """Count frames that are work without use, by their cost."""
+        """Charge a frame that carries no request data against the rate limit."""
         self._allowance -= cost
         if self._allowance < 0:
             now = self._seconds()
@@ -513,14 +521,14 @@ class FrameLayer(FrameSender):
             self._allowance = OVERHEAD_FRAMES_PER_SECOND
 
     def close(self) -> None:
-        """See ``FrameSender``."""
+        """Release the connection's stream slots, and stop sending."""
         self._places.clear()
         super().close()
 
 
 def _uint31_at(data: bytes, at: int) -> int:
-    """Read a stream's id or a window's size: four bytes without their first bit."""
-    # Written out: for int.from_bytes native code would call into the interpreter.
+    """Read a big-endian 31-bit integer, such as a stream ID or window increment."""
+    # Avoid int.from_bytes, for which compiled code would call into the interpreter.
     return (
         (data[at] & 0x7F) << 24 | data[at + 1] << 16 | data[at + 2] << 8 | data[at + 3]
     )

@@ -1,9 +1,9 @@
 """
-Sending half of an HTTP/2 connection: answers to frames, with their turns and windows.
+The sending side of an HTTP/2 connection: framing, scheduling and flow control.
 
-Control frames and heads leave at once, and so do data that are few. Others wait in their
-streams, which send a frame of at most 16 KiB each in turn. So no answer delays another one,
-however long it is.
+Control frames, headers and small amounts of data are sent immediately. Other data is
+queued per stream, and streams are served round-robin, one frame of at most 16 KiB at a
+time. A large response therefore cannot delay the others.
 """
 
 from __future__ import annotations
@@ -24,37 +24,37 @@ from kvd.net.http2.stream import Stream, StreamReceiver
 _log: Final = Logger(__name__)
 
 BATCH_BYTES: Final = 64 << 10
-"""Maximum size of the data that leave in one write."""
+"""Maximum amount of queued stream data to send in one write."""
 
 _ABANDONED_MAX: Final = 1024
-_BURST_BYTES: Final = 256 << 10  # of answers that skip the queue before a write
-_CREDIT_BYTES: Final = 8 << 10  # told to the client at one time
+_BURST_BYTES: Final = 256 << 10  # data that may bypass the stream queues, per write
+_CREDIT_BYTES: Final = 8 << 10  # the minimum increment of a non-urgent WINDOW_UPDATE
 
 # A parked request counts as one more request for each multiple of this size.
 _PARKED_REQUEST_BYTES: Final = 256
 
-_DROPPED_MAX: Final = 64  # streams that are reset and still have a place in a queue
+_DROPPED_MAX: Final = 64  # reset streams that may stay in a queue before it is purged
 
-# The receiver of streams that are answered, and only have data left to send.
+# A no-op receiver for streams whose response is complete but not fully sent.
 _RESPONSE_COMPLETE: Final = StreamReceiver()
 
 
 class FrameSender:
     """
-    The streams of a connection, as far as their answers are concerned.
+    Turns the responses of an HTTP/2 connection's streams into frames.
 
-    :param memory: memory for the answers of all connections that clients have not taken.
-    :param pipelined_max: requests that are begun before others have their turn.
-    :param flush: called when there is something to send after a receiver has answered
-        outside of :meth:`kvd.net.http2.frame_layer.FrameLayer.receive`; maybe very
-        often.
-    :ivar streams: streams that are not closed, by id.
-    :ivar arrivals: requests that come in several frames.
-    :ivar is_blocked: true while the transport takes no data.
-    :ivar held_bytes: size of the answers that are made and not sent.
-    :ivar unsent_bytes: size of all unsent answers, also of what is not made yet.
-    :ivar sent_bytes: number of data bytes that were sent.
-    :ivar served: requests that were answered completely.
+    :param memory: the budget for unsent responses, shared by all connections.
+    :param pipelined_max: the number of requests to start before yielding to other
+        connections.
+    :param flush: called, possibly very often, when output is produced outside
+        :meth:`kvd.net.http2.frame_layer.FrameLayer.receive`.
+    :ivar streams: the open streams, by ID.
+    :ivar arrivals: tracks requests whose bodies span several frames.
+    :ivar is_blocked: true while the transport accepts no data.
+    :ivar held_bytes: the size of response data that is rendered but not sent.
+    :ivar unsent_bytes: the size of all unsent response data, rendered or not.
+    :ivar sent_bytes: the total size of the DATA payloads sent.
+    :ivar served: the number of completed responses.
     """
 
     def __init__(
@@ -71,21 +71,23 @@ class FrameSender:
         self._pipelined_max = pipelined_max
         self._flush = flush
         self._last_id = 0
-        self._first_rejected_id = WINDOW_MAX  # streams with this id and above
+        self._first_rejected_id = WINDOW_MAX
         self._send_window = WINDOW_BYTES
         self._output: list[bytes] = []
-        # The last frame of data in the output, whose head is written when it grows no more.
-        self._growing_id = 0  # its stream; 0: there is no such frame
-        self._growing_from = self._growing_to = 0  # its place in the output
+        # The last DATA frame in the output can still grow, so its header is written
+        # last.
+        self._growing_id = 0  # its stream ID, or 0 if there is no such frame
+        self._growing_from = self._growing_to = 0  # its index range in _output
         self._growing_bytes = 0
         self._burst_bytes = _BURST_BYTES
-        self._scheduled: deque[Stream] = deque()  # the next to send first
-        self._parked: deque[Stream] = deque()  # not begun; the next to begin first
-        self._waiting: deque[Stream] = deque()  # to be resumed, see Stream.is_waiting
-        # Ids of streams that we ended before the client did: frames under way are no error.
+        self._scheduled: deque[Stream] = deque()  # streams with data, in send order
+        self._parked: deque[Stream] = deque()  # requests not started yet, oldest first
+        self._waiting: deque[Stream] = deque()  # see Stream.is_waiting
+        # IDs of streams that the server closed first. Frames still in transit for them
+        # are not an error.
         self._abandoned: dict[int, None] = {}
-        self._slots_taken = 0  # by streams, see RequestHeaders.places
-        self._is_busy = False  # what is answered now leaves without a call of flush
+        self._slots_taken = 0  # see RequestHeaders.places
+        self._is_busy = False  # the caller will collect the output, so skip flush
         self.is_blocked = False
         self.held_bytes = 0
         self.unsent_bytes = 0
@@ -93,14 +95,14 @@ class FrameSender:
         self.served = 0
 
     def _flush_if_idle(self, more: bool = False) -> None:
-        """Have the output sent, unless more follows at once, or ``receive`` goes on."""
+        """Request a flush, unless more output follows or the caller will flush."""
         if not (more or self._is_busy):
             self._flush()
 
     def answer(
         self, stream: Stream, head: HeaderFrame, data: bytes, trailers: HeaderFrame
     ) -> None:
-        """Send a whole answer with trailers: in one write, where the client takes it."""
+        """Send headers, data and trailers, in one write if flow control allows."""
         size = len(data)
         stream_id = stream.id
         if (
@@ -140,9 +142,9 @@ class FrameSender:
         self, stream: Stream, head: HeaderFrame, *, more: bool = False
     ) -> None:
         """
-        Send the head of an answer; nothing follows if it ends the stream.
+        Send a HEADERS frame, and finish the stream if it has END_STREAM set.
 
-        :param more: true if something follows at once, for the same write.
+        :param more: true to skip the flush because more output follows immediately.
         """
         self._output.append(head.encode_for(stream.id))
         if head.start[4] & frames.END_STREAM:
@@ -151,8 +153,7 @@ class FrameSender:
 
     def send(self, stream: Stream, data: bytes, *, more: bool = False) -> None:
         """
-        Send data: at once if they are few and the client takes them, else when other
-        streams had their turn.
+        Send a small amount of data now if flow control allows, or else queue it.
 
         :param more: see :meth:`send_headers`.
         """
@@ -184,9 +185,11 @@ class FrameSender:
         more: bool = False,
     ) -> None:
         """
-        Send data that are made when the client takes them.
+        Queue data that an iterator produces lazily, as the client reads it.
 
-        :param size: size of all pieces; an error while they are made resets the stream.
+        If the iterator raises, the stream is reset.
+
+        :param size: the total size of the chunks.
         :param more: see :meth:`send_headers`.
         """
         self._put(stream, chunks, size)
@@ -195,9 +198,10 @@ class FrameSender:
 
     def end(self, stream: Stream, last: bytes = b"") -> None:
         """
-        End a stream behind its data.
+        End a stream after its queued data has been sent.
 
-        :param last: the frame that does it; else it is the last of the data.
+        :param last: an encoded trailers frame. Without one, the last DATA frame ends
+            the stream.
         """
         if stream.unsent_bytes:
             stream.last = last
@@ -210,7 +214,7 @@ class FrameSender:
         self._flush_if_idle()
 
     def reset(self, stream: Stream, code: int) -> None:
-        """Give up a stream; its receiver is told."""
+        """Send RST_STREAM for a stream, and notify its receiver."""
         self._drop(stream)
         self._abandon(stream.id)
         self._output.append(frames.reset(stream.id, code))
@@ -219,9 +223,10 @@ class FrameSender:
 
     def allow(self, stream: Stream, size: int, *, now: bool = False) -> None:
         """
-        Let the client send so many bytes more on a stream.
+        Grow a stream's receive window by ``size`` bytes.
 
-        :param now: true if the client waits; else it is told when there are more.
+        :param now: true to send WINDOW_UPDATE immediately instead of batching small
+            increments.
         """
         stream.credit += size
         if (now or stream.credit >= _CREDIT_BYTES) and not stream.has_ended:
@@ -231,13 +236,15 @@ class FrameSender:
             self._flush_if_idle()
 
     def ping(self) -> None:
-        """Ask the client for a sign of life; see ``pongs``."""
+        """Send a PING. The client's acknowledgment increments ``pongs``."""
         self._output.append(frames.frame(frames.PING, 0, 0, b"kvd ping"))
 
     def send_goaway(self, *, final: bool) -> None:
         """
-        Tell the client to ask elsewhere (RFC 9113, 6.8). At first requests under way to
-        us are still answered; finally those are refused that have not come.
+        Send a GOAWAY frame (RFC 9113 6.8).
+
+        :param final: false to announce the shutdown but still accept requests in
+            transit, true to reject every stream that has not been opened yet.
         """
         if final:
             self._first_rejected_id = self._last_id + 1
@@ -245,30 +252,34 @@ class FrameSender:
         self._output.append(frames.goaway(last_id, frames.NO_ERROR))
 
     def close(self) -> None:
-        """Send nothing more: the connection is lost. Its streams are to be dropped."""
+        """
+        Stop sending, because the connection is lost. The caller drops the streams.
+        """
         self.is_blocked = True
         self._scheduled.clear()
         self._parked.clear()
         self._waiting.clear()
 
     def drop(self, stream: Stream) -> None:
-        """Forget a stream; its receiver is told."""
+        """Remove a stream without sending RST_STREAM, and notify its receiver."""
         self._drop(stream)
         stream.receiver.closed(stream)
 
     @property
     def is_full(self) -> bool:
-        """True if there is more for the client than it may leave untaken."""
+        """
+        Whether unsent responses exceed this connection's share of the memory budget.
+        """
         return self.held_bytes > self._memory.share
 
     def resume_later(self, stream: Stream) -> None:
-        """Resume a stream that has nothing to send, once the client has taken something."""
+        """Resume a stream without queued data once the connection is no longer full."""
         stream.is_waiting = True
         self._waiting.append(stream)
 
     @property
     def has_output(self) -> bool:
-        """True if there is something to do for :meth:`take_output`."""
+        """Whether :meth:`take_output` has anything to do."""
         if self._output:
             return True
         if (self._parked or self._waiting) and not self.is_full:
@@ -277,16 +288,20 @@ class FrameSender:
 
     @property
     def is_stalled(self) -> bool:
-        """True if there are data, but the client has opened no window for them."""
+        """Whether queued data is blocked by the client's flow-control windows."""
         return self.held_bytes > 0 and not (self._scheduled and self._send_window > 0)
 
     @property
     def waiting_frames(self) -> int:
-        """Number of frames that wait for the transport, without data."""
+        """
+        The number of frames waiting for the transport, excluding queued stream data.
+        """
         return len(self._output)
 
     def take_output(self) -> bytes:
-        """Take what is to be sent now: all frames but data, and some of these."""
+        """
+        Return the bytes to write now: all pending frames and a batch of queued data.
+        """
         was_busy, self._is_busy = self._is_busy, True
         if self._scheduled and not self.is_blocked:
             self._send_scheduled()
@@ -304,7 +319,7 @@ class FrameSender:
         return output[0] if len(output) == 1 else b"".join(output)
 
     def _resume_waiting(self) -> None:
-        """Resume streams that have waited for the client to take others' answers."""
+        """Resume streams that were paused while the connection was full."""
         left = self._pipelined_max
         while self._waiting and left and not self.is_full:
             stream = self._waiting.popleft()
@@ -315,7 +330,7 @@ class FrameSender:
                 stream.receiver.resumed(stream)
 
     def _start_parked(self) -> None:
-        """Begin requests that have waited for the client to take others' answers."""
+        """Start requests that were postponed while the connection was full."""
         left = self._pipelined_max
         while self._parked and left > 0 and not self.is_full:
             stream = self._parked.popleft()
@@ -325,7 +340,7 @@ class FrameSender:
                 stream.receiver.begin(stream)
 
     def _send_scheduled(self) -> None:
-        """Give each stream that can send its turn, until there is enough for a write."""
+        """Send one frame per ready stream, round-robin, until the batch is full."""
         left = BATCH_BYTES
         scheduled = self._scheduled
         resumed: list[Stream] = []
@@ -350,7 +365,7 @@ class FrameSender:
                 stream.receiver.resumed(stream)
 
     def _send_data(self, stream: Stream, size: int) -> int:
-        """Send a frame of a stream's data; returns its share of a batch."""
+        """Send one DATA frame for a stream, and return its cost against the batch."""
         held, unsent = stream.held_bytes, stream.unsent_bytes
         try:
             data = stream.take(size)
@@ -376,8 +391,10 @@ class FrameSender:
 
     def _add_data(self, stream_id: int, data: bytes, size: int) -> None:
         """
-        Add data to the output: to its last frame, if that is the stream's and has room. A call
-        with a hundred watchers has as many messages for each event.
+        Append data to the output, extending the stream's last DATA frame if possible.
+
+        This saves frames when an RPC with a hundred watchers sends a hundred messages
+        per event.
         """
         output = self._output
         if (
@@ -394,7 +411,7 @@ class FrameSender:
         self._growing_bytes += size
 
     def _finish_data_frame(self) -> None:
-        """Write the head of the frame that grows."""
+        """Write the header of the DATA frame that has been accumulating data."""
         if self._growing_id:
             head = frames.frame_header(
                 frames.DATA, 0, self._growing_id, self._growing_bytes
@@ -418,13 +435,13 @@ class FrameSender:
             self._scheduled.append(stream)
 
     def _end(self, stream: Stream) -> None:
-        """Forget a stream that has its whole answer."""
+        """Remove a stream whose response has been sent completely."""
         self.served += 1
         del self.streams[stream.id]
         self._slots_taken -= stream.head.places
         self.arrivals.leave(stream)
         if not stream.has_ended:
-            # The client need not send the rest of its request (RFC 9113, 8.1).
+            # Tell the client not to send the rest of its request (RFC 9113 8.1).
             self._abandon(stream.id)
             self._output.append(frames.reset(stream.id, frames.NO_ERROR))
 
@@ -434,7 +451,8 @@ class FrameSender:
         self.arrivals.leave(stream)
         self._account_held_bytes(-stream.held_bytes, -stream.unsent_bytes)
         stream.clear()
-        # Purge ended streams from the queues: if the client reads nothing, they never leave.
+        # Purge closed streams from the queues, which never drain if the client is not
+        # reading.
         for queue in (self._scheduled, self._parked, self._waiting):
             if len(queue) > len(self.streams) + _DROPPED_MAX:
                 left = [queued for queued in queue if queued.id in self.streams]

@@ -1,4 +1,4 @@
-"""Frames of HTTP/2: their types, error codes and encoding (RFC 9113, 4, 6 and 7)."""
+"""HTTP/2 frame types, error codes and frame encoding (RFC 9113 4, 6 and 7)."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from typing import Final
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME_BYTES_MAX: Final = 1 << 14
-"""Maximum size of a frame's content, in both directions: larger ones would make others wait."""
+"""Maximum frame payload in both directions. Larger frames would delay other streams."""
 
 WINDOW_MAX: Final = (1 << 31) - 1
 WINDOW_BYTES: Final = (1 << 16) - 1
-"""Size of each window until a setting or an update says otherwise."""
+"""The initial size of every flow-control window."""
 
 DATA: Final = 0
 HEADERS: Final = 1
@@ -55,17 +55,17 @@ SETTINGS_ACK: Final = b"\0\0\0\x04\x01\0\0\0\0"
 
 
 def frame_header(kind: int, flags: int, stream_id: int, size: int) -> bytes:
-    """Encode what stands before the content of a frame."""
+    """Encode the nine-byte header of a frame."""
     return _FRAME_HEADER.pack(size << 8 | kind, flags, stream_id)
 
 
 def frame(kind: int, flags: int, stream_id: int, content: bytes = b"") -> bytes:
-    """Encode a frame."""
+    """Encode a complete frame from its type, flags, stream ID and payload."""
     return frame_header(kind, flags, stream_id, len(content)) + content
 
 
 def goaway(last_id: int, code: int, debug_data: bytes = b"") -> bytes:
-    """Encode GOAWAY; streams above ``last_id`` are not answered."""
+    """Encode a GOAWAY frame. Streams above ``last_id`` will not be served."""
     return frame(GOAWAY, 0, 0, _GOAWAY_PAYLOAD.pack(last_id, code) + debug_data)
 
 
@@ -87,9 +87,9 @@ def settings(values: dict[int, int]) -> bytes:
 
 class HeaderFrame:
     """
-    A header block that many streams send, as a frame without the stream's id.
+    A pre-encoded HEADERS frame that many streams can send, lacking only the ID.
 
-    :ivar start: the frame before the id; ``block`` is behind it.
+    :ivar start: the bytes before the stream ID. ``block`` follows the ID.
     """
 
     def __init__(self, block: bytes, *, ends_stream: bool) -> None:
@@ -98,5 +98,5 @@ class HeaderFrame:
         self.block: Final = block
 
     def encode_for(self, stream_id: int) -> bytes:
-        """Encode the frame for a stream."""
+        """Return the complete frame for one stream."""
         return self.start + stream_id.to_bytes(4) + self.block

@@ -1,8 +1,9 @@
 """
-Decoder of header blocks (HPACK, RFC 7541), with the table that a client fills.
+An HPACK decoder (RFC 7541), including the dynamic table.
 
-Written for the blocks that clients send with each request: most of their fields are one
-byte, an index. The library ``hpack`` has the static table and the Huffman code.
+It is optimized for the blocks that clients repeat with every request, in which most
+fields are a one-byte index. The static table and Huffman decoding come from the
+``hpack`` library.
 """
 
 from __future__ import annotations
@@ -18,48 +19,48 @@ from kvd.net.http2.frames import COMPRESSION_ERROR
 Field: TypeAlias = tuple[bytes, bytes]
 
 TABLE_BYTES: Final = 4096
-"""Size of the dynamic table until a setting says otherwise."""
+"""The default size of the HPACK dynamic table."""
 
 FIELD_OVERHEAD_BYTES: Final = 32
-"""Added to the size of a field, in the table and in a list (RFC 7541, 4.1)."""
+"""The overhead that each field adds to table and header list sizes (RFC 7541 4.1)."""
 
 _STATIC: Final[list[Field]] = [
     (bytes(name), bytes(value)) for name, value in HeaderTable.STATIC_TABLE
 ]
 _STATIC_COUNT: Final = len(_STATIC)
 _INTEGER_BYTES_MAX: Final = 5
-_RESIZES_MAX: Final = 2  # of the table, before the first field (RFC 7541, 4.2)
+_RESIZES_MAX: Final = 2  # table size updates at the start of a block (RFC 7541 4.2)
 
 
 class HeaderBlockError(Exception):
-    """A block that cannot be decoded; the table is of no use any more."""
+    """Raised for a block that cannot be decoded. The dynamic table is then unusable."""
 
     code: ClassVar[int] = COMPRESSION_ERROR
 
 
 class HeaderDecoder:
     """
-    Decodes the header blocks of one connection, in their order.
+    Decodes the HPACK header blocks of one connection, in order.
 
-    :param list_bytes_max: maximum size of the fields of one block; a block with more is
-        decoded, for the sake of the table, but its fields are not kept. Twice as many are
-        an error.
-    :ivar changes: number of changes of the dynamic table. While it stays, equal blocks mean
-        equal fields.
+    :param list_bytes_max: the maximum decoded size of a block. A larger block is still
+        decoded to keep the dynamic table in sync, but its fields are discarded. Twice
+        this size is an error.
+    :ivar changes: counts changes to the dynamic table. While it is unchanged, identical
+        blocks decode to identical fields.
     """
 
     def __init__(self, list_bytes_max: int) -> None:
         self._list_bytes_max = list_bytes_max
-        self._entries: list[Field] = []  # the newest last
+        self._entries: list[Field] = []  # the dynamic table, newest entry last
         self._table_bytes = 0
         self._table_bytes_max = TABLE_BYTES
         self.changes = 0
 
     def decode(self, block: bytes) -> list[Field] | None:
         """
-        Decode a block; None if its fields are too many.
+        Decode a header block. Return None if its fields exceed the size limit.
 
-        :raises HeaderBlockError: RFC 7541 forbids it.
+        :raises HeaderBlockError: the block violates RFC 7541.
         """
         fields: list[Field] = []
         left = self._list_bytes_max
@@ -68,7 +69,7 @@ class HeaderDecoder:
         at = self._resize(block)
         while at < end:
             first = block[at]
-            if first >= 0x80:  # an index
+            if first >= 0x80:  # an indexed header field
                 index = first & 0x7F
                 at += 1
                 if index == 0x7F:
@@ -118,7 +119,7 @@ class HeaderDecoder:
             self._table_bytes += size
 
     def _shrink(self, table_bytes_max: int) -> None:
-        """Drop the oldest entries until the others need no more than so many bytes."""
+        """Evict the oldest entries until the table fits in ``table_bytes_max``."""
         entries = self._entries
         count = 0
         while self._table_bytes > table_bytes_max:
@@ -129,7 +130,9 @@ class HeaderDecoder:
             del entries[:count]
 
     def _resize(self, block: bytes) -> int:
-        """Change the size of the table as a block begins with; returns where that ends."""
+        """
+        Apply a block's leading table size updates, and return the offset after them.
+        """
         at = 0
         resizes = 0
         while at < len(block) and block[at] & 0xE0 == 0x20:
@@ -149,7 +152,7 @@ class HeaderDecoder:
 
 
 def _decode_integer(block: bytes, at: int, value: int) -> tuple[int, int]:
-    """Read the bytes of an integer that follow its first, and where they end."""
+    """Decode an HPACK integer's continuation bytes. Return it and the next offset."""
     shift = 0
     for position in range(at, min(at + _INTEGER_BYTES_MAX, len(block))):
         byte = block[position]
@@ -161,7 +164,7 @@ def _decode_integer(block: bytes, at: int, value: int) -> tuple[int, int]:
 
 
 def _decode_string(block: bytes, at: int) -> tuple[bytes, int]:
-    """Read a string, and where it ends."""
+    """Decode an HPACK string literal. Return it and the next offset."""
     if at >= len(block):
         raise HeaderBlockError("HPACK string literal is missing")
     first = block[at]

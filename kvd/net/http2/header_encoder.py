@@ -1,8 +1,8 @@
 """
-Encoder of the header blocks of responses (HPACK, RFC 7541).
+An HPACK encoder (RFC 7541) for response headers.
 
-It never fills the client's table, so that each block is the same for all connections
-and can be made once.
+It never uses the dynamic table, so an encoded block is valid on every connection and
+can be reused.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final
 from hpack.hpack import encode_integer
 from hpack.table import HeaderTable
 
-_STATUS: Final = 8  # the index of ":status: 200"
+_STATUS: Final = 8  # the static table index of ":status: 200"
 _STATUSES: Final = {
     int(value): index + 1
     for index, (name, value) in enumerate(HeaderTable.STATIC_TABLE)
@@ -22,17 +22,17 @@ _STATUSES: Final = {
 
 
 def _length(size: int) -> bytes:
-    """Encode the length of a string without Huffman code."""
+    """Encode the length prefix of a string literal that is not Huffman-coded."""
     return bytes((size,)) if size < 0x7F else bytes(encode_integer(size, 7))
 
 
 def field(name: bytes, value: bytes) -> bytes:
-    """Encode a field; the name is in lower case."""
+    """Encode a literal header field without indexing. The name must be lowercase."""
     return b"".join((b"\0", _length(len(name)), name, _length(len(value)), value))
 
 
 def status(code: int) -> bytes:
-    """Encode the status of a response, which comes first."""
+    """Encode the ``:status`` pseudo-header, which must come first in a block."""
     index = _STATUSES.get(code)
     if index is not None:
         return bytes((0x80 | index,))

@@ -1,6 +1,4 @@
-"""
-Reader of request heads: of those that a client sends again and again, each only once.
-"""
+"""Decodes HTTP/2 request headers, and caches the blocks that a client repeats."""
 
 from __future__ import annotations
 
@@ -18,12 +16,14 @@ from kvd.net.http2.request_headers import (
 )
 
 HEADER_LIST_BYTES_MAX: Final = 32 << 10
-"""Maximum size of all fields of a request, as RFC 9113, 6.5.2 counts them."""
+"""Maximum size of a request's header list, as defined in RFC 9113 6.5.2."""
 
 FIELDS_MAX: Final = 128
 """
-Maximum number of fields of a request. Each may be one byte of a block, where HTTP/1 needs a
-line; what they cost us is the same.
+Maximum number of header fields in a request.
+
+HPACK can encode a field in one byte, but it costs as much to process as an HTTP/1
+header line.
 """
 
 _CACHE_ENTRIES_MAX: Final = 32
@@ -32,27 +32,31 @@ _CACHED_BLOCK_BYTES_MAX: Final = 512
 
 class HeaderReader:
     """
-    Reads the header blocks of one connection, in their order.
+    Decodes and validates the header blocks of one connection, in order.
 
-    A block means the same fields as before, unless one since then has changed the table.
+    Identical blocks decode to identical fields until the HPACK dynamic table changes,
+    so results are cached until then.
 
-    :param route: sets the receiver of a new head.
-    :ivar timeout: time-out of the head that was read last; empty: none, or a wrong one.
+    :param route: assigns a stream receiver to newly parsed headers.
+    :ivar timeout: the ``grpc-timeout`` of the last request, or ``b""`` if it was
+        missing or invalid.
     """
 
     def __init__(self, route: Callable[[RequestHeaders], None]) -> None:
         self._route = route
         self._decoder = HeaderDecoder(HEADER_LIST_BYTES_MAX)
         self.timeout = b""
-        self._cache: dict[bytes, tuple[RequestHeaders, bytes]] = {}  # with time-outs
-        self._cache_table_version = 0  # changes of the table when they were read
+        self._cache: dict[bytes, tuple[RequestHeaders, bytes]] = {}
+        # the decoder's change count when the cache was filled
+        self._cache_table_version = 0
         self._cache_ignoring_timeout: dict[tuple[Field, ...], RequestHeaders] = {}
 
     def read(self, block: bytes) -> RequestHeaders | None:
         """
-        Read the head of a request; None if it is none.
+        Decode a request's header block. Return None if the request is malformed.
 
-        :raises HeaderBlockError: no other block can be read, either.
+        :raises HeaderBlockError: HPACK decoding failed, which is fatal for the
+            connection.
         """
         changes = self._decoder.changes
         known = self._cache.get(block)
@@ -84,13 +88,17 @@ class HeaderReader:
         return head
 
     def _parse_and_route(self, fields: list[Field]) -> RequestHeaders:
-        """:raises MalformedRequestError: the fields are no head."""
+        """
+        Validate the fields as request headers, and assign their stream receiver.
+
+        :raises MalformedRequestError: the fields are not a valid request.
+        """
         head = parse_request_headers(fields)
         self._route(head)
         return head
 
     def _lookup_ignoring_timeout(self, fields: list[Field]) -> RequestHeaders:
-        """Find the head that differs in its time-out alone, or make one as :meth:`_parse_and_route`."""
+        """Return cached headers that differ only in ``grpc-timeout``, or parse anew."""
         rest = tuple([field for field in fields if field[0] != TIMEOUT])
         known = self._cache_ignoring_timeout.get(rest)
         if known is not None and len(rest) == len(fields) - 1:
@@ -104,9 +112,10 @@ class HeaderReader:
 
     def read_trailers(self, block: bytes) -> bool:
         """
-        Read what follows a body; false if it may not.
+        Decode a block of trailers, and return whether it is valid.
 
-        :raises HeaderBlockError: as :meth:`read`.
+        :raises HeaderBlockError: HPACK decoding failed, which is fatal for the
+            connection.
         """
         fields = self._decoder.decode(block)
         if fields is None or len(fields) > FIELDS_MAX:
@@ -119,5 +128,5 @@ class HeaderReader:
 
 
 def _is_cacheable(head: RequestHeaders) -> bool:
-    """True if later requests with the same fields may have this very head."""
+    """Return whether later requests with the same fields may share this object."""
     return head.is_frequent and head.places <= 1

@@ -1,4 +1,4 @@
-"""Requests to the port's HTTP routes on the streams of HTTP/2."""
+"""Passes non-gRPC requests on HTTP/2 streams to the port's HTTP routes."""
 
 from __future__ import annotations
 
@@ -17,22 +17,23 @@ from kvd.net.http2.stream import Stream, StreamReceiver
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
 
-# Fields that HTTP/1 judges by rules of its own. The authority is the host.
+# Fields that are not passed on, because the HTTP/1 validation has its own rules for
+# them. Host is taken from the authority instead.
 _HTTP1_ONLY_FIELDS: Final = frozenset((b"host", b"content-length", b"expect"))
-# Header fields about the connection, which HTTP/2 forbids (RFC 9113, 8.2.2).
+# Connection-specific header fields, which HTTP/2 forbids (RFC 9113 8.2.2).
 _CONNECTION_FIELDS: Final = frozenset((b"connection", b"transfer-encoding"))
 _EXPECTED: Final = (b"expect", b"100-continue")
 _CONTINUE: Final = HeaderFrame(block(100, []), ends_stream=False)
 _CREDENTIALS: Final = b"authorization"
-# Bytes that are let in at one time of a body whose length is unknown.
+# How much of a body without a declared length to admit at a time.
 _UNKNOWN_BYTES: Final = 64 << 10
 
 
 class HttpRequests(StreamReceiver):
     """
-    Receives the requests of one connection that are for HTTP routes.
+    Receives the streams of one connection that are addressed to HTTP routes.
 
-    :ivar secure: true if they come over TLS.
+    :ivar secure: true if the connection uses TLS.
     """
 
     def __init__(self, server: HttpPort, client: Client) -> None:
@@ -41,13 +42,13 @@ class HttpRequests(StreamReceiver):
         self.secure = False
 
     def opened(self, stream: Stream) -> None:
-        """See ``StreamReceiver``."""
+        """Give the new stream a receiver of its own."""
         stream.receiver = _HttpRequest(stream, self)
         stream.receiver.opened(stream)
 
 
 class _HttpRequest(StreamReceiver):
-    """A request to a route, and the sink of its answer."""
+    """Collects one stream's request, submits it as a call, and writes the response."""
 
     def __init__(self, stream: Stream, owner: HttpRequests) -> None:
         self._stream = stream
@@ -59,11 +60,11 @@ class _HttpRequest(StreamReceiver):
 
     @property
     def is_idle(self) -> bool:
-        """See ``StreamReceiver``."""
+        """Whether the response is waiting for an event, like a watch."""
         return self._call is not None and self._call.is_idle
 
     def opened(self, stream: Stream) -> None:
-        """See ``StreamReceiver``."""
+        """Look up the route's body limit, and send ``100 Continue`` if expected."""
         if not stream.has_ended:
             self._body_max = body_bytes_max(self._owner.server, self._request())
             stream.layer.arrivals.came(stream, 0, self._remaining_body_bytes())
@@ -71,7 +72,7 @@ class _HttpRequest(StreamReceiver):
                 stream.layer.send_headers(stream, _CONTINUE)
 
     def received(self, stream: Stream, data: bytes, ended: bool) -> None:
-        """See ``StreamReceiver``."""
+        """Buffer body data, and submit the request once it is complete or too large."""
         if self._call is not None:
             return
         self._body += data
@@ -82,27 +83,27 @@ class _HttpRequest(StreamReceiver):
             stream.layer.arrivals.came(stream, len(data), self._remaining_body_bytes())
 
     def _remaining_body_bytes(self) -> int:
-        """Bytes that are still to come: one more than the route takes is enough."""
+        """Return how much more to read. One byte beyond the route's limit is enough."""
         rest = self._body_max + 1 - len(self._body)
         left = self._stream.left
         return min(left, rest) if left >= 0 else min(rest, _UNKNOWN_BYTES)
 
     def time_out(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
-        """See ``StreamReceiver``."""
+        """Respond with status 408, because the request body is overdue."""
         self.write_response(plain_error(408, "Request Timeout"), b"")
 
     def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
-        """See ``StreamReceiver``."""
+        """Wind down the call, because the server is stopping."""
         if self._call is not None:
             self._call.drain()
 
     def resumed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
-        """See ``StreamReceiver``."""
+        """Resume a streamed response, because the client is reading again."""
         if self._call is not None:
             self._call.resume()
 
     def closed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
-        """See ``StreamReceiver``."""
+        """Cancel the call, because the stream was reset or the connection was lost."""
         if self._call is not None:
             self._call.cancel()
 
@@ -125,10 +126,10 @@ class _HttpRequest(StreamReceiver):
         body, self._body = self._body, bytearray()
         return None if len(body) > bytes_max else bytes(body)
 
-    # -- the sink of the call -------------------------------------------------------------
+    # -- ResponseSink methods ----------------------------------------------------------
 
     def write_response(self, response: Response, cors: bytes) -> None:
-        """See ``ResponseSink``."""
+        """Send a complete response as HEADERS and DATA frames."""
         length = b""
         if response.framed:
             length = b"Content-Length: %d\r\n" % len(response.body)
@@ -145,25 +146,25 @@ class _HttpRequest(StreamReceiver):
             self._stream.layer.end(self._stream)
 
     def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:
-        """See ``ResponseSink``."""
+        """Send the HEADERS frame of a streamed response."""
         self._send_headers(status, cors + headers + self._owner.server.framing.date())
 
     def write_chunk(self, chunk: bytes) -> None:
-        """See ``ResponseSink``."""
+        """Send a body chunk, and pause the producer if the stream is blocked."""
         self._stream.layer.send(self._stream, chunk)
         if self._call is not None:
             self._call.blocked = self._stream.blocked
 
     def finish(self) -> None:
-        """See ``ResponseSink``."""
+        """End the stream after its queued data."""
         self._stream.layer.end(self._stream)
 
     def refuse(self, reason: str) -> None:
-        """See ``ResponseSink``."""
+        """Respond with status 503 to a request that the port rejected."""
         self.write_response(plain_error(503, reason), b"")
 
     def abort(self) -> None:
-        """See ``ResponseSink``."""
+        """Reset the stream with INTERNAL_ERROR."""
         self._stream.layer.reset(self._stream, frames.INTERNAL_ERROR)
 
     def _send_headers(
@@ -184,15 +185,16 @@ class _HttpRequest(StreamReceiver):
 
 def _http1_fields(head: RequestHeaders) -> list[tuple[bytes, bytes]]:
     """
-    The fields of a request as in HTTP/1, without those that say where a body ends.
+    Convert HTTP/2 request headers to HTTP/1 fields, without the framing fields.
 
-    HTTP/1 demands a well-formed host. In HTTP/2 there may be none (RFC 9113, 8.3.1), as
-    in the health checks of HAProxy.
+    HTTP/1 requires a well-formed ``Host``. An HTTP/2 request may have no authority (RFC
+    9113 8.3.1), as in HAProxy's health checks, and then gets an empty one.
     """
     fields = [(b"Host", head.authority if HOST.fullmatch(head.authority) else b"")]
     for name, value in head.fields:
         if name == _CREDENTIALS:
-            # The cache of header blocks knows the field in this spelling, and leaves it out.
+            # The header cache excludes credentials only if they use this
+            # capitalization.
             fields.append((b"Authorization", value))
         elif name not in _HTTP1_ONLY_FIELDS:
             fields.append((name, value))

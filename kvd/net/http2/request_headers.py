@@ -1,4 +1,4 @@
-"""Heads of requests in HTTP/2: header fields, checked (RFC 9113, 8.2 and 8.3)."""
+"""Validates the header fields of HTTP/2 requests (RFC 9113 8.2 and 8.3)."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from kvd.net.http2.header_decoder import FIELD_OVERHEAD_BYTES, Field
 if TYPE_CHECKING:
     from kvd.net.http2.stream import StreamReceiver
 
-# RFC 9113, 8.2.1. Also what a name may not be by RFC 9110: HTTP/1 would refuse it.
+# A valid field name: a lowercase token (RFC 9113 8.2.1). RFC 9110's stricter rule
+# applies as well, because the HTTP/1 validation would enforce it.
 _NAME: Final = re.compile(rb"[!#$%&'*+\-.^_`|~0-9a-z]+")
-_NOT_IN_VALUE: Final = re.compile(rb"[\0\r\n]")  # what HTTP/1 ends a line with
+_NOT_IN_VALUE: Final = re.compile(rb"[\0\r\n]")  # could inject HTTP/1 lines
 _BLANK: Final = b" \t"
 _CONNECTION_FIELDS: Final = frozenset(
     (
@@ -29,29 +30,32 @@ _SLOT_BYTES: Final = 2 << 10
 
 TIMEOUT: Final = b"grpc-timeout"
 """
-The field in which calls of one client differ: Go's sends what is left of its patience,
-another number each time. Apart from it their heads are equal, and judged once.
+The only header that varies between a client's gRPC calls to one method.
+
+Go's client sends the remaining time, which differs on every call. The header cache
+therefore ignores this field.
 """
 
 _VALID_TIMEOUT: Final = re.compile(rb"[0-9]{1,8}[HMSmun]")
 
 
 class MalformedRequestError(Exception):
-    """Fields that are no request: its stream is reset, the connection goes on."""
+    """Raised for invalid request headers. Only the affected stream is reset."""
 
 
 class RequestHeaders:
     """
-    The head of a request. Requests of one client with equal blocks share it.
+    The headers of an HTTP/2 request, shared by a client's identical requests.
 
-    :ivar fields: regular ones, as sent.
-    :ivar authority: host and port; of the ``host`` field if there is no other.
-    :ivar length: length of the body as declared, -1 if it is not.
-    :ivar places: number of places that a request takes among those of all clients; a long
-        head is kept as long as its request, and takes more.
-    :ivar is_frequent: the client may well send it again; it is remembered.
-    :ivar receiver: takes the requests that begin so.
-    :ivar context: object that the receiver has made of the fields.
+    :ivar fields: the regular fields as sent, without pseudo-headers.
+    :ivar authority: the ``:authority`` pseudo-header, or else the ``host`` field.
+    :ivar length: the declared body length, or -1 if there is none.
+    :ivar places: how many stream slots the request occupies. Large headers count as
+        several, because they stay in memory as long as the request.
+    :ivar is_frequent: true if the client is likely to repeat these headers, so they
+        should be cached.
+    :ivar receiver: handles the streams that have these headers.
+    :ivar context: whatever the receiver has derived from the fields.
     """
 
     receiver: StreamReceiver
@@ -77,7 +81,9 @@ class RequestHeaders:
 
 
 def find_grpc_timeout(fields: list[Field]) -> bytes:
-    """Find the timeout among fields, the last of several; empty if it is not allowed."""
+    """
+    Return the last ``grpc-timeout`` value, or ``b""`` if it is missing or invalid.
+    """
     timeout = b""
     for name, value in fields:
         if name == TIMEOUT:
@@ -87,9 +93,9 @@ def find_grpc_timeout(fields: list[Field]) -> bytes:
 
 def check_fields(fields: list[Field]) -> None:
     """
-    Check regular fields, of a head or of trailers.
+    Validate the regular fields of request headers or trailers.
 
-    :raises MalformedRequestError: one of them is not allowed.
+    :raises MalformedRequestError: a field is not allowed.
     """
     for name, value in fields:
         if not _NAME.fullmatch(name) or name in _CONNECTION_FIELDS:
@@ -104,9 +110,9 @@ def check_fields(fields: list[Field]) -> None:
 
 def parse_request_headers(fields: list[Field]) -> RequestHeaders:
     """
-    Make the head of a request of all its fields.
+    Build a request's headers from its decoded fields, including pseudo-headers.
 
-    :raises MalformedRequestError: they are none.
+    :raises MalformedRequestError: the fields are not a valid request.
     """
     method = scheme = path = authority = host = b""
     has_authority = False

@@ -1,4 +1,4 @@
-"""Streams of an HTTP/2 connection: a request with its answer each."""
+"""The state of an HTTP/2 stream, and the interface for handling its request."""
 
 from __future__ import annotations
 
@@ -12,61 +12,63 @@ if TYPE_CHECKING:
     from kvd.net.http2.frame_sender import FrameSender
 
 BLOCKED_BYTES: Final = 64 << 10
-"""Unsent bytes from which on a stream is blocked."""
+"""A stream with at least this many unsent bytes asks its producer to pause."""
 
-_CHUNKS_PER_FRAME_MAX: Final = (
-    256  # of an answer that is made when it is sent, for one frame
-)
-_CHUNK_BYTES: Final = 64 << 10  # held for such an answer, if no piece is longer
+_CHUNKS_PER_FRAME_MAX: Final = 256  # chunks to pull from a lazy response for one frame
+_CHUNK_BYTES: Final = 64 << 10  # memory assumed for a lazy response, at minimum
 
 
 class StreamReceiver:
     """
-    Takes what a client sends on a stream. Many streams may have the same one, or one each
-    from :meth:`opened` on. What a subclass does not need it leaves undone.
+    Handles the events of an HTTP/2 stream. The default methods do nothing.
+
+    Many streams may share one receiver, or :meth:`opened` may assign a separate
+    receiver to each stream.
     """
 
     @property
     def is_idle(self) -> bool:
-        """True if the stream waits for an event, as a watch does between two."""
+        """Whether the stream is waiting for an event, like a watch with no changes."""
         return False
 
     def opened(self, stream: Stream) -> None:
-        """Take a new stream, whose head is complete."""
+        """Handle a new stream whose request headers are complete."""
 
     def received(self, stream: Stream, data: bytes, ended: bool) -> None:
-        """Take a part of the body; ``ended``: the client sends no more."""
+        """Handle part of the request body. ``ended`` is true for the last part."""
 
     def time_out(self, stream: Stream) -> None:
-        """End a stream of ``Arrivals``: its request takes too long."""
+        """End a stream whose request body has not arrived in time."""
 
     def drain(self, stream: Stream) -> None:
-        """End the stream if it could go on for ever: the server is stopping."""
+        """End the stream if it could run forever, because the server is stopping."""
 
     def resumed(self, stream: Stream) -> None:
-        """Send again: the stream is not blocked any more."""
+        """Resume sending, because the stream is no longer blocked."""
 
     def closed(self, stream: Stream) -> None:
-        """Forget the stream: it was reset, or the connection is lost."""
+        """Clean up after the stream was reset or the connection was lost."""
 
 
 class Stream:
     """
-    A stream, as far as its frames are concerned.
+    The flow-control windows and the send queue of one HTTP/2 stream.
 
-    :ivar layer: frame layer of its connection; sends what the receiver answers.
-    :ivar send_window: bytes that the client still takes on this stream.
-    :ivar receive_window: bytes that it may still send.
-    :ivar credit: bytes that it may send, but was not told of yet.
-    :ivar left: bytes that are to come of a body with a declared length; negative without one.
-    :ivar timeout: time that the client sets for its answer; empty: none.
-    :ivar has_ended: the client sends no more.
-    :ivar unsent_bytes: size of the unsent answer, also of what is not made yet.
-    :ivar held_bytes: size of its part that waits in memory.
-    :ivar is_response_complete: true if nothing follows what is unsent, but ``last``.
-    :ivar last: the frame that ends the stream; none if its data do.
-    :ivar is_scheduled: true while it waits for its turn to send.
-    :ivar is_waiting: true until the client has taken what other streams have for it.
+    :ivar layer: the connection's frame sender, through which the receiver responds.
+    :ivar send_window: how many more bytes the client accepts on this stream.
+    :ivar receive_window: how many more bytes the client may send.
+    :ivar credit: receive window that is granted but not yet announced to the client.
+    :ivar left: the remaining bytes of a body with a declared length, otherwise
+        negative.
+    :ivar timeout: the request's ``grpc-timeout`` value, or ``b""``.
+    :ivar has_ended: true once the client has sent END_STREAM.
+    :ivar unsent_bytes: the size of the unsent response data, rendered or not.
+    :ivar held_bytes: the memory that the unsent data uses.
+    :ivar is_response_complete: true if only ``last`` follows the queued data.
+    :ivar last: the frame that ends the stream, or ``b""`` if its last DATA frame does.
+    :ivar is_scheduled: true while the stream is in the round-robin send queue.
+    :ivar is_waiting: true while the stream is paused because other streams' unsent data
+        fills the connection's memory budget.
     """
 
     def __init__(
@@ -94,14 +96,18 @@ class Stream:
         self.is_scheduled = False
         self.is_waiting = False
         self.was_blocked = False
-        self._data = b""  # being sent
+        self._data = b""  # the chunk being sent
         self._at = 0
-        self._held_now = 0  # of what is being sent
+        self._held_now = 0  # the part of held_bytes due to the current chunk
         self._queue: deque[bytes | Iterator[bytes]] | None = None
 
     @property
     def blocked(self) -> bool:
-        """True if the client does not take what it was sent, on this stream or all."""
+        """
+        Whether this stream or its connection has too much unsent data.
+
+        Reading a true value also arranges for the receiver to be resumed later.
+        """
         if self.unsent_bytes < BLOCKED_BYTES and not self.layer.is_full:
             return False
         if not (self.unsent_bytes or self.is_waiting):
@@ -110,7 +116,7 @@ class Stream:
         return True
 
     def put(self, data: bytes | Iterator[bytes], size: int) -> None:
-        """Add data, or what makes them, behind those that are unsent."""
+        """Append data, or an iterator that produces it, to the send queue."""
         if self._queue is None:
             self._queue = deque()
         self._queue.append(data)
@@ -119,10 +125,12 @@ class Stream:
 
     def take(self, size: int) -> bytes:
         """
-        Take up to so many of the unsent bytes. Fewer come, or none, where making them
-        takes time.
+        Remove and return up to ``size`` bytes from the send queue.
 
-        :raises ValueError: they are fewer than was said.
+        The result is shorter, or even empty, if an iterator needs more time to produce
+        data.
+
+        :raises ValueError: the queued data does not match its declared size.
         """
         taken: list[bytes] = []
         queue = self._queue
@@ -175,7 +183,7 @@ class Stream:
         return taken[0] if len(taken) == 1 else b"".join(taken)
 
     def clear(self) -> None:
-        """Drop what is unsent."""
+        """Discard all unsent data."""
         self._data = b""
         self._at = 0
         self._queue = None

@@ -1,4 +1,4 @@
-"""Listeners and client endpoints for URLs."""
+"""Creates listening ports and client endpoints from URLs."""
 
 from __future__ import annotations
 
@@ -34,18 +34,18 @@ from kvd.net.listeners.unix import (
 )
 from kvd.net.tls.port import TlsPort
 
-_BACKLOG: Final = 1024  # connections that wait to be accepted; the kernel may take less
+_BACKLOG: Final = 1024  # the listen() backlog, which the kernel may reduce
 CONNECT_SECONDS: Final = 10.0
 
-Port = Any  # IListeningPort that can also be read from or not; no interface says so
+Port = Any  # an IListeningPort with startReading and stopReading, which it omits
 
 
 class PortFactory(Factory):
     """
-    The factory of a port that opens before the server can answer on it.
+    A placeholder factory for a port that opens before the server can serve it.
 
-    Opening comes first so that a port in use is known at once; nothing is accepted
-    before there is an :attr:`inner` factory.
+    Ports are opened early so that an address conflict is reported immediately.
+    Connections are closed until :meth:`set` provides the real factory.
     """
 
     noisy = False
@@ -60,11 +60,11 @@ class PortFactory(Factory):
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
         if self.inner is None:
             return None
-        # Factory declares a type of its own, which other factories do not return.
+        # Factory declares a narrower return type than other factories provide.
         return self.inner.buildProtocol(addr)  # type: ignore[return-value]
 
     def set(self, inner: Factory) -> None:
-        """Pass connections to this factory from now on."""
+        """Pass all future connections to this factory."""
         self.inner = inner
         inner.doStart()  # type: ignore[no-untyped-call]  # Twisted's
 
@@ -76,15 +76,15 @@ class PortFactory(Factory):
 @attrs.define(eq=False)
 class ListenerGroup:
     """
-    The listening ports of one option, opened and closed together.
+    The listening ports for one URL option, which are opened and closed together.
 
-    An http and an https URL may have one address: there is one port for both then.
+    An http and an https URL with the same address share one port.
 
-    :param option: the option that names the URLs, for the operator.
-    :param tls: TLS for the connections of https URLs.
-    :param after_reading: orders the work within a turn: first all connections are read, then
-        their requests are passed on together.
-    :param speaks_http2: true if the ports speak HTTP/2 beside HTTP/1; TLS clients are told so.
+    :param option: the name of the option, for error messages.
+    :param tls: secures the connections of https URLs.
+    :param after_reading: batches the work of a reactor iteration, so that all
+        connections are read before their requests are processed.
+    :param speaks_http2: true to offer HTTP/2 through ALPN, in addition to HTTP/1.
     """
 
     _reactor: Reactor
@@ -94,7 +94,7 @@ class ListenerGroup:
     _after_reading: AfterReading | None = attrs.field(default=None, kw_only=True)
     _speaks_http2: bool = attrs.field(default=False, kw_only=True)
     _open: list[Port] = attrs.field(factory=list, init=False)
-    _paths: list[str] = attrs.field(factory=list, init=False)  # files of Unix sockets
+    _paths: list[str] = attrs.field(factory=list, init=False)  # socket files
     _factory: PortFactory = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -102,17 +102,19 @@ class ListenerGroup:
 
     def open(self) -> list[str]:
         """
-        Open all ports; connections wait in the kernel until :meth:`accept`, so that a
-        client sees them open and unanswered, as etcd's.
+        Bind all ports, but do not accept connections yet.
 
-        :return: one line for each URL whose port cannot be opened.
+        As with etcd, clients can connect and then wait in the kernel's backlog until
+        :meth:`accept` is called.
+
+        :return: an error message for each URL whose port cannot be opened.
         """
         problems = []
         shared = self._shared_addresses()
         for url in self.urls:
             is_shared = not url.startswith(PREFIX) and _address(url) in shared
             if is_shared and urlsplit(url).scheme == "https":
-                continue  # the http one listens for both
+                continue  # The port of the http URL serves both schemes.
             try:
                 opened = self._listen(url, is_shared=is_shared)
             except (CannotListenError, OSError) as error:
@@ -128,12 +130,12 @@ class ListenerGroup:
         return problems
 
     def _shared_addresses(self) -> frozenset[tuple[str, int]]:
-        """Addresses that an http and an https URL have in common."""
+        """Return the addresses that appear in both an http and an https URL."""
         plain, secure = (
             {_address(url) for url in self.urls if urlsplit(url).scheme == scheme}
             for scheme in ("http", "https")
         )
-        # Port 0 is a free port, another one for each URL.
+        # Port 0 is never shared, because each URL gets a different ephemeral port.
         return frozenset(address for address in plain & secure if address[1])
 
     def _listen(self, url: str, *, is_shared: bool) -> Port:
@@ -152,7 +154,7 @@ class ListenerGroup:
             backlog=_BACKLOG,
             interface=host,
         )
-        # Without epoll, and with a reactor in memory, the reactor's own transport is used.
+        # Twisted's own transport is used without epoll, and with an in-memory reactor.
         if hasattr(select, "epoll") and isinstance(opened, tcp.Port):
             after_reading = self._after_reading or AfterReading(self._reactor)
             poll_set = PollSet(self._reactor, select.epoll(), after_reading)
@@ -167,20 +169,21 @@ class ListenerGroup:
 
     def reject(self) -> None:
         """
-        Close every new connection until :meth:`accept`: other members see that this one
-        is up.
+        Accept and immediately close connections until :meth:`accept` is called.
+
+        This shows other members that this member is running.
         """
         for port in self._open:
             port.startReading()
 
     def accept(self, factory: Factory) -> None:
-        """Accept the connections that wait, and all later ones."""
+        """Pass waiting connections, and all future ones, to this factory."""
         self._factory.set(factory)
         for port in self._open:
             port.startReading()
 
     def close(self) -> Deferred[None]:
-        """Accept no more connections; fires when the sockets are closed."""
+        """Stop listening. The Deferred fires when the listening sockets are closed."""
         for path in self._paths:
             restore_socket_file(path)
         self._paths.clear()
@@ -193,10 +196,10 @@ def endpoint(
     reactor: Reactor, url: str, *, seconds: float = CONNECT_SECONDS
 ) -> IStreamClientEndpoint:
     """
-    Make the endpoint that connects to a URL; a name is looked up at each attempt.
+    Return a client endpoint for an http URL, which resolves names on each attempt.
 
-    :param seconds: time limit for an attempt to connect.
-    :raises ValueError: the URL has no host or no port, or is not http.
+    :param seconds: the connection timeout.
+    :raises ValueError: the URL lacks a host or port, or its scheme is not http.
     """
     if urlsplit(url).scheme != "http":
         raise ValueError(f"expected an http URL: {url}")

@@ -1,4 +1,4 @@
-"""One reader for all connections of a port: they have a poll set of their own."""
+"""Polls all connections of a port with a separate epoll object, to reduce overhead."""
 
 from __future__ import annotations
 
@@ -18,11 +18,15 @@ if TYPE_CHECKING:
     from kvd.net.listeners.tcp import PolledServer
 
 _log: Final = Logger(__name__)
-_EVENTS_MAX: Final = 256  # readable connections that one poll returns at most
+_EVENTS_MAX: Final = 256  # maximum events per poll
 READ_SECONDS: Final = 0.01
-"""Time limit for reading in one turn: 64 TLS handshakes would take ten times as long."""
+"""
+Time limit for reading per reactor iteration.
 
-_BATCHED_RESPONSES_MAX: Final = 16  # answers that are sent together at most
+64 TLS handshakes would take ten times as long.
+"""
+
+_BATCHED_RESPONSES_MAX: Final = 16
 _READABLE: Final = 1  # EPOLLIN
 
 
@@ -57,17 +61,17 @@ class PollSet:
         self._after_reading = after_reading
         self._poller = poller
         self._read_seconds = read_seconds
-        self._read: dict[int, PolledServer] = {}  # connections by descriptor
+        self._read: dict[int, PolledServer] = {}  # by file descriptor
         self._unwritten: list[PolledServer] = []
-        self._readable: list[tuple[int, int]] = []  # events, the next one at the end
-        self._batched: list[PolledServer] = []  # with an answer that waits
+        self._readable: list[tuple[int, int]] = []  # pending events, next one last
+        self._batched: list[PolledServer] = []  # connections with a batched response
         self._is_reading = False
         self.iteration = 0
 
-    # -- for the connections --------------------------------------------------------------
+    # -- Called by connections ---------------------------------------------------------
 
     def add_reader(self, connection: PolledServer, descriptor: int) -> None:
-        self._poller.register(descriptor, _READABLE)  # fails at the kernel's limit
+        self._poller.register(descriptor, _READABLE)  # can fail, so do it first
         if not self._read:
             self._reactor.addReader(self)
         self._read[descriptor] = connection
@@ -79,16 +83,16 @@ class PollSet:
             self._reactor.removeReader(self)
 
     def write_later(self, connection: PolledServer) -> None:
-        """Write what a connection has at the end of this turn of the reactor."""
+        """Flush a connection's write buffer at the end of this reactor iteration."""
         if not self._unwritten:
             self._reactor.callLater(0, self._write)
         self._unwritten.append(connection)
 
     def batch_response(self, connection: PolledServer) -> bool:
         """
-        Let a connection's answer wait for those of others in this turn.
+        Schedule a connection's response to be sent with others in this iteration.
 
-        :return: false if there are no other connections.
+        :return: False if there are no other connections, so batching would not help.
         """
         if len(self._read) < 2:
             return False
@@ -124,7 +128,7 @@ class PollSet:
         _log.failure("{when}", when=when)
         connection.abortConnection()
 
-    # -- for the reactor ------------------------------------------------------------------
+    # -- Called by the reactor ---------------------------------------------------------
 
     def fileno(self) -> int:
         return self._poller.fileno()
@@ -134,8 +138,9 @@ class PollSet:
 
     def doRead(self) -> None:
         """
-        Read the connections that have something, for a bounded time; those that are left
-        come first in the next turn.
+        Read from the ready connections, for a bounded time.
+
+        Connections that are left over are read first in the next reactor iteration.
         """
         self._after_reading.read(self._read_ready_connections)
 
@@ -150,7 +155,7 @@ class PollSet:
         while readable:
             connection = self._read.get(readable.pop()[0])
             if connection is None:
-                continue  # closed by what another one sent
+                continue  # It was closed while another connection was being handled.
             try:
                 connection.read_now()
             except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
@@ -163,7 +168,7 @@ class PollSet:
         self._flush_batched()
 
     def connectionLost(self, reason: Failure) -> None:
-        """Close all connections: the reactor stops."""
+        """Close all connections, because the reactor is stopping."""
         for connection in list(self._read.values()):
             try:
                 connection.connectionLost(reason)

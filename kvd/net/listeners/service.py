@@ -1,4 +1,4 @@
-"""The start and the end of a service that has ports: a member's or a proxy's."""
+"""Startup and shutdown logic shared by the member service and the proxy service."""
 
 # Twisted leaves MultiService and Failure without annotations:
 # mypy: allow-untyped-calls
@@ -22,25 +22,24 @@ from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.listeners.tls import PortTls
 
-_WATCH_INTERVAL_SECONDS: Final = 0.1  # other timers wake the process as often
+_WATCH_INTERVAL_SECONDS: Final = 0.1  # no more often than other timers wake the process
 
 
 class PortService(MultiService):
     """
-    A service that starts once, answers clients, and stops once.
+    Base class for a service that listens on ports, and starts and stops only once.
 
     ::
 
-        made -> starting -> serving -> stopping -> stopped
+        created -> starting -> serving -> stopping -> stopped
 
-    A subclass has the parts, and starts and stops them in :meth:`_start` and
-    :meth:`_stop`.
+    Subclasses start and stop their components in :meth:`_start` and :meth:`_stop`.
 
-    :param process: prepares the process for the service, and ends it with the service.
-    :param warnings: lines about the configuration, for the log.
-    :param source: origin of the configuration, for the log: a file, or empty for command line
-        and environment.
-    :ivar serving: fires when clients are answered.
+    :param process: configures the process, and exits it if the service fails.
+    :param warnings: configuration warnings to log at startup.
+    :param source: where the configuration came from, for the log. Empty means the
+        command line and the environment.
+    :ivar serving: fires when the service starts to serve client requests.
     """
 
     _log: Logger
@@ -71,7 +70,7 @@ class PortService(MultiService):
         self._stopping = False
         self._stop_finished: Deferred[None] | None = None
 
-    # -- start ----------------------------------------------------------------------
+    # -- Starting ----------------------------------------------------------------------
 
     def startService(self) -> None:
         """Begin starting the service. Wait for ``serving`` to know when it is ready."""
@@ -80,14 +79,14 @@ class PortService(MultiService):
         self._starting.addErrback(self._start_failed)
 
     async def _start(self) -> None:
-        """Start everything; begins with :meth:`_prepare`."""
+        """Start all components. Implementations must call :meth:`_prepare` first."""
         raise NotImplementedError
 
     def _prepare(self, *, sockets_each: int = 1) -> ConnectionLimits | None:
         """
-        Prepare the process, the log and TLS; see :meth:`Process.prepare`.
+        Set up the process, logging and TLS. See :meth:`Process.prepare`.
 
-        :raises ConfigError: what is configured cannot be had.
+        :raises ConfigError: the configuration cannot be applied.
         """
         limits = self._process.prepare(sockets_each=sockets_each)
         self._watchdog.start()
@@ -100,11 +99,13 @@ class PortService(MultiService):
         return limits
 
     def _log_configuration(self) -> None:
-        """Log where the data and the ports are."""
+        """Log the data directory and the listen URLs."""
         raise NotImplementedError
 
     def _announce(self) -> None:
-        """Tell process, log and embedding program that clients are answered."""
+        """
+        Announce readiness to the supervisor, the log and any embedding application.
+        """
         self._process.recovered()
         self._log.info("ready to serve client requests")
         self._process.serving()
@@ -122,18 +123,18 @@ class PortService(MultiService):
         self._end()
 
     def _describe_start_error(self, error: BaseException | None) -> Sequence[str]:
-        """Tell an operator why the service cannot start; empty for an error of ours."""
+        """Return messages that explain a startup error, or none if it is unexpected."""
         return error.problems if isinstance(error, ConfigError) else ()
 
     def _end(self, status: int = 1) -> None:
-        """End the process, for the service cannot go on."""
+        """Exit the process, because the service cannot continue."""
         self._process.end(status)
 
     def reload(self) -> None:
         """Reload certificates, keys and revocation lists, as on SIGHUP."""
         self._tls.reload()
 
-    # -- stop -----------------------------------------------------------------------
+    # -- Stopping ----------------------------------------------------------------------
 
     def stopService(self) -> Deferred[None]:
         """
@@ -153,7 +154,7 @@ class PortService(MultiService):
         return completion_of(self._stop_finished)
 
     async def _stop(self) -> None:
-        """Stop everything that has begun to start."""
+        """Stop all components, including any that have only partly started."""
         raise NotImplementedError
 
     def _stopped(self) -> None:

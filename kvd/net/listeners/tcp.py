@@ -1,4 +1,4 @@
-"""TCP connections that are read and written without the reactor's own poll set."""
+"""A TCP server transport that uses its port's ``PollSet`` instead of the reactor's."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from zope.interface import implementer_only
 
 from kvd.net.listeners.poll_set import PollSet
 
-_BATCHED_BYTES_MAX: Final = 16 << 10  # longer answers do not wait for others
+_BATCHED_BYTES_MAX: Final = 16 << 10  # larger responses are sent immediately
 
-_Accepted = Any  # a port's arguments for its transport are Twisted's business
+_Accepted = Any  # Twisted's internal arguments for a server transport
 
 
 class IServerTransport(
@@ -34,32 +34,34 @@ class IServerTransport(
     IHalfCloseableDescriptor,
 ):
     """
-    All that Twisted's own server transport provides, as one interface.
+    All interfaces of Twisted's TCP server transport, combined into one.
 
-    Twisted's TLS transport declares each interface of the one below it anew, for each connection.
+    This speeds up TLS, whose wrapper redeclares each interface of the underlying
+    transport for every connection.
     """
 
 
 @implementer_only(IServerTransport)
 class PolledServer(tcp.Server):
-    """An accepted connection of a poll set."""
+    """An inbound TCP connection whose reads and writes a ``PollSet`` drives."""
 
     def __init__(self, poll_set: PollSet, *accepted: _Accepted) -> None:
         self._poll_set: Final = poll_set
-        self._descriptor = -1  # the one in the poll set, if it is there
+        self._descriptor = -1  # the descriptor registered in the poll set, or -1
         self._last_write_iteration = (
             -1
-        )  # turn of the last write that went past Twisted's buffer
-        self._waiting = b""  # an answer that waits for others
-        self._wants_write = False  # Twisted has something to write, or to end
-        self._queued = False  # waits for the end of the turn
-        self._polled = False  # known to the reactor as a writer
+        )  # The poll set's iteration at the last write that bypassed Twisted's buffer.
+        self._waiting = b""  # a response waiting to be sent in a batch
+        self._wants_write = False  # Twisted has buffered data or a pending close
+        self._queued = False  # queued to write at the end of this reactor iteration
+        self._polled = False  # registered with the reactor as a writer
         self._half_closed = False  # loseWriteConnection was called
         super().__init__(*accepted)
-        # Else an event waits until the client has confirmed the one before it.
+        # Nagle's algorithm would delay a watch event until the previous one is
+        # acknowledged.
         self.setTcpNoDelay(True)
 
-    # -- reading ----------------------------------------------------------------------------
+    # -- Reading -----------------------------------------------------------------------
 
     def startReading(self) -> None:
         if self._descriptor < 0:
@@ -73,8 +75,10 @@ class PolledServer(tcp.Server):
             self._poll_set.remove_reader(descriptor)
 
     def read_now(self) -> None:
-        """Read once, and end the connection if its other side has."""
-        # As Twisted's doRead does, without two more calls for each request.
+        """
+        Read from the socket once, and handle the end of input or a lost connection.
+        """
+        # Equivalent to Twisted's doRead, but with two fewer calls per request.
         lost = False
         try:
             data = self.socket.recv(self.bufferSize)
@@ -92,18 +96,19 @@ class PolledServer(tcp.Server):
         else:
             self.readConnectionLost(Failure(CONNECTION_DONE))  # type: ignore[no-untyped-call]  # Twisted's
 
-    # -- writing ----------------------------------------------------------------------------
+    # -- Writing -----------------------------------------------------------------------
 
     def write(self, data: bytes) -> None:
         """
-        Write at once, or when the other connections are read; further data of the same
-        turn leave with that, or together at its end, so that a stream of many small
-        events is not as many packets.
+        Send data immediately, or in a batch after the other connections are read.
+
+        Further writes in the same reactor iteration are coalesced, so that a stream of
+        small events does not produce one packet each.
         """
         iteration = self._poll_set.iteration
         if (
             self._wants_write
-            or self._waiting  # since an earlier turn
+            or self._waiting  # left over from an earlier iteration
             or self._last_write_iteration == iteration
             or not self.connected
             or self._half_closed
@@ -114,7 +119,7 @@ class PolledServer(tcp.Server):
                 and not self._wants_write
                 and len(joined) <= _BATCHED_BYTES_MAX
             ):
-                self._waiting = joined  # TLS's goodbye, for example
+                self._waiting = joined  # for example, a TLS close_notify
                 return
             self.flush_batched()
             super().write(data)  # type: ignore[no-untyped-call]  # Twisted's
@@ -129,7 +134,7 @@ class PolledServer(tcp.Server):
         self.write(b"".join(iovec))
 
     def flush_batched(self) -> None:
-        """Send an answer that waits; it comes before all that follows."""
+        """Send the batched response, if any, so that later writes stay in order."""
         waiting, self._waiting = self._waiting, b""
         if waiting and self.connected:
             self._send(waiting)
@@ -138,7 +143,7 @@ class PolledServer(tcp.Server):
         try:
             sent = self.socket.send(data)
         except OSError:
-            sent = 0  # full, or lost: the reactor will find out
+            sent = 0  # The socket is full or closed, which the reactor will detect.
         if sent < len(data):
             super().write(data[sent:])  # type: ignore[no-untyped-call]  # Twisted's
 
@@ -154,7 +159,8 @@ class PolledServer(tcp.Server):
     def abortConnection(self) -> None:
         self.flush_batched()
         super().abortConnection()  # type: ignore[no-untyped-call]  # Twisted's
-        # Bytes may have been dropped: none may follow them past Twisted's buffer.
+        # Buffered data may have been dropped, so later writes must not bypass Twisted's
+        # buffer.
         self._wants_write = True
 
     def startWriting(self) -> None:
@@ -170,7 +176,9 @@ class PolledServer(tcp.Server):
             super().stopWriting()  # type: ignore[no-untyped-call]  # Twisted's
 
     def write_now(self) -> None:
-        """Write what the socket takes; leave the rest, and any end, to the reactor."""
+        """
+        Write what the socket accepts. Leave the rest, and closing, to the reactor.
+        """
         self._queued = False
         if not self._wants_write or self.disconnected:
             return

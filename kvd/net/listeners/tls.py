@@ -1,4 +1,4 @@
-"""TLS of the client and the peer port, from the configuration."""
+"""Sets up TLS for the client port and the peer port from the configuration."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from kvd.net.tls.port import TlsPort
 from kvd.net.tls.rotation import WARN_DAYS, CertificateReloader
 from kvd.net.tls.settings import TlsSettings, tls_settings
 
-# Days for which a self-signed certificate is valid, as in etcd.
+# The validity of a self-signed certificate in days, as in etcd.
 _SELF_SIGNED_DAYS: Final = 365.0
 _NAMES: Final = ("client", "peer")
 
 
 def handshakes_max(config: Config) -> int:
-    """Limit of TLS handshakes under way on all ports together."""
+    """Return the limit on concurrent TLS handshakes across all ports."""
     return _secure_ports(config) * config.tls_handshakes_max
 
 
@@ -45,14 +45,13 @@ def _secure_ports(config: Config) -> int:
 @attrs.define(eq=False, slots=False)
 class PortTls:
     """
-    TLS of both ports; reloads and renews their certificates.
+    Owns the TLS state of the client and peer ports, and reloads their certificates.
 
-    A port that has no certificate, no authority and no https URL has none to look
-    after; it can still dial a member whose certificate the machine's authorities have
-    signed.
+    A port without a certificate or a CA has no files to reload. It can still connect to
+    a member whose certificate is signed by a system CA.
 
-    :ivar client: TLS of the client port.
-    :ivar peer: TLS of the peer port, for both directions.
+    :ivar client: TLS for the client port.
+    :ivar peer: TLS for inbound and outbound peer connections.
     """
 
     _log = Logger()
@@ -88,23 +87,25 @@ class PortTls:
         )
 
     def limit_handshakes(self, handshakes: int) -> None:
-        """Lower the limit of handshakes under way, since there are too few descriptors."""
+        """
+        Lower the limit on concurrent handshakes, because file descriptors are scarce.
+        """
         share = max(handshakes // max(_secure_ports(self._config), 1), 1)
         for port in (self.client, self.peer):
             port.pending_max = min(port.pending_max, share)
 
     def start(self) -> None:
         """
-        Make the certificates that ``auto-tls`` asks for, and read all files.
+        Generate any missing ``auto-tls`` certificates, and load all TLS files.
 
-        :raises ConfigError: a line for each file that cannot be used.
+        :raises ConfigError: with one message for each file that cannot be used.
         """
         problems: list[str] = []
         for port in (self.client, self.peer):
             try:
                 settings = port.settings
                 if settings.auto_tls_dir and not os.path.exists(settings.cert_file):
-                    self._issue(settings)  # else there is one from before
+                    self._issue(settings)
                 port.load()
             except ConfigError as error:
                 problems += error.problems
@@ -116,30 +117,31 @@ class PortTls:
         self._rotation.stop()
 
     def reload(self) -> None:
-        """Read the files again now."""
+        """Reload the certificate, key, CA and CRL files now."""
         self._rotation.reload()
 
     def handshakes(self) -> tuple[int, int]:
-        """Handshakes under way at the port that has most, and the limit of each port."""
+        """Return the busiest port's number of handshakes in progress, and its limit."""
         ports = (self.client, self.peer)
         return max((port.handshakes, port.pending_max) for port in ports)
 
     def certificates(self) -> tuple[tuple[str, float], ...]:
-        """Files of certificates, each with the days until the first in it expires."""
+        """
+        Return the days until the earliest expiry in each certificate file, by option.
+        """
         return self._rotation.days_left()
 
     def connect(
         self, url: str, *, seconds: float = CONNECT_SECONDS
     ) -> IStreamClientEndpoint:
         """
-        Make the endpoint that connects to a member's peer URL, over TLS when it is
-        https.
+        Return an endpoint for a member's peer URL, which uses TLS if it is https.
 
-        Members that were found through the DNS must have certificates for its domain, as in
-        etcd, whatever their hosts are called, unless we trust an authority of our own.
+        As in etcd, members found by DNS SRV discovery must have a certificate for the
+        discovery domain rather than for their host, unless a trusted CA is configured.
 
-        :param seconds: time limit for an attempt to connect, before the handshake.
-        :raises ValueError: as :func:`kvd.net.listeners.listeners.endpoint`.
+        :param seconds: the TCP connection timeout, which excludes the handshake.
+        :raises ValueError: the URL is invalid.
         """
         trusted = self.peer.settings.trusted_ca_file
         domain = "" if trusted else self._config.discovery_srv
@@ -148,7 +150,7 @@ class PortTls:
     def connect_to_client_url(
         self, url: str, *, seconds: float = CONNECT_SECONDS
     ) -> IStreamClientEndpoint:
-        """Make the endpoint that connects to a member's client URL, for a proxy."""
+        """Return an endpoint with which a proxy connects to a member's client URL."""
         settings = self.client.settings
         own = settings.is_set or settings.trusted_ca_file
         return self._outbound_endpoint(self.client if own else self.peer, url, seconds)
@@ -163,7 +165,7 @@ class PortTls:
         return port.endpoint(tcp_endpoint, host or _host_of(url))
 
     def _renew(self) -> bool:
-        """Renew our self-signed certificates that end soon."""
+        """Renew ``auto-tls`` certificates that expire soon. Return whether any were."""
         renewed = False
         for port in (self.client, self.peer):
             settings = port.settings
@@ -173,10 +175,11 @@ class PortTls:
             if own.issuer != own.subject or not isinstance(
                 key, EllipticCurvePrivateKey
             ):
-                continue  # an operator has put another certificate there
+                continue  # An operator has replaced the generated certificate.
             if days_left(own.not_valid_after_utc, now=self._now()) <= WARN_DAYS:
                 try:
-                    # With the same key only one file changes, so that key and certificate always match.
+                    # Reuse the key, so that only one file changes and the certificate
+                    # always matches the key.
                     self._issue(settings, key)
                     renewed = True
                 except ConfigError as error:
@@ -225,7 +228,7 @@ class PortTls:
 
 
 def _host_of(url: str) -> str:
-    """The host as certificates have it: without the zone of an address."""
+    """Return a URL's host as it appears in certificates, without an IPv6 zone."""
     return (urlsplit(url).hostname or "").partition("%")[0]
 
 

@@ -1,4 +1,4 @@
-"""Unix sockets: the paths of ``unix://`` URLs, and files left by a killed process."""
+"""Helpers for Unix socket listeners: URL paths and stale socket files."""
 
 from __future__ import annotations
 
@@ -10,23 +10,24 @@ from contextlib import suppress
 from typing import Final
 
 PREFIX: Final = "unix://"
-PATH_BYTES_MAX: Final = 107  # Linux's limit
-MODE: Final = 0o600  # as etcd's under the usual umask: only this user connects
+PATH_BYTES_MAX: Final = 107  # the limit on Linux
+MODE: Final = 0o600  # only the owner can connect, as with etcd and a typical umask
 
 
 def socket_path(url: str) -> str:
     """
-    Path of a URL: ``unix:///run/kvd.sock``; or etcd's way, ``unix://host:port``, which
-    is a file of that name in the current folder.
+    Return the socket path of a URL such as ``unix:///run/kvd.sock``.
+
+    etcd's form, ``unix://host:port``, names a file in the current directory.
     """
     return url.removeprefix(PREFIX)
 
 
 def remove_stale_socket(path: str) -> None:
     """
-    Remove a socket on which no process listens: a process that was killed left it.
+    Remove a socket file left behind by a killed process, if nothing listens on it.
 
-    :raises OSError: a process listens on it, or the file is no socket.
+    :raises OSError: a process is listening on the socket, or the file is not a socket.
     """
     try:
         mode = os.lstat(path).st_mode
@@ -41,15 +42,12 @@ def remove_stale_socket(path: str) -> None:
         except ConnectionRefusedError:
             os.unlink(path)
             return
-        except BlockingIOError:  # its backlog is full: a process listens
+        except BlockingIOError:  # a process is listening, but its backlog is full
             pass
     raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE), path)
 
 
 def restore_socket_file(path: str) -> None:
-    """
-    Make the file of a socket again if it was removed: Twisted fails to close the port
-    without it.
-    """
+    """Recreate a deleted socket file, without which Twisted fails to close the port."""
     with suppress(OSError), open(path, "xb"):
         pass

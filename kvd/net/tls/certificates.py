@@ -1,4 +1,4 @@
-"""Makes certificates for a cluster of one's own."""
+"""Creates CA certificates, leaf certificates and revocation lists."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 SERVER: Final = (ExtendedKeyUsageOID.SERVER_AUTH,)
 CLIENT: Final = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 BOTH: Final = (*SERVER, *CLIENT)
-# So that a clock that is a little behind does not refuse what was just made.
+# Certificates are backdated, so that a host with a slightly slow clock accepts them.
 _BACKDATED: Final = timedelta(minutes=5)
 
 
 @attrs.frozen
 class CertificateWithKey:
-    """A certificate and its key."""
+    """A certificate and its private key."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey = attrs.field(repr=False)
@@ -45,9 +45,9 @@ def make_ca(
     name: str, *, now: datetime, days: float, issuer: CertificateWithKey | None = None
 ) -> CertificateWithKey:
     """
-    Make a certificate that may sign others.
+    Create a CA certificate.
 
-    :param issuer: the authority that signs it, None: itself.
+    :param issuer: the CA that signs it, or None for a self-signed root.
     """
     return _build_certificate(
         name,
@@ -108,10 +108,10 @@ def revoke(
     days: float = 30.0,
 ) -> bytes:
     """
-    Make an authority's revocation list, in PEM form, good for so many days.
+    Return a PEM revocation list that is signed by a CA and valid for ``days``.
 
-    :param certificates: certificates that it revokes; entries of an earlier list are taken
-        over.
+    :param certificates: the certificates to revoke, and entries to copy from an earlier
+        list.
     """
     builder = (
         x509.CertificateRevocationListBuilder()
@@ -134,7 +134,7 @@ def revoke(
 
 
 def write_private(path: str, data: bytes) -> None:
-    """Write a file that only its owner may read; whole or not at all."""
+    """Atomically write a file that only its owner can read."""
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
     with open(os.open(f"{path}.tmp", flags, 0o600), "wb") as file:
         file.write(data)

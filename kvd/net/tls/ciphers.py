@@ -1,12 +1,12 @@
-"""The cipher suites that etcd's ``cipher-suites`` may name, as Go spells them."""
+"""The Go cipher suite names that the ``cipher-suites`` option accepts."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import Final
 
-# Go's name -> OpenSSL's. Without forward secrecy or with 64-bit blocks: named by Go,
-# and not served by us.
+# Maps Go's names to OpenSSL's. Suites without forward secrecy, or with RC4 or 3DES, are
+# not supported.
 SUITES: Final = {
     "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256": "ECDHE-ECDSA-AES128-GCM-SHA256",
     "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384": "ECDHE-ECDSA-AES256-GCM-SHA384",
@@ -23,7 +23,7 @@ SUITES: Final = {
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256": "ECDHE-RSA-AES128-SHA256",
     "TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA": "ECDHE-RSA-AES256-SHA",
 }
-# Etcd takes them, too, but they cannot be chosen: TLS 1.3 always has them all.
+# etcd accepts these names too, but TLS 1.3 always enables all of its suites.
 SUITES_1_3: Final = frozenset(
     {
         "TLS_AES_128_GCM_SHA256",
@@ -45,7 +45,7 @@ INSECURE_SUITES: Final = frozenset(
         "TLS_ECDHE_RSA_WITH_3DES_EDE_CBC_SHA",
     }
 )
-# Forward secrecy and authenticated encryption only.
+# The defaults: only suites with forward secrecy and authenticated encryption.
 DEFAULT_SUITES: Final = tuple(
     dict.fromkeys(
         name for name in SUITES.values() if "GCM" in name or "CHACHA20" in name
@@ -55,8 +55,9 @@ DEFAULT_SUITES: Final = tuple(
 
 def openssl_list(names: Iterable[str]) -> bytes:
     """
-    Convert Go's names of cipher suites to OpenSSL's list for TLS 1.2; all usual ones for
-    none.
+    Convert Go's cipher suite names to an OpenSSL cipher list for TLS 1.2.
+
+    If no TLS 1.2 suite is named, the default suites are used.
     """
     wanted = [SUITES[name] for name in names if name not in SUITES_1_3]
     return ":".join(wanted or DEFAULT_SUITES).encode("ascii")

@@ -1,4 +1,4 @@
-"""Makes OpenSSL contexts, one for each reading of the files; they never change."""
+"""Creates OpenSSL contexts. Reloading the TLS files creates new ones."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ from kvd.net.tls.rejections import (
 from kvd.net.tls.same_name_issuer import is_signed_by_trusted_ca
 from kvd.net.tls.settings import TlsSettings
 
-# A client that comes back within this time skips the costly part of a handshake. New
-# files mean a new context, with which no session of before is resumed: a certificate
-# that was revoked is of no use at once.
+# A client that reconnects within this time can resume its session. Reloading the files
+# creates a new context, which cannot resume old sessions, so a revocation takes effect
+# immediately.
 _SESSION_SECONDS: Final = 300
 _VERSIONS: Final = {"TLS1.2": SSL.TLS1_2_VERSION, "TLS1.3": SSL.TLS1_3_VERSION}
 _HTTP: Final = b"http/1.1"
@@ -35,9 +35,9 @@ _Verify: TypeAlias = Callable[[SSL.Connection, crypto.X509, int, int, int], bool
 
 def inbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
     """
-    Make the context for accepted connections.
+    Create the OpenSSL context for inbound connections.
 
-    :raises ConfigError: OpenSSL does not take the certificate, the key or the suites.
+    :raises ConfigError: OpenSSL rejects the certificate, the key or the cipher suites.
     """
     context = _context(settings, material)
     context.set_session_id(b"kvd")
@@ -55,11 +55,11 @@ def inbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context
 
 def outbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
     """
-    Make the context for dialled connections: the other side must have a certificate
-    that our authorities vouch for, or, without any of ours, the machine's.
+    Create the OpenSSL context for outbound connections.
 
-    Certificates of our own making (``auto-tls``) have no common authority; then the
-    connection is encrypted but not authenticated, as in etcd.
+    The server's certificate must be signed by a configured CA, or by a system CA if
+    none is configured. ``auto-tls`` certificates have no common CA, so those
+    connections are encrypted but not authenticated, as in etcd.
     """
     context = _context(settings, material)
     if settings.auto_tls_dir:
@@ -75,11 +75,11 @@ def _context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
     context = SSL.Context(SSL.TLS_METHOD)
     oldest, newest = settings.versions
     if settings.cipher_suites and SUITES_1_3.issuperset(settings.cipher_suites):
-        oldest = "TLS1.3"  # no cipher suite is left for an older version
+        oldest = "TLS1.3"  # only TLS 1.3 suites are configured
     context.set_min_proto_version(_VERSIONS.get(oldest, SSL.TLS1_2_VERSION))
     context.set_max_proto_version(_VERSIONS.get(newest, 0))
     context.set_options(SSL.OP_NO_COMPRESSION | SSL.OP_NO_RENEGOTIATION)
-    # A connection that waits, as most do, keeps no buffers: 32 KiB of it otherwise.
+    # Free the 32 KiB of buffers while a connection is idle, as most are.
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)
     try:
         context.set_cipher_list(openssl_list(settings.cipher_suites))
@@ -87,7 +87,8 @@ def _context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
             context.use_certificate(material.chain[0])
             for certificate in material.chain[1:]:
                 context.add_extra_chain_cert(certificate)
-            # The cast names two kinds of keys; Ed25519 and all others that OpenSSL takes pass, too.
+            # The cast lists two key types, but Ed25519 and any other that OpenSSL
+            # supports also work.
             key = cast("rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey", material.key)
             context.use_privatekey(key)
             context.check_privatekey()
@@ -117,9 +118,10 @@ def _trust(
 
 def _verifier(material: TlsMaterial) -> _Verify:
     """
-    Make the callback that checks a certificate and records why it is refused.
+    Return an OpenSSL verify callback that records why it rejects a certificate.
 
-    It must not raise: that would be an error of ours, once for each handshake.
+    The callback must not raise, because that would be logged as an internal error on
+    every handshake.
     """
     revoked = material.revoked
 
@@ -159,8 +161,9 @@ def _revocation_key(certificate: x509.Certificate) -> tuple[NameKey, int]:
 
 def _select_protocol(connection: SSL.Connection, offered: list[bytes]) -> Any:  # noqa: ANN401 -- the type of "none" is private
     """
-    Choose HTTP/2 where the port speaks it, else HTTP/1.1; clients that offer nothing we
-    know speak that anyway.
+    Select the ALPN protocol: HTTP/2 if the port supports it, else HTTP/1.1.
+
+    If the client offers neither, the handshake continues without ALPN.
     """
     speaks_http2 = (
         isinstance(connection, VerifiedConnection) and connection.speaks_http2

@@ -1,13 +1,13 @@
 """
-Holds a connection until its TLS handshake is done, in place of its protocol.
+A placeholder protocol that holds a connection until its TLS handshake completes.
 
 ::
 
-    TCP --- TLSMemoryBIOProtocol --- Handshake                 while it lasts
-    TCP --- TLSMemoryBIOProtocol --- the inner factory's protocol    afterwards
+    TCP --- TLSMemoryBIOProtocol --- Handshake                     during the handshake
+    TCP --- TLSMemoryBIOProtocol --- the inner factory's protocol  afterward
 
-So a connection costs the protocol above nothing before the other side is
-authenticated, and a failed handshake is logged with address and reason.
+The application protocol therefore spends nothing on a connection until the peer is
+authenticated. A failed handshake is logged with the peer's address and the reason.
 """
 
 from __future__ import annotations
@@ -35,16 +35,17 @@ from kvd.net.tls.rejections import CertificateNotAllowed, VerifiedConnection, er
 
 BYTES_MAX: Final = 16 << 20
 """
-Size limit of all long handshakes of a port together, about: OpenSSL would take 100 KiB and more of
-each.
+The approximate memory limit for all oversized handshakes on one port.
+
+Without it, OpenSSL would buffer 100 KiB or more for each handshake.
 """
 
 _NORMAL_HANDSHAKE_BYTES: Final = 12 << 10
-"""Size up to which a handshake is not long; most have 2 KiB, or 5 with certificates."""
+"""Larger handshakes count as oversized. Most take 2 KiB, or 5 with certificates."""
 
 
 class InnerFactory(Shape):
-    """The Twisted factory that makes the protocol for after the handshake."""
+    """The Twisted factory that builds the application protocol after the handshake."""
 
     def buildProtocol(self, addr: IAddress | None) -> IProtocol | None: ...
 
@@ -74,7 +75,7 @@ class HandshakePolicy:
 
 
 class PendingConnection(Protocol):
-    """A connection whose own protocol is still to come; there is a limit to its time."""
+    """A connection that is waiting, with a timeout, for its application protocol."""
 
     def __init__(self, factory: PendingFactory, address: IAddress | None) -> None:
         self._factory = factory
@@ -93,11 +94,11 @@ class PendingConnection(Protocol):
         self._remove_from_pending()
 
     def abort_handshake(self, why: str) -> None:
-        """End the connection: it took too long, or there are too many."""
+        """Abort the connection, because it timed out or exceeded a limit."""
         raise NotImplementedError
 
     def stop(self) -> None:
-        """End the connection because the port closes."""
+        """Abort the connection, because the port is closing."""
         self.abort_handshake("")
 
     def _remove_from_pending(self) -> None:
@@ -108,10 +109,10 @@ class PendingConnection(Protocol):
 
 class PendingFactory(Factory):
     """
-    Makes pending connections, and limits their number: the oldest makes room.
+    Creates pending connections, and evicts the oldest when there are too many.
 
-    :param inner: the factory behind it, which starts and stops with it.
-    :ivar pending: the connections, in the order in which they came.
+    :param inner: the wrapped factory, which is started and stopped with this one.
+    :ivar pending: the pending connections, oldest first.
     """
 
     noisy = False
@@ -147,21 +148,25 @@ class PendingFactory(Factory):
 
 @implementer(IHandshakeListener)
 class Handshake(PendingConnection):
-    """The protocol of one connection during its handshake."""
+    """The protocol of a connection while its TLS handshake is in progress."""
 
     _why = ""
-    _quiet = False  # the end is not the other side's fault
+    _quiet = False  # true if the peer is not to blame, so no failure is reported
     _received_bytes = 0
 
     def count_received(self, size: int) -> None:
-        """Count bytes; the more others there are, the shorter a long handshake has to be."""
+        """
+        Count received bytes, and abort the handshake if it is too large.
+
+        The size limit shrinks as the number of concurrent handshakes grows.
+        """
         self._received_bytes += size
         received = self._received_bytes
         if (
             received > _NORMAL_HANDSHAKE_BYTES
             and received * len(self._factory.pending) > BYTES_MAX
         ):
-            self._remove_from_pending()  # other handshakes get its place at once
+            self._remove_from_pending()  # free its slot immediately
             self.abort_handshake(
                 "the handshake is unusually large, and many others are in progress"
             )
@@ -190,7 +195,7 @@ class Handshake(PendingConnection):
             self.abort_handshake(str(unwanted))
             return
         inner = self._factory.inner.buildProtocol(self._address)
-        if inner is None:  # the inner factory takes no connection now
+        if inner is None:  # the inner factory is not accepting connections
             self._quiet = True
             self._secured.loseConnection()  # type: ignore[no-untyped-call]  # Twisted's
             cast(TLSMemoryBIOProtocol, self._secured.transport).loseConnection()  # type: ignore[no-untyped-call]
@@ -217,7 +222,7 @@ class Handshake(PendingConnection):
 
 
 class HandshakeFactory(PendingFactory):
-    """Makes the handshake protocols."""
+    """Creates a :class:`Handshake` protocol for each TLS connection."""
 
     connection = Handshake
 

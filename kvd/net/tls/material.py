@@ -1,7 +1,4 @@
-"""
-Reads the certificates, key and revocations of one port completely, and checks them
-before use.
-"""
+"""Loads and fully validates a port's certificates, key and revocation lists."""
 
 from __future__ import annotations
 
@@ -34,12 +31,12 @@ ReadFile = Callable[[str], bytes]
 @attrs.frozen(kw_only=True)
 class TlsMaterial:
     """
-    The content of the TLS files of one port.
+    The parsed contents of one port's TLS files.
 
-    :ivar chain: our certificate, then what leads from it to its authority; empty on
-        a port that shows none.
-    :ivar revoked: issuer and serial number of each revoked certificate.
-    :ivar fingerprint: changes whenever one of the files does.
+    :ivar chain: the port's certificate followed by its intermediates. Empty if the port
+        has no certificate.
+    :ivar revoked: the issuer and serial number of each revoked certificate.
+    :ivar fingerprint: a hash that changes whenever one of the files changes.
     """
 
     chain: tuple[x509.Certificate, ...] = ()
@@ -50,7 +47,7 @@ class TlsMaterial:
     fingerprint: str = ""
 
     def expiry_dates(self) -> list[tuple[str, datetime]]:
-        """The name and the expiry of each certificate."""
+        """Return the name and expiry time of each certificate, including the CAs."""
         return [
             (display_name(certificate), certificate.not_valid_after_utc)
             for certificate in (*self.chain, *self.authorities)
@@ -59,10 +56,10 @@ class TlsMaterial:
 
 def read_material(settings: TlsSettings, read_file: ReadFile) -> TlsMaterial:
     """
-    Read and check all TLS files of a port.
+    Load and validate all TLS files of a port.
 
-    :param read_file: reads at most ``FILE_BYTES_MAX`` and one byte of a file.
-    :raises ConfigError: each bad file once, with option, path and what is wrong.
+    :param read_file: returns at most ``FILE_BYTES_MAX + 1`` bytes of a file.
+    :raises ConfigError: with the option, path and problem of each invalid file.
     """
     reader = _MaterialReader(settings, read_file)
     chain = reader.certificates("cert-file", settings.cert_file)
@@ -93,7 +90,11 @@ def read_material(settings: TlsSettings, read_file: ReadFile) -> TlsMaterial:
 
 
 def read_fingerprint(settings: TlsSettings, read_file: ReadFile) -> str:
-    """Read the files without parsing them, which takes 0.3 s with 60,000 revocations."""
+    """
+    Hash a port's TLS files, to detect changes without parsing them.
+
+    Parsing takes 0.3 s with 60,000 revoked certificates.
+    """
     reader = _MaterialReader(settings, read_file)
     for path in (
         settings.cert_file,
@@ -112,7 +113,7 @@ def _key_matches(certificate: x509.Certificate, key: PrivateKeyTypes) -> bool:
 
 
 class _MaterialReader:
-    """One reading of all files of a port; collects what is wrong with them."""
+    """Reads the TLS files of one port, and collects an error for each invalid file."""
 
     def __init__(self, settings: TlsSettings, read_file: ReadFile) -> None:
         self._settings = settings
@@ -187,7 +188,7 @@ class _MaterialReader:
         return found
 
     def read(self, option: str, path: str) -> bytes | None:
-        """None for a file that is not set or cannot be read."""
+        """Return a file's contents, or None if it is not configured or not usable."""
         self.digest.update(path.encode("utf-8", "surrogateescape") + b"\0")
         if not path:
             return None
@@ -208,7 +209,7 @@ class _MaterialReader:
 
 
 def _revocation_lists(data: bytes) -> list[x509.CertificateRevocationList]:
-    """Read revocation lists: several in PEM form, or one in DER form, as etcd takes it."""
+    """Parse one or more PEM revocation lists, or a single DER one, as etcd does."""
     if _PEM_CRL not in data:
         return [x509.load_der_x509_crl(data)]
     blocks = data.split(_PEM_CRL)[1:]
@@ -217,12 +218,12 @@ def _revocation_lists(data: bytes) -> list[x509.CertificateRevocationList]:
 
 def _is_truncated_pem(data: bytes) -> bool:
     """
-    True if a block of a PEM file lacks its first or its last line, as after a full disk.
+    Return whether a PEM block lacks its BEGIN or END line, as after a full disk.
 
-    Parsers skip such a block silently: an authority or a revocation would be forgotten.
+    Parsers silently skip such a block, which would drop a CA or a revocation list.
     """
     if _PEM_BEGIN not in data:
-        return False  # in DER form, or nothing that a parser would take
+        return False  # The file is DER, or so invalid that parsing will fail.
     is_open = False
     for kind in _PEM_LINE.findall(data):
         if (kind == b"BEGIN") is is_open:
@@ -234,9 +235,9 @@ def _is_truncated_pem(data: bytes) -> bool:
 
 def _validate_certificate(certificate: x509.Certificate) -> None:
     """
-    Read every part of a certificate that is used later.
+    Force the lazy parsing of every certificate field that is used later.
 
-    :raises UNREADABLE: not every part of it is well-formed.
+    :raises PARSE_ERRORS: a field is malformed.
     """
     name_key(certificate.subject)
     certificate.public_key()
@@ -245,9 +246,9 @@ def _validate_certificate(certificate: x509.Certificate) -> None:
 
 def _validate_crl(revocations: x509.CertificateRevocationList) -> None:
     """
-    Read every part of a revocation list.
+    Force the lazy parsing of every field of a revocation list.
 
-    :raises UNREADABLE: not every part of it is well-formed.
+    :raises PARSE_ERRORS: a field is malformed.
     """
     name_key(revocations.issuer)
     _ = revocations.next_update_utc
@@ -268,10 +269,10 @@ def _is_crl_signed_by(
 
 
 def days_left(moment: datetime, *, now: datetime) -> float:
-    """The days until a moment, negative afterwards."""
+    """Return the days from ``now`` until ``moment``, negative if it has passed."""
     return (moment - now).total_seconds() / 86_400
 
 
 def utc_now() -> datetime:
-    """The present time, for callers without a clock of their own."""
+    """Return the current UTC time, for callers that have no injected clock."""
     return datetime.now(UTC)

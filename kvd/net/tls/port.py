@@ -1,4 +1,4 @@
-"""TLS of one port: secures accepted and dialled connections with the present files."""
+"""Secures a port's inbound and outbound connections with its current TLS files."""
 
 from __future__ import annotations
 
@@ -37,22 +37,23 @@ from kvd.net.tls.sniffer import SnifferFactory
 from kvd.net.tls.transports import OutboundTransport, RecordTransport
 
 REJECTION_LOG_SECONDS: Final = 60.0
-"""Time between two log lines with the same reason for a refused handshake."""
+"""Minimum interval between log messages for handshakes failing for the same reason."""
 
 REJECTIONS_LOGGED_MAX: Final = 256
 """
-Maximum number of log lines with different reasons in that time; clients can make up a new
-name for each.
+Maximum number of distinct handshake failures to log per interval.
+
+Reasons include the certificate's name, so a client can produce any number of them.
 """
 
 
 class HandshakeError(PeerError):
-    """A failed handshake of a dialled connection; the text has the reason."""
+    """Raised if the TLS handshake of an outbound connection fails."""
 
 
 @attrs.define(slots=False, eq=False)
 class _LoadedContexts:
-    """The files as they were last read, and the contexts that are made from them."""
+    """The most recently loaded TLS files, and the OpenSSL contexts built from them."""
 
     settings: TlsSettings
     material: TlsMaterial
@@ -60,21 +61,23 @@ class _LoadedContexts:
 
     @cached_property
     def outbound(self) -> SSL.Context:
-        """The context for dialled connections; most members without TLS never need it."""
+        """
+        The outbound context, built lazily because members without TLS rarely use it.
+        """
         return outbound_context(self.settings, self.material)
 
 
 @attrs.define(slots=False, eq=False)
 class TlsPort:
     """
-    Secures the connections of the clients' or of the peers' port.
+    Provides TLS for the client port or the peer port.
 
-    :meth:`load` reads the files; what was read before goes on serving if they are bad.
-    Connections keep what they began with.
+    :meth:`load` reads the TLS files. If they are invalid, the previous ones stay in
+    use. Existing connections keep the certificates that they started with.
 
-    :param what: name of the port for the log: ``client`` or ``peer``.
-    :param handshake_seconds: time limit for a handshake, from the first byte to the last.
-    :param pending_max: handshakes at one time, on each port that is opened.
+    :param what: the port's name in log messages, ``client`` or ``peer``.
+    :param handshake_seconds: the timeout for a whole handshake.
+    :param pending_max: the limit on concurrent handshakes for each listener.
     """
 
     _log = Logger()
@@ -88,16 +91,16 @@ class TlsPort:
     _current: _LoadedContexts | None = attrs.field(default=None, init=False)
     _rejections_logged: dict[str, float] = attrs.field(factory=dict, init=False)
     _factories: list[HandshakeFactory] = attrs.field(factory=list, init=False)
-    refused: int = attrs.field(default=0, init=False)  # accepted connections only
+    refused: int = attrs.field(default=0, init=False)  # failed inbound handshakes
     accepted: int = attrs.field(default=0, init=False)
 
-    # -- files --------------------------------------------------------------------------
+    # -- TLS files ---------------------------------------------------------------------
 
     def load(self) -> bool:
         """
-        Read the files; true if they have changed.
+        Load the TLS files, and return whether they have changed.
 
-        :raises ConfigError: they are bad; what was read before stays in force.
+        :raises ConfigError: the files are invalid. The previous ones stay in use.
         """
         files, before = (self.settings, self._read_file), self._current
         if before and before.material.fingerprint == read_fingerprint(*files):
@@ -109,17 +112,19 @@ class TlsPort:
             inbound = inbound_context(self.settings, material)
         current = _LoadedContexts(self.settings, material, inbound)
         if material.chain or material.authorities:
-            _ = current.outbound  # else a bad file would show when a member is dialled
+            _ = current.outbound  # report an unusable file now, not on first use
         self._current = current
         return True
 
     @property
     def material(self) -> TlsMaterial:
-        """The content of the files as last read."""
+        """The contents of the TLS files when they were last loaded."""
         return self._loaded().material
 
     def files(self) -> list[tuple[str, list[datetime]]]:
-        """The option of each file of certificates, and when those in it expire."""
+        """
+        Return each certificate file's option name and its certificates' expiry times.
+        """
         material = self.material
         return [
             (
@@ -139,23 +144,26 @@ class TlsPort:
         assert self._current is not None  # noqa: S101 -- for the type checker
         return self._current
 
-    # -- accepted connections ----------------------------------------------------------
+    # -- Inbound connections -----------------------------------------------------------
 
     def accept(
         self, inner: InnerFactory, *, speaks_http2: bool = False
     ) -> TLSMemoryBIOFactory:
         """
-        Make a factory for a listening port, in front of the inner one.
+        Wrap a server factory in TLS.
 
-        :param speaks_http2: the inner one does, beside HTTP/1.
+        :param speaks_http2: true to offer HTTP/2 through ALPN, in addition to HTTP/1.
         """
         return self._accept(inner, self._inbound_policy(self.pending_max), speaks_http2)
 
     def accept_plain_or_tls(
         self, inner: InnerFactory, *, speaks_http2: bool = False
     ) -> SnifferFactory:
-        """Make the same for a port that takes plain connections, too."""
-        # Half of them may be silent, half in the middle of a handshake.
+        """
+        Wrap a server factory so that it accepts both TLS and plaintext connections.
+        """
+        # Split the limit between connections that have sent nothing and handshakes in
+        # progress.
         rules = self._inbound_policy(max(self.pending_max // 2, 1))
         secure = self._accept(inner, rules, speaks_http2)
         return SnifferFactory(inner, secure, rules)
@@ -176,7 +184,7 @@ class TlsPort:
 
     @property
     def handshakes(self) -> int:
-        """Accepted connections amid their handshake; of several ports the most of one."""
+        """The number of inbound handshakes in progress on the busiest listener."""
         return max((len(item.pending) for item in self._factories), default=0)
 
     def _inbound_policy(self, pending_max: int) -> HandshakePolicy:
@@ -205,10 +213,10 @@ class TlsPort:
 
     def names_of(self, transport: object) -> tuple[str, ...]:
         """
-        The common name of the certificate that a client had to show; else none.
+        Return the client certificate's common name, if ``client-cert-auth`` is on.
 
-        Of the certificate itself only, not of the authorities above it, as etcd does:
-        a user called like an authority would stand for every client.
+        As in etcd, the names of the CAs in the chain are ignored. Otherwise every
+        client could act as a user that is named after its CA.
         """
         return peer_names(transport) if self.settings.client_cert_auth else ()
 
@@ -216,10 +224,12 @@ class TlsPort:
         self.accepted += 1
 
     def _on_handshake_failed(self, address: str, why: str) -> None:
-        """Count a refused handshake; each reason is logged once in a while."""
+        """
+        Count a failed handshake, and log each distinct reason at most once a minute.
+        """
         self.refused += 1
         now = self._clock.seconds()
-        logged = self._rejections_logged  # the oldest first
+        logged = self._rejections_logged  # ordered from oldest to newest
         while logged and now - logged[next(iter(logged))] >= REJECTION_LOG_SECONDS:
             del logged[next(iter(logged))]
         if why in logged or len(logged) >= REJECTIONS_LOGGED_MAX:
@@ -232,18 +242,20 @@ class TlsPort:
             why=why,
         )
 
-    # -- dialled connections -----------------------------------------------------------
+    # -- Outbound connections ----------------------------------------------------------
 
     def endpoint(self, plain: IStreamClientEndpoint, host: str) -> TlsEndpoint:
         """
-        Make an endpoint with TLS over a plain one.
+        Wrap a client endpoint in TLS.
 
-        :param host: the name or the address that the other side must be.
+        :param host: the name or IP address that the server's certificate must match.
         """
         return TlsEndpoint(plain, host, self, self._clock)
 
     def outbound_connection(self, host: str) -> SSL.Connection:
-        """Make the OpenSSL side of a dialled connection, which sends the host's name (SNI)."""
+        """
+        Create the OpenSSL object for an outbound connection, with SNI for host names.
+        """
         connection = VerifiedConnection(self._loaded().outbound)
         connection.set_connect_state()
         if not _is_address(host):
@@ -257,7 +269,7 @@ class TlsPort:
         ended: Callable[[str, str], None],
         done: Callable[[IProtocol], None],
     ) -> HandshakePolicy:
-        """Make the rules for a connection to this host."""
+        """Return the handshake policy for an outbound connection to this host."""
 
         def check(connection: SSL.Connection) -> None:
             if not self.settings.auto_tls_dir:
@@ -276,7 +288,7 @@ class TlsPort:
 @implementer(IStreamClientEndpoint)
 @attrs.define(eq=False)
 class TlsEndpoint:
-    """An endpoint with TLS over another one; connected when the handshake is done."""
+    """A TLS client endpoint that connects its protocol only after the handshake."""
 
     _plain: IStreamClientEndpoint
     _host: str
@@ -285,7 +297,7 @@ class TlsEndpoint:
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
         """
-        Connect; fails with :class:`HandshakeError`, or as the endpoint below does.
+        Connect. Fails with :class:`HandshakeError` or the wrapped endpoint's error.
         """
 
         def cancel(_: object) -> None:
@@ -304,7 +316,7 @@ class TlsEndpoint:
                 secured.callback(protocol)
 
         rules = self._port.outbound_policy(self._host, ended=ended, done=done)
-        # A factory of Twisted's, though zope's interface does not look like one.
+        # The cast is needed because mypy cannot match a zope interface to InnerFactory.
         handshakes = HandshakeFactory(cast(InnerFactory, protocolFactory), rules)
         factory = _tls_factory(
             _ConnectionCreator(lambda: self._port.outbound_connection(self._host)),
@@ -326,7 +338,9 @@ class TlsEndpoint:
 @implementer(IOpenSSLServerConnectionCreator, IOpenSSLClientConnectionCreator)
 @attrs.define(eq=False)
 class _ConnectionCreator:
-    """Makes the OpenSSL side of connections, with the context of this moment."""
+    """
+    Creates each connection's OpenSSL object from the most recently loaded context.
+    """
 
     _connection: Callable[[], SSL.Connection]
 

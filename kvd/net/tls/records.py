@@ -1,4 +1,4 @@
-"""TLS records, read and written one by one in a few steps."""
+"""A fast path that encrypts and decrypts single TLS records."""
 
 from __future__ import annotations
 
@@ -10,35 +10,35 @@ from twisted.python.failure import Failure
 
 from kvd.base.twisted_compat import openssl_bindings, openssl_handles
 
-# RFC 8446, 5.1: type, version and length of a record stand before its content.
+# A record starts with its type, version and length (RFC 8446 5.1).
 HEADER_BYTES: Final = 5
 _DATA: Final = 23
 _CONTENT_BYTES_MAX: Final = 1 << 14
-_OVERHEAD_BYTES: Final = 512  # more than OpenSSL adds, with new keys before the record
+_OVERHEAD_BYTES: Final = 512  # exceeds OpenSSL's overhead, including a key update
 
 
 class RecordLayer:
-    """Decrypts and encrypts the records of one connection, as pyOpenSSL offers it."""
+    """Decrypts and encrypts one connection's records through pyOpenSSL's public API."""
 
     def __init__(self, connection: SSL.Connection) -> None:
         self._connection: Final = connection
 
     def decrypt(self, record: bytes) -> bytes:
         """
-        Read the content of one whole record.
+        Decrypt one complete record.
 
-        :raises SSL.Error: there is none, or it is damaged.
+        :raises SSL.Error: the record is corrupt or contains no application data.
         """
         self._connection.bio_write(record)
         return self._connection.recv(_CONTENT_BYTES_MAX)
 
     def encrypt(self, content: bytes) -> tuple[bytes, int]:
         """
-        Make one record.
+        Encrypt data into one record.
 
-        :return: the record, and how many bytes of the content are in it: a client may
-            want shorter ones (RFC 6066, 4).
-        :raises SSL.Error: it cannot be encrypted.
+        :return: the record, and how many bytes of ``content`` it holds. That may not be
+            all of them if the client negotiated shorter records (RFC 6066 4).
+        :raises SSL.Error: encryption failed.
         """
         size = self._connection.send(content)
         return self._connection.bio_read(len(content) + _OVERHEAD_BYTES), size
@@ -46,10 +46,12 @@ class RecordLayer:
 
 class OpenSslFunctions:
     """
-    The functions of OpenSSL that pyOpenSSL's methods call, and one buffer for what they
-    return: it is copied out before the next call.
+    The OpenSSL C functions behind pyOpenSSL's methods, and a shared output buffer.
 
-    :param library: the first result of ``openssl_bindings``; ``ffi`` is the second.
+    Callers must copy data out of the buffer before the next call.
+
+    :param library: the cffi library from ``openssl_bindings``, which also returns
+        ``ffi``.
     :raises AttributeError: a function is missing.
     """
 
@@ -65,10 +67,10 @@ class OpenSslFunctions:
 
 class DirectRecordLayer(RecordLayer):
     """
-    Does the same by OpenSSL's own functions.
+    A record layer that calls OpenSSL's C functions directly.
 
-    pyOpenSSL's methods make a new buffer for each call and check its arguments, which
-    takes longer than the cryptography of a small record.
+    pyOpenSSL's methods allocate a buffer and check their arguments on every call, which
+    takes longer than encrypting a small record.
 
     :param handles: the result of ``openssl_handles``.
     """
@@ -108,7 +110,7 @@ class DirectRecordLayer(RecordLayer):
 
 
 def openssl_functions(module: object) -> OpenSslFunctions | None:
-    """Find the functions; None where pyOpenSSL has other private names."""
+    """Return OpenSSL's C functions, or None if pyOpenSSL's internals have changed."""
     bindings = openssl_bindings(module)
     if bindings is None:
         return None
@@ -124,7 +126,7 @@ _FUNCTIONS: Final = openssl_functions(SSL)
 def record_layer(
     connection: SSL.Connection, functions: OpenSslFunctions | None = _FUNCTIONS
 ) -> RecordLayer:
-    """Make a connection's record layer: the direct one, if it is possible."""
+    """Return a connection's record layer, preferring direct calls to OpenSSL."""
     handles = openssl_handles(connection)
     if functions is None or handles is None:
         return RecordLayer(connection)
@@ -133,26 +135,27 @@ def record_layer(
 
 class RecordFastPath:
     """
-    The way between TCP and a protocol that most requests and answers take after the
-    handshake: one record in, the first answer at once as one record out.
+    The fast path for a request in one TLS record and a response in one record.
 
     ::
 
-        TCP --- RecordFastPath ---------- protocol
+        TCP --- RecordFastPath ---- protocol
           |                           |
-          '---- RecordTransport ------'     whatever else comes or happens
+          '---- RecordTransport ------'     everything else
 
-    Twisted's transport reads until OpenSSL raises that there is no more, and then asks
-    it for something to send, which raises, too. One whole record of data leaves nothing
-    behind and needs no answer of OpenSSL's own.
+    Twisted's transport reads until OpenSSL raises an exception for lack of data, and
+    then asks it for output, which raises another. Neither step is needed for one
+    complete data record, which leaves nothing buffered and needs no reply from OpenSSL.
 
-    Twisted's also joins all writes until the next turn, so that many small events are
-    not as many records. The first answer to what was read need not wait for that.
+    Twisted also buffers all writes until the next reactor iteration, so that many small
+    events share a record. The first write after a read skips that delay.
 
-    :param transport: a ``RecordTransport``, with whose state this is always in step.
-    :ivar is_between_records: the handshake is done, and OpenSSL holds no bytes of either
-        side.
-    :ivar expects_response: the protocol was given something, and has not written since.
+    :param transport: the ``RecordTransport``, whose state the fast path keeps
+        consistent.
+    :ivar is_between_records: true if the handshake is complete and OpenSSL has no
+        buffered input or output.
+    :ivar expects_response: true if the protocol has received data and has not written
+        since.
     """
 
     def __init__(
@@ -175,7 +178,7 @@ class RecordFastPath:
         )
 
     def dataReceived(self, data: bytes) -> None:
-        """Take what came by TCP."""
+        """Decrypt a single complete data record, or fall back to the general path."""
         if (
             len(data) <= HEADER_BYTES
             or len(data) != HEADER_BYTES + (data[3] << 8 | data[4])
@@ -186,7 +189,7 @@ class RecordFastPath:
             return
         try:
             content = self._layer.decrypt(data)
-        except (SSL.WantReadError, SSL.ZeroReturnError):  # new keys, or a goodbye
+        except (SSL.WantReadError, SSL.ZeroReturnError):  # key update or close
             self._transport.deliver_plaintext()
         except SSL.Error:
             self._transport.finish_shutdown(Failure())  # type: ignore[no-untyped-call]
@@ -195,18 +198,20 @@ class RecordFastPath:
             self._transport.wrappedProtocol.dataReceived(content)
 
     def write(self, data: bytes) -> None:
-        """Take what the protocol writes."""
+        """
+        Encrypt and send the first write after a read at once, and buffer the others.
+        """
         transport = self._transport
         if not self.expects_response:
             transport.write_aggregator.write(data)
             return
         self.expects_response = False
-        transport.write_aggregator.flush()  # what was written before
+        transport.write_aggregator.flush()  # keep earlier writes in order
         if 0 < len(data) <= _CONTENT_BYTES_MAX and self._is_open():
             try:
                 record, size = self._layer.encrypt(data)
             except SSL.Error:
-                pass  # it fails again, where Twisted ends the connection
+                pass  # Twisted's write below will fail too, and close the connection.
             else:
                 self._below.write(record)
                 if size == len(data):

@@ -1,4 +1,4 @@
-"""Reasons for which a certificate is refused, worded for the log."""
+"""Checks the names in peer certificates, and describes why one was rejected."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from kvd.net.certificate_names import (
 )
 
 SELF_SIGNED_ERROR: Final = 18
-"""OpenSSL's number for a self-signed certificate."""
+"""OpenSSL's verification error code for a self-signed certificate."""
 
-# OpenSSL's numbers (X509_V_ERR_...), which have no public table in Python.
+# Descriptions of OpenSSL's X509_V_ERR_* codes, for which Python has no public table.
 _REASONS: Final = {
     2: "its issuer's certificate is missing",
     7: "its signature is invalid",
@@ -44,9 +44,10 @@ _TEXT_MAX: Final = 200
 @attrs.define
 class Rejection:
     """
-    The reason for a refused certificate in one handshake.
+    Why the peer's certificate was rejected during a handshake.
 
-    :ivar name: name of the refused certificate's owner, empty for none.
+    :ivar name: the subject name of the rejected certificate, or "" if none was
+        rejected.
     """
 
     name: str = ""
@@ -54,9 +55,9 @@ class Rejection:
 
     def record(self, certificate: x509.Certificate | None, reason: str) -> None:
         """
-        Record why a certificate is refused; the first reason counts.
+        Record why a certificate was rejected, unless a reason is already recorded.
 
-        :param certificate: None: one that cannot be read.
+        :param certificate: None if the certificate could not be parsed.
         """
         if not self.reason:
             self.name = display_name(certificate)
@@ -65,9 +66,9 @@ class Rejection:
 
 class VerifiedConnection(SSL.Connection):
     """
-    An OpenSSL connection that records why the other side's certificate was refused.
+    An OpenSSL connection that records why the peer's certificate was rejected.
 
-    :param speaks_http2: the port behind it does.
+    :param speaks_http2: true to offer HTTP/2 through ALPN.
     """
 
     def __init__(self, context: SSL.Context, *, speaks_http2: bool = False) -> None:
@@ -77,11 +78,11 @@ class VerifiedConnection(SSL.Connection):
 
 
 class CertificateNotAllowed(Exception):
-    """The other side's certificate is valid, but not one that is allowed here."""
+    """Raised if the peer's certificate is valid but does not have an allowed name."""
 
 
 def reason_for(error_number: int) -> str:
-    """Describe a verification error of OpenSSL."""
+    """Describe an OpenSSL verification error code."""
     return _REASONS.get(error_number, f"verification error {error_number}")
 
 
@@ -92,9 +93,9 @@ def check_names(
     allowed_hostname: Sequence[str],
 ) -> None:
     """
-    Check that the client's certificate has an allowed name.
+    Check a client certificate against the allowed common names and host names.
 
-    :raises CertificateNotAllowed: it does not.
+    :raises CertificateNotAllowed: the certificate is missing or has no allowed name.
     """
     if not allowed_cn and not allowed_hostname:
         return
@@ -119,9 +120,9 @@ def check_names(
 
 def check_host(connection: SSL.Connection, host: str) -> None:
     """
-    Check that the server's certificate is for the host that was dialled.
+    Check that the server's certificate is valid for the requested host.
 
-    :raises CertificateNotAllowed: it is not.
+    :raises CertificateNotAllowed: the certificate is missing or is for another host.
     """
     presented = connection.get_peer_certificate(as_cryptography=True)
     if presented is None or not is_valid_for_host(presented, host):
@@ -134,7 +135,7 @@ def check_host(connection: SSL.Connection, host: str) -> None:
 
 
 def error_text(error: BaseException) -> str:
-    """The last entry of OpenSSL's error stack, or the text of any other error."""
+    """Return the last entry in OpenSSL's error stack, or any other error's message."""
     if isinstance(error, SSL.Error | crypto.Error) and error.args and error.args[0]:
         entry = error.args[0][-1]
         return str(entry[-1] or entry[0])[:_TEXT_MAX]

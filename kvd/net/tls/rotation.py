@@ -1,4 +1,4 @@
-"""Reloads certificates, keys, authorities and revocations without a restart."""
+"""Reloads certificates, keys, CAs and revocation lists without a restart."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kvd.net.tls.material import days_left
 from kvd.net.tls.port import TlsPort
 
 WARN_DAYS: Final = 30.0
-"""A certificate that expires within this time is warned about, once a day."""
+"""A daily warning is logged for certificates that expire within this many days."""
 
 _DAY_SECONDS: Final = 86_400.0
 
@@ -26,14 +26,14 @@ _DAY_SECONDS: Final = 86_400.0
 @attrs.define(eq=False)
 class CertificateReloader:
     """
-    Reads the files of all TLS ports again, when they have changed or on request.
+    Reloads the TLS files of all ports, periodically and on request.
 
-    What is bad is refused with a line in the log, once for each state of the files,
-    and what was read before goes on serving; connections that exist are not touched.
+    If the new files are invalid, the errors are logged once and the previous files stay
+    in use. Existing connections are not affected.
 
-    :param now: the wall clock, aware of its zone.
-    :param interval_seconds: time between two looks at the files.
-    :param renew: called once a day; true if it has made certificates anew.
+    :param now: returns the current time as a timezone-aware datetime.
+    :param interval_seconds: how often to check the files for changes.
+    :param renew: called once a day. Returns true if it has renewed any certificates.
     """
 
     _log = Logger()
@@ -54,7 +54,9 @@ class CertificateReloader:
         self._timers = Timers(self._clock, failed)
 
     def start(self) -> None:
-        """Check the certificates' dates now, and watch the files from now on."""
+        """
+        Check for expiring certificates now, and start polling the files for changes.
+        """
         self._timers.every(_DAY_SECONDS, self._daily, now=True)
         self._timers.every(self._interval_seconds, self.reload)
 
@@ -67,7 +69,7 @@ class CertificateReloader:
         self.warn()
 
     def reload(self) -> None:
-        """Read all files; changes count for connections from now on."""
+        """Reload the files that have changed. Only new connections will use them."""
         for port_name, port in self._ports.items():
             try:
                 is_new = port.load()
@@ -123,7 +125,7 @@ class CertificateReloader:
 
     def days_left(self) -> tuple[tuple[str, float], ...]:
         """
-        The days until the first certificate expires, for each file of certificates.
+        Return the days until the earliest expiry in each certificate file, by option.
         """
         now = self._now()
         return tuple(

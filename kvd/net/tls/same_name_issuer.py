@@ -1,9 +1,9 @@
 """
-Accepts certificates that have the same name as the authority that signed them.
+Verifies certificates that have the same subject name as the CA that signed them.
 
-The same answers to openssl's questions for both make such certificates. Without identifiers of
-keys in them OpenSSL, which goes by names, takes them for signed by themselves. Go, and so
-etcd, looks at the signature.
+Such certificates result from giving the same answers to ``openssl``'s prompts for both.
+If they lack key identifiers, OpenSSL compares only the names and treats them as
+self-signed. Go checks the signature instead, so etcd accepts them.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from kvd.net.certificate_names import PARSE_ERRORS
 
 _DIGEST_BYTES_MIN: Final = 28
 _RSA_BITS_MIN: Final = 2048
-# Extensions that an authority's certificate may have; any other may limit what it vouches for.
+# The extensions that a CA certificate may have. Any other extension might restrict what
+# the CA can sign.
 _SUPPORTED_EXTENSIONS: Final = (
     x509.BasicConstraints,
     x509.KeyUsage,
@@ -36,10 +37,10 @@ def is_signed_by_trusted_ca(
     now: datetime,
 ) -> bool:
     """
-    True if one of these authorities has signed it, and may.
+    Return whether a certificate is signed by one of these CAs, and that CA is valid.
 
-    It checks the authority as OpenSSL would, or more strictly; OpenSSL itself checks
-    the rest of the certificate.
+    The CA is checked at least as strictly as OpenSSL would. OpenSSL still checks the
+    rest of the certificate.
     """
     digest = certificate.signature_hash_algorithm
     if digest is not None and digest.digest_size < _DIGEST_BYTES_MIN:

@@ -1,4 +1,4 @@
-"""The TLS settings of one port: its files, and the certificates that it asks for."""
+"""Extracts the TLS settings of the client and peer ports from the configuration."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import attrs
 
 from kvd.config import Config
 
-# As in etcd: the folder of self-signed certificates.
+# The subdirectory of the data directory for self-signed certificates, as in etcd.
 _FIXTURES: Final = "fixtures"
 
 
@@ -43,23 +43,23 @@ class TlsSettings:
 
     @property
     def asks_for_certificates(self) -> bool:
-        """True if clients must show a certificate."""
+        """Whether clients must present a certificate."""
         return self.client_cert_auth or bool(self.trusted_ca_file)
 
     @property
     def is_set(self) -> bool:
-        """True if there is, or will be, a certificate to show."""
+        """Whether the port has a certificate, either configured or generated."""
         return bool(self.cert_file or self.key_file or self.auto_tls_dir)
 
     def option(self, name: str) -> str:
-        """The name of an option for this port, from its name on the clients' port."""
+        """Return an option's name for this port, such as ``peer-cert-file``."""
         if name == "crl-file":
             return f"{self.prefix or 'client-'}{name}"
         return self.prefix + name
 
 
 def tls_settings(config: Config) -> tuple[TlsSettings, TlsSettings]:
-    """TLS settings of the client port and of the peer port."""
+    """Return the TLS settings of the client port and of the peer port."""
     return _settings_of("client", "", config), _settings_of("peer", "peer-", config)
 
 

@@ -1,11 +1,11 @@
 """
-Accepts plain and TLS connections on one port, told apart by their first byte.
+Accepts plaintext and TLS connections on one port, by inspecting their first byte.
 
 ::
 
-    TCP --- SilentConnection                              until there is a byte
-    TCP --- TLSMemoryBIOProtocol --- ...                  22: a TLS handshake
-    TCP --- the plain factory's protocol                  any other
+    TCP --- SilentConnection                  until the first byte arrives
+    TCP --- TLSMemoryBIOProtocol --- ...      if it is 22, a TLS handshake
+    TCP --- the plaintext protocol            otherwise
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from kvd.net.tls.handshake import (
     PendingFactory,
 )
 
-_HANDSHAKE: Final = 22  # RFC 8446, 5.1: the type of the first record
+_HANDSHAKE: Final = 22  # the record type of a TLS handshake (RFC 8446 5.1)
 
 
 class SilentConnection(PendingConnection):
-    """A connection that has sent no byte yet."""
+    """A connection that has not sent any data, so its protocol is still unknown."""
 
     _factory: SnifferFactory
 
     def dataReceived(self, data: bytes) -> None:
         self._remove_from_pending()
-        transport: Any = self.transport  # no interface has the protocol of a transport
+        transport: Any = self.transport  # no interface declares .protocol
         protocol = self._factory.factory_for(data).buildProtocol(self._address)
-        if protocol is None:  # the factory takes no connection now
+        if protocol is None:  # the factory is not accepting connections
             transport.loseConnection()
             return
         transport.protocol = protocol
@@ -48,11 +48,11 @@ class SilentConnection(PendingConnection):
 
 class SnifferFactory(PendingFactory):
     """
-    Chooses plain or TLS for each connection.
+    Routes each connection to the plaintext factory or the TLS factory.
 
-    :param plain: makes the protocol of a plain connection.
-    :param secure: makes that of a connection with TLS, which stands before the plain one.
-    :param rules: rules of handshakes.
+    :param plain: builds the application protocol.
+    :param secure: the same factory, wrapped in TLS.
+    :param rules: the timeout and limit for connections that have not sent any data.
     """
 
     connection = SilentConnection
@@ -64,7 +64,7 @@ class SnifferFactory(PendingFactory):
         self._plain = plain
 
     def factory_for(self, data: bytes) -> Any:  # noqa: ANN401 -- Twisted's two kinds have nothing in common
-        """Choose the factory for a connection that begins with these bytes."""
+        """Choose the factory for a connection that starts with these bytes."""
         return self.inner if data[0] == _HANDSHAKE else self._plain
 
     def logPrefix(self) -> str:

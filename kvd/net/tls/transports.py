@@ -1,4 +1,4 @@
-"""TLS transports: what differs from Twisted's on accepted and on dialled connections."""
+"""Subclasses of Twisted's TLS transport for inbound and outbound connections."""
 
 # Twisted leaves its TLS transport and Failure without annotations:
 # mypy: allow-untyped-calls
@@ -24,37 +24,40 @@ from kvd.net.tls.records import HEADER_BYTES, RecordFastPath, record_layer
 
 RECORDS_MAX: Final = 16
 """
-Records that are read in one step, and records without data that may come at once: as in Go. New
-keys take OpenSSL 0.1 ms, and what is read from a socket at once has room for 2400 of them.
+Maximum number of records to process per step, and of records without data per read.
+
+Go has the same limit. A key update takes OpenSSL 0.1 ms, and a single socket read can
+contain 2,400 of them.
 """
 
 
 class RecordBoundary:
     """
-    Follows a stream of TLS records, to tell where one ends.
+    Tracks the record boundaries in a TLS byte stream.
 
     ::
 
         | header | content ...  | header | content ...
-         5 bytes  as many as the header says
+         5 bytes  the length is in the header
     """
 
     __slots__ = ("_header", "_missing_bytes")
 
     def __init__(self) -> None:
-        self._header = b""  # the first bytes of a record's incomplete header
-        self._missing_bytes = 0  # of a record whose header is known
+        self._header = b""  # the received part of an incomplete record header
+        self._missing_bytes = 0  # content bytes still due for the current record
 
     @property
     def is_reached(self) -> bool:
-        """True if a record ends with the last byte that was taken."""
+        """Whether the bytes consumed so far end exactly at a record boundary."""
         return not (self._header or self._missing_bytes)
 
     def take(self, data: bytes) -> tuple[int, int]:
         """
-        Take the next bytes of the stream, of so many records that one step may read.
+        Consume the next bytes of the stream, up to ``RECORDS_MAX`` records.
 
-        :return: the number of these bytes, and how many records begin in them.
+        :return: the number of bytes consumed, and the number of records that start in
+            them.
         """
         before = len(self._header)
         data = self._header + data
@@ -70,12 +73,11 @@ class RecordBoundary:
 
 class RecordTransport(TLSTransport):
     """
-    The TLS transport of connections: Twisted's, beside a :class:`RecordFastPath` for
-    what most of them do most of the time.
+    Twisted's TLS transport, with a :class:`RecordFastPath` and half-close support.
 
-    Twisted's ends the connection with the client's close_notify, which says only
-    that the client sends no more (RFC 8446, 6.1). Here a protocol that knows of half
-    closes may still answer, as in Go.
+    Twisted closes the connection on the client's close_notify, although that only means
+    that the client will send no more (RFC 8446 6.1). With this transport, as in Go, a
+    half-closeable protocol can still send its response.
     """
 
     _path: RecordFastPath
@@ -85,8 +87,8 @@ class RecordTransport(TLSTransport):
     ) -> None:
         super().__init__(factory, wrappedProtocol)
         self._boundary = RecordBoundary()
-        self._has_input_ended = False  # the protocol may still write
-        self._contents = 0  # records of data that were read
+        self._has_input_ended = False  # the protocol may still write after this
+        self._contents = 0  # number of application data records read
 
     def makeConnection(self, transport: ITransport) -> None:
         super().makeConnection(transport)
@@ -97,16 +99,18 @@ class RecordTransport(TLSTransport):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         super().connectionLost(reason)
-        # Both refer to this transport: break the reference cycle.
+        # Both attributes refer back to this transport, so break the reference cycle.
         del self.dataReceived, self._path
 
     def receive_slow_path(self, data: bytes) -> None:
         """
-        Read what is not one whole record of data, in Twisted's way. A client that sends many
-        records without any data is cut off.
+        Pass input that is not one complete data record to Twisted's implementation.
+
+        The connection is aborted if the peer sends too many records without application
+        data.
         """
         path = self._path
-        path.is_between_records = False  # until all of it is read
+        path.is_between_records = False  # until all input has been processed
         size_read, idle = len(data), 0
         while data:
             if idle > RECORDS_MAX:
@@ -119,12 +123,15 @@ class RecordTransport(TLSTransport):
             if was_done:
                 idle += records - self._contents + contents
         if not (self.is_handshake_done or self.is_shut_down):
-            # Behind the last bytes of a handshake there may be a long request.
+            # Count only an unfinished handshake, because a large request may follow its
+            # last bytes.
             cast(Handshake, self.wrappedProtocol).count_received(size_read)
         path.is_between_records = self._boundary.is_reached and self.is_handshake_done
 
     def deliver_plaintext(self) -> None:
-        """Give the protocol all that has come; Twisted's, but for the end."""
+        """
+        Pass all decrypted data to the protocol. Treat close_notify as a half-close.
+        """
         connection = self.getHandle()
         while not (self.is_shut_down or self._has_input_ended):
             try:
@@ -149,17 +156,17 @@ class RecordTransport(TLSTransport):
             self.finish_shutdown(None)
             return
         self._has_input_ended = True
-        # The end of the TCP stream, which may follow, must not end the answer.
+        # Stop reading, so that a following TCP FIN does not cut off the response.
         cast(IPushProducer, self.transport).pauseProducing()
         protocol.readConnectionLost()
 
 
 class OutboundTransport(RecordTransport):
     """
-    The TLS transport of dialled connections: it closes without waiting for the other side's
-    answer, as Go does.
+    A TLS transport for outbound connections that closes immediately, as Go's does.
 
-    Twisted's waits for an answer, which a hanging client never gives.
+    Twisted's transport waits for the peer's close_notify, which a hung peer never
+    sends.
     """
 
     def loseConnection(self) -> None:
