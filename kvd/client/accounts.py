@@ -1,4 +1,4 @@
-"""Management of users and roles, and of the switch of authentication."""
+"""Manages v2 users and roles, and enables or disables authentication."""
 
 from __future__ import annotations
 
@@ -174,7 +174,11 @@ class Auth:
 
 
 async def _user_exists(lookup: Deferred[User]) -> bool:
-    """A user with a role that does not exist is answered with 404, too."""
+    """
+    Check whether a user lookup found the user.
+
+    The server also returns 404 for an existing user that has a nonexistent role.
+    """
     try:
         await lookup
     except RequestRejected as error:

@@ -1,4 +1,4 @@
-"""The client of a cluster, with all operations of the v2 API."""
+"""The client for the v2 API."""
 
 from __future__ import annotations
 
@@ -65,8 +65,10 @@ class Client(ClusterClient):
 
     lease_name: str = ""
     """
-    Name of a lease, for :mod:`kvd.client.recipes`: the v2 API has none. So the server chooses the
-    name of a key that is created in order, and a client knows it by its unique value.
+    Always empty, because the v2 API has no leases. Used by the recipes.
+
+    Without a lease, the server chooses the name of an in-order key, and a recipe
+    recognizes its own key by a unique value.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -337,7 +339,7 @@ class Client(ClusterClient):
             backoff=Backoff(self.retries),
         )
 
-    # -- the servers themselves; an endpoint says which one -------------------------------
+    # -- Member status (the endpoint argument selects the member) ----------------------
 
     def version(self, endpoint: str | None = None) -> Deferred[Version]:
         """Get the version of a member."""
@@ -359,7 +361,7 @@ class Client(ClusterClient):
 
     def stats(
         self, what: str = "self", endpoint: str | None = None
-    ) -> Deferred[dict[str, Any]]:  # counts, texts and tables
+    ) -> Deferred[dict[str, Any]]:  # a JSON object
         """
         Get the statistics of a member.
 
@@ -375,7 +377,7 @@ class Client(ClusterClient):
             request, parse_document, _endpoint_filter(endpoint)
         )
 
-    # -- inside ---------------------------------------------------------------------------
+    # -- Internals ---------------------------------------------------------------------
 
     async def _list_members(self) -> Sequence[Member]:
         return await self.members.list()
@@ -395,7 +397,7 @@ def _endpoint_filter(endpoint: str | None) -> tuple[str, ...]:
 def _comparison_fields(
     prev_value: Text | None, prev_index: int | None
 ) -> dict[str, Any]:
-    """The form's fields that name the comparison; Any: values of any type, by name."""
+    """Build the ``prevValue`` and ``prevIndex`` form fields of a conditional write."""
     if prev_value is None and not prev_index:
         raise ValueError("prev_value or prev_index is required for the comparison")
     if prev_value is not None and not prev_value:

@@ -1,4 +1,4 @@
-"""The base of the clients of both APIs: a cluster's endpoints, and the way to them."""
+"""The base class of the v2 and v3 clients, which manages endpoints and connections."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ class ClusterClient:
         return Deferred.fromCoroutine(self._sync())
 
     async def _list_members(self) -> Sequence[Member]:
-        """Ask a member for all."""
+        """Fetch the member list from the cluster."""
         raise NotImplementedError
 
     async def _sync(self) -> tuple[str, ...]:
@@ -112,6 +112,7 @@ class ClusterClient:
     async def _sync_if_due(self) -> None:
         age_seconds = self.clock.seconds() - self._synced_seconds
         if self._sync_seconds is not None and age_seconds >= self._sync_seconds:
-            # The request itself will show whether any member answers.
+            # Ignore a failed sync: the request that follows reports an unreachable
+            # cluster.
             with suppress(ClientError):
                 await self._sync()

@@ -1,4 +1,4 @@
-"""Parses servers' JSON answers into values, and refusals into errors."""
+"""Parses the JSON responses of the v2 API into values or errors."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from kvd.client.values import Event, Member, Node, Response, Role, User, Version
 from kvd.client.wire import RawResponse
 
 T = TypeVar("T")
-_Document = Mapping[str, Any]  # JSON: what a key holds is checked where it is taken
+_Document = Mapping[str, Any]  # a JSON object; the parsers check field types
 
 
 def parse_response(response: RawResponse) -> Response:
     """
-    Parse the answer to a request about a key.
+    Parse the response to a ``/v2/keys`` request.
 
-    :raises KeysError: what the server says instead.
-    :raises BadResponse:
+    :raises KeysError: the server returned an error.
+    :raises BadResponse: the response is malformed.
     """
     if response.status not in {200, 201}:
         raise _parse_error(response)
@@ -29,23 +29,23 @@ def parse_response(response: RawResponse) -> Response:
 
 
 def parse_event(response: RawResponse) -> Event | None:
-    """Parse an event of a watch; None: the server ended the watch."""
+    """Parse a watch event, or return None if the server closed the watch."""
     if response.status != 200:
         raise _parse_error(response)
     return _parse_json(response, _event_from_json) if response.body.strip() else None
 
 
 def parse_etcd_index(response: RawResponse) -> int:
-    """The store's index when the request was understood; 0: the answer has none."""
+    """Return the ``X-Etcd-Index`` header of a response, or 0 if it is missing."""
     header = response.headers.get("x-etcd-index", "")
     return int(header) if header.isdecimal() else 0
 
 
 def check_status(response: RawResponse) -> RawResponse:
     """
-    Check that an answer of the APIs beside the keys is no refusal, and return it.
+    Return the response if it has a 2xx status.
 
-    :raises RequestRejected:
+    :raises RequestRejected: the response has any other status.
     """
     if response.status // 100 != 2:
         raise RequestRejected(response.status, _error_message(response))
@@ -54,15 +54,15 @@ def check_status(response: RawResponse) -> RawResponse:
 
 def expect_success(response: RawResponse) -> None:
     """
-    Check that a change was made.
+    Check the status of a response whose body is not needed.
 
-    :raises RequestRejected:
+    :raises RequestRejected: the status is not 2xx.
     """
     check_status(response)
 
 
 def parse_health(response: RawResponse) -> bool:
-    """True if a member says that it is healthy."""
+    """Return True if a ``/health`` response reports a healthy member."""
     return _parse_json(response, lambda document: document["health"] in {"true", True})
 
 
@@ -142,7 +142,7 @@ def _member_from_json(document: _Document) -> Member:
 
 
 def _user_from_json(document: _Document) -> User:
-    """A user's roles are names in some answers, and whole roles in others."""
+    """Parse a user. Depending on the endpoint, its roles are names or objects."""
     return User(
         _require_str(document["user"]),
         tuple(
@@ -164,7 +164,7 @@ def _role_from_json(document: _Document) -> Role:
 def _parse_list(
     parse: Callable[[Any], T], document: Sequence[object] | None
 ) -> tuple[T, ...]:
-    """Parse a list, which may be null; Any: of documents or texts."""
+    """Parse each element of a JSON array, treating null as an empty array."""
     return tuple(map(parse, document or ()))
 
 
@@ -175,12 +175,12 @@ def _require_str(document: object) -> str:
 
 
 def _make_parser(parse: Callable[[_Document], T]) -> Callable[[RawResponse], T]:
-    """Make the parser of an answer of the APIs beside the keys, which may be a refusal."""
+    """Build a response parser that checks the status and then parses the JSON body."""
     return lambda response: _parse_json(check_status(response), parse)
 
 
 parse_document: Final = _make_parser(dict[str, Any])
-"""Parses a JSON document as it is, such as the statistics."""
+"""Parses a response into a plain dictionary, as used for statistics."""
 parse_member: Final = _make_parser(_member_from_json)
 parse_members: Final = _make_parser(
     lambda document: _parse_list(_member_from_json, document["members"])

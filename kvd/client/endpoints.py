@@ -11,10 +11,11 @@ from kvd.client.limits import Limits
 
 def normalize_endpoint(url: str) -> str:
     """
-    Normalize an endpoint's URL for comparison; without a scheme it is http, as for
-    etcdctl.
+    Normalize an endpoint URL to ``scheme://host:port``.
 
-    :raises ValueError: it leads nowhere that HTTP can be spoken to.
+    The scheme defaults to ``http``, as in etcdctl.
+
+    :raises ValueError: the URL is not a valid HTTP or HTTPS endpoint.
     """
     text = url.strip()
     if "://" not in text:
@@ -33,23 +34,23 @@ def normalize_endpoint(url: str) -> str:
 
 
 def normalize_endpoints(urls: Iterable[str]) -> tuple[str, ...]:
-    """Normalize a member's URLs, each once; those that are no endpoints are left out."""
+    """Normalize a member's client URLs, dropping duplicates and unusable URLs."""
     found: dict[str, None] = {}
     for url in urls:
-        with suppress(ValueError):  # a socket in the file system, for example
+        with suppress(ValueError):  # for example, a Unix socket URL
             found[normalize_endpoint(url)] = None
     return tuple(found)
 
 
 class Endpoints:
     """
-    The endpoints of a cluster, given and discovered; the last that answered comes
-    first.
+    The configured and discovered endpoints, with the last one to respond first.
 
-    A client stays with a member, so that it reads what it wrote. The given endpoints
-    are never dropped: those that members advertise may not be reachable from here.
+    A client keeps using one member, so that it reads its own writes. Configured
+    endpoints are never dropped, because the URLs that members advertise may be
+    unreachable from the client.
 
-    :raises ValueError: none, too many, or one that is not a URL.
+    :raises ValueError: there are no endpoints or too many, or a URL is invalid.
     """
 
     def __init__(self, configured: Sequence[str], limits: Limits) -> None:
@@ -74,23 +75,23 @@ class Endpoints:
         return tuple(self._order)
 
     def mark_responsive(self, endpoint: str) -> None:
-        """Move an endpoint that answered to the front."""
+        """Move an endpoint that responded to the front of the list."""
         if endpoint in self._order and self._order[0] != endpoint:
             self._order.remove(endpoint)
             self._order.insert(0, endpoint)
 
     def mark_failed(self, endpoint: str) -> None:
-        """Move an endpoint that failed to the end."""
+        """Move an endpoint that failed to the end of the list."""
         if endpoint in self._order and self._order[-1] != endpoint:
             self._order.remove(endpoint)
             self._order.append(endpoint)
 
     def set_discovered(self, urls: Iterable[str]) -> None:
         """
-        Replace the discovered endpoints; the given ones stay.
+        Replace the discovered endpoints, keeping the configured ones.
 
-        An endpoint without TLS is left out if all that were given have it: a member
-        must not be able to have secrets sent in clear text.
+        If all configured endpoints use TLS, plain HTTP endpoints are ignored. Otherwise
+        a member could make the client send credentials in clear text.
         """
         found = [
             each

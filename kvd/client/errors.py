@@ -34,7 +34,12 @@ class Attempt:
 
 
 class _ErrorWithAttempts(KvdError):
-    """An error with the endpoints that were tried; no ClientError, for all of those are public."""
+    """
+    A mixin for errors that list the endpoints that were tried.
+
+    It does not derive from ClientError, because all subclasses of ClientError are
+    public.
+    """
 
     def __init__(self, attempts: Sequence[Attempt]) -> None:
         super().__init__("; ".join(map(str, attempts)))
@@ -274,5 +279,5 @@ _BY_CODE = {each.CODE: each for each in KeysError.__subclasses__()}
 
 
 def keys_error(code: int, message: str, cause: str, index: int) -> KeysError:
-    """Make the error of a code: of its own class, if it has one."""
+    """Create the KeysError subclass that matches an etcd v2 error code."""
     return _BY_CODE.get(code, KeysError)(code, message, cause, index)

@@ -1,4 +1,4 @@
-"""Sends a request to one endpoint after the other, as long as that is safe."""
+"""Fails a request over to other endpoints while retrying is safe."""
 
 from __future__ import annotations
 
@@ -33,20 +33,20 @@ T = TypeVar("T")
 @attrs.define(kw_only=True, eq=False)
 class Failover:
     """
-    Sends requests to the cluster's endpoints in turn, until one answers.
+    Sends a request to each endpoint in order until one responds.
 
     ::
 
-        what came of it             a read          a write
-        not sent                    next endpoint   next endpoint
-        no answer, or half of one   next endpoint   OutcomeUnknown
-        status 500 and up           next endpoint   OutcomeUnknown
-        longer than is taken        BadResponse       BadResponse
-        any other answer            the answer      the answer
+        outcome                   read            write
+        not sent                  next endpoint   next endpoint
+        no or partial response    next endpoint   OutcomeUnknown
+        status 500 or higher      next endpoint   OutcomeUnknown
+        response too large        BadResponse     BadResponse
+        any other response        returned        returned
 
-    :param observe: called with endpoint and request before each try.
+    :param observe: called with the endpoint and the request before each attempt.
     :ivar highest_revision: the highest v3 revision or v2 index that is known to have
-        existed. A watch that starts above it may be waiting for the future.
+        existed. A watch that starts above it may be waiting for a future revision.
     """
 
     _wire: HttpTransport
@@ -64,13 +64,13 @@ class Failover:
 
     async def send(self, request: Request, only: Sequence[str] = ()) -> RawResponse:
         """
-        Send a request; fires with the first answer.
+        Send a request with failover, and return the first response.
 
-        :param only: these endpoints instead of all.
-        :raises NoResponse: nothing was changed.
-        :raises OutcomeUnknown: something may have been.
-        :raises LimitExceeded: too many are under way already.
-        :raises Closed:
+        :param only: try only these endpoints instead of all.
+        :raises NoResponse: no endpoint responded, and the request had no effect.
+        :raises OutcomeUnknown: the request may have been applied.
+        :raises LimitExceeded: too many requests are in flight.
+        :raises Closed: the client is closed.
         """
         if self._pending >= self._limits.pending_max:
             raise LimitExceeded(
@@ -88,15 +88,14 @@ class Failover:
         parse: Callable[[RawResponse], T],
         only: Sequence[str] = (),
     ) -> Deferred[T]:
-        """Send a request; fires with what the reader makes of its answer."""
+        """Send a request with failover, and fire with the parsed response."""
         return Deferred.fromCoroutine(self.send(request, only)).addCallback(parse)
 
     def long_poll(self, request: Request, endpoint: str) -> Deferred[RawResponse]:
         """
-        Send a request to one endpoint, whose answer may come at any time; ends with the
-        client.
+        Send a long-poll request to one endpoint. Closing the client cancels it.
 
-        :raises LimitExceeded: too many wait already.
+        :raises LimitExceeded: too many long polls are already pending.
         """
         if len(self._long_polls) >= self._limits.watches_max:
             raise LimitExceeded(
@@ -107,7 +106,7 @@ class Failover:
         return with_cleanup(lambda: self._long_polls.discard(response), response)
 
     def close(self) -> None:
-        """Send no more requests, and end those whose answers may never come."""
+        """Reject new requests and cancel the pending long polls."""
         self.closed = True
         for response in tuple(self._long_polls):
             response.cancel()
@@ -138,7 +137,8 @@ class Failover:
                 if is_final:
                     self.endpoints.mark_responsive(endpoint)
                     self.note_revision(parse_etcd_index(response))
-                    # A refusal does not tell whether an earlier attempt took effect.
+                    # An error response does not show whether an earlier attempt was
+                    # applied.
                     if response.status == 200 or not may_be_applied:
                         return response
                 else:

@@ -1,4 +1,6 @@
-"""Something held until it is released or lost: locks, leadership, claims, leases."""
+"""
+Tracks ownership of a lock, leadership, claim or lease until it is lost or released.
+"""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -19,12 +21,12 @@ T = TypeVar("T")
 
 @attrs.define(eq=False, repr=False)
 class Waiters(Generic[T]):
-    """Deferreds that wait for the same; a cancelled one waits no more."""
+    """A list of Deferreds that wait for one event. Canceling one removes it."""
 
     _waiting: list[Deferred[T]] = attrs.field(factory=list, init=False)
 
     def add(self) -> Deferred[T]:
-        """Wait for it."""
+        """Return a Deferred that fires at the next call to :meth:`fire`."""
 
         def forget(waiter: Deferred[T]) -> None:
             if waiter in self._waiting:
@@ -35,32 +37,28 @@ class Waiters(Generic[T]):
         return waiter
 
     def fire(self, result: T | Failure) -> None:
-        """Let all fire that wait now."""
+        """Fire all Deferreds that are currently waiting."""
         waiting, self._waiting = self._waiting, []
         for waiter in waiting:
             if not waiter.called:
                 waiter.callback(cast(T, result))
 
 
-# Any, Any: what is sent into a coroutine is not used.
 def run_shielded(coroutine: Coroutine[Any, Any, None]) -> Deferred[None]:
-    """
-    Run a coroutine to its end, even if the Deferred, which fires then, is cancelled.
-    """
+    """Run a coroutine to completion, even if the returned Deferred is canceled."""
     waiter: Deferred[None] = Deferred()
     Deferred.fromCoroutine(coroutine).addBoth(waiter.callback)
     return waiter
 
 
-# Any, Any: what is sent into a coroutine is not used.
 def with_cleanup(
     close: Callable[[], object], used: Deferred[T] | Coroutine[Any, Any, T]
 ) -> Deferred[T]:
     """
-    Run a coroutine, or wait for a Deferred, then close what it has used; also if it fails or is
-    cancelled.
+    Await a coroutine or Deferred, and then call ``close`` whatever the outcome.
 
-    Not in a ``finally``, which the garbage collector may run, too.
+    A ``finally`` block is unsuitable, because the garbage collector also runs it when
+    it discards a suspended coroutine.
     """
 
     def clean_up(result: T) -> T:

@@ -8,17 +8,18 @@ from urllib.parse import quote_from_bytes, urlencode
 from kvd.client.wire import FORM, Request
 
 Text: TypeAlias = str | bytes
-"""Keys and values: texts are UTF-8; bytes are what they are."""
+"""A key or value. Strings are encoded as UTF-8, and bytes are sent unchanged."""
 
 Field: TypeAlias = str | bytes | int | bool | None
-"""A field of a form; None is left out."""
+"""The value of a form field. A field whose value is None is omitted."""
 
 
 def key_target(key: Text) -> str:
     """
-    The request target of a key: every byte escaped that could mean anything else.
+    Return the percent-encoded URL path of a v2 key.
 
-    :raises ValueError: ``.`` or ``..``, which a server takes for a place and not a name.
+    :raises ValueError: the key contains ``.`` or ``..``, which the server would resolve
+        as a relative path.
     """
     path = key.encode() if isinstance(key, str) else key
     parts = [each for each in path.split(b"/") if each]
@@ -33,7 +34,7 @@ def get_request(key: Text, **fields: Field) -> Request:
 
 
 def watch_request(key: Text, *, recursive: bool, index: int) -> Request:
-    """Build a GET that waits for the first event from an index on."""
+    """Build a long-poll GET for the first event at or after an index."""
     target = _target_with_query(key, wait=True, waitIndex=index, recursive=recursive)
     return Request("GET", target, long_poll=True)
 
@@ -45,8 +46,9 @@ def delete_request(key: Text, **fields: Field) -> Request:
 
 def write_request(key: Text, *, method: str = "PUT", **fields: Field) -> Request:
     """
-    Build a PUT or POST of a key; all fields are in the body, which may be longer than a
-    line.
+    Build a PUT or POST of a key.
+
+    All fields go in the body, which has a higher size limit than the request line.
     """
     return Request(method, key_target(key), _encode_form(fields).encode("ascii"), FORM)
 
@@ -59,14 +61,15 @@ def import_request(key: Text, **fields: Field) -> Request:
 
 def is_visible_to_watch(watched: Text, key: str) -> bool:
     """
-    True if a live watch of the one key would have seen an event at the other.
+    Return True if a live watch on ``watched`` would report an event on ``key``.
 
-    From its history a member also tells of hidden keys, and of directories whose names
-    the watched one only begins with.
+    When a member serves a watch from its event history, it also returns events for
+    hidden keys, and for directories whose name is merely a string prefix of the watched
+    key.
     """
     above, path = _path_components(watched), _path_components(key)
     if any("\ufffd" in each for each in (*path, *above)):
-        return True  # an answer does not show which bytes they are
+        return True  # the response hides the original non-UTF-8 bytes
     if above[: len(path)] == path:
         return True
     below = path[len(above) :]
@@ -81,7 +84,7 @@ def _path_components(key: Text) -> tuple[str, ...]:
 
 
 def _target_with_query(key: Text, **fields: Field) -> str:
-    """Add the fields to a key's target, without flags that are off, as they are by default."""
+    """Return a key's URL path with a query string, omitting flags that are False."""
     form = _encode_form(
         {name: value for name, value in fields.items() if value is not False}
     )

@@ -1,4 +1,4 @@
-"""The limits of a client: connections, sizes, times."""
+"""The client's timeouts and its limits on connections and response sizes."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""
-Probes whether a member is connected to a quorum, so that its silence means something.
-"""
+"""Checks that a member has a quorum, to tell an idle watch from a stale one."""
 
 from __future__ import annotations
 
@@ -12,17 +10,18 @@ from kvd.client.errors import Attempt, LimitExceeded, NoResponse
 from kvd.client.failover import Failover
 from kvd.client.wire import Request
 
-# A store that is full is still read, watched and emptied.
+# Ignore the NOSPACE alarm: a full store still serves reads, watches and deletes.
 _PROBE: Final = Request("GET", "/health?exclude=NOSPACE", final=frozenset({503}))
 _NO_SUCCESS: Final = "", 0.0
 
 
 class QuorumProbe:
     """
-    Probes now and then whether a member has a quorum and could serve a write.
+    Checks through ``/health`` that a member has a quorum and could serve a write.
 
-    One that answers so has applied all that had happened until it was asked; any other
-    may lag behind by any time, and nothing that it tells shows that.
+    A member that passes has applied everything that was committed before the probe was
+    sent. Any other member may be arbitrarily stale, and its responses do not reveal
+    that.
     """
 
     def __init__(self, failover: Failover, clock: IReactorTime) -> None:
@@ -32,39 +31,34 @@ class QuorumProbe:
         self._probed_seconds: float | None = None
 
     def is_due(self, seconds: float) -> bool:
-        """True if the last probe, or the first call of this, is long enough ago."""
+        """Return True if ``seconds`` have passed since the last probe or first call."""
         now = self._clock.seconds()
         if self._probed_seconds is None:
             self._probed_seconds = now
         return now - self._probed_seconds >= seconds
 
     def last_success_seconds(self, endpoint: str) -> float | None:
-        """
-        The time of the last successful probe of a member that has not failed since.
-        """
+        """Return when the last successful probe of this endpoint started, or None."""
         probed, seconds = self._last_success
         return seconds if probed == endpoint else None
 
     def reset(self) -> None:
-        """
-        Forget earlier results after a failure: the next member that answers may know
-        less.
-        """
+        """Forget the last successful probe, because the next member may be staler."""
         self._last_success = _NO_SUCCESS
 
     async def probe(self, endpoint: str) -> tuple[Attempt, ...]:
-        """Probe a member; the reason why it is of no use, or empty."""
+        """
+        Probe a member. Return the failed attempts, or an empty tuple if none failed.
+        """
         self._probed_seconds = start_seconds = self._clock.seconds()
         try:
             response = await self._failover.send(_PROBE, (endpoint,))
         except LimitExceeded:
-            return ()  # the client has much to do; so it is asked later
+            return ()  # too many requests in flight; probe again later
         except NoResponse as problem:
             return problem.attempts
         if response.status == 503:
-            self._failover.endpoints.mark_failed(
-                endpoint
-            )  # it answers, but cannot serve
+            self._failover.endpoints.mark_failed(endpoint)  # reachable but unhealthy
             return (Attempt(endpoint, "the member has no quorum"),)
         if response.status == 200:
             self._last_success = endpoint, start_seconds

@@ -1,7 +1,4 @@
-"""
-Renews what the cluster keeps for a limited time, a key or a lease, so that it ends with its
-owner.
-"""
+"""Keeps a key or lease alive by renewing its TTL, and detects its loss."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -32,11 +29,11 @@ _NOT_RENEWED = "the TTL could not be renewed in time"
 @attrs.frozen
 class TtlSettings:
     """
-    The time to live of a key or a lease, and the safety margin of its owner.
+    The TTL of a key or lease, and its owner's safety margin.
 
-    :ivar ttl: seconds that the servers keep it after its last renewal; a third of it passes
-        between two renewals.
-    :ivar margin_seconds: time by which its owner relies on it for less than that.
+    :ivar ttl: the seconds until it expires after a renewal. It is renewed every third
+        of this time.
+    :ivar margin_seconds: how long before the expiry the owner considers it lost.
     """
 
     ttl: int
@@ -45,8 +42,9 @@ class TtlSettings:
     @classmethod
     def from_ttl(cls, ttl: int, margin_seconds: float | None = None) -> TtlSettings:
         """
-        :param margin_seconds: None: a tenth of ``ttl``.
-        :raises ValueError: times that leave nothing to hold.
+        Validate a TTL and margin. The margin defaults to a tenth of ``ttl``.
+
+        :raises ValueError: ``ttl`` is less than 1, or the margin exceeds half of it.
         """
         margin = ttl / 10 if margin_seconds is None else margin_seconds
         if ttl < 1 or not 0 <= margin <= ttl / 2:
@@ -69,23 +67,23 @@ class Renewal:
     """
 
     _missing_reason: ClassVar[str]
-    """The reason that is given for the loss when the key or lease does not exist any more."""
+    """The loss reason to report when the key or lease no longer exists."""
 
     _retries: Retries
     _times: TtlSettings
     loss_reason: str = attrs.field(default="", init=False)
     on_lost: Callable[[str], object] = attrs.field(default=lambda _: None, init=False)
     _valid_until_seconds: float = attrs.field(default=0.0, init=False)
-    """Clock time until which the key or lease may be relied on; its timer may be late."""
+    """The clock time until which the key or lease is safely held."""
 
     _deadline: IDelayedCall | None = attrs.field(default=None, init=False)
     _renewal_loop: Deferred[str] | None = attrs.field(default=None, init=False)
 
     def start(self, start_seconds: float) -> None:
         """
-        Rely on it from now on, and renew it.
+        Start the renewal loop and the loss deadline.
 
-        :param start_seconds: clock time at which it was asked for.
+        :param start_seconds: the clock time at which the key or lease was requested.
         """
         self._extend_deadline(start_seconds)
         self._renewal_loop = Deferred.fromCoroutine(
@@ -96,15 +94,15 @@ class Renewal:
         )
 
     def check(self) -> None:
-        """
-        Notice now if it was lost: after a pause of the program its timers may be late.
-        """
+        """Check the loss deadline now, since timers fire late after a process pause."""
         now = self._retries.clock.seconds()
         if self._deadline is not None and now >= self._valid_until_seconds:
             self._mark_lost(_NOT_RENEWED)
 
     async def withdraw(self) -> None:
-        """Stop renewing and remove it, waiting at most ``release_seconds``."""
+        """
+        Stop renewing and remove the key or lease, waiting up to ``release_seconds``.
+        """
         self._stop()
         removing = Deferred.fromCoroutine(self._remove_until_expired())
         await self._retries.with_release_deadline(removing)
@@ -113,15 +111,15 @@ class Renewal:
         await remove_with_retries(self._retries, self._times.ttl, self._remove)
 
     async def _renew(self) -> bool:
-        """Renew it; False: it is gone."""
+        """Renew the key or lease once. Return False if it no longer exists."""
         raise NotImplementedError
 
     async def _remove(self) -> object:
-        """Remove it; may be called several times."""
+        """Remove the key or lease. Must be idempotent."""
         raise NotImplementedError
 
     async def _renew_until_lost(self, start_seconds: float) -> str:
-        """Renew it until there is a reason why that is over."""
+        """Renew periodically until the key or lease is lost, and return the reason."""
         due_seconds = start_seconds + self._times.ttl / 3
         while True:
             now = self._retries.clock.seconds()

@@ -1,4 +1,4 @@
-"""Repeats what no member answers, and says in the log what a client waits for."""
+"""Retries requests that get no response, and logs while the cluster is unreachable."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from kvd.client.errors import (
 
 T = TypeVar("T")
 RETRY_DELAY_SECONDS: Final = 0.2
-"""Pause between a request that failed and the next one like it."""
+"""The delay before a failed request is retried."""
 _BACKOFF_SECONDS: Final = (0.05, 0.2, 0.5, 1.0, 2.0, 5.0)
 _LOG_SECONDS: Final = 600.0
 
 
 def is_no_response_error(problem: ClientError) -> bool:
-    """True if no member answered, so that waiting helps."""
+    """Return True if the error means that no member responded, so a retry may help."""
     return isinstance(problem, NoResponse | Unacknowledged)
 
 
@@ -54,7 +54,8 @@ class Retries:
         self._release_seconds = release_seconds
         # Releases that continue in the background after their deadline.
         self._overdue: set[Deferred[None]] = set()
-        # True from a missed deadline until the cluster responds or they all complete.
+        # True from a missed deadline until the cluster responds or no release is
+        # overdue.
         self._is_unreachable = False
         self._logged_seconds: float | None = None
 
@@ -166,19 +167,19 @@ class Retries:
 
 
 class Backoff:
-    """The pauses of a watch between failed tries: each is longer than the one before."""
+    """Increasing delays between the reconnection attempts of a watch."""
 
     def __init__(self, retries: Retries) -> None:
         self._retries = retries
         self._failures = 0
 
     def reset(self) -> None:
-        """Begin with the shortest again: the watch goes on."""
+        """Return to the shortest delay after the watch has made progress."""
         self._failures = 0
         self._retries.record_response()
 
     def wait(self, problem: ClientError | None = None) -> Deferred[None]:
-        """Wait before the next try, which begins with another endpoint."""
+        """Wait before the next attempt, which will use another endpoint."""
         seconds = _BACKOFF_SECONDS[min(self._failures, len(_BACKOFF_SECONDS) - 1)]
         self._failures += 1
         return self._retries.wait(problem, seconds)

@@ -1,4 +1,4 @@
-"""Items that a client waits for, one after the other, until it closes their stream."""
+"""The base class of closable asynchronous streams, such as watches."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -29,7 +29,7 @@ class Stream(Generic[Item]):
     _noun = "stream"
 
     _closed: bool = attrs.field(default=False, init=False)
-    # The calls under way, which closing cancels; Any: their results have different types.
+    # The pending calls, which ``close`` cancels. Their result types differ.
     _running: set[Deferred[Any]] = attrs.field(factory=set, init=False)
 
     def next(self) -> Deferred[Item]:
@@ -77,9 +77,8 @@ class Stream(Generic[Item]):
             if done is not None:
                 await done
 
-    # What is sent into a coroutine is not used.
     def _until_closed(self, coroutine: Coroutine[Any, Any, T]) -> Deferred[T]:
-        """Wait for a coroutine, which a close of the stream cancels."""
+        """Run a coroutine, and fail it with ``Closed`` if the stream is closed."""
         running = Deferred.fromCoroutine(coroutine)
         self._running.add(running)
 

@@ -1,4 +1,4 @@
-"""The TLS settings of a client: trusted authorities and its own certificate."""
+"""The client's TLS settings: trusted CAs and an optional client certificate."""
 
 # Twisted leaves its certificates without annotations:
 # mypy: allow-untyped-calls
@@ -61,9 +61,10 @@ class TLS:
 @implementer(IPolicyForHTTPS)
 class ClientTlsPolicy:
     """
-    Makes Twisted's TLS context for each host from these settings.
+    Creates the TLS connection options for each host from the client's settings.
 
-    :raises ValueError: a text that is no certificate, or half of a pair.
+    :raises ValueError: the PEM data is invalid, or only one of the certificate and its
+        key is given.
     """
 
     def __init__(self, tls: TLS) -> None:
@@ -92,7 +93,9 @@ class ClientTlsPolicy:
 
 
 def _client_certificate_options(tls: TLS) -> dict[str, Any]:
-    """The pair, as options of OpenSSL's context."""
+    """
+    Return the client certificate, key and chain as ``CertificateOptions`` arguments.
+    """
     first, *others = load_pem_x509_certificates(tls.certificate)
     key = load_pem_private_key(tls.key, None)
     if key.public_key() != first.public_key():

@@ -1,4 +1,4 @@
-"""The values that a cluster answers with: nodes, events, members, users, roles."""
+"""The result types of the client: nodes, events, members, users and roles."""
 
 from __future__ import annotations
 
@@ -166,9 +166,9 @@ class Version:
 @attrs.frozen
 class LastEvent(Event):
     """
-    The last one of several changes that a transaction of the v3 API made at once.
+    The last of several events that one v3 transaction produced.
 
-    :ivar earlier: changes before it, at the same index.
+    :ivar earlier: the preceding events with the same index.
     """
 
     earlier: tuple[Event, ...] = ()

@@ -1,7 +1,4 @@
-"""
-Watches a key or a directory: every change once and in order, across failures of
-members.
-"""
+"""A v2 watch that delivers each event once and in order, across member failures."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -37,7 +34,7 @@ from kvd.client.wire import RawResponse, Request
 
 _CLUSTER_ID: Final = "x-etcd-cluster-id"
 _PROBES_MAX: Final = 10
-"""Number of probes after which a silent watch is sent anew, on another connection if need be."""
+"""The number of health probes after which an idle long poll is sent again."""
 
 
 @attrs.frozen
@@ -97,17 +94,16 @@ class Watch(Stream[Change]):
     _key: Text
     _recursive: bool
     index: int | None
-    """
-    The index up to which all events were delivered; None: the watch has not begun.
-    """
-    # True: nodes are read anew when history was lost; False: that is an error.
+    """The index up to which events were delivered, or None before the start."""
+    # When history is lost, True reads the nodes again and False raises an error.
     _relists: bool
     _watch_idle_seconds: float
     current_seconds: float | None = attrs.field(default=None, init=False)
     """
-    The time at which nothing newer than ``index`` was last known to have happened,
-    by the client's clock; None: never yet. While all is well a request waits at a
-    member and that is at most twice ``watch_idle_seconds`` ago.
+    The client's clock time at which the watch was last known to be up to date.
+
+    None if it never was. While a long poll is pending at a healthy member, this is at
+    most twice ``watch_idle_seconds`` ago.
     """
     _waiting: Deferred[Change] | None = attrs.field(default=None, init=False)
     _cluster_id: str | None = attrs.field(default=None, init=False)
@@ -171,7 +167,7 @@ class Watch(Stream[Change]):
                 return change
 
     async def _poll_once(self, index: int) -> Change | None:
-        """Send one request of the watch; None: it has to be sent again."""
+        """Send one long poll. Return the change, or None if another poll is needed."""
         self._check_open()
         request = watch_request(self._key, recursive=self._recursive, index=index + 1)
         request = attrs.evolve(request, wants_body=self._continues_history)
@@ -202,7 +198,8 @@ class Watch(Stream[Change]):
         self.index = event.index
         self._failover.note_revision(event.index)
         if 0 < accepted <= event.index:
-            # The event is new, not from the member's history, in which more might follow.
+            # The event is live rather than from the history, so the watch has caught
+            # up.
             self._mark_up_to_date(endpoint)
         return event if is_visible_to_watch(self._key, event.node.key) else None
 
@@ -218,7 +215,7 @@ class Watch(Stream[Change]):
 
     async def _check_not_restored(self, http_response: RawResponse, index: int) -> None:
         """
-        Tell a lagging member from a restored cluster with a linearizable read.
+        Use a linearizable read to distinguish a lagging member from a restore.
 
         :raises EventIndexCleared: the cluster lacks the history up to ``index``.
         """
@@ -248,7 +245,7 @@ class Watch(Stream[Change]):
         return Relisted(node, index, self._clock.seconds() - before_seconds)
 
     async def _read_nodes(self, *, quorum: bool) -> tuple[Node | None, int]:
-        """Read the present nodes and the index they are of."""
+        """Read the watched node, and return it with the store's index."""
         found: tuple[Node | None, int]
         start_seconds = self._clock.seconds()
         is_deep = self._recursive and quorum
@@ -267,15 +264,15 @@ class Watch(Stream[Change]):
 
     async def _long_poll(self, request: Request, endpoint: str) -> RawResponse:
         """
-        Wait any time for an answer, unless the member that owes it is gone.
+        Wait for a watch response, and give up if the member becomes unhealthy.
 
-        A connection whose other end vanished is as silent as one on which nothing
-        happens, and so is a member that hears nothing of the others. So it is asked now
-        and then whether it could serve a write.
+        A dead connection and a partitioned member both look like an idle watch, so the
+        member is probed periodically for a quorum.
         """
         failures: list[Attempt] = []
         if self._quorum_probe.is_due(self._watch_idle_seconds / 2):
-            # A watch with frequent events is never silent, but must probe all the same.
+            # A busy watch never reaches the idle timer, but must still probe the
+            # member.
             failures.extend(await self._quorum_probe.probe(endpoint))
         if failures:
             raise NoResponse(failures)
@@ -305,9 +302,10 @@ class Watch(Stream[Change]):
 
     def _mark_up_to_date(self, endpoint: str) -> None:
         """
-        Note that there are no newer events, as far as the member's last successful
-        probe shows: a live watch tells of everything until then. A member without one
-        may lag behind by any time.
+        Record that the watch was up to date at the member's last successful probe.
+
+        A live watch reports every event up to that time. Without a successful probe,
+        the member may be arbitrarily stale.
         """
         seconds = self._quorum_probe.last_success_seconds(endpoint)
         if seconds is not None:

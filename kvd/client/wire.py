@@ -1,7 +1,4 @@
-"""
-Sends one request to one endpoint by treq, and tells whether a failed one may have
-arrived.
-"""
+"""Sends one request to one endpoint with treq, and reports whether it was sent."""
 
 # Twisted leaves Failure and parts of its HTTP client without annotations:
 # mypy: allow-untyped-calls
@@ -90,7 +87,7 @@ def json_request(method: str, target: str, document: object) -> Request:
 
 @attrs.frozen
 class RawResponse:
-    """An endpoint's answer to a request."""
+    """The unparsed HTTP response from one endpoint."""
 
     endpoint: str
     status: int
@@ -111,7 +108,7 @@ class HttpClientLike(Protocol):
 
 
 class _Url(EncodedURL):
-    """A URL whose host may be an IPv6 address, which hyperlink takes for a bad name."""
+    """A URL that allows an IPv6 host, which hyperlink rejects as an invalid name."""
 
     def to_uri(self) -> EncodedURL:
         if ":" not in self.host:
@@ -120,17 +117,17 @@ class _Url(EncodedURL):
 
 
 class _HttpClient(HTTPClient):
-    # Any: treq's own types, of which the client needs none.
+    # Any stands for treq's own types, which this method only passes through.
     def request(self, method: str, url: Any, **more: Any) -> Any:  # noqa: ANN401
         return super().request(method, _Url.from_text(url), **more)
 
 
 class HttpTransport:
     """
-    Sends HTTP requests and keeps the connections of one client.
+    Sends HTTP requests over one client's connection pool.
 
-    :param http: None: treq on a pool of the client's own.
-    :param auth: a user's name and password, for Basic authentication.
+    :param http: a replacement HTTP client. If None, treq is used with a new pool.
+    :param auth: a user name and password for Basic authentication.
     """
 
     def __init__(
@@ -155,7 +152,7 @@ class HttpTransport:
 
     def _make_treq_client(self, reactor: Reactor, tls: TLS) -> HttpClientLike:
         pool = self._pool = connection_pool(reactor)
-        # Whether a request may be sent again is decided here, and not by its method.
+        # Only ``Failover`` decides whether a request is safe to retry.
         pool.retryAutomatically = False
         pool.maxPersistentPerHost = self._limits.idle_max
         pool.cachedConnectionTimeout = cast(int, self._limits.idle_seconds)
@@ -171,10 +168,10 @@ class HttpTransport:
 
     async def send(self, endpoint: str, request: Request) -> RawResponse:
         """
-        Send a request once, to one endpoint.
+        Send a request to one endpoint, without retrying.
 
-        :raises RequestNotSentError:
-        :raises Lost: also an answer that is cut off, too late, or too long.
+        :raises NotSent: the request did not reach the server.
+        :raises Lost: the response is missing, truncated, late or too large.
         """
         clock = self._clock
         seconds = min(request.response_seconds, self._limits.request_seconds)
@@ -202,7 +199,7 @@ class HttpTransport:
         if request.wants_body is not None and not request.wants_body(fields):
             reading.addErrback(lambda _: None).cancel()
             return RawResponse(endpoint, response.code, fields, b"")
-        # The body of a stream may take for ever; the body of a stream's refusal may not.
+        # A long poll or stream has no body timeout, but a stream's error response does.
         is_endless = request.long_poll and (
             request.read_body is None or response.code == 200
         )
@@ -215,7 +212,7 @@ class HttpTransport:
         return RawResponse(endpoint, response.code, fields, body)
 
     def close(self) -> Deferred[None]:
-        """Close unused connections; fires when they are closed."""
+        """Close the idle connections, and fire when they are closed."""
         if self._pool is None:
             return succeed(None)
         closing = self._pool.closeCachedConnections()

@@ -1,7 +1,4 @@
-"""
-A mixin that gives members to test cases of trial and unittest, and closes them after
-the test.
-"""
+"""A mixin that provides members to trial and unittest test cases."""
 
 from __future__ import annotations
 

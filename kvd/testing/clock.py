@@ -18,9 +18,10 @@ _PENDING, _CALLED, _CANCELLED = range(3)
 
 class SimulatedCrash(BaseException):
     """
-    The power fails in the middle of a call; nothing after it happens.
+    Raised when a simulated power loss interrupts a call.
 
-    Not an ``Exception``, so that no ``except`` of the member survives it.
+    It derives from ``BaseException``, so that the member's ``except`` clauses do not
+    catch it.
     """
 
 
@@ -28,10 +29,10 @@ class SimulatedCrash(BaseException):
 @attrs.define(eq=False, repr=False)
 class Timer:
     """
-    A call on the timeline; also what a member gets from ``callLater``.
+    A scheduled call on the timeline, which ``callLater`` also returns.
 
-    :ivar requested_delay_seconds: delay that ``callLater`` was asked for; None: it
-        was not that, but a message, or the work of a disk.
+    :ivar requested_delay_seconds: the delay that was passed to ``callLater``, or None
+        for other events, such as a message delivery or a disk job.
     """
 
     _timeline: Timeline
@@ -73,9 +74,9 @@ class Timer:
 
 class Timeline:
     """
-    The simulation's true time, in seconds from its start, and all calls to come.
+    The global simulated time, in seconds since the start, and all scheduled calls.
 
-    Calls of the same moment run in the order in which they were asked for.
+    Calls for the same instant run in the order in which they were scheduled.
     """
 
     def __init__(self) -> None:
@@ -95,12 +96,12 @@ class Timeline:
         return timer
 
     def push(self, timer: Timer) -> None:
-        """(Re)place a timer; an older place of the same timer no longer counts."""
+        """Schedule or reschedule a timer. Its older heap entries become stale."""
         self._sequence = timer.sequence = self._sequence + 1
         heapq.heappush(self._heap, (timer.time, timer.sequence, timer))
 
     def step(self, until: float) -> bool:
-        """Run the next call not later than ``until``; False if there is none."""
+        """Run the next call that is due by ``until``. Return False if there is none."""
         heap = self._heap
         while heap and heap[0][0] <= until:
             time, sequence, timer = heapq.heappop(heap)
@@ -117,14 +118,14 @@ class Timeline:
         return False
 
     def run(self, until: float) -> None:
-        """Run everything up to a moment, and be there."""
+        """Run all calls that are due by ``until``, and advance the time to it."""
         while self.step(until):
             pass
         self.now = max(self.now, until)
 
     def has_work_in_flight(self) -> bool:
-        """True if there are more calls to come than those that were to wait."""
-        # What comes soon is near the beginning, so this mostly ends early.
+        """Return True if any message, disk job or zero-delay call is pending."""
+        # Imminent calls are near the front of the heap, so this usually stops early.
         return any(
             timer.state == _PENDING
             and timer.sequence == sequence
@@ -143,9 +144,9 @@ class Timeline:
 
 class MachineClock:
     """
-    The clock of one machine; it outlives the processes on it.
+    The clock of one simulated machine, which survives process restarts.
 
-    :ivar rate: this machine's seconds in one true second.
+    :ivar rate: the clock's speed relative to the timeline, which models drift.
     """
 
     def __init__(self, timeline: Timeline, *, epoch_ns: int) -> None:
@@ -166,14 +167,14 @@ class MachineClock:
 @attrs.define(eq=False, repr=False)
 class SimulatedProcess:
     """
-    One run of a member on its machine: the reactor's clock as the member sees it.
+    One simulated process, which provides ``IReactorTime`` to the code it runs.
 
-    A call is dropped when the process is gone, and waits while it is stopped
-    (SIGSTOP, or a pause of the garbage collector).
+    Calls are dropped after the process has exited, and are delayed while it is paused
+    (as by SIGSTOP or a long garbage collection).
 
-    :param crashed: told when a call ran into :class:`SimulatedCrash`.
-    :param turned: told after each call, when everything is at rest again.
-    :cvar late_seconds: by which ``callLater`` calls late.
+    :param crashed: called when a call raises :class:`SimulatedCrash`.
+    :param turned: called after each reactor iteration that completes normally.
+    :cvar late_seconds: the extra delay that is added to each ``callLater``.
     """
 
     late_seconds: ClassVar[float] = 1e-6
@@ -188,7 +189,7 @@ class SimulatedProcess:
 
     @property
     def runs(self) -> bool:
-        """True if calls can happen in the process."""
+        """True if the process is alive and not paused."""
         return self.alive and not self.paused
 
     def seconds(self) -> float:
@@ -201,8 +202,8 @@ class SimulatedProcess:
         *args: object,
         **kwargs: object,
     ) -> Timer:
-        # Never early, as in a real reactor: a LoopingCall that is woken a rounding
-        # error too soon would run twice, or for ever.
+        # Like a real reactor, never fire early. A LoopingCall that woke up early by a
+        # rounding error would run twice, or loop forever.
         if delay < 0:
             raise ValueError(f"the delay must not be negative, got {delay} s")
         seconds = delay / self.machine.rate + self.late_seconds if delay else 0.0
@@ -224,7 +225,7 @@ class SimulatedProcess:
         *args: object,
         **kwargs: object,
     ) -> Timer:
-        """Call after so many true seconds; otherwise as ``callLater``."""
+        """Schedule a call in this process after a delay that ignores clock drift."""
         timer = self.timeline.after(seconds, self.run, function, *args, **kwargs)
         timer.process = self
         return timer
@@ -235,7 +236,9 @@ class SimulatedProcess:
         *args: object,
         **kwargs: object,
     ) -> None:
-        """Call now, or when the process goes on, or never."""
+        """
+        Run a call now. Delay it if the process is paused, or drop it if it exited.
+        """
         if not self.alive:
             return
         if self.paused:
@@ -252,13 +255,11 @@ class SimulatedProcess:
         self.paused = True
 
     def hold(self, timer: Timer) -> None:
-        """
-        Keep a timer that came due while the process is paused; it is still active.
-        """
+        """Keep a timer that became due during a pause. The timer stays active."""
         self._deferred_timers.append((timer, timer.sequence))
 
     def resume(self) -> None:
-        """Go on: everything that came due meanwhile happens now, in its order."""
+        """Resume the process, and run the timers that became due, in order."""
         self.paused = False
         held, self._deferred_timers = self._deferred_timers, []
         for timer, sequence in held:

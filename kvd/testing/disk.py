@@ -1,4 +1,4 @@
-"""A disk in memory that forgets, tears and fails as real ones do."""
+"""An in-memory disk that simulates power loss, torn writes and failed fsyncs."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from kvd.testing.clock import SimulatedCrash
 from kvd.testing.files import Directory, Inode, apply_changes
 from kvd.testing.handles import SimulatedFile, SimulatedHeldFile, SimulatedLock
 
-_ZEROS_IN_8 = 1  # of eight torn tails, so many continue with zeros
+_ZEROS_IN_8 = 1  # out of 8 torn writes, this many end in zeros
 _FREE_BYTES = 1 << 40
-_CALLS_IN_JOB = 4  # an append and its sync, and some more for snapshots
+_CALLS_IN_JOB = 4  # an append, its fsync, and a few more for snapshots
 
 
 def _split(path: str) -> tuple[str, str]:
@@ -29,21 +29,22 @@ def _whole_sectors(offset: int, size: int) -> int:
 
 class SimulatedDisk:
     """
-    Provides :class:`kvd.replica.storage.disk.Disk`, in memory.
+    An in-memory implementation of :class:`kvd.replica.storage.disk.Disk`.
 
-    What is appended is seen at once and kept by :meth:`power_cut` only after ``sync``;
-    what is created, renamed or removed only after ``sync_directory``. Of the rest a power
-    cut keeps some beginning: bytes up to anywhere, steps of a folder up to anywhere.
-    Unless the file ends there, a write is torn only at a sector boundary.
+    Changes are visible immediately, but survive :meth:`power_cut` only once the file or
+    directory has been fsynced. A power loss keeps an arbitrary prefix of the other
+    bytes and directory operations. A write is torn only at a sector boundary, unless
+    the file ends at the tear.
 
-    :ivar boot: counts the runs of the machine; handles of an earlier one are dead.
-    :ivar crash_after: number of changing calls until the power fails; -1: never.
-    :ivar job: the worker's job that has begun; a crash finds it done up to some call.
-    :ivar job_seconds: approximate time that a job of the worker waits before it runs.
-    :ivar sync_seconds: approximate duration of a sync.
-    :ivar syncs: number of syncs so far, of files and folders.
-    :ivar torn: number of power cuts that left a part of an un-synced write.
-    :ivar undone: number of power cuts that undid a step of a folder.
+    :ivar boot: the number of restarts. Handles from an earlier boot are invalid.
+    :ivar crash_after: the number of mutating calls until the power fails, or -1 for
+        never.
+    :ivar job: the worker's pending job, which a crash executes partially.
+    :ivar job_seconds: the approximate delay before a worker job runs.
+    :ivar sync_seconds: the approximate duration of an fsync.
+    :ivar syncs: the number of file and directory fsyncs so far.
+    :ivar torn: the number of power losses that left a torn write.
+    :ivar undone: the number of power losses that undid a directory operation.
     """
 
     def __init__(self, random: Random) -> None:
@@ -60,11 +61,11 @@ class SimulatedDisk:
         self.undone = 0
 
     def heal(self) -> None:
-        """End all faults, those to come among them."""
+        """Clear all active and scheduled disk faults."""
         self.crash_after = -1
         self.sync_seconds = 0.002
 
-    # -- the protocol ---------------------------------------------------------
+    # -- The Disk interface ------------------------------------------------------------
 
     def create(self, path: str) -> SimulatedFile:
         directory, name = self._resolve_parent(path, changes=True)
@@ -118,7 +119,7 @@ class SimulatedDisk:
             self._directories[old_directory].change({old_name: None})
 
     def _rename_directory(self, old: str, new: str) -> None:
-        """At once and for good, as making one is."""
+        """Rename a directory. Like creating one, this is immediately durable."""
         self._start_mutation()
         self._check_empty(new)
         for path in list(self._directories):
@@ -191,14 +192,14 @@ class SimulatedDisk:
         self._directory(directory, directory)
         return _FREE_BYTES
 
-    # -- what files ask for ---------------------------------------------------
+    # -- Operations on open files ------------------------------------------------------
 
     def append(self, inode: Inode, data: bytes) -> None:
         self._check_alive()
         try:
             self._start_mutation()
         except SimulatedCrash:
-            # The power goes while the bytes are on their way.
+            # The power fails during the write, so only part of it is stored.
             written = self._random.randint(0, len(data))
             if written < min(len(data), inode.preallocated):
                 written = _whole_sectors(len(inode.data), written)
@@ -207,7 +208,7 @@ class SimulatedDisk:
         inode.append(data)
 
     def allocate(self, inode: Inode, size: int) -> bool:
-        """Add zeros to a file; a part of them if the power goes."""
+        """Preallocate zeros in a file. A power loss may allocate only some of them."""
         self._check_alive()
         try:
             self._start_mutation()
@@ -236,10 +237,12 @@ class SimulatedDisk:
         inode.synced = len(inode.data)
         inode.synced_size = inode.size
 
-    # -- what happens to it ---------------------------------------------------
+    # -- Crashes -----------------------------------------------------------------------
 
     def power_cut(self) -> None:
-        """Lose what was not synced, or a part of it; handles and locks are gone."""
+        """
+        Lose some or all data that was not fsynced, and invalidate handles and locks.
+        """
         self._interrupt_job()
         random = self._random
         undone = False
@@ -258,18 +261,20 @@ class SimulatedDisk:
 
     def process_exit(self) -> None:
         """
-        The process is gone, the machine is not: what was written is still there, and
-        seems to be where a sync failed, until :meth:`drop_cache`.
+        Simulate a process exit without a power loss, which keeps all written data.
+
+        Data whose fsync failed stays readable from the page cache until
+        :meth:`drop_cache`.
         """
         self._interrupt_job()
         self._restart()
 
     def _interrupt_job(self) -> None:
-        """Carry out the job that had begun, up to one of its changing calls."""
+        """Run the pending worker job up to a random mutating call."""
         job, self.job = self.job, None
         if job is not None:
             self.crash_after = self._random.randrange(_CALLS_IN_JOB)
-            # An error of the job would have gone to the process that has crashed.
+            # The process that would have received the job's error has crashed.
             with suppress(Exception, SimulatedCrash):
                 job()
 
@@ -280,7 +285,9 @@ class SimulatedDisk:
         self.crash_after = -1
 
     def _tear(self, inode: Inode) -> bool:
-        """Keep some of the bytes that no sync covered; whether it was a part of them."""
+        """
+        Discard a random part of a file's unsynced bytes. Return True if it is torn.
+        """
         inode.unsyncable = False
         unsynced = len(inode.data) - inode.synced
         if unsynced == 0:
@@ -296,18 +303,19 @@ class SimulatedDisk:
             kept = _whole_sectors(inode.synced, kept)
         del inode.data[inode.synced + kept :]
         if inode.preallocated and inode.synced_size == inode.synced:
-            # The space ahead was allocated for this write, and may be lost with it.
+            # The preallocation was not fsynced either, so it may also be lost.
             inode.preallocated = self._random.choice((0, inode.preallocated))
             if inode.preallocated and kept < unsynced:
                 del inode.data[inode.synced + _whole_sectors(inode.synced, kept) :]
         elif inode.synced_size > inode.synced:
-            # In allocated space the file keeps its length, and any part may be missing.
+            # In preallocated space the file keeps its length, and any sector may be
+            # missing.
             missing = self._random.choice((0, self._random.randint(0, kept)))
             missing = _whole_sectors(inode.synced, missing)
             inode.data[inode.synced : inode.synced + missing] = bytes(missing)
             inode.preallocated = max(0, inode.synced_size - len(inode.data))
         elif kept < unsynced and self._random.randrange(8) < _ZEROS_IN_8:
-            # The length reached the disk, the bytes did not.
+            # The file's new length reached the disk, but its data did not.
             del inode.data[inode.synced + _whole_sectors(inode.synced, kept) :]
             inode.data += bytes(inode.synced + unsynced - len(inode.data))
         inode.synced = len(inode.data)
@@ -318,14 +326,14 @@ class SimulatedDisk:
         for directory in self._directories.values():
             yield from directory.names.values()
 
-    # -- common ---------------------------------------------------------------
+    # -- Helpers -----------------------------------------------------------------------
 
     def _check_alive(self) -> None:
         if self._dead:
             raise SimulatedCrash
 
     def _start_mutation(self) -> None:
-        """Begin a changing call, at which the power may fail."""
+        """Count a mutating call, and raise SimulatedCrash if the power fails now."""
         self._check_alive()
         if self.crash_after >= 0:
             if self.crash_after == 0:

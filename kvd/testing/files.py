@@ -1,4 +1,4 @@
-"""Files and folders of a simulated disk, with what a power cut would leave of them."""
+"""The files and directories of a simulated disk, with their durable state."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ class Inode:
         self.preallocated = max(0, self.preallocated - len(data))
 
     def truncate(self, size: int) -> None:
-        """Make it shorter."""
+        """Truncate the file to ``size`` bytes."""
         self.preallocated = max(0, size - len(self.data))
         del self.data[size:]
         self.synced = min(self.synced, size)
         self.synced_size = min(self.synced_size, size)
 
     def seek_to_end(self) -> None:
-        """Append from now on behind what was allocated, too."""
+        """Treat the preallocated zeros as data, so that appends go after them."""
         self.data += bytes(self.preallocated)
         self.preallocated = 0
 
@@ -54,10 +54,10 @@ class Inode:
 @attrs.define(eq=False, repr=False)
 class Directory:
     """
-    The names in a folder: as they are seen, as they would be after a power cut, and the
-    steps between.
+    A simulated directory, with its visible and its durable entries.
 
-    A step is a set of changes that happen together (``None`` removes a name).
+    ``steps`` lists the operations that are not fsynced yet. Each step is an atomic set
+    of changes, in which ``None`` removes a name.
     """
 
     names: dict[str, Inode] = attrs.field(factory=dict)
@@ -75,7 +75,7 @@ class Directory:
 
 
 def apply_changes(names: dict[str, Inode], changes: dict[str, Inode | None]) -> None:
-    """Carry out one step."""
+    """Apply one atomic set of changes to a directory's entries."""
     for name, inode in changes.items():
         if inode is None:
             names.pop(name, None)

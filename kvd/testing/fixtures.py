@@ -1,5 +1,5 @@
 """
-Fixtures for pytest; a ``conftest.py`` names them::
+pytest fixtures that provide kvd members. Enable them in ``conftest.py``::
 
     pytest_plugins = ["kvd.testing.fixtures"]
 

@@ -39,7 +39,7 @@ class SimulatedFile:
             self._open = False
 
     def _disk_if_open(self) -> SimulatedDisk:
-        """The disk, if the file is still open."""
+        """Return the disk, or raise if the file is closed or predates a restart."""
         if self._boot != self._disk.boot:
             raise SimulatedCrash
         if not self._open:
@@ -61,7 +61,7 @@ class SimulatedHeldFile:
         return self._disk.read_from(self._inode, offset, size)
 
     def close(self) -> None:
-        """Close the file; open ones are not counted."""
+        """Do nothing, because the simulated disk does not track open files."""
 
 
 class SimulatedLock:

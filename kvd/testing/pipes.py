@@ -1,4 +1,4 @@
-"""TCP connections in memory: two ends, and the line between them."""
+"""In-memory TCP connections, and the links that carry them."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -25,15 +25,15 @@ from kvd.testing.clock import SimulatedProcess
 
 HOP_SECONDS = 0.0005
 IN_FLIGHT_BYTES_MAX = 64 << 10
-"""Bytes that the other end has not taken, from which on a producer is paused."""
+"""The number of unread bytes in flight above which a producer is paused."""
 
 
 class Line:
     """
-    The line to a host; what goes on it keeps its order.
+    A network link between two hosts that delivers in order.
 
-    While it is cut nothing arrives and nothing is lost, as TCP sends again what was
-    not acknowledged.
+    While the link is cut, data is held back rather than lost, which models TCP
+    retransmission.
     """
 
     def __init__(self) -> None:
@@ -50,7 +50,7 @@ class Line:
     def carry(
         self, process: SimulatedProcess, function: Callable[..., object], *args: object
     ) -> None:
-        """Have a process call this when it arrives there."""
+        """Run a call in the receiving process after the link's latency."""
         if self.cut:
             self._held.append((process, function, args))
         else:
@@ -67,15 +67,15 @@ class Line:
 @attrs.define(eq=False, repr=False, slots=False)
 class Pipe:
     """
-    One end of a connection.
+    One end of an in-memory TCP connection.
 
     ::
 
-        open -- loseConnection --> closing -- producer done --> ended
-          `---- the other end ends, abortConnection, broken -----^
+        open -- loseConnection --> closing -- producer done --> closed
+          `---- peer closes, abortConnection, reset --------------^
 
-    :param lost: called when it is over.
-    :ivar breaks_at_write: whether the next write breaks the connection instead.
+    :param lost: called when the connection has closed.
+    :ivar breaks_at_write: if True, the next write aborts the connection instead.
     """
 
     _line: Line
@@ -91,7 +91,7 @@ class Pipe:
     _sent_eof: bool = attrs.field(default=False, init=False)
     _received_eof: bool = attrs.field(default=False, init=False)
     _reading: bool = attrs.field(default=False, init=False)
-    # What came while nothing was read; None: the end.
+    # Data that arrived while reading was paused. None marks EOF.
     _unread: deque[bytes | None] = attrs.field(factory=deque, init=False)
     _in_flight_bytes: int = attrs.field(default=0, init=False)
     # Any: Twisted's producers have no common type.
@@ -101,10 +101,10 @@ class Pipe:
     breaks_at_write: bool = attrs.field(default=False, init=False)
 
     def open(self, protocol: IProtocol) -> None:
-        """Begin; in a turn of the process."""
+        """Connect a protocol to this transport, and start reading."""
         self.protocol = protocol
         self.connected = True
-        self.resumeProducing()  # what has come before
+        self.resumeProducing()  # delivers any data that arrived earlier
         protocol.makeConnection(cast(ITCPTransport, self))
 
     # -- writing --------------------------------------------------------------------
@@ -129,7 +129,9 @@ class Pipe:
         self.write(b"".join(iovec))
 
     def on_peer_read(self, size: int) -> None:
-        """The other end has read so much."""
+        """
+        Account for bytes that the peer has read, and resume the producer if possible.
+        """
         self._in_flight_bytes -= size
         if self._blocked and self._in_flight_bytes <= IN_FLIGHT_BYTES_MAX // 2:
             self._blocked = False
@@ -148,7 +150,7 @@ class Pipe:
         else:
             self.process.after(0, self._produce)
 
-    # Any: as above.
+    # Any, because Twisted's producers have no common type.
     def registerProducer(self, producer: Any, streaming: bool) -> None:  # noqa: ANN401
         if self._producer is not None:
             raise RuntimeError("a producer is already registered on this transport")
@@ -164,7 +166,7 @@ class Pipe:
         if self.disconnecting and not self._sent_eof:
             self._finish()
 
-    # -- ending ---------------------------------------------------------------------
+    # -- Closing -----------------------------------------------------------------------
 
     def loseConnection(self) -> None:
         if not self.disconnecting and not self.disconnected:
@@ -197,11 +199,13 @@ class Pipe:
             self.process.after(0, self.end, ConnectionAborted())
 
     def on_reset(self) -> None:
-        """The other end is gone without a goodbye."""
+        """Handle a connection reset by the peer."""
         self.end(ConnectionLost())
 
     def drop_silently(self) -> None:
-        """Our process is gone; there is no protocol left to tell."""
+        """
+        Reset the connection without notifying the local protocol, as on process exit.
+        """
         if not self.disconnected:
             self.disconnected = True
             self._reset_peer()
@@ -210,7 +214,7 @@ class Pipe:
         self._line.carry(self.other.process, self.other.on_reset)
 
     def end(self, reason: Exception) -> None:
-        """End the connection at once."""
+        """Close the connection immediately, and notify the protocol."""
         if self.disconnected:
             return
         was_open, self.connected = self.connected, False
@@ -228,10 +232,10 @@ class Pipe:
     # -- reading --------------------------------------------------------------------
 
     def on_data(self, data: bytes | None) -> None:
-        """Bytes, or the end, from the other side."""
+        """Receive bytes from the peer, or None for EOF."""
         if self.disconnected:
             if data:
-                self._reset_peer()  # as a system answers for a closed socket
+                self._reset_peer()  # a closed socket responds with RST
         elif self._unread or not self._reading:
             self._unread.append(data)
         else:
@@ -265,7 +269,7 @@ class Pipe:
         while self._unread and self._reading and not self.disconnected:
             self._read(self._unread.popleft())
 
-    # -- what a socket would say ------------------------------------------------------
+    # -- Socket addresses and options --------------------------------------------------
 
     def getHost(self) -> IPv4Address:
         return self._own

@@ -1,4 +1,4 @@
-"""A member in a child process, for tests of programs that cannot be given a reactor."""
+"""A member in a subprocess, for applications that cannot use an in-memory reactor."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ from kvd.testing.servers import (
 )
 
 _STARTS_MAX = 3  # another process may take a port that was just free
-_IN_USE = "in use"  # the system's words for that
-_SETTLED_INDEX = 3  # added, published, and the version decided
+_IN_USE = "in use"  # part of the EADDRINUSE message
+_SETTLED_INDEX = 3  # member added, attributes published, cluster version set
 _KEYS = "/v2/keys/"
-_ZERO = "AA=="  # a zero byte in base64; from it to itself are all keys
+_ZERO = "AA=="  # a zero byte in base64; as both key and range_end it selects all keys
 
 
 @renamed(folder="directory", renew="reset")
@@ -60,7 +60,7 @@ class MemberProcess:
         default=None, init=False
     )
 
-    # -- where it is ----------------------------------------------------------------
+    # -- Address and state -------------------------------------------------------------
 
     @property
     def url(self) -> str:
@@ -90,7 +90,7 @@ class MemberProcess:
         """True if the subprocess is running."""
         return self._server is not None and self._server.running
 
-    # -- its life -------------------------------------------------------------------
+    # -- Starting and stopping ---------------------------------------------------------
 
     def start(self) -> Self:
         """
@@ -119,7 +119,8 @@ class MemberProcess:
     def _start_new_server(self) -> None:
         directory = self._directory or Path(tempfile.mkdtemp(prefix="kvd-testing-"))
         client_port, peer_port = free_ports(2)
-        # A unique name, so that another server's answers are not taken for its own.
+        # The unique name distinguishes this member from another server on the same
+        # port.
         name = f"testing-{secrets.token_hex(8)}"
         peer_url = f"http://{HOST}:{peer_port}"
         server = Server(
@@ -182,7 +183,7 @@ class MemberProcess:
             raise ServerFailed("the member was not started")
         return self._server
 
-    # -- between two tests ------------------------------------------------------------
+    # -- Resetting between tests -------------------------------------------------------
 
     def clear(self) -> None:
         """
@@ -204,13 +205,15 @@ class MemberProcess:
         self._call_v3("kv/deleterange", key=_ZERO, range_end=_ZERO)
 
     def _call_v3(self, method: str, **request: str) -> dict[str, Any]:
-        """The JSON of an answer; Any: each method has another one."""
+        """
+        Call a v3 method through the JSON gateway, and return the decoded response.
+        """
         status, _, body = self._started_server().ask(
             f"/v3/{method}", "POST", json.dumps(request)
         )
         if (
             status == HTTPStatus.NOT_FOUND
-        ):  # a lease that has just run out; or no gateway
+        ):  # the lease just expired, or the gateway is disabled
             return {}
         if status != HTTPStatus.OK:
             raise ServerFailed(
@@ -241,14 +244,14 @@ class MemberProcess:
 
 
 def _check_server_identity(server: Server) -> None:
-    """:raises ServerFailed: it is another server that answers, at what was its port."""
+    """Raise ServerFailed if a different server is listening on the member's port."""
     status, _, body = server.ask("/v2/stats/self")
     if status != HTTPStatus.OK or json.loads(body)["name"] != server.name:
         raise ServerFailed(f"port {server.port} is {_IN_USE} by another process")
 
 
 def _clean_up(server: Server, directory: Path | None, pid: int) -> None:
-    """End the process, unless this is a fork of the one that has started it."""
+    """Kill the server and remove its directory, except in a forked child process."""
     if pid == os.getpid():
         server.kill()
         if directory is not None:

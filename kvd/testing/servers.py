@@ -1,4 +1,4 @@
-"""Servers on loopback, each a process of its own with one configuration file."""
+"""Runs kvd servers as subprocesses on the loopback interface."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ class ServerFailed(Exception):
     """A server failed to start or stop. The message includes the end of its log."""
 
 
-# Below the ports that the system gives to connections by itself, and for each process
-# of pytest-xdist other ones, so that no other takes one between the search and its use.
+# These ports are below the ephemeral range, and each pytest-xdist worker gets its own
+# share. A port that was found free is therefore unlikely to be taken before it is used.
 _PORTS = range(11_000, 31_000)
 _PORTS_PER_WORKER = 5_000
 
@@ -47,7 +47,7 @@ _next_port = _candidate_ports()
 
 
 def free_ports(count: int) -> list[int]:
-    """Find ports of loopback that are free at the moment, all different."""
+    """Find ``count`` distinct loopback ports that are currently free."""
     found: list[int] = []
     for port in islice(_next_port, _PORTS_PER_WORKER):
         with socket.socket() as attempt, contextlib.suppress(OSError):
@@ -61,7 +61,7 @@ def free_ports(count: int) -> list[int]:
 
 @attrs.frozen
 class ServerLocation:
-    """The folder and the two ports of one server."""
+    """The working directory, client port and peer port of one server."""
 
     folder: Path
     client_port: int
@@ -70,11 +70,11 @@ class ServerLocation:
 
 class Server:
     """
-    A member, or a proxy, in a process of its own.
+    A member or proxy that runs in a subprocess.
 
-    ``start`` again after ``stop`` or ``kill`` continues with its data.
+    Calling ``start`` after ``stop`` or ``kill`` restarts it with its existing data.
 
-    :ivar options: the configuration file's content.
+    :ivar options: the contents of its configuration file.
     """
 
     def __init__(self, location: ServerLocation, options: dict[str, object]) -> None:
@@ -112,11 +112,11 @@ class Server:
         return self.options
 
     def start(self) -> None:
-        """Start the process; :meth:`wait_ready` says when it can be used."""
+        """Start the process. Use :meth:`wait_ready` to wait until it is serving."""
         self.location.folder.mkdir(parents=True, exist_ok=True)
         file = self.location.folder / "config.json"  # JSON is YAML
         file.write_text(json.dumps(self._file_options()), encoding="utf-8")
-        # The environment would speak for the server too (ETCD_NAME and so on).
+        # Inherited variables such as ETCD_NAME would also configure the server.
         environment = {
             name: value
             for name, value in os.environ.items()
@@ -138,7 +138,7 @@ class Server:
             )
 
     def wait_ready(self, index: int = 0) -> None:
-        """Return once it serves and its etcd index has reached ``index``."""
+        """Wait until the server is healthy and its etcd index has reached ``index``."""
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:
             if self._process is None or self._process.poll() is not None:
@@ -149,7 +149,7 @@ class Server:
         raise ServerFailed(f"the server did not start:\n{self.log_tail()}")
 
     def log_tail(self) -> str:
-        """The end of its log."""
+        """Return the last 4,000 bytes of the server log."""
         with open(self.location.folder / "log", "rb") as log:
             log.seek(max(0, os.fstat(log.fileno()).st_size - 4000))
             return log.read().decode(errors="replace")
@@ -158,8 +158,9 @@ class Server:
         self, path: str, method: str = "GET", form: str | None = None
     ) -> tuple[int, dict[str, str], bytes]:
         """
-        Send a request on a connection of its own; status 0 when there is no answer, as of
-        a server that is down. A busy one may take half a minute.
+        Send a request on a new connection, and return status, headers and body.
+
+        The status is 0 if the server is down or does not respond within 30 seconds.
         """
         connection = HTTPConnection(HOST, self.port, timeout=RESPONSE_SECONDS)
         try:
@@ -173,22 +174,23 @@ class Server:
         return response.status, dict(response.getheaders()), body
 
     def healthy(self) -> bool:
-        """True if ``/health`` says so; False too when there is no answer."""
+        """Return True if ``/health`` responds with status 200."""
         return self.ask("/health")[0] == 200
 
     def etcd_index(self) -> int:
-        """The store's index, -1 when there is no answer."""
+        """Return the v2 store's index, or -1 if the server does not respond."""
         return int(self.ask("/v2/keys/")[1].get("X-Etcd-Index", -1))
 
     def stop(self) -> int:
         """
-        Stop it by SIGTERM, and wait; returns the exit status (killed after a while:
-        ServerFailed).
+        Send SIGTERM, wait for the exit, and return the exit status.
+
+        :raises ServerFailed: the server did not exit in time and was killed.
         """
         return self._signal_and_wait(signal.SIGTERM)
 
     def kill(self) -> None:
-        """Kill it by SIGKILL, as when the power goes."""
+        """Send SIGKILL and wait for the exit."""
         self._signal_and_wait(signal.SIGKILL)
 
     def _signal_and_wait(self, signal_number: signal.Signals) -> int:

@@ -1,4 +1,4 @@
-"""The worker of a simulated member: jobs take simulated time."""
+"""A simulated storage worker, whose jobs take simulated time."""
 
 from __future__ import annotations
 
@@ -21,11 +21,12 @@ T = TypeVar("T")
 @attrs.define(eq=False, repr=False)
 class SimulatedWorker:
     """
-    Runs one job after the other; provides :class:`kvd.replica.storage.worker.Worker`.
+    A simulated :class:`kvd.replica.storage.worker.Worker` that runs jobs in order.
 
-    A job happens at one moment, and time passes before and after it: ``disk.sync_seconds``
-    for each sync in it, of which half a sync comes before. So a crash finds it not begun,
-    done up to one of its calls (see ``disk.job``), or durable and not yet reported.
+    Each job runs at a single instant, with a delay before and after it. Each fsync adds
+    ``disk.sync_seconds``, and half of one fsync passes before the job. A crash can
+    therefore find a job not started, partly executed (see ``disk.job``), or durable but
+    not yet reported.
     """
 
     _process: SimulatedProcess

@@ -1,6 +1,4 @@
-"""
-An HTTP agent that finds a service's instances by its name: ``service://name/path``.
-"""
+"""An HTTP agent that resolves ``service://name/path`` URLs to registered instances."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -224,14 +222,14 @@ class ServiceAgent:
             await service.when_ready(self._ready_seconds)
         except ClientError:
             if service.problem is not None and self._services.get(name) is service:
-                del self._services[name]  # the next request begins anew
+                del self._services[name]  # the next request starts a new watch
             raise
         return service
 
 
 @attrs.define(eq=False)
 class _TrackedService:
-    """The followed list of instances of one service."""
+    """The watched instance list and the load balancer of one service."""
 
     instances: Instances
     balancer: Balancer
@@ -244,9 +242,9 @@ class _TrackedService:
 
     def when_ready(self, seconds: float) -> Deferred[None]:
         """
-        Fires once there is a list of instances.
+        Fire when the first list of instances has been loaded.
 
-        :raises NoInstance: not within that time.
+        :raises NoInstance: the list was not loaded within ``seconds``.
         """
         if self.problem is not None:
             return fail(self.problem)
@@ -275,18 +273,18 @@ def _response_timeout(_: object, seconds: float) -> Failure:
     return Failure(DeferredTimeout(f"no response within {seconds:g} s"))
 
 
-# Proxies are classes that are made when this is loaded: no type checker knows them.
+# proxyForInterface creates its class at run time, so mypy cannot check subclasses.
 
 
 class CompletionTrackingResponse(proxyForInterface(IResponse)):  # type: ignore[misc]
     """
-    An answer that reports when its body is complete, or is no longer wanted.
+    A response proxy that reports when its body is complete or it is discarded.
 
-    The URL of a redirection is made absolute, since the caller knew only the service's
-    name.
+    It makes the ``Location`` header absolute, because the caller knows only the
+    service's name and not the instance's address.
 
-    :param url: the one that was requested of this instance.
-    :param over: called once.
+    :param url: the URL that was requested from the instance.
+    :param on_complete: called exactly once.
     """
 
     def __init__(
@@ -304,7 +302,7 @@ class CompletionTrackingResponse(proxyForInterface(IResponse)):  # type: ignore[
 
 
 class _BodyRelay(proxyForInterface(IProtocol)):  # type: ignore[misc]
-    """Passes a body on and reports its end; till then the answer is wanted."""
+    """Forwards a response body and reports its end, keeping the response alive."""
 
     def __init__(
         self, protocol: IProtocol, counted: CompletionTrackingResponse

@@ -1,7 +1,4 @@
-"""
-Balances requests over the instances of a service, and leaves failing ones out for a
-while.
-"""
+"""Balances requests across a service's instances, and ejects failing instances."""
 
 from __future__ import annotations
 
@@ -155,9 +152,9 @@ class LeastRequests:
 @attrs.define(eq=False)
 class Balancer:
     """
-    Chooses instances out of a list that changes, and keeps their loads.
+    Picks instances from a changing list, and tracks the load of each.
 
-    :param instances: gives the present ones.
+    :param instances: returns the currently registered instances.
     """
 
     _instances: Callable[[], Sequence[Instance]]
@@ -168,10 +165,10 @@ class Balancer:
 
     def pick(self, tried: Collection[Load] = ()) -> Load | None:
         """
-        Choose the instance for the next request; None: there is none but the excluded
-        ones.
+        Choose an instance that has not been tried yet, or return None.
 
-        If all are left out, all are used: one of them may work again.
+        If all candidates are ejected, the choice is among all of them, since one may
+        have recovered.
         """
         loads = [each for each in self._current_loads() if each not in tried]
         healthy = [each for each in loads if not each.is_ejected]
@@ -179,8 +176,10 @@ class Balancer:
 
     def _current_loads(self) -> list[Load]:
         """
-        The loads of the present instances; those of others are dropped when their
-        requests are done.
+        Return the loads of the registered instances.
+
+        The load of an unregistered instance is dropped once its requests have
+        completed.
         """
         listed = {(each.id, each.address): each for each in self._instances()}
         self._loads = {

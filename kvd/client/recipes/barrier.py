@@ -1,4 +1,4 @@
-"""Barriers: clients wait at one until it is released, or enter and leave one together."""
+"""Distributed barriers: a simple barrier and a reusable double barrier."""
 
 from __future__ import annotations
 
@@ -70,8 +70,10 @@ class Barrier:
 
     async def _set_state(self, wanted: str) -> None:
         """
-        Write the state, even if it is that already: a write of another client that is
-        still under way, compared with the state before, then fails.
+        Write the barrier's state, even if it already has that state.
+
+        The write changes the key's index, so any older compare-and-swap that is still
+        in flight will fail.
         """
         while True:
             seen = await self._register.read()
@@ -80,7 +82,7 @@ class Barrier:
                     seen, f"{wanted} {self._unique()}"
                 )
             except AmbiguousWrite:
-                continue  # another client came after it, and may have changed it back
+                continue  # a later write may have reversed this one
             if written is not None:
                 return
 
@@ -99,14 +101,12 @@ class Barrier:
 
 
 def _is_blocking_value(value: str | None) -> bool:
-    """True if this value of the barrier's key blocks it; none, or any other's, means open."""
+    """Return True if the key's value means blocked. Any other value means open."""
     return (value or "").partition(" ")[0] == _BLOCKED
 
 
 def _round_participants(node: Node | None) -> frozenset[str]:
-    """
-    The names of the clients that pass the barrier together, as the key of their round has them.
-    """
+    """Return the participants' names that are stored in the round key."""
     return frozenset((node.value or "").split()[1:] if node else ())
 
 
@@ -189,12 +189,12 @@ class DoubleBarrier(TicketedDirectory):
 
     async def _wait_for_round(self, ticket: Ticket) -> Node:
         """
-        Wait until this client belongs to a round; return the key of that.
+        Wait until this client is in a round, and return the round key's node.
 
-        A client that sees enough of them, when none of the last round is left, records
-        the clients of the next one. Of several that do so one succeeds.
+        When enough clients are present and the previous round has left, each of them
+        tries to write the participants of the next round. Exactly one write succeeds.
 
-        :raises Gone: the ticket is not there any more.
+        :raises KeyLost: this client's ticket no longer exists.
         """
         view = DirectoryView(self._client, self._path, deep=True)
         return await with_cleanup(view.close, self._join_round(ticket, view))
@@ -224,16 +224,16 @@ class DoubleBarrier(TicketedDirectory):
         try:
             await register.change(seen, " ".join([self._unique(), *names]))
         except AmbiguousWrite:
-            return  # another client did; what it wrote is read next
+            return  # another client wrote the round key, which the caller reads next
 
     async def _wait_until_left(self, participants: frozenset[str]) -> None:
-        """Wait until no client of the round is present."""
+        """Wait until all participants of the round have left."""
         await DirectoryView(self._client, self._path, deep=True).wait_for(
             lambda nodes: participants.isdisjoint(self._present_clients(nodes)) or None
         )
 
     def _present_clients(self, nodes: Mapping[str, Node]) -> list[str]:
-        """The names of the present clients, the oldest first."""
+        """Return the names of the clients that are at the barrier, oldest first."""
         directory = f"{self._path}/present/"
         found = [node for key, node in nodes.items() if key.startswith(directory)]
         found.sort(key=lambda node: node.created_index)

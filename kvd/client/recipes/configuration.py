@@ -1,6 +1,4 @@
-"""
-Configuration that is kept in the cluster, as a dictionary that follows every change.
-"""
+"""A read-only mapping that mirrors configuration stored in the cluster."""
 
 from __future__ import annotations
 
@@ -147,9 +145,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         return MappingProxyType(self._rejected)
 
     def _apply_change(self, view: DirectoryView, change: Change | None) -> None:
-        """
-        Take the state of another index, completely, before any listener is called.
-        """
+        """Update all settings from the directory view, and then call the listeners."""
         before, self._nodes = self._nodes, dict(view.nodes)
         keys: Iterable[str] = before.keys() | self._nodes.keys()
         if isinstance(change, Event) and not isinstance(change, LastEvent):

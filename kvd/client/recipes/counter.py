@@ -1,4 +1,4 @@
-"""A counter that many clients add to."""
+"""A distributed atomic counter."""
 
 from __future__ import annotations
 
@@ -127,10 +127,10 @@ class Counter:
 @attrs.frozen
 class _CounterState:
     """
-    The parsed value of the counter's key: ``number serial operation operation ...``.
+    The parsed value of the counter's key: ``number serial operation ...``.
 
-    :ivar serial: number of additions that were made.
-    :ivar operations: the names of the latest, the newest last.
+    :ivar serial: the total number of additions so far.
+    :ivar operations: the IDs of the most recent additions, newest last.
     """
 
     number: int = 0

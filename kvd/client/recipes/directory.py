@@ -1,4 +1,4 @@
-"""Follows the keys of a directory, change after change, or in the background until it is closed."""
+"""Local copies of a directory's keys that a watch keeps up to date."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -27,26 +27,27 @@ from kvd.client.watch import Change, Relisted
 T = TypeVar("T")
 NODES_MAX: Final = 100_000
 RETRY_SECONDS: Final = 5.0
-"""Time between a refusal and the next attempt to follow."""
+"""The delay before a directory watch is retried after the server rejected it."""
 _log = Logger()
 
 
 @attrs.define(eq=False, repr=False)
 class DirectoryView:
     """
-    The keys of a directory as they were at one index, and then after each change.
+    A local copy of a directory's keys that advances one change at a time.
 
     ::
 
-        await followed.begin()
-        while not wanted(followed.nodes):
-            await followed.change()
+        await view.load()
+        while not wanted(view.nodes):
+            await view.change()
 
-    Every state is seen, in order, unless history was lost; then the present one is.
+    The view passes through every state in order. If it falls behind the retained
+    history, it skips to the current state.
 
-    :param deep: everything below it, not only what is directly in it.
-    :param nodes_max: maximum number of nodes; more are not followed.
-    :ivar nodes: its keys with a value, by their whole names, in no order.
+    :param deep: include all descendants, not only direct children.
+    :param nodes_max: the maximum number of keys to track.
+    :ivar nodes: the keys that have values, by full path, in no particular order.
     """
 
     _client: Tree
@@ -60,27 +61,26 @@ class DirectoryView:
 
     @property
     def is_started(self) -> bool:
-        """True if the first state was read."""
+        """True once the initial state has been loaded."""
         return self._watch is not None
 
     @property
     def index(self) -> int:
-        """The index of the state; 0: there is none."""
+        """The index that the view reflects, or 0 before it is loaded."""
         return (self._watch and self._watch.index) or 0
 
     @property
     def current_seconds(self) -> float:
-        """The time at which the cluster was last known to have no newer state."""
+        """The time at which the view was last known to be up to date."""
         seconds = self._watch.current_seconds if self._watch is not None else None
         return self._listed_seconds if seconds is None else seconds
 
     async def load(self) -> None:
         """
-        Read the present state, no older than the newest change that any client was told
-        of.
+        Load the directory with a linearizable read, and start watching it.
 
-        :raises Closed: it or its client was closed.
-        :raises LimitExceeded: keys.
+        :raises Closed: the view or its client was closed.
+        :raises LimitExceeded: the directory has too many keys.
         """
         prefix = f"{self._path}/"
 
@@ -103,10 +103,13 @@ class DirectoryView:
 
     def change(self) -> Deferred[Change]:
         """
-        Apply the next change, then fire with it; one call at a time.
+        Wait for the next change, apply it and fire with it.
 
-        :raises Closed: it or its client was closed.
-        :raises LimitExceeded: keys; it is of no use any more.
+        Only one call may be pending at a time.
+
+        :raises Closed: the view or its client was closed.
+        :raises LimitExceeded: the directory has too many keys. The view is then
+            unusable.
         """
         if self._watch is None:
             raise RuntimeError("the directory watch has not been started")
@@ -114,9 +117,10 @@ class DirectoryView:
 
     async def wait_for(self, find: Callable[[dict[str, Node]], T | None]) -> T:
         """
-        Follow the directory until something is found in it, and then no longer.
+        Watch the directory until ``find`` returns a result, then close the view.
 
-        :param find: looks for it among the nodes; None: it is not there yet.
+        :param find: called with the nodes after each change. Returns None to keep
+            waiting.
         """
 
         async def search() -> T:
@@ -128,7 +132,7 @@ class DirectoryView:
         return await with_cleanup(self.close, search())
 
     def close(self) -> None:
-        """Stop following; a waiting :meth:`change` fails."""
+        """Stop watching the directory. A pending :meth:`change` fails."""
         self._closed = True
         if self._watch is not None:
             self._watch.close()
@@ -146,7 +150,7 @@ class DirectoryView:
 
     def _apply_event(self, event: Event) -> None:
         if event.node.dir and event.action == "update":
-            # Only the directory's time to live has changed, not its contents.
+            # Only the directory's TTL has changed, not its contents.
             pass
         elif event.removed or event.node.dir:
             self._remove_subtree(event.node.key)
@@ -154,7 +158,7 @@ class DirectoryView:
             self.nodes[event.node.key] = event.node
 
     def _remove_subtree(self, key: str) -> None:
-        """A key, a directory with all below it, or one above; or it became one."""
+        """Remove a key from the view or, for a directory, all keys under it."""
         if self.nodes.pop(key, None) is None:
             below = f"{key}/" if key != "/" else key
             self.nodes = {
@@ -181,7 +185,7 @@ class DirectoryView:
 
 
 def call_listener(listener: Callable[..., object], *arguments: object) -> None:
-    """Call a listener; an exception out of it is logged, and stops nothing."""
+    """Call a listener, and log any exception instead of propagating it."""
     try:
         listener(*arguments)
     except Exception:  # noqa: BLE001 -- it is the listener's, whatever it is
@@ -191,17 +195,18 @@ def call_listener(listener: Callable[..., object], *arguments: object) -> None:
 @attrs.define(eq=False, repr=False)
 class LiveDirectory:
     """
-    Follows a directory until it is closed, through failures of members and connections.
-    The base of a list of instances, and of a configuration.
+    Tracks a directory in the background, across member and connection failures.
+
+    This is the base class of ``Instances`` and ``ConfigWatcher``.
 
     ::
 
-        new -- start --> listing -- listed --> following <--- 5 s ---> refused
-                            `-- refused --> new
+        new -- start --> listing -- listed --> watching <--- 5 s ---> rejected
+                            `-- rejected --> new
 
-    The last state is kept while the cluster cannot be reached, or refuses.
+    The last state is kept while the cluster is unreachable or rejects the watch.
 
-    :ivar problem: the reason why it is not kept up to date, if a server refuses.
+    :ivar problem: the error that currently prevents updates, or None.
     """
 
     _client: Tree = attrs.field(converter=tree_of)
@@ -256,10 +261,10 @@ class LiveDirectory:
 
     def _apply_change(self, view: DirectoryView, change: Change | None) -> None:
         """
-        Take over the present state; must not raise.
+        Update the subclass's state from the view. Must not raise.
 
-        :param change: the latest one; None: it was listed, for the first time or after a
-            refusal.
+        :param change: the latest change, or None if the directory was just listed,
+            either initially or after an error.
         """
         raise NotImplementedError
 
@@ -286,7 +291,7 @@ class LiveDirectory:
             try:
                 await self._follow(view)
             except Closed as problem:
-                # This coroutine is the running one, and must not be cancelled by itself.
+                # Clear the reference first, so this coroutine does not cancel itself.
                 self._running = None
                 self._fire_started(problem)
                 return

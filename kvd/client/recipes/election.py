@@ -1,4 +1,4 @@
-"""Leader election: one candidate leads, and every client can follow who it is."""
+"""Leader election among clients, with observers that follow the current leader."""
 
 from __future__ import annotations
 
@@ -56,7 +56,6 @@ class Election(FairLock):
         """
         return self._acquire(name)
 
-    # Any, Any: what is sent into a coroutine is not used.
     def lead(
         self, name: str, work: Callable[[Held], Coroutine[Any, Any, T]]
     ) -> Deferred[T]:
@@ -78,7 +77,7 @@ class Election(FairLock):
         """
 
         def is_cancelled() -> bool:
-            # True from the cancellation on, although the work may still be cleaning up.
+            # True as soon as it is canceled, even while the work is still cleaning up.
             return leading.called
 
         leading = Deferred.fromCoroutine(self._lead(name, work, is_cancelled))
@@ -92,7 +91,7 @@ class Election(FairLock):
     def observe(self) -> Observer:
         """Return a stream of leaders, starting with the current one."""
         tree = self._client
-        # A key with a lease is a candidate's however deep it is.
+        # With the v3 API, a key at any depth under the path is a candidate.
         view = DirectoryView(tree, self._path, deep=bool(tree.lease_name))
         return Observer(tree, view)
 

@@ -1,4 +1,4 @@
-"""The keys that recipes work with, whichever API the client speaks."""
+"""Key operations that let the recipes work with both the v2 and the v3 client."""
 
 from __future__ import annotations
 
@@ -20,28 +20,27 @@ if TYPE_CHECKING:
 
 Tree: TypeAlias = "Client | v3.Tree"
 """
-The keys that a recipe has: the client of the v2 API is its own tree, the v3 API has an
-imitation.
+The v2-style key interface that recipes use.
 
-A key with a slash at its end stands for all below it. In the v2 API that is the same directory as
-without.
+The v2 client implements it directly, and the v3 client provides an adapter. A key with
+a trailing slash stands for all keys under it. The v2 API ignores that slash.
 """
 TreeWatch: TypeAlias = "Watch | v3.TreeWatch"
 ClientOrTree: TypeAlias = "Tree | V3Client"
-"""A client of either API, or the tree of one."""
+"""A v2 or v3 client, or a client's tree."""
 
 
 def tree_of(client: ClientOrTree) -> Tree:
-    """Take the keys of a client of either API."""
+    """Return the key interface of a v2 or v3 client."""
     return client.tree
 
 
 def normalize_directory(tree: Tree, path: str) -> str:
     """
-    Write a directory's path as its keys begin, before the slash that follows.
+    Return a directory's path in the form that prefixes its keys.
 
-    Servers of the v2 API write single slashes, and one before it. Keys of the v3 API are
-    what their clients call them: a lock ``/a/`` has the keys ``/a//...``, as in Go.
+    v2 servers add a leading slash and collapse repeated slashes. v3 keys are not
+    normalized, so the lock ``/a/`` has keys ``/a//...``, as with the Go client.
     """
     if tree.lease_name:
         return path
@@ -50,10 +49,11 @@ def normalize_directory(tree: Tree, path: str) -> str:
 
 def encode_owned_value(tree: Tree, mark: str, text: str) -> str:
     """
-    Write the value of a key that is one client's own.
+    Build the value of a key that its owner must be able to recognize.
 
-    :param mark: a unique text without spaces; a key with a lease needs none, and its value is
-        what clients in other languages write.
+    :param mark: a unique string without spaces. It is omitted with the v3 API, where
+        the lease identifies the owner and the value must match what other etcd clients
+        write.
     """
     if tree.lease_name:
         return text
@@ -61,7 +61,7 @@ def encode_owned_value(tree: Tree, mark: str, text: str) -> str:
 
 
 def decode_owned_value(tree: Tree, value: str) -> str:
-    """Take the text out of a value that :func:`encode_owned_value` made."""
+    """Extract the text from a value that :func:`encode_owned_value` built."""
     return value if tree.lease_name else value.partition(" ")[2]
 
 
@@ -69,11 +69,11 @@ async def read_linearizable(
     tree: Tree, key: str, *, recursive: bool = False, until_seconds: float = inf
 ) -> Response:
     """
-    Read a key, no older than the newest change that any client was told of, through failures.
+    Read a key with a linearizable read, retrying until a member responds.
 
-    :param until_seconds: time on the client's clock until which it is tried again.
-    :raises KeyNotFound: nothing.
-    :raises NoResponse: no member answered until then.
+    :param until_seconds: the deadline for retries, on the client's clock.
+    :raises KeyNotFound: the key does not exist.
+    :raises NoResponse: no member responded before the deadline.
     """
     return await tree.retries.until_response(
         lambda: tree.get(key, recursive=recursive, quorum=True),
@@ -85,10 +85,9 @@ async def list_keys(
     tree: Tree, directory: str, *, recursive: bool = False
 ) -> tuple[Node, ...]:
     """
-    Read the keys in a directory, in the order in which they were created; none if it does not
-    exist.
+    List a directory's keys in creation order. A missing directory is empty.
 
-    :param recursive: True: all below it.
+    :param recursive: include the keys in subdirectories.
     """
     try:
         found = await tree.get(f"{directory}/", recursive=recursive, quorum=True)
@@ -99,7 +98,7 @@ async def list_keys(
 
 
 async def wait_for_change(watch: TreeWatch, wanted: Callable[[Change], bool]) -> None:
-    """Wait for the first wanted change, then close the watch."""
+    """Wait for the first change that satisfies ``wanted``, then close the watch."""
 
     async def wait() -> None:
         while not wanted(await watch.next()):

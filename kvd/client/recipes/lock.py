@@ -1,7 +1,8 @@
 """
-A lock across programs, held by one client at a time, and the queue of clients before it.
+A fair distributed lock, and the wait queue that other recipes share.
 
-Each waits with a ticket: its renewed key in a directory, where the oldest key is first.
+Each waiting client holds a ticket, which is a renewed key in the lock's directory. The
+oldest key is at the head of the queue.
 """
 
 # Twisted leaves Failure without annotations:
@@ -62,8 +63,8 @@ class Ticket(RenewedKey):
         """
         Create the ticket's key at the end of the queue.
 
-        :raises Gone: it is unknown whether the key exists; if it does, it is not used,
-            and runs out by itself.
+        :raises KeyLost: the outcome of the creation is unknown. If the key exists, it
+            is not used and will expire.
         """
         start_seconds = self.tree.clock.seconds()
         if self.tree.lease_name:
@@ -82,9 +83,9 @@ class Ticket(RenewedKey):
 
     async def turn(self) -> None:
         """
-        Wait until no other ticket is before this one.
+        Wait until this ticket is the oldest in the queue.
 
-        :raises Gone: it is not there any more.
+        :raises KeyLost: the ticket's key no longer exists.
         """
         while True:
             try:
@@ -114,7 +115,7 @@ class Ticket(RenewedKey):
             try:
                 node = await self._find_own_node(until)
             except ClientError:
-                # Reads are refused now, or the client is closed: the ticket expires by itself.
+                # The read was rejected or the client is closed. The key will expire.
                 return
             if node is not None:
                 self.key = node.key
@@ -124,7 +125,7 @@ class Ticket(RenewedKey):
         return node.key == self.key if self.key else node.value == self._value
 
     async def _find_own_node(self, until_seconds: float = math.inf) -> Node | None:
-        """Its key; None: there is none now."""
+        """Find this ticket's key in the directory, or return None."""
         directory = f"{self._directory}/"
         try:
             found = await read_linearizable(
@@ -149,7 +150,6 @@ class TicketedDirectory(RenewedDirectory):
         """
         return self._withdrawal or succeed(None)
 
-    # Any, Any: what is sent into a coroutine is not used.
     def _wait_in_queue(
         self,
         directory: str,
@@ -178,7 +178,11 @@ class TicketedDirectory(RenewedDirectory):
         wait: Callable[[Ticket], Coroutine[Any, Any, T]],
         hold: Callable[[Ticket, T], H],
     ) -> H:
-        """Wait with one ticket; :raises Gone: it was lost before."""
+        """
+        Wait in the queue with a single ticket.
+
+        :raises KeyLost: the ticket was lost while waiting.
+        """
         ticket = Ticket(
             self._client.retries, self._times, self._client, value, directory
         )
@@ -215,9 +219,9 @@ class FairLock(TicketedDirectory):
 
     def _acquire(self, text: str = "") -> Deferred[Held]:
         """
-        Wait for a turn, through failures; cancelling gives the place up.
+        Wait for the lock, retrying through failures. Cancel to leave the queue.
 
-        :param text: text for others to read in the key's value; not what is unique in it.
+        :param text: text to store in the key's value for other clients to read.
         """
         return self._wait_in_queue(
             self._path,
@@ -287,8 +291,9 @@ class Lock(FairLock):
         if held is None:
             return
         if kind is GeneratorExit:
-            # Python throws the coroutine away, as it does at the end of a program: it cannot wait
-            # any more, and ``when_lost()``, which it may wait for, must not fire in it.
+            # The coroutine is being discarded, for example at interpreter exit. It
+            # cannot await any more, and ``when_lost()`` must not resume it, so release
+            # the lock in a later reactor iteration.
             self._client.clock.callLater(0, held.release)
             return
         await held.release()

@@ -1,7 +1,4 @@
-"""
-A work queue: many clients put items and many take them; each item is done at least
-once.
-"""
+"""A distributed work queue with at-least-once delivery."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -74,8 +71,9 @@ class ItemRecord:
     """
     The parsed value of an item's key: ``attempts token mark text``.
 
-    :ivar token: token of the latest claim; 0: there was none.
-    :ivar mark: unique, so that the client that put the item can find it.
+    :ivar token: the fencing token of the latest claim, or 0 if there was none.
+    :ivar mark: a unique string with which the producer can find its item after a lost
+        response.
     """
 
     attempts: int
@@ -85,7 +83,7 @@ class ItemRecord:
 
     @classmethod
     def read(cls, value: str) -> ItemRecord:
-        """Parse a value; one that was written by other means is all text."""
+        """Parse an item's value. A value in any other format is taken as plain text."""
         found = _ENTRY.fullmatch(value)
         if found is None:
             return cls(0, 0, "-", value)
@@ -114,7 +112,6 @@ class Claim(Held):
     """
 
     item: Item
-    # Any, Any: what is sent into a coroutine is not used.
     _remove: Callable[[Callable[[], bool]], Coroutine[Any, Any, None]]
 
     def done(self) -> Deferred[None]:
@@ -148,19 +145,20 @@ class Claim(Held):
 @attrs.define(eq=False)
 class ClaimAttempt:
     """
-    One attempt to claim one item. ::
+    One attempt to claim one queue item. ::
 
-        claim --> count the attempt --> held --> remove --> withdraw
-          `- another's     `- there is no item any more, or too many attempts: withdraw
+        create claim key --> record claim in item --> held --> remove item --> withdraw
+          `- already claimed    `- item is gone, or too many attempts: withdraw
 
-    First the claim's key is created, which only one client can do. Then the item
-    records the latest claim, so that a client which lost its claim cannot remove an
-    item that another one works on.
+    Only one client can create the claim key. The item then records the latest claim, so
+    that a worker whose claim was lost cannot remove an item that another worker is
+    processing.
 
-    :param path: path of the queue.
-    :param node: the item's, as it was seen.
-    :param renewed_key: the claim's key, which has a unique value.
-    :param attempts_max: number of attempts after which the item is set aside; None: never.
+    :param path: the path of the queue.
+    :param node: the item's node as it was last read.
+    :param renewed_key: the claim key, which has a unique value.
+    :param attempts_max: the number of attempts after which the item is set aside, or
+        None for no limit.
     """
 
     _client: Tree
@@ -171,9 +169,9 @@ class ClaimAttempt:
 
     async def run(self) -> Claim | None:
         """
-        Claim the item; None: another client has it, or there is nothing to claim.
+        Claim the item, or return None if it is already claimed or unavailable.
 
-        :raises Gone: the claim was lost meanwhile.
+        :raises KeyLost: the claim was lost during the attempt.
         """
         try:
             return await self._run()
@@ -204,12 +202,11 @@ class ClaimAttempt:
 
     async def _record_claim(self, token: int) -> tuple[ItemRecord, int, bool] | None:
         """
-        Write into the item that this claim is its latest; None: there is no item.
+        Store this claim's token in the item, and count the attempt.
 
-        Then what it says, its index, and whether that was one more attempt: of one that
-        had all it may have, it is not.
-
-        :raises Gone: it is not this one, or this one was lost.
+        :return: the new record, its index, and False if the item had already used all
+            its attempts. None if the item no longer exists.
+        :raises KeyLost: a newer claim exists, or this claim was lost.
         """
         node = self._node
         register = Register(self._client, node.key)
@@ -239,10 +236,10 @@ class ClaimAttempt:
 
     async def _set_aside(self, entry: ItemRecord, index: int) -> None:
         """
-        Move an item that failed too often to where no worker takes it.
+        Move an item that has used all its attempts to the ``failed`` directory.
 
-        :raises Gone: the claim was lost; the next client that claims the item sets it
-            aside.
+        :raises KeyLost: the claim was lost. The next client that claims the item moves
+            it.
         """
         register = Register(self._client, f"{self._path}/failed/{self._node.name}")
         try:
@@ -255,7 +252,9 @@ class ClaimAttempt:
         await self._renewed_key.withdraw()
 
     async def _remove_item(self, index: int, should_retry: Callable[[], bool]) -> None:
-        """Remove the item if this claim is the latest on it; done if it is gone."""
+        """
+        Delete the item unless a newer claim has changed it. It may already be gone.
+        """
         try:
             await self._client.retries.until_response(
                 lambda: self._client.compare_and_delete(
@@ -383,7 +382,7 @@ class Queue(RenewedDirectory):
         return sum(each.key.rpartition("/")[0] in directories for each in nodes)
 
     async def _find_by_mark(self, mark: str) -> str | None:
-        """The name of the item that was put so, if it is there."""
+        """Return the name of the item with this unique mark, or None if not found."""
         until = self._client.clock.seconds() + self._retry_seconds
         try:
             listed = await read_linearizable(
@@ -393,7 +392,7 @@ class Queue(RenewedDirectory):
                 until_seconds=until,
             )
         except ClientError:
-            # No error of this read proves that the item was not put.
+            # A failed read does not prove that the put had no effect.
             return None
         for node in listed.node.walk():
             if node.value is not None and ItemRecord.read(node.value).mark == mark:
@@ -410,16 +409,17 @@ class Queue(RenewedDirectory):
                 continue
             if isinstance(found, Claim):
                 return found
-            if found == missed:  # it looks free, and cannot be had
+            # the item looks unclaimed, but claiming it failed twice
+            if found == missed:
                 await self._client.retries.wait()
             missed = found
 
     async def _claim_oldest(self) -> Claim | str:
         """
-        Find the oldest item that is free, or its name if another client was faster.
+        Claim the oldest unclaimed item, or return its name if another client won.
 
-        Then the known list is out of date, and trying its next item would be in vain,
-        too: the queue has to be read again.
+        After losing that race the local listing is stale, so the caller reads the queue
+        again instead of trying the next item.
         """
         view = DirectoryView(self._client, self._path, deep=True)
         node = await view.wait_for(self._oldest_unclaimed)

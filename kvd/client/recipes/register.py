@@ -1,4 +1,4 @@
-"""A key that changes only if its last value was seen."""
+"""A compare-and-swap register that is stored in one key and is safe to retry."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ class AmbiguousWrite(OutcomeUnknown):
 @attrs.frozen
 class KeyState:
     """
-    The value and index of the key when it was read.
+    The value and indexes of a key at the time it was read.
 
-    :ivar value: None: there was none.
-    :ivar index: its modified index, 0 if there was none: it is never the same again.
-    :ivar created_index: 0 if there was none.
-    :ivar etcd_index: the store's, so what happens afterwards can be watched.
+    :ivar value: the value, or None if the key did not exist.
+    :ivar index: the modified index, which never repeats, or 0 if the key did not exist.
+    :ivar created_index: the created index, or 0 if the key did not exist.
+    :ivar etcd_index: the store's index, after which a watch can start.
     """
 
     value: str | None
@@ -48,25 +48,27 @@ class KeyState:
 
     @classmethod
     def from_node(cls, node: Node, etcd_index: int = 0) -> KeyState:
-        """Take them out of a node that was read, or written."""
+        """Build the state from a node that was read or written."""
         value = node.value or ""
         return cls(value, node.modified_index, node.created_index, etcd_index)
 
 
 ABSENT: Final = KeyState(None, 0, 0)
-"""The assumption before the first read: there is no key."""
+"""The state of a key that does not exist."""
 
 
 @attrs.define(eq=False, repr=False)
 class Register:
     """
-    A key that changes only if its last value was seen. Each change writes a unique
-    value, so that a change whose answer was lost can be recognized; and it is compared
-    with an index that the key has only once, so that it can be sent again and is made
-    at most once all the same. The first one, which has nothing to compare with, is only
-    safe if no client removes the key.
+    A key that is updated only by compare-and-swap.
 
-    :ivar requested_delay_seconds: clock time until which the latest change was certainly not made.
+    Each write has a unique value, so the client can recognize it after a lost response.
+    Each write also compares the modified index, which never repeats, so a resent write
+    is applied at most once. The write that creates the key has no index to compare, and
+    is safe only if no client deletes the key.
+
+    :ivar unapplied_until_seconds: the latest clock time at which the most recent write
+        is known not to have been applied yet.
     """
 
     _client: Tree
@@ -75,10 +77,10 @@ class Register:
 
     async def read(self, until_seconds: float = math.inf) -> KeyState:
         """
-        Read the key, no older than the newest change that any client was told of.
+        Read the key with a linearizable read, retrying until a member responds.
 
-        :param until_seconds: time on the client's clock until which it is tried again.
-        :raises NoResponse: no member answered until then.
+        :param until_seconds: the deadline for retries, on the client's clock.
+        :raises NoResponse: no member responded before the deadline.
         """
         try:
             found = await read_linearizable(
@@ -97,13 +99,16 @@ class Register:
         until_seconds: float = math.inf,
     ) -> KeyState | None:
         """
-        Change the value if the key still is as it was seen; None: it is not.
+        Write a value if the key still matches ``seen``, or else return None.
 
-        :param value: a unique one.
-        :raises AmbiguousWrite: it may have been made; it will not be made any more.
-        :raises NoResponse: no member answered until then; it was not made.
-        :raises OutcomeUnknown: no member answered until then, or what would show it was refused;
-            it may have been made, or be made.
+        :param value: the new value, which must be unique.
+        :raises AmbiguousWrite: the write may have been applied, but cannot be applied
+            later.
+        :raises NoResponse: no member responded before the deadline. The write was not
+            applied.
+        :raises OutcomeUnknown: the deadline passed, or the read that would reveal the
+            outcome was rejected. The write may have been applied, or may be applied
+            later.
         """
         unknown_outcome: OutcomeUnknown | None = None
 

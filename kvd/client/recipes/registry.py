@@ -1,7 +1,4 @@
-"""
-Service discovery: instances register while they live, and clients find them by the
-service's name.
-"""
+"""Service discovery: instances register themselves, and clients look them up."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -40,9 +37,9 @@ def _validate_metadata(found: Mapping[str, str]) -> dict[str, str]:
 
 def validate_name(text: str) -> str:
     """
-    Check the name of a service, or the id of an instance.
+    Validate a service name or instance ID, and return it.
 
-    :raises ValueError: it can be no key, or only a hidden one.
+    :raises ValueError: the name is not a valid key component, or would be a hidden key.
     """
     if not text or "/" in text or text.startswith("_") or text in {".", ".."}:
         raise ValueError(
@@ -94,7 +91,7 @@ class Instance:
 
 
 def _parse_instance(node: Node) -> Instance | None:
-    """Parse an instance; None: the value was not written by a registration."""
+    """Parse a key's value as an instance, or return None if it is malformed."""
     try:
         document = json.loads(node.value or "")
         return Instance(node.name, document["address"], document.get("metadata", {}))
@@ -138,7 +135,7 @@ class Instances(LiveDirectory):
         self._by_key = {
             key: before[key]
             if key in before and before[key][0] == node
-            # An instance that did not change is not read anew.
+            # Only new and changed keys are parsed.
             else (node, _parse_instance(node))
             for key, node in view.nodes.items()
         }
@@ -186,7 +183,7 @@ class Registration:
         default="the instance is not registered yet", init=False
     )
     is_registered: bool = attrs.field(default=False, init=False)
-    """True if the instance is in the list for others, as far as can be known here."""
+    """True if the instance is registered, as far as this process knows."""
     _final_error: ClientError | None = attrs.field(default=None, init=False)
     _reregistration: Deferred[None] | None = attrs.field(default=None, init=False)
     _loss_waiters: Waiters[str] = attrs.field(factory=Waiters, init=False)
@@ -251,10 +248,10 @@ class Registration:
 
     async def _try_register(self, *, replaces: bool) -> bool:
         """
-        Create the key, or find it; False: that has to be tried again.
+        Try once to write the instance's key. Return False if a retry is needed.
 
-        Whatever is written depends on what was read, so nothing that arrives late can
-        take the place of one that is newer.
+        The write is conditional on the preceding read, so a delayed write cannot
+        overwrite a newer registration.
         """
         seen = await Register(self._client, self._key).read()
         if seen.value not in {None, self._value} and not replaces:
@@ -262,18 +259,18 @@ class Registration:
         return await self._renewed_key.create(self._key, seen) is not None
 
     async def _reregister(self) -> None:
-        """Be registered again."""
+        """Register the instance again after its key was lost, retrying as needed."""
         while True:
             try:
                 if await self._try_register(replaces=False):
                     break
             except (Replaced, Closed) as problem:
-                # This coroutine is the returning one, and must not be cancelled by itself.
+                # Clear the reference first, so this coroutine does not cancel itself.
                 self._reregistration = None
                 self._finish(problem)
                 return
             except ClientError as problem:
-                # Refused today; tomorrow it may be allowed.
+                # Keep retrying, because a denied permission may be granted later.
                 self._loss_reason = str(problem)
             await self._client.retries.wait()
         self._reregistration = None

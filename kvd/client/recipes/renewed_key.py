@@ -1,6 +1,4 @@
-"""
-A key with a time to live that its owner renews, so that it goes when the owner does.
-"""
+"""A key whose owner keeps renewing its TTL, so it expires if the owner dies."""
 
 from __future__ import annotations
 
@@ -16,7 +14,7 @@ from kvd.client.renewal import KeyRenewal, TtlSettings
 
 
 def unique_text() -> str:
-    """Make a random text that no other client makes."""
+    """Generate a random string that is unique across clients."""
     return secrets.token_hex(16)
 
 
@@ -27,12 +25,12 @@ class KeyLost(ClientError):
 @attrs.define(eq=False, repr=False)
 class RenewedDirectory:
     """
-    The base of recipes that have a directory of their own, with renewed keys in it.
+    The base class of recipes that keep renewed keys in their own directory.
 
-    :param ttl: seconds; a third of it passes between two refreshes.
-    :param margin_seconds: None: a tenth of ``ttl``.
-    :param unique: makes unique texts without spaces.
-    :raises ValueError: times that leave nothing to hold.
+    :param ttl: the TTL in seconds. Keys are renewed every third of it.
+    :param margin_seconds: the allowance for clock skew. Defaults to a tenth of ``ttl``.
+    :param unique: generates unique strings without spaces.
+    :raises ValueError: ``ttl`` is too short for the margin.
     """
 
     _client: Tree = attrs.field(converter=tree_of)
@@ -52,26 +50,27 @@ class RenewedKey(KeyRenewal):
     """
     A key that is refreshed from its creation until it is lost or withdrawn.
 
-    Its value is unique, so that keys of other clients are never refreshed or removed.
-    Each refresh names the one before it: a delayed one that arrived after a later one
-    would end the key's time too early.
+    Its value is unique, so another client's key is never refreshed or removed. Each
+    refresh is conditional on the index of the previous one, because a delayed refresh
+    that arrived after a newer one would make the key expire too early.
 
-    :param value: value of the key.
-    :ivar tree: keys through which it is created, with its lease if there are such.
+    :param value: the key's unique value.
+    :ivar tree: the key interface, which with the v3 API also holds the key's lease.
     """
 
     _missing_reason = "the key expired or was deleted"
 
     tree: Tree = attrs.field(converter=tree_of)
     _value: str
-    # Index of the key's last change that is known.
+    # The key's latest known modified index.
     _index: int = attrs.field(default=0, init=False)
 
     async def create(self, key: str, seen: KeyState = ABSENT) -> KeyState | None:
         """
-        Create the key, or replace what was seen; None: another client was faster.
+        Write the key if it still matches ``seen``, and start renewing it.
 
-        :raises ClientError: as :meth:`Register.change`.
+        :return: the new state, or None if another client changed the key first.
+        :raises ClientError: see :meth:`Register.change`.
         """
         self.key = key
         register = Register(self.tree, key)
@@ -85,16 +84,16 @@ class RenewedKey(KeyRenewal):
 
     def start_renewing(self, key: str, index: int, start_seconds: float) -> None:
         """
-        Start refreshing the key, which was created.
+        Start refreshing a key that has just been created.
 
-        :param index: its modified index.
-        :param start_seconds: clock time at which its creation was asked for.
+        :param index: the key's modified index.
+        :param start_seconds: the clock time at which the creation request was sent.
         """
         self.key, self._index = key, index
         self.start(start_seconds)
 
     async def _renew(self) -> bool:
-        """Refresh the key; False: it is gone, or what is there is not ours."""
+        """Refresh the key. Return False if it is gone or belongs to another client."""
         try:
             while True:
                 try:
@@ -105,7 +104,8 @@ class RenewedKey(KeyRenewal):
                         prev_index=self._index,
                     )
                 except CompareFailed:
-                    # The key is another client's, or a refresh whose answer was lost changed it.
+                    # Either another client owns the key, or an earlier refresh changed
+                    # its index and the response was lost.
                     found = (await self.tree.get(self.key, quorum=True)).node
                     if found.value != self._value:
                         return False

@@ -28,7 +28,7 @@ from kvd.client.values import Node
 from kvd.client.watch import Change, Relisted, Watch
 
 SAFE_TTL_FRACTION: Final = 0.9
-"""The part of a time to live in which nothing runs out, however the clocks differ."""
+"""The fraction of a TTL during which a key cannot expire, even with clock skew."""
 T = TypeVar("T")
 
 
@@ -75,11 +75,11 @@ class Missed:
 @attrs.frozen
 class Retention:
     """
-    The limits of a topic; the oldest messages are removed first.
+    The retention policy of a topic. The oldest messages are removed first.
 
-    :ivar seconds: time for which a message is kept; None: for ever.
-    :ivar count: number of the newest messages that are kept; None: all.
-    :raises ValueError: nothing would ever be removed, or everything.
+    :ivar seconds: how long a message is kept, or None for no time limit.
+    :ivar count: how many recent messages are kept, or None for no limit.
+    :raises ValueError: neither limit is set, or a limit is less than 1.
     """
 
     seconds: int | None
@@ -97,11 +97,12 @@ class Retention:
         self, directory: Node | None, *, position: int, unseen_seconds: float | None
     ) -> bool:
         """
-        True if it can have removed a message after this position.
+        Return True if retention may have removed a message after ``position``.
 
-        :param directory: directory with all that are there; None: there is none.
-        :param unseen_seconds: time since all messages were those up to the position;
-            None: unknown.
+        :param directory: the topic's directory with its retained messages, or None if
+            it does not exist.
+        :param unseen_seconds: the time since the subscription was last known to be up
+            to date, or None if unknown.
         """
         retained = _message_nodes(directory)
         seen = [each for each in retained if each.created_index <= position]
@@ -119,13 +120,13 @@ class Retention:
 
 
 def encode_message(text: str, unique: str) -> str:
-    """Encode a message as a value that no other client writes."""
+    """Encode a message as a JSON value with a unique ID."""
     document = {"id": unique, "text": text}
     return json.dumps(document, ensure_ascii=False, separators=(",", ":"))
 
 
 def decode_message(node: Node) -> Message:
-    """Decode a message; a value that no publisher wrote is itself the text."""
+    """Decode a message. A value in any other format is taken as plain text."""
     text = _published_text(node)
     return Message(node.created_index, (node.value or "") if text is None else text)
 
@@ -138,7 +139,7 @@ def decode_messages(directory: Node | None) -> list[Message]:
 
 
 def _published_text(node: Node) -> str | None:
-    """Parse what a publisher wrote; None: the value is not a publisher's."""
+    """Return the text of a published message, or None if the format differs."""
     try:
         document = json.loads(node.value or "")
         if document.keys() == {"id", "text"} and isinstance(document["text"], str):
@@ -150,8 +151,10 @@ def _published_text(node: Node) -> str | None:
 
 def _is_far_from_expiry(node: Node, seconds: int) -> bool:
     """
-    True if nothing that was published after it can have run out, however clocks differ:
-    the publisher's, the remover's, the reader's.
+    Return True if no message newer than this one can have expired yet.
+
+    This allows for clock skew between the members that stored, expired and read the
+    messages.
     """
     if node.ttl is None or _published_text(node) is None:
         return False
@@ -164,7 +167,7 @@ def _message_nodes(directory: Node | None) -> list[Node]:
 
 
 async def read_node_and_index(client: Client, path: str) -> tuple[Node | None, int]:
-    """Read a directory and its index, through failures; None: there is none."""
+    """Read a node and the store's index, with retries. A missing node is None."""
     try:
         found = await read_linearizable(client, path)
     except KeyNotFound as absent:
@@ -247,7 +250,7 @@ class Subscription(Stream[Delivery]):
             self._watch.close()
 
     def _run_exclusively(self, coroutine: Coroutine[Any, Any, T]) -> Deferred[T]:
-        """Run one call at a time, be it for an item or for where it begins."""
+        """Run a ``start`` or ``next`` call, allowing only one at a time."""
         if self._running:
             coroutine.close()
             raise RuntimeError("another call is already waiting on this subscription")
@@ -268,7 +271,7 @@ class Subscription(Stream[Delivery]):
         return self.position
 
     async def _open_watch(self) -> Watch:
-        """Find out where it begins."""
+        """Determine the start position, and create the watch after it."""
         self._check_open()
         position = await self._initial_position()
         start_seconds = self._client.clock.seconds()
@@ -286,10 +289,10 @@ class Subscription(Stream[Delivery]):
         return self._watch
 
     async def _initial_position(self) -> int:
-        """Find the index after which it begins; 0: with all messages that are retained."""
+        """Return the index to start after, or 0 to start with all retained messages."""
         if self._after is not None:
             return self._after
-        # A key that does not exist: the answer is the index, and no messages.
+        # Read a nonexistent key to get the current index without fetching messages.
         start_seconds = self._client.clock.seconds()
         _, index = await read_node_and_index(self._client, f"{self._path}/_now")
         self._start_seconds = start_seconds
@@ -301,7 +304,7 @@ class Subscription(Stream[Delivery]):
         elif not change.removed:
             node = change.node
             is_here = node.key.rpartition("/")[0] == self._path.rstrip("/")
-            # A message is a key written once and never changed, as it is in a listing.
+            # Messages are never modified, so only the creation of a key is a message.
             is_new = node.created_index == node.modified_index
             if is_here and is_new and not node.dir:
                 self._ready.append(decode_message(node))
@@ -344,7 +347,7 @@ class DurableSubscription(Subscription):
     _key: str = attrs.field(kw_only=True)
     _oldest: bool = attrs.field(kw_only=True)
     saved: int = attrs.field(default=0, init=False)
-    """The offset up to which all messages are done, as the cluster knows."""
+    """The position that is stored in the cluster. All messages up to it are done."""
     _saving: DeferredLock = attrs.field(factory=DeferredLock, init=False)
 
     def done(self, item: Delivery) -> Deferred[None]:
@@ -384,7 +387,7 @@ class DurableSubscription(Subscription):
             return position
 
     async def _create_position(self, position: int) -> bool:
-        """Save the position for the first time; True if that was done."""
+        """Create the key for the saved position. Return True on success."""
         try:
             await self._client.create(self._key, str(position))
         except KeyExists:
@@ -397,7 +400,7 @@ class DurableSubscription(Subscription):
     async def _save(self, position: int) -> None:
         while position > self.saved:
             try:
-                # The swap is safe to repeat: a second one changes nothing more than the first.
+                # The compare-and-swap is idempotent, so it is safe to retry.
                 await self._client.retries.until_response(
                     lambda: self._client.compare_and_swap(
                         self._key, str(position), prev_value=str(self.saved)
@@ -410,8 +413,11 @@ class DurableSubscription(Subscription):
 
     async def _verify_saved(self, position: int) -> None:
         """
-        Check that this subscription saved the position itself, in a write without an
-        answer.
+        Find out why saving the position failed its comparison.
+
+        An earlier attempt whose response was lost may have saved it already.
+
+        :raises PositionLost: another subscription has changed the position.
         """
         node, _ = await read_node_and_index(self._client, self._key)
         found = None if node is None else node.value

@@ -1,7 +1,4 @@
-"""
-Publish and subscribe: messages that all subscribers get, also those that come back
-later.
-"""
+"""Publish and subscribe, with retained messages for subscribers that reconnect."""
 
 from __future__ import annotations
 
@@ -163,20 +160,21 @@ class Topic:
         return offset
 
     async def _find_offset(self, value: str) -> int | None:
-        """Find a message that may have been published."""
+        """Return the offset of the message with this value, or None if not found."""
         try:
             directory, _ = await read_node_and_index(self._client, self._path)
         except ClientError:
-            # No error of this read proves that the message was not published.
+            # A failed read does not prove that the message was not published.
             return None
         nodes = () if directory is None else directory.nodes
         return next((each.created_index for each in nodes if each.value == value), None)
 
     async def _trim_if_due(self) -> None:
         """
-        Remove the oldest messages if too many are retained.
+        Delete the oldest messages once enough have been published since the last trim.
 
-        The first time in any case: an earlier publisher may have died before it did.
+        The first publish always trims, because an earlier publisher may have crashed
+        before trimming.
         """
         count = self._retention.count
         if count is None:
@@ -186,7 +184,8 @@ class Topic:
         if self._untrimmed >= due:
             async with self._trimming:
                 if self._untrimmed >= due:
-                    # It was published; after a failure the next publisher tries this again.
+                    # The message is already published, so ignore errors. The next
+                    # publish trims again.
                     with suppress(ClientError):
                         await self._trim(count)
                         self._untrimmed = 0

@@ -1,4 +1,4 @@
-"""The client of a cluster's v3 API."""
+"""The client for the v3 API."""
 
 from __future__ import annotations
 
@@ -266,7 +266,7 @@ class Client(ClusterClient):
 
     def call(
         self, method: str, message: Mapping[str, Any], *, reads: bool = False
-    ) -> Deferred[dict[str, Any]]:  # of any method
+    ) -> Deferred[dict[str, Any]]:  # a JSON object
         """
         Call any other v3 method, such as ``maintenance/status``.
 
@@ -280,7 +280,7 @@ class Client(ClusterClient):
         """
         return self._call_gateway(method, message, dict, idempotent=reads)
 
-    # -- inside ---------------------------------------------------------------------------
+    # -- Internals ---------------------------------------------------------------------
 
     def _call_gateway(
         self,
@@ -289,7 +289,11 @@ class Client(ClusterClient):
         read: Callable[[Message], T],
         **options: bool,
     ) -> Deferred[T]:
-        """:param options: switches of :meth:`Gateway.call`."""
+        """
+        Call a v3 method, after updating the endpoints if that is due.
+
+        :param options: passed to :meth:`Gateway.call`.
+        """
 
         async def send() -> T:
             await self._sync_if_due()
@@ -327,7 +331,7 @@ class Client(ClusterClient):
 
 
 def _parse_members(response: Message) -> tuple[Member, ...]:
-    """Parse the list of members; their ids are those of the v2 API, in hexadecimal."""
+    """Parse a member list. IDs are formatted in hexadecimal, as in the v2 API."""
     return tuple(
         Member(
             f"{int(each['ID']):x}",

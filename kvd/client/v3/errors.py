@@ -1,4 +1,4 @@
-"""The refusals of the v3 API, told apart by their text."""
+"""The errors of the v3 API, which are recognized by their message text."""
 
 from __future__ import annotations
 
@@ -67,17 +67,21 @@ _HINTS: Final = {
     "404 page not found": "check that enable-grpc-gateway is set on the server",
     "Not Found": "check that enable-grpc-gateway is set on the server",
 }
-"""Advice for answers that are plain text: no JSON gateway has seen the request."""
+"""Hints for plain-text errors, which mean that the JSON gateway was not reached."""
 
 
 def make_rejection(status: int, message: str, code: int = 0) -> RequestRejected:
-    """Make the error of a refusal: of its own class, if its text has one."""
+    """Create the RequestRejected subclass that matches an error message."""
     kinds = (kind for text, kind in _ERROR_CLASSES.items() if text in message)
     return next(kinds, RequestRejected)(status, message, code)
 
 
 def parse_rejection(response: RawResponse) -> RequestRejected:
-    """Parse a refusal; a stream's is one level deeper, and other answers are plain text."""
+    """
+    Parse an error response, which is JSON or plain text.
+
+    Streaming methods nest the error inside an ``error`` object.
+    """
     try:
         document = json.loads(response.body)
         if isinstance(document.get("error"), dict):
@@ -91,7 +95,7 @@ def parse_rejection(response: RawResponse) -> RequestRejected:
 
 
 def is_token_error(problem: RequestRejected) -> bool:
-    """True if a new token may help: the request was not carried out."""
+    """Return True if the request was rejected because of its auth token."""
     return problem.code == _UNAUTHENTICATED or any(
         text in problem.message for text in _TOKEN_ERROR_MESSAGES
     )
@@ -99,8 +103,8 @@ def is_token_error(problem: RequestRejected) -> bool:
 
 def is_stream_token_error(problem: RequestRejected) -> bool:
     """
-    True if a new token may help a stream that is refused at its beginning.
+    Return True if a new auth token may fix a stream that was rejected at its start.
 
-    etcd before 3.4.20 and 3.5.5 says that permission is denied, also where a token has ended.
+    etcd before 3.4.20 and 3.5.5 reports an expired token as "permission denied".
     """
     return isinstance(problem, PermissionDenied) or is_token_error(problem)

@@ -1,8 +1,8 @@
 """
-Calls of the v3 API through the members' JSON gateway.
+Calls the v3 API through the members' JSON gateway.
 
-What is above this module knows neither JSON nor HTTP: a transport over gRPC would take the
-place of its class.
+The modules above this one do not depend on JSON or HTTP, so a gRPC transport could
+replace :class:`Gateway`.
 """
 
 from __future__ import annotations
@@ -23,19 +23,18 @@ from kvd.client.wire import JSON, RawResponse, Request
 
 T = TypeVar("T")
 Message: TypeAlias = Mapping[str, Any]
-"""Fields by their names in etcd's ``rpc.proto``; each type of message has others."""
+"""A v3 message, with the field names of etcd's ``rpc.proto``."""
 _AUTH_DISABLED = "authentication is not enabled"
 
 
 class TokenCache:
     """
-    Gets a user's token, and a new one when a server refuses the present one.
+    Caches the user's auth token, and fetches a new one when a server rejects it.
 
-    Servers forget tokens: after five minutes without a request, and at a restart. So they
-    are not renewed by a timer, but when a request was refused; one request gets a new one
-    for all that wait.
+    Servers discard tokens after five idle minutes and on restart, so renewing on a
+    timer would not be enough. Concurrent requests share one authentication call.
 
-    :param authenticate: asks a member for a token.
+    :param authenticate: requests a token from a member.
     """
 
     def __init__(self, authenticate: Callable[[], Awaitable[str]]) -> None:
@@ -63,9 +62,9 @@ class TokenCache:
 
 class Gateway:
     """
-    Calls methods of the v3 API at whichever member answers, with the user's token.
+    Calls v3 methods with endpoint failover and token authentication.
 
-    :param auth: a user's name and password.
+    :param auth: a user name and password.
     """
 
     def __init__(
@@ -97,12 +96,12 @@ class Gateway:
         **options: Any,  # noqa: ANN401 -- of several types
     ) -> T:
         """
-        Call a method; return what ``read`` makes of its response.
+        Call a unary method, and return the response as parsed by ``read``.
 
-        :param method: its path below ``/v3/``.
-        :param options: attributes of :class:`Request`, such as ``idempotent``: the request goes
-            on to the next endpoint when an answer is lost.
-        :raises ClientError:
+        :param method: the method's path relative to ``/v3/``.
+        :param options: attributes of :class:`Request`. For example, ``idempotent``
+            allows a retry on the next endpoint if the response is lost.
+        :raises ClientError: the call failed.
         """
 
         def handle(document: Message) -> T:
@@ -124,15 +123,14 @@ class Gateway:
         confirmed: Callable[[float], None],
     ) -> None:
         """
-        Open a stream at the endpoint that answered last; returns never, but fails when the
-        stream ends.
+        Open a response stream at the preferred endpoint, and raise when it closes.
 
-        :param received: called with each response. A :class:`~kvd.client.ClientError` that
-            it raises ends the stream.
-        :param confirmed: called now and then with a time at which the member knew all that
-            had happened.
-        :raises NoResponse: the connection was lost, or the member is of no use.
-        :raises ClientError:
+        :param received: called with each response. It can close the stream by raising a
+            :class:`~kvd.client.ClientError`.
+        :param confirmed: called periodically with a time at which the member was known
+            to be up to date.
+        :raises NoResponse: the connection was lost, or the member is unhealthy.
+        :raises ClientError: the server rejected the request.
         """
         has_started = False
 
@@ -155,8 +153,8 @@ class Gateway:
             except RequestRejected as problem:
                 if not has_started or not is_token_error(problem):
                     raise
-                # The request is as old as the stream, so it is not sent again: the caller must make
-                # a new one for what follows.
+                # Do not resend the request, because its start revision is outdated. The
+                # caller must build a new one.
                 await self._tokens.get(rejected=request.authorization)
                 raise NoResponse([Attempt(endpoint, str(problem))]) from None
             raise parse_rejection(http_response)
@@ -198,7 +196,7 @@ def _build_request(method: str, message: Message, **options: Any) -> Request:  #
 
 
 def _parse_response(http_response: RawResponse, read: Callable[[Message], T]) -> T:
-    """Read a response; that of a streaming method is within another object."""
+    """Parse a JSON response. Streaming methods wrap it in a ``result`` object."""
     if http_response.status != 200:
         raise parse_rejection(http_response)
     try:

@@ -1,4 +1,4 @@
-"""A lease that keeps itself alive, and with it the keys that were written with it."""
+"""Leases that the client keeps alive automatically."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ from kvd.client.v3.gateway import Gateway
 
 _TTL_TO_TIMEOUT_RATIO: Final = 6
 """
-Divisor of a lease's time to live that gives the time for which one member may be silent: two silent
-members leave time to ask a third.
+The TTL divided by this is the timeout of a lease request to one member.
+
+After two unresponsive members, there is still time to try a third.
 """
 
 
@@ -55,10 +56,10 @@ class Lease(Ownership):
 
 async def grant_lease(gateway: Gateway, retries: Retries, ttl: int) -> Lease:
     """
-    Ask for a lease, and keep it alive from then on.
+    Grant a lease and start keeping it alive.
 
-    Its id is chosen here, so that it can be asked for again when an answer is lost, and be
-    given up when the caller waits no more.
+    The client chooses the ID, so that it can retry after a lost response, and can
+    revoke the lease if the caller cancels.
     """
     lease_id = new_lease_id()
     start_seconds = retries.clock.seconds()
@@ -75,16 +76,16 @@ async def grant_lease(gateway: Gateway, retries: Retries, ttl: int) -> Lease:
 
 
 def new_lease_id() -> int:
-    """Choose an id that no other client chooses."""
+    """Generate a random positive lease ID."""
     return 1 + secrets.randbits(62)
 
 
 async def grant(gateway: Gateway, lease_id: int, ttl: int) -> int:
     """
-    Ask for a lease; return the seconds that it lasts. It may be asked for again.
+    Grant a lease with the given ID, and return its TTL. Safe to retry.
 
-    :raises ClientError:
-    :raises ValueError: a ttl that no lease can have.
+    :raises ClientError: the request failed.
+    :raises ValueError: the TTL is invalid.
     """
     if not isinstance(ttl, int) or ttl < 1:
         raise ValueError(
@@ -101,14 +102,14 @@ async def grant(gateway: Gateway, lease_id: int, ttl: int) -> int:
     except RequestRejected as problem:
         if "lease already exists" not in problem.message:
             raise
-        return ttl  # or more: the answer to an earlier try was lost
+        return ttl  # an earlier attempt succeeded, with at least this TTL
 
 
 async def keep_alive(gateway: Gateway, lease_id: int, ttl: int) -> bool:
     """
-    Renew a lease for another ``ttl`` seconds; False: it has ended.
+    Renew a lease once. Return False if it has expired or was revoked.
 
-    :raises ClientError:
+    :raises ClientError: the request failed.
     """
     return await gateway.call(
         "lease/keepalive",
@@ -121,9 +122,9 @@ async def keep_alive(gateway: Gateway, lease_id: int, ttl: int) -> bool:
 
 async def revoke(gateway: Gateway, lease_id: int) -> None:
     """
-    End a lease, and with it its keys.
+    Revoke a lease, which deletes its keys.
 
-    :raises LeaseNotFound: it has ended.
+    :raises LeaseNotFound: the lease has already expired or was revoked.
     """
     message = {"ID": lease_id}
     await gateway.call("lease/revoke", message, lambda _: None, idempotent=True)

@@ -1,4 +1,4 @@
-"""The values of the v3 API: keys, conditions, operations, and their forms in messages."""
+"""The v3 client's keys, conditions and operations, and their message encoding."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ Keys: TypeAlias = Text | Interval
 
 
 def require_single_key(key: Text) -> bytes:
-    """A key for a request that reads one; an interval is refused."""
+    """Convert a single key to bytes, and raise TypeError for an interval."""
     if isinstance(key, Interval):
         raise TypeError(
             "expected a single key; use range() to read an interval or a prefix"
@@ -277,7 +277,7 @@ class TxnResult:
     """
 
     succeeded: bool
-    # Of four types, by their operations: a union would have to be narrowed at each use.
+    # Any, because the type depends on the operation and a union would need narrowing.
     results: tuple[Any, ...]
     revision: int
 
@@ -285,17 +285,19 @@ class TxnResult:
 @attrs.frozen
 class Keyspace:
     """
-    The keys below a namespace: it is put before each key in a request, and taken from
-    those in a response.
+    Encodes requests and parses responses for the keys in one namespace.
+
+    The namespace prefix is added to keys in requests and stripped from keys in
+    responses.
     """
 
     _namespace: bytes = attrs.field(converter=_to_bytes)
 
     def encode_range(self, keys: Keys) -> Message:
         """
-        Make the fields that name keys.
+        Build the ``key`` and ``range_end`` fields for a key or interval.
 
-        :raises ValueError: an empty key.
+        :raises ValueError: the key is empty.
         """
         first = first_key(keys)
         if not first:
@@ -310,7 +312,7 @@ class Keyspace:
         return message
 
     def encode_get(self, get: Get) -> Message:
-        """Make the message of a read."""
+        """Build a ``RangeRequest`` message."""
         return {
             **self.encode_range(get.keys),
             "limit": get.limit,
@@ -320,7 +322,7 @@ class Keyspace:
         }
 
     def encode_txn(self, txn: Txn) -> Message:
-        """Make the message of a transaction."""
+        """Build a ``TxnRequest`` message."""
         return {
             "compare": [self._encode_compare(each) for each in txn.when],
             "success": [self._encode_operation(each) for each in txn.then],
@@ -328,7 +330,9 @@ class Keyspace:
         }
 
     def parse_listing(self, message: Message, revision: int = 0) -> Listing:
-        """Parse the response to a read, of this revision; 0: that of the response."""
+        """
+        Parse a ``RangeResponse``. If ``revision`` is 0, use the header's revision.
+        """
         return Listing(
             tuple(self.parse_key_value(each) for each in message.get("kvs", ())),
             revision or int(message["header"]["revision"]),
@@ -339,7 +343,7 @@ class Keyspace:
     def parse_txn_result(
         self, txn: Txn, message: Message, revision: int = 0
     ) -> TxnResult:
-        """Parse the response to a transaction; within another, it has that revision."""
+        """Parse a ``TxnResponse``. A nested one is given its parent's ``revision``."""
         revision = revision or int(message["header"]["revision"])
         succeeded = bool(message.get("succeeded"))
         operations = txn.then if succeeded else txn.otherwise
@@ -352,7 +356,7 @@ class Keyspace:
         return TxnResult(succeeded, results, revision)
 
     def parse_key_value(self, message: Message) -> KeyValue:
-        """Parse a key with its value; of a removed one there is only the revision."""
+        """Parse a ``KeyValue``. A deleted key has only ``key`` and ``mod_revision``."""
         return KeyValue(
             b64decode(message["key"])[len(self._namespace) :],
             b64decode(message.get("value", "")),

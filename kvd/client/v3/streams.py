@@ -1,4 +1,4 @@
-"""Streams of responses, and the members that they come from."""
+"""Reads the JSON gateway's response streams, and monitors their members' health."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -30,8 +30,9 @@ from kvd.net.http_client import ResponseLostError
 
 _IDLE_PROBES_MAX: Final = 25
 """
-Probes in a row after which a silent stream is begun anew, on another connection: by default
-that is later than a healthy member tells how far it is.
+The number of consecutive probes after which an idle stream is reconnected.
+
+With the default settings, a healthy member sends a progress notification before then.
 """
 
 
@@ -74,17 +75,17 @@ class ResponseStream(Protocol):
             self.finished.errback(reason)
 
     def pause(self) -> None:
-        """Take no more for now: the member keeps the position."""
+        """Stop reading, which applies backpressure to the member."""
         if self.transport is not None and not self.finished.called:
             cast(IPushProducer, self.transport).pauseProducing()
 
     def resume(self) -> None:
-        """Go on after a pause."""
+        """Resume reading after :meth:`pause`."""
         if self.transport is not None:
             cast(IPushProducer, self.transport).resumeProducing()
 
     def end(self, problem: KvdError) -> None:
-        """End the stream, unless it has ended."""
+        """Close the stream with an error, unless it is already closed."""
         if not self.finished.called:
             self.finished.errback(problem)
             self._disconnect()
@@ -110,18 +111,18 @@ class ResponseStream(Protocol):
 
     def _disconnect(self) -> None:
         if self.transport is not None:
-            self.resume()  # over TLS the other side has to say that it closes, too
+            self.resume()  # a TLS shutdown has to read the peer's close_notify
             self.transport.loseConnection()
 
 
 @attrs.define(eq=False)
 class Streams:
     """
-    The open streams of a client; ends those whose member is gone.
+    Tracks a client's open streams, and closes those whose member is unhealthy.
 
-    A connection whose other end vanished is as silent as one on which nothing happens, and
-    so is a member that hears nothing of the others. So each member that streams come from is
-    asked now and then whether it could serve a write, once for all of them.
+    A dead connection and a partitioned member both look like an idle stream. Each
+    member with open streams is therefore probed periodically for a quorum, with one
+    probe for all of its streams.
     """
 
     _failover: Failover
@@ -140,11 +141,11 @@ class Streams:
         confirmed: Callable[[float], None],
     ) -> Deferred[bytes]:
         """
-        Read the responses of a stream; fails when it ends.
+        Read a response stream. The Deferred fails when the stream closes.
 
-        :param received: called with each.
-        :param confirmed: called with the time of each successful probe: what had happened
-            until then, the member knew.
+        :param received: called with each response.
+        :param confirmed: called with the start time of each successful probe. The
+            member was up to date at that time.
         """
         responses = ResponseStream(endpoint, received, self._limits.body_bytes_max)
         self._open[responses] = confirmed

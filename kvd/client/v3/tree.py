@@ -1,4 +1,4 @@
-"""The keys of the v3 API as recipes see them: as a tree, in the values of the v2 API."""
+"""Adapts the v3 client to the v2-style key interface that the recipes use."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ from kvd.client.watch import Relisted as TreeRelisted
 
 
 class _Client(Protocol):
-    """The part of the v3 client that a tree uses; the client creates its trees."""
+    """The part of the v3 client that a tree uses. Avoids an import cycle."""
 
     @property
     def clock(self) -> IReactorTime: ...
@@ -72,11 +72,11 @@ class _Client(Protocol):
 @attrs.define(eq=False, repr=False)
 class Tree:
     """
-    The keys of a client, and a lease for those that are written with a time to live.
+    A v2-style view of v3 keys, with one lease for the keys that have a TTL.
 
-    Its operations have the names, the results and the errors of the v2 API; the
-    client of that API explains them. A write with a lease may be sent again: the key
-    shows whose it is.
+    The methods have the same names, results and errors as those of the v2 client, which
+    documents them. A write with a lease is safe to retry, because the key's lease
+    identifies the writer.
     """
 
     _client: _Client
@@ -86,12 +86,12 @@ class Tree:
 
     @property
     def tree(self) -> Tree:
-        """Another one, with a lease of its own."""
+        """A new tree on the same client, with its own lease."""
         return Tree(self._client, self._gateway)
 
     @property
     def lease_name(self) -> str:
-        """The name of a key that has this lease, as clients in Go write it."""
+        """The lease ID in hexadecimal, which the Go client also uses as a key name."""
         return f"{self._lease_id:x}"
 
     @property
@@ -119,7 +119,9 @@ class Tree:
     async def create_in_order(
         self, directory: str, value: str, *, ttl: int | None = None
     ) -> Response:
-        """Create a key; the order is that of the indexes, not of the names."""
+        """
+        Create a key with a unique name. Keys are ordered by revision, not by name.
+        """
         name = self.lease_name if ttl else f"{new_lease_id():x}"
         return await self.create(f"{directory}/{name}", value, ttl=ttl)
 
@@ -133,10 +135,11 @@ class Tree:
         self, key: str, ttl: int, *, prev_value: str, prev_index: int
     ) -> Response:
         """
-        Keep the lease alive; then look for the key: the lease lives on when that was removed,
-        or written by another client.
+        Renew the lease, and then check that the key is still attached to it.
+
+        The lease stays alive even if another client deletes or overwrites the key.
         """
-        del prev_value, prev_index  # the lease says whose it is
+        del prev_value, prev_index  # the lease identifies the owner
         is_alive = await keep_alive(self._gateway, self._lease_id, ttl)
         listing = await self._client.range(key)
         if not is_alive or [each.lease for each in listing.kvs] != [self._lease_id]:
@@ -151,8 +154,10 @@ class Tree:
         prev_index: int | None = None,
     ) -> Response:
         """
-        Remove a key; one with a lease by ending that, so that a creation which arrives later
-        cannot bring it back.
+        Delete a key if it matches the condition.
+
+        A key with a lease is deleted by revoking the lease, so that a delayed write
+        cannot recreate it.
         """
         if self._has_lease:
             await self._revoke_lease()
@@ -198,7 +203,7 @@ class Tree:
             )
             raise NoResponse([late]) from None
         except KeysError:
-            await self._revoke_lease()  # it has no key
+            await self._revoke_lease()  # no key is attached to the lease
             raise
 
     async def _revoke_lease(self) -> None:
@@ -209,7 +214,7 @@ class Tree:
     async def _change(
         self, condition: Compare, operation: Put | Delete, error_class: type[KeysError]
     ) -> Response:
-        """Change a key if the condition holds, or an earlier try has done it."""
+        """Apply a conditional write. Also succeed if an earlier attempt applied it."""
         key = str(condition.keys)
         lease_id = operation.lease if isinstance(operation, Put) else None
         done = await self._client.txn(
@@ -226,7 +231,7 @@ class Tree:
 
 @attrs.define(eq=False, repr=False)
 class TreeWatch:
-    """A watch in the values of the v2 API: one event for each revision."""
+    """Presents a v3 watch as v2 events, with one event for each revision."""
 
     _watch: Watch
     _key: str
@@ -260,7 +265,7 @@ class TreeWatch:
 
 def _to_node(kv: KeyValue) -> Node:
     return Node(
-        # Another client's key may be no UTF-8, and a lock waits for just that one to go.
+        # Preserve non-UTF-8 bytes, because a lock may have to watch this exact key.
         kv.key.decode(errors="surrogateescape"),
         kv.text,
         modified_index=kv.mod_revision,
@@ -273,7 +278,7 @@ def _key_range(key: str) -> Keys:
 
 
 def _to_node_or_directory(key: str, kvs: Sequence[KeyValue]) -> Node | None:
-    """Make a node of a key, or a directory of those below it; None: there are none."""
+    """Convert v3 keys to a v2 key or directory node. Return None if there are none."""
     nodes = tuple(map(_to_node, kvs))
     if nodes and key.endswith("/"):
         return Node(key, dir=True, nodes=nodes)

@@ -1,7 +1,4 @@
-"""
-Watches keys: every revision that changes them, once, whole and in order, across failures of
-members.
-"""
+"""A v3 watch that delivers each revision once and in order, across member failures."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -122,27 +119,28 @@ class Watch(Stream[Change]):
     _clock: IReactorTime
     _backoff: Backoff
     _keyspace: Keyspace
-    # Reads all of some keys, so many at a time and at one revision.
+    # Reads a key range in pages of the given size, all at one revision.
     _pages: Callable[[Keys, int], AsyncIterator[Listing]]
     _keys: Keys
     _options: Message
     _changes_max: int
-    # True: keys are read anew when history was lost; False: that is an error.
+    # After a compaction, True reads the keys again and False raises an error.
     _relists: bool
-    # Revision up to which changes were received; those up to an older one are delivered.
+    # The latest revision received from the server. Delivery may lag behind it.
     _received: int | None
     _delivered: int | None = attrs.field(init=False)
     _changes: DeferredQueue[Change | BaseException] = attrs.field(
         factory=DeferredQueue, init=False
     )
-    # Events of a revision whose rest is to come.
+    # The events of a fragmented revision whose remaining fragments are pending.
     _partial_events: list[Event] = attrs.field(factory=list, init=False)
     _cluster_id: str | None = attrs.field(default=None, init=False)
     _is_caught_up: bool = attrs.field(default=False, init=False)
     current_seconds: float | None = attrs.field(default=None, init=False)
     """
-    The time at which nothing newer than ``revision`` was last known to have happened, by
-    the client's clock; None: never yet. While all is well that is at most twice
+    The client's clock time at which the watch was last known to be up to date.
+
+    None if it never was. In normal operation, this is at most twice
     ``watch_idle_seconds`` ago.
     """
     _following: Deferred[None] | None = attrs.field(default=None, init=False)
@@ -212,12 +210,16 @@ class Watch(Stream[Change]):
         return change
 
     def _on_failure(self, failure: Failure) -> None:
-        """Let the next call fail, with what the watch cannot go on after."""
+        """
+        Queue a fatal stream error, so that the next call to :meth:`next` raises it.
+        """
         self._following = None
         self._changes.put(cast(BaseException, failure.value))
 
     async def _follow(self) -> Never:
-        """Open one stream after the other, each where the one before it has ended."""
+        """
+        Keep reopening the watch stream, resuming after the last received revision.
+        """
         await self._start()
         while True:
             self._check_open()
@@ -231,7 +233,7 @@ class Watch(Stream[Change]):
                 await self._backoff.wait()
 
     async def _watch_or_relist(self) -> None:
-        """Take changes from one stream; if they are gone, read the present keys."""
+        """Run one watch stream, and relist the keys if its history was compacted."""
         self._partial_events = []
         request = {
             **self._keyspace.encode_range(self._keys),
@@ -248,7 +250,11 @@ class Watch(Stream[Change]):
             await self._relist()
 
     async def _stream(self, request: Message) -> None:
-        """:raises Compacted: the cluster lacks the history that the watch needs."""
+        """
+        Run one watch stream until it closes.
+
+        :raises Compacted: the cluster lacks the history that the watch needs.
+        """
         try:
             await self._gateway.open(
                 "watch",
@@ -257,7 +263,8 @@ class Watch(Stream[Change]):
                 self._on_probe_succeeded,
             )
         except _MemberBehind:
-            # A linearizable read tells a lagging member from a restored cluster.
+            # A linearizable read distinguishes a lagging member from a restored
+            # cluster.
             listing = await anext(self._pages(self._keys, 1))
             if listing.revision < self._confirmed_revision:
                 raise Compacted(200, "the cluster is behind the watch") from None
@@ -265,7 +272,7 @@ class Watch(Stream[Change]):
 
     @property
     def _confirmed_revision(self) -> int:
-        """The watch's revision, as far as the cluster is known to have reached it."""
+        """The watch's revision, capped at the highest one known to have existed."""
         return min(self._received or 0, self._gateway.highest_revision)
 
     def _check_member(self, header: Message) -> None:
@@ -278,7 +285,7 @@ class Watch(Stream[Change]):
             raise _MemberBehind
 
     def _on_response(self, message: Message, responses: ResponseStream) -> None:
-        """Take a response; the last revision in a piece of one waits for the next piece."""
+        """Handle a watch response, holding back the last revision of a fragment."""
         self._responses = responses
         if message.get("canceled"):
             if message.get("compact_revision"):
@@ -307,7 +314,7 @@ class Watch(Stream[Change]):
             responses.pause()
         known = int(message["header"]["revision"])
         if not events and not message.get("created"):
-            # A response without events says that all changes up to its revision were sent.
+            # A progress notification: all changes up to its revision have been sent.
             self._backoff.reset()
             self._received = max(self._received or 0, known)
         self._is_caught_up = known <= (self._received or 0)
@@ -328,8 +335,10 @@ class Watch(Stream[Change]):
 
     def _on_probe_succeeded(self, seconds: float) -> None:
         """
-        Note that the member knew all that had happened until then. It has also told it, if
-        its last response was level with its store, or was long ago.
+        Record that the member was up to date at the given time.
+
+        The watch was then up to date too, if the last response had reached the member's
+        revision or arrived before the previous probe.
         """
         self._backoff.reset()
         if not self._changes.pending:

@@ -1,4 +1,4 @@
-"""A cluster or a single member in memory, for users' own tests."""
+"""In-memory clusters and single members for application tests."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -68,7 +68,7 @@ class InMemory:
         )
         world.run_while(world.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
 
-    # -- its users ------------------------------------------------------------------
+    # -- Reactor and clients -----------------------------------------------------------
 
     @property
     def reactor(self) -> MemoryReactor:
@@ -180,7 +180,7 @@ class InMemory:
             outcome.raiseException()
         return outcome
 
-    # -- the end --------------------------------------------------------------------
+    # -- Closing -----------------------------------------------------------------------
 
     def close(self) -> None:
         """
@@ -195,7 +195,8 @@ class InMemory:
         try:
             world.run_while(world.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
             watches = [str(each) for each in world.pending_requests() if each.is_watch]
-            # Twice, since a request that ends meanwhile leaves a connection behind.
+            # Close twice, because a request that completes meanwhile leaves an idle
+            # connection.
             for _ in range(2):
                 for client in self._clients:
                     client.close()

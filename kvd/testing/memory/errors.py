@@ -1,4 +1,4 @@
-"""The errors and warnings of a test whose virtual time leads nowhere."""
+"""Errors and warnings for in-memory tests that hang, loop or leak resources."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Planned faults of a member's next requests."""
+"""Faults that a test injects into the next requests to a member."""
 
 from __future__ import annotations
 
@@ -60,7 +60,12 @@ class FaultPlan:
         self.planned: list[PlannedFault] = []
 
     def add(self, planned: PlannedFault) -> None:
-        """:raises ValueError: there is no such count, or there are too many already."""
+        """
+        Add a fault to the plan.
+
+        :raises ValueError: the count or delay is invalid, or too many faults are
+            pending.
+        """
         if planned.count < 1:
             raise ValueError(f"count must be at least 1, got {planned.count}")
         if planned.seconds < 0:
@@ -70,7 +75,7 @@ class FaultPlan:
         self.planned.append(planned)
 
     def take(self, member: str, method: str, path: str) -> PlannedFault | None:
-        """The fault for this request; None: there is none."""
+        """Consume and return the first fault that matches a request, or return None."""
         for position, planned in enumerate(self.planned):
             if planned.matches(member, method, path):
                 planned.triggered = True
@@ -91,7 +96,7 @@ class Faults:
     """
 
     _plan: FaultPlan
-    _target_member = ""  # the member's name; empty: any one's
+    _target_member = ""  # the member's name, or empty for any member
 
     def fail_next(
         self,

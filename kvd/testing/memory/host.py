@@ -1,4 +1,4 @@
-"""Hosts in memory, and the members that run on them: the real service on simulated ground."""
+"""Simulated hosts that run the real kvd service on an in-memory disk and network."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ EPOCH_NS = 1_700_000_000 * 1_000_000_000
 _CLIENT_PORT = 2379
 _PEER_PORT = 2380
 _HOUR = 3600.0
-_BCRYPT_COST = 4  # the least there is
-_HEARTBEAT_MS = 200  # the longest that fits into the usual election timeout
+_BCRYPT_COST = 4  # the minimum cost
+_HEARTBEAT_MS = 200  # the maximum for the default election timeout
 
 
 class _InlineThreads(LowPriorityThreads):
-    """Runs calls in a later turn of the member, in the place of threads."""
+    """A thread pool replacement that runs each call in a later reactor iteration."""
 
     def run(self, call: Callable[[], T]) -> Deferred[T]:
         done: Deferred[T] = Deferred()
@@ -45,7 +45,7 @@ class _InlineThreads(LowPriorityThreads):
 
 
 class MemoryService(KvdService):
-    """One life of a member, from the start of its process to its end."""
+    """The kvd service of one in-memory process, from its start to its exit."""
 
     def __init__(self, host: Host, reactor: MemoryReactor, config: Config) -> None:
         super().__init__(
@@ -56,7 +56,7 @@ class MemoryService(KvdService):
             worker=SimulatedWorker(reactor, host.disk, host.random),
         )
         self._late_imports = LateImports(reactor.callFromThread, ())
-        # Nothing computes in virtual time, so that there are no stalls to look for.
+        # Computation takes no virtual time, so the watchdog has no stalls to detect.
         self._watchdog = StallWatchdog(
             clock=reactor, interval_seconds=_HOUR, limit_seconds=_HOUR
         )
@@ -64,7 +64,7 @@ class MemoryService(KvdService):
 
     @property
     def parts(self) -> Components | None:
-        """The parts of the member; None: it has not read its data yet."""
+        """The member's components, or None until it has loaded its data."""
         return self._components
 
     def _environment(self) -> Environment:
@@ -91,10 +91,10 @@ class MemoryService(KvdService):
 
 class Host:
     """
-    The host of a member: its disk, its clock and its address stay when the member's process ends.
+    A member's simulated host, whose disk, clock and address survive restarts.
 
-    :ivar service: the member that runs; None: none does.
-    :ivar is_isolated: true if a test has cut it off from the other members.
+    :ivar service: the running member, or None if it is down.
+    :ivar is_isolated: True if a test has partitioned the host from the other members.
     """
 
     def __init__(self, world: World, number: int, *, seed: int) -> None:
@@ -110,7 +110,7 @@ class Host:
 
     @property
     def url(self) -> str:
-        """The client URL of the member, as it advertises it."""
+        """The member's advertised client URL."""
         return f"http://{self.name}:{_CLIENT_PORT}"
 
     @property
@@ -120,26 +120,30 @@ class Host:
 
     @property
     def process(self) -> MemoryReactor | None:
-        """The process of the member, if it runs."""
+        """The member's simulated process, or None if it is down."""
         return None if self.service is None else self.service.reactor
 
     @property
     def parts(self) -> Components | None:
-        """The parts of the member, if it runs and has read its data."""
+        """
+        The member's components, or None unless it is running and has loaded its data.
+        """
         return None if self.service is None else self.service.parts
 
     @property
     def is_awake(self) -> bool:
-        """True if the process of the member runs, and is not paused."""
+        """True if the member's process is running and not paused."""
         return self.process is not None and self.process.runs
 
     @property
     def is_serving(self) -> bool:
-        """True if the member answers clients: it has had a leader since it began."""
+        """
+        True if the member serves clients, which requires that it has seen a leader.
+        """
         return self.parts is not None and self.parts.site.is_open
 
     def start(self) -> None:
-        """Start the member, unless it runs."""
+        """Start the member, unless it is already running."""
         if self.service is not None:
             return
         world = self.world
@@ -164,7 +168,7 @@ class Host:
         process.after(0, self.service.startService)
 
     def kill(self, *, loses_power: bool = False) -> None:
-        """End the process at once; with the power some of what was not synced is lost."""
+        """Kill the process. With ``loses_power``, unsynced data may be lost too."""
         if self.process is not None:
             self.process.kill()
             self.service = None

@@ -36,7 +36,7 @@ class Member(Faults):
     def __repr__(self) -> str:
         return f"<member {self.name}>"
 
-    # -- what it is -----------------------------------------------------------------
+    # -- State -------------------------------------------------------------------------
 
     @property
     def member_id(self) -> int:
@@ -77,12 +77,12 @@ class Member(Faults):
         return self._require_running(self._host.parts).v2.index
 
     def _require_running(self, part: T | None) -> T:
-        """:raises RuntimeError: it is down, and has no such part."""
+        """Return a component of the member, or raise RuntimeError if it is down."""
         if part is None:
             raise RuntimeError(f"member {self.name} is not running")
         return part
 
-    # -- its process ----------------------------------------------------------------
+    # -- Process faults ----------------------------------------------------------------
 
     def kill(self) -> None:
         """
@@ -145,7 +145,7 @@ class Member(Faults):
         """Resume the member, like SIGCONT. Overdue timers fire immediately."""
         self._require_running(self._host.process).resume()
 
-    # -- its network, disk and history --------------------------------------------------
+    # -- Network, disk and history faults ----------------------------------------------
 
     def isolate(self, *, members: bool = True, clients: bool = False) -> None:
         """

@@ -35,17 +35,18 @@ from kvd.testing.clock import MachineClock, SimulatedProcess, Timeline
 from kvd.testing.pipes import Line, Pipe
 
 LOCALHOST = "127.0.0.1"
-_EPHEMERAL_PORTS = range(49_152, 65_536)  # those that a system gives by itself
+_EPHEMERAL_PORTS = range(49_152, 65_536)  # the IANA ephemeral range
 
 
 class MemoryNetwork:
     """
-    The network: its hosts, their ports, and the lines between them.
+    An in-memory network of hosts, listening ports and links.
 
-    :ivar kernel: accepts connections, whatever the processes do.
-    :ivar hosts: addresses by name.
-    :ivar ports: the listening ports, by address and number.
-    :ivar unused_ports: numbers of ports that were not used lately.
+    :ivar kernel: a process that completes TCP handshakes even while the listening
+        process is paused.
+    :ivar hosts: the IP address of each host name.
+    :ivar ports: the listening ports, by address and port number.
+    :ivar unused_ports: an iterator over ephemeral port numbers.
     """
 
     def __init__(self, timeline: Timeline) -> None:
@@ -62,11 +63,11 @@ class MemoryNetwork:
         self.hosts[name] = self.hosts[address] = address
 
     def line(self, one: str, other: str) -> Line:
-        """The line between two addresses, for both directions."""
+        """Return the bidirectional link between two addresses."""
         return self._lines.setdefault(frozenset((one, other)), Line())
 
     def start_connection(self, connector: Connector) -> None:
-        """Connect to a port, in a turn of the caller."""
+        """Send a connection request to the connector's destination."""
         line = self.line(connector.process.address, connector.host)
         if connector.host in self.hosts:
             line.carry(self.kernel, self._on_connection_request, connector, line)
@@ -162,7 +163,7 @@ class Connector:
             self._on_disconnected(self.factory.clientConnectionFailed, Failure(reason))
 
     def succeeded(self, pipe: Pipe) -> None:
-        """The connection is there; close it if the caller has given up meanwhile."""
+        """Handle an established connection, or drop it if the attempt was canceled."""
         protocol = None
         if self.state == "connecting":
             self._set_state("connected", pipe)
@@ -174,7 +175,7 @@ class Connector:
         pipe.open(protocol)
 
     def lost(self, pipe: Pipe, reason: Failure) -> None:
-        """The connection is over."""
+        """Notify the factory that the connection has closed."""
         self.process.pipes.discard(pipe)
         self._on_disconnected(self.factory.clientConnectionLost, reason)
 
@@ -211,10 +212,10 @@ class ListeningPort:
         self.pipes: set[Pipe] = set()
         self._net = net
         self._address = reactor.address, port or next(net.unused_ports)
-        self._waiting: list[Pipe] | None = None  # None: connections are accepted
+        self._waiting: list[Pipe] | None = None  # None unless paused
 
     def startListening(self) -> None:
-        """:raises CannotListenError: the port is taken."""
+        """Start listening, or raise CannotListenError if the port is in use."""
         if self._address in self._net.ports:
             raise error.CannotListenError(
                 *self._address, OSError("address already in use")
@@ -224,29 +225,29 @@ class ListeningPort:
         self.factory.doStart()
 
     def stopListening(self) -> Deferred[None]:
-        """Accept no more connections; accepted ones go on."""
+        """Stop accepting connections. Established connections stay open."""
         if self in self.process.ports:
             self.close()
             self.factory.doStop()
         return succeed(None)
 
     def close(self) -> None:
-        """Close the port; its factory is not told."""
+        """Close the port without notifying its factory."""
         self.process.ports.remove(self)
         del self._net.ports[self._address]
 
     def stopReading(self) -> None:
-        """Let new connections wait."""
+        """Pause accepting, so that new connections wait in the backlog."""
         self._waiting = self._waiting or []
 
     def startReading(self) -> None:
-        """Accept the connections that wait, and new ones."""
+        """Resume accepting connections, starting with the backlog."""
         waiting, self._waiting = self._waiting, None
         for pipe in waiting or ():
             self.process.after(0, self.accept, pipe)
 
     def accept(self, pipe: Pipe) -> None:
-        """Accept a connection, in a turn of the process."""
+        """Accept a connection, or add it to the backlog if accepting is paused."""
         if self._waiting is not None:
             self._waiting.append(pipe)
             return
@@ -275,7 +276,7 @@ class _Resolution:
 @implementer(IHostnameResolver)
 @attrs.frozen
 class _NameResolver:
-    """The addresses of the hosts, by name."""
+    """Resolves the host names of the in-memory network."""
 
     _net: MemoryNetwork
 
@@ -312,8 +313,8 @@ class MemoryReactor(SimulatedProcess):
     .. versionadded:: 1.0
     """
 
-    # Lateness of each timed call: so little that a chain of a thousand calls fits into the time
-    # that was asked for.
+    # The extra delay of each timer. It is small enough that a chain of a thousand
+    # timers still completes within the time that a test advances.
     late_seconds = 1e-9
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The client port of a member in memory: the real one, with planned faults."""
+"""The real client port, extended to inject a test's faults into requests."""
 
 from __future__ import annotations
 
@@ -65,10 +65,10 @@ class PendingRequest:
 
 class MemorySite(ClientPort):
     """
-    The client port of one run of a member.
+    The client port of an in-memory member, with fault injection.
 
-    :param plan: planned faults of its requests.
-    :param options: arguments of :class:`ClientPort`.
+    :param plan: the faults to inject into requests.
+    :param options: the arguments of :class:`ClientPort`.
     """
 
     def __init__(self, plan: FaultPlan, **options: Any) -> None:  # noqa: ANN401 -- of many types
@@ -117,7 +117,7 @@ class MemorySite(ClientPort):
         return await result if isinstance(result, Deferred) else result
 
     def pending(self) -> Iterator[PendingRequest]:
-        """The requests that are not answered yet."""
+        """Yield the requests that are still waiting for a response."""
         for connection in self.connections:
             request: Request | None = getattr(connection, "_request", None)
             if request is not None:

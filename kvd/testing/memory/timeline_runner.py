@@ -1,4 +1,4 @@
-"""Runs virtual time call by call, and stops where it would never end."""
+"""Advances virtual time one call at a time, and detects infinite loops."""
 
 from __future__ import annotations
 
@@ -15,14 +15,11 @@ from kvd.testing.clock import SimulatedProcess, Timeline, Timer
 from kvd.testing.memory.errors import TooManyIterations
 
 _SHOWN_MAX = 5
-_SAMPLED_CALLS = 200  # of the last turns, when there are too many
+_SAMPLED_CALLS = 200  # calls sampled to describe an infinite loop
 
 
 def describe_timer(timer: Timer) -> str:
-    """
-    The name of the function that a timer will call, as a program's author would know
-    it.
-    """
+    """Name the function or coroutine that a timer will run, for error messages."""
     function: object = timer.function
     process = timer.process
     if process is not None and function == process.run:
@@ -39,7 +36,7 @@ def describe_timer(timer: Timer) -> str:
 
 
 def describe_await_location(coroutine: object) -> str:
-    """The place where a coroutine waits, from the outside to the inside."""
+    """Describe where a coroutine is suspended, outermost frame first."""
     locations: list[str] = []
     while iscoroutine(coroutine) and coroutine.cr_frame is not None:
         frame = coroutine.cr_frame
@@ -51,10 +48,11 @@ def describe_await_location(coroutine: object) -> str:
 @attrs.define(eq=False, repr=False)
 class TimelineRunner:
     """
-    Runs a timeline, never within itself.
+    Runs a timeline, rejecting reentrant calls and infinite loops.
 
-    :param iterations_max: calls in one second of virtual time.
-    :param after_each: called after every call; may raise.
+    :param iterations_max: the maximum number of calls per second of virtual time.
+    :param after_each: called after every call. It may raise an exception to stop the
+        run.
     """
 
     _timeline: Timeline
@@ -63,14 +61,14 @@ class TimelineRunner:
     _second: float = attrs.field(default=0.0, init=False)
     _iterations: int = attrs.field(default=0, init=False)
     is_running: bool = attrs.field(default=False, init=False)
-    """True if the caller was itself called by this runner."""
+    """True while the runner is executing calls on the timeline."""
 
     def run_while(self, condition: Callable[[], bool], until: float) -> bool:
         """
-        Run as long as a condition holds, at most until a time; true if it ended before.
+        Run the timeline while a condition holds. Return False if ``until`` is reached.
 
-        :raises TooManyIterations:
-        :raises RuntimeError: called by something that it has called.
+        :raises TooManyIterations: the reactor is in an infinite loop.
+        :raises RuntimeError: the method was called reentrantly.
         """
         timeline = self._timeline
         if self.is_running:
@@ -104,7 +102,7 @@ class TimelineRunner:
             )
 
     def _sample_repeated_calls(self) -> str:
-        """Find the calls that come again and again."""
+        """Run a few more calls, and describe the most frequent ones."""
         calls: Counter[str] = Counter()
         for _ in range(_SAMPLED_CALLS):
             pending = self._timeline.pending()
@@ -118,7 +116,7 @@ class TimelineRunner:
 
 
 def describe_delayed_calls(process: SimulatedProcess) -> list[str]:
-    """The delayed calls of the program under test, soonest first."""
+    """Describe a process's pending ``callLater`` timers, soonest first."""
     return [
         f"{describe_timer(timer)} in {timer.time - process.timeline.now:.3g} s"
         for timer in process.getDelayedCalls()

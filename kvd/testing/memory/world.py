@@ -1,4 +1,4 @@
-"""The world of a test in memory: members, their network, clients, and time."""
+"""The shared state of an in-memory test: members, network and virtual time."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from kvd.testing.pipes import HOP_SECONDS, Line
 
 MEMBERS_MAX = 9
 _SHOWN_MAX = 8
-_EXPIRY_SECONDS_MAX = 1.0  # a leader looks for what is over twice a second
+_EXPIRY_SECONDS_MAX = 1.0  # the leader checks for expired keys twice a second
 _SETTLE_SECONDS_MAX = 1.0
 
 
 class World:
     """
-    The members of a cluster in memory, and the program under test.
+    The hosts, network and timeline of an in-memory cluster.
 
-    :ivar reactor: reactor of the program under test.
-    :ivar problems: errors that have ended a member, oldest first.
+    :ivar reactor: the reactor of the application under test.
+    :ivar problems: the fatal errors that have stopped members, oldest first.
     """
 
     def __init__(self, members: int, *, seed: int, iterations_max: int) -> None:
@@ -49,7 +49,7 @@ class World:
         )
 
     def leader(self) -> Host | None:
-        """The host of the leader; of several, the one with the highest term."""
+        """Return the host of the leader with the highest term, or None."""
         leading = [
             (parts.raft.term, host)
             for host in self.hosts
@@ -58,11 +58,11 @@ class World:
         return max(leading, key=lambda each: each[0], default=(0, None))[1]
 
     def clients_line(self, host: Host) -> Line:
-        """The line between a member and its clients."""
+        """Return the link between a member and its clients."""
         return self.net.line(LOCALHOST, host.address)
 
     def peer_lines(self, host: Host) -> dict[Host, Line]:
-        """The lines between a member and the others."""
+        """Return the links from a member to each of its peers."""
         return {
             other: self.net.line(host.address, other.address)
             for other in self.hosts
@@ -76,11 +76,13 @@ class World:
             raise self.problems[0]
 
     def run_while(self, condition: Callable[[], bool], seconds: float) -> bool:
-        """See :meth:`TimelineRunner.run_while`; seconds from now."""
+        """Run the timeline while a condition holds, for at most ``seconds``."""
         return self._runner.run_while(condition, self.timeline.now + seconds)
 
     def pass_time(self, seconds: float) -> None:
-        """Let so many seconds pass, and then finish what came due by their end."""
+        """
+        Advance virtual time, then finish the key expiry and other work that is due.
+        """
         due = self._has_expired_keys_after(seconds)
         self.run_while(lambda: True, seconds + 1e-6)
         self.run_while(due, _EXPIRY_SECONDS_MAX)
@@ -100,7 +102,7 @@ class World:
         return due
 
     def deliver_disconnects(self) -> None:
-        """Tell clients that a process has gone, unless one of them has asked for it."""
+        """Run briefly so that clients notice a process exit, unless already running."""
         if not self._runner.is_running:
             self.run_while(lambda: True, 2 * HOP_SECONDS)
 
@@ -108,9 +110,9 @@ class World:
         self, for_what: str, condition: Callable[[], bool], seconds: float
     ) -> None:
         """
-        Let time pass until a condition holds.
+        Advance virtual time until a condition holds.
 
-        :raises WaitTimeout: it is not, after so many seconds.
+        :raises WaitTimeout: the condition is still false after ``seconds``.
         """
         if not self.run_while(lambda: not condition(), seconds):
             raise WaitTimeout(
@@ -118,7 +120,7 @@ class World:
             )
 
     def pending_requests(self) -> list[PendingRequest]:
-        """The requests that members have not answered, oldest first."""
+        """Return the requests that are waiting for a response, oldest first."""
         parts = [host.parts for host in self.hosts if host.parts is not None]
         return sorted(
             request
@@ -127,10 +129,12 @@ class World:
             for request in each.site.pending()
         )
 
-    # -- what there is to tell ----------------------------------------------------------
+    # -- Diagnostics -------------------------------------------------------------------
 
     def describe_state(self) -> str:
-        """Describe the state of everything, for a test in which nothing happens."""
+        """
+        Describe the pending requests, timers, faults and members for a timeout error.
+        """
         now = self.timeline.now
         lines = [
             _format_list(
