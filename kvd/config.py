@@ -1,4 +1,4 @@
-"""A member's configuration: one frozen value, from YAML, environment and flags."""
+"""The immutable configuration of a member or a proxy."""
 
 from __future__ import annotations
 
@@ -55,12 +55,13 @@ def _with_deprecated_fields(cls: type[_T]) -> type[_T]:
 @attrs.frozen
 class TokenSigning:
     """
-    The signature of tokens of the v3 API.
+    The settings for signing JWT auth tokens of the v3 API.
 
-    :ivar method: signing method as JWT names it, for example ``RS256``.
-    :ivar public_key: path of a PEM file; empty: the key follows from the private one.
-    :ivar private_key: path of a PEM file, or of one with the secret of an HS method; empty:
-        this member checks tokens, and issues none.
+    :ivar method: the JWT signing algorithm, for example ``RS256``.
+    :ivar public_key: the path of a PEM file. If empty, the public key is derived from
+        the private key.
+    :ivar private_key: the path of a PEM file, or of the secret for an HS algorithm. If
+        empty, this member verifies tokens but cannot issue them.
     """
 
     method: str
@@ -84,17 +85,17 @@ class Config:
     data_dir: str = "default.kvd"
     wal_dir: str = ""  # empty: inside data_dir
     snapshot_count: int = 100_000  # applied entries between snapshots
-    snapshot_catchup_entries: int = 5_000  # kept in memory before a snapshot
+    snapshot_catchup_entries: int = 5_000  # entries kept for slow followers
     heartbeat_interval: int = 100  # ms
     election_timeout: int = 1_000  # ms
     max_snapshots: int = 5  # files, 0: keep all
     max_wals: int = 5  # files, 0: keep all
     listen_client_urls: tuple[str, ...] = ("http://localhost:2379",)
-    listen_client_http_urls: tuple[str, ...] = ()  # further URLs for clients
+    listen_client_http_urls: tuple[str, ...] = ()  # additional client URLs
     advertise_client_urls: tuple[str, ...] = ("http://localhost:2379",)
     listen_peer_urls: tuple[str, ...] = ("http://localhost:2380",)
     initial_advertise_peer_urls: tuple[str, ...] = ("http://localhost:2380",)
-    # name -> peer URLs; empty: to be discovered
+    # Pairs of member name and peer URLs. Empty if discovery is used.
     initial_cluster: tuple[tuple[str, tuple[str, ...]], ...] = (
         ("default", ("http://localhost:2380",)),
     )
@@ -125,25 +126,25 @@ class Config:
     auto_compaction_retention: str = "0"  # hours, a duration, or revisions
     watch_progress_notify_interval: int = 600_000  # ms, at least 100
     experimental_enable_lease_checkpoint: bool = False
-    feature_gates: tuple[tuple[str, bool], ...] = ()  # override the option above
-    max_request_bytes: int = 1_572_864  # of a v3 request; v2: request_bytes_max
-    max_concurrent_streams: int = 4_096  # on one HTTP/2 connection
-    grpc_keepalive_interval: int = 7_200_000  # ms of silence before a ping, 0: never
-    grpc_keepalive_timeout: int = 20_000  # ms for the answer to a ping
+    feature_gates: tuple[tuple[str, bool], ...] = ()  # these take precedence
+    max_request_bytes: int = 1_572_864  # v3 only; see request_bytes_max for v2
+    max_concurrent_streams: int = 4_096  # per HTTP/2 connection
+    grpc_keepalive_interval: int = 7_200_000  # idle ms before a ping, 0: never
+    grpc_keepalive_timeout: int = 20_000  # ms to wait for a ping response
     proxy: str = "off"
     proxy_failure_wait: int = 5_000  # ms
     proxy_refresh_interval: int = 30_000  # ms
     proxy_dial_timeout: int = 1_000  # ms
-    proxy_write_timeout: int = 5_000  # ms, 0: the system's
-    proxy_read_timeout: int = 0  # ms, 0: none
-    bcrypt_cost: int = 10  # a password's hash takes 2 to this power rounds
-    auth_token: TokenSigning | None = None  # None: tokens are simple
+    proxy_write_timeout: int = 5_000  # ms, 0: system default
+    proxy_read_timeout: int = 0  # ms, 0: no timeout
+    bcrypt_cost: int = 10  # log2 of the number of hashing rounds
+    auth_token: TokenSigning | None = None  # None: use simple tokens
     auth_token_ttl: int = 300  # seconds, for simple tokens
     cert_file: str = ""
     key_file: str = ""
     client_cert_auth: bool = False
     trusted_ca_file: str = ""
-    ca_file: str = ""  # old: trusted_ca_file and client_cert_auth in one
+    ca_file: str = ""  # legacy: combines trusted_ca_file and client_cert_auth
     auto_tls: bool = False
     client_crl_file: str = ""
     client_cert_allowed_cn: tuple[str, ...] = ()
@@ -157,51 +158,51 @@ class Config:
     peer_crl_file: str = ""
     peer_cert_allowed_cn: tuple[str, ...] = ()
     peer_cert_allowed_hostname: tuple[str, ...] = ()
-    cipher_suites: tuple[str, ...] = ()  # Go's names
+    cipher_suites: tuple[str, ...] = ()  # using Go's names
     tls_min_version: str = ""
     tls_max_version: str = ""
-    # kvd's own
+    # The remaining options exist only in kvd, not in etcd.
     tls_handshake_timeout: int = 10_000  # ms
-    tls_handshakes_max: int = 1_000  # on one port
+    tls_handshakes_max: int = 1_000  # per port
     tls_reload_interval: int = 10_000  # ms
     name_servers: tuple[tuple[str, int], ...] = ()  # IPv4 address and port
     segment_bytes: int = 64 << 20
-    segment_preallocate_bytes: int = 4 << 20  # allocated ahead of the log's records
-    disk_reserve_bytes: int = 64 << 20  # below: writes refused, reads served
+    segment_preallocate_bytes: int = 4 << 20  # WAL space allocated in advance
+    disk_reserve_bytes: int = 64 << 20  # reject writes below this free space
     disk_check_interval: int = 1_000  # ms
-    state_check_interval: int = 3_600_000  # ms between two comparisons, 0: never
-    request_bytes_max: int = 10 << 20  # of a v2 request's body; v3: max_request_bytes
+    state_check_interval: int = 3_600_000  # ms between corruption checks, 0: never
+    request_bytes_max: int = 10 << 20  # v2 only; see max_request_bytes for v3
     header_bytes_max: int = 1 << 20
     header_count_max: int = 500
     request_line_bytes_max: int = 1 << 20
-    path_depth_max: int = 4_096  # names of a key
+    path_depth_max: int = 4_096  # path components in a v2 key
     path_bytes_max: int = 64 << 10
-    header_timeout: int = 60_000  # ms, absolute, from the first byte
-    body_timeout: int = 300_000  # ms, absolute, from the end of the headers
-    idle_timeout: int = 0  # ms between two requests, 0: for ever, as etcd
+    header_timeout: int = 60_000  # ms from the first byte of a request
+    body_timeout: int = 300_000  # ms from the end of the headers
+    idle_timeout: int = 0  # ms between requests, 0: no timeout (as in etcd)
     connections_max: int = 10_000
-    pipelined_max: int = 64  # requests read ahead on one connection
+    pipelined_max: int = 64  # pipelined requests per connection
     watchers_max: int = 100_000
-    event_history: int = 1_000  # events
-    stream_backlog_max: int = 1000  # events of a stream watcher not yet taken
+    event_history: int = 1_000  # v2 events kept for watches
+    stream_backlog_max: int = 1000  # unsent events per streaming watch
     proposals_pending_max: int = 20_000
-    outbox_bytes_max: int = 256 << 20  # of writes that no leader has taken yet
-    peer_queue_bytes_max: int = 16 << 20  # for each peer
+    outbox_bytes_max: int = 256 << 20  # writes not yet accepted by a leader
+    peer_queue_bytes_max: int = 16 << 20  # per peer
     json_depth_max: int = 64
-    auth_cache_max: int = 10_000  # credentials remembered, right ones and wrong ones
-    auth_checks_running_max: int = 2  # password checks at one time
+    auth_cache_max: int = 10_000  # cached credentials, both valid and invalid
+    auth_checks_running_max: int = 2  # concurrent password checks
     auth_checks_waiting_max: int = 256
     ui: str = "view"  # off, view, edit
-    ui_title: str = ""  # the cluster's name on the page
-    ui_changes_bytes_max: int = 16 << 20  # of changes remembered for the page
-    ui_streams_max: int = 100  # open pages
-    audit_log: str = ""  # stdout, stderr or a file; empty: none
-    bump_revision: int | None = None  # None: up to the wall clock in microseconds
+    ui_title: str = ""  # the cluster name shown in the web UI
+    ui_changes_bytes_max: int = 16 << 20  # recent changes kept for the web UI
+    ui_streams_max: int = 100  # browser pages that receive live updates
+    audit_log: str = ""  # stdout, stderr or a file path; empty: disabled
+    bump_revision: int | None = None  # None: derive it from the wall clock
     # The newest etcd release whose behavior kvd has. From 3.5.28 on, etcd requires
     # authentication for the member list and the status.
     reported_etcd_version: str = "3.5.27"
-    join_as_voter: bool = False  # else a new member learns first
-    hang_timeout: int = 60_000  # ms that one turn may compute, 0: for ever
+    join_as_voter: bool = False  # False: new members start as learners
+    hang_timeout: int = 60_000  # ms the reactor may be blocked, 0: no limit
 
     @property
     def client_urls(self) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""Every error of kvd's own, by who is at fault, and the check that guards promises."""
+"""kvd's exception hierarchy, grouped by who is at fault, and the invariant check."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from enum import Enum, IntEnum
 from typing import Final, TypeAlias
 
 Cause: TypeAlias = tuple[bytes | memoryview, ...]
-"""The bytes of a cause that shows values, in parts: it copies none of them."""
+"""The ``cause`` of a v2 error as byte fragments, which avoids copying large values."""
 
 
 class ErrorCode(IntEnum):
-    """etcd's error codes of the keys API."""
+    """The error codes of etcd's v2 keys API."""
 
     KEY_NOT_FOUND = 100
     COMPARE_FAILED = 101
@@ -37,12 +37,11 @@ class KvdError(Exception):
 
 class RequestError(KvdError):
     """
-    The client asked for something that cannot be done; the API renders it, and it is
-    not logged.
+    A client's request is invalid. The error is sent to the client and not logged.
 
-    :ivar code: etcd's error code, for example 100.
-    :ivar data: etcd's ``cause``, empty when it has none.
-    :ivar index: etcd index at evaluation; 0 for errors found while parsing.
+    :ivar code: etcd's v2 error code, for example 100.
+    :ivar data: the ``cause`` field of the error, which may be empty.
+    :ivar index: the etcd index when the request was evaluated, or 0 for parse errors.
     """
 
     def __init__(self, code: int, cause: str | Cause = "", index: int = 0) -> None:
@@ -70,7 +69,7 @@ class RequestError(KvdError):
 
 
 class UnavailableReason(Enum):
-    """The reason why a request could not be answered; the API words it as etcd does."""
+    """The reason why a request could not be served. The texts follow etcd's."""
 
     TIMED_OUT = "request timed out"
     LEADER_FAILURE = "request timed out, possibly due to previous leader failure"
@@ -85,9 +84,9 @@ class UnavailableReason(Enum):
 
 class Unavailable(KvdError):
     """
-    The cluster cannot answer now: no leader, no quorum, stopping, no room.
+    A request cannot be served now, for example for lack of a leader or disk space.
 
-    :ivar may_take_effect: true if the request may still be carried out later.
+    :ivar may_take_effect: True if the request may still be applied later.
     """
 
     def __init__(self, reason: UnavailableReason, *, may_take_effect: bool) -> None:
@@ -97,11 +96,13 @@ class Unavailable(KvdError):
 
 
 class ReconfigurationRejected(KvdError):
-    """A membership change cannot be made now; the text says why. Nothing happened."""
+    """A membership change was rejected and had no effect. The message says why."""
 
 
 class PeerError(KvdError):
-    """Another member broke the protocol; its connection is dropped, nothing else."""
+    """
+    A peer violated the protocol or could not be reached. The member keeps running.
+    """
 
 
 MISSING_DATA_ADVICE: Final = (
@@ -110,14 +111,15 @@ MISSING_DATA_ADVICE: Final = (
     "initial-cluster-state: existing. Never start it from an older copy of its data "
     "(docs/clusters.rst, Replacing a lost disk)"
 )
-"""The advice to a member that ran before and finds its folder empty."""
+"""Advice for the operator of a member that has run before but now has no data."""
 
 
 class DataLost(KvdError):
     """
-    This member took part in its cluster before, and its data of that time is not here.
+    This member has taken part in its cluster before, but its data is missing.
 
-    It has forgotten its votes and what it acknowledged, and must not begin.
+    It has forgotten its votes and the entries that it acknowledged, so it must not
+    start.
     """
 
 
@@ -138,24 +140,30 @@ class StorageError(KvdError):
 
 
 class CorruptionError(StorageError):
-    """A file that the member cannot do without is gone, or is not what was written."""
+    """A file that the member requires is missing or corrupt."""
 
 
 class InsufficientDiskSpace(KvdError):
-    """A snapshot does not fit on the disk: nothing is left of it, and all else goes on."""
+    """
+    A snapshot does not fit on the disk. It is deleted, and the member keeps running.
+    """
 
 
 class StateDiverged(KvdError):
-    """This member's state is not that of the majority; it stops, exit status 1."""
+    """
+    This member's state differs from the majority's. The member exits with status 1.
+    """
 
 
 class UpgradeRequired(KvdError):
     """
-    The cluster uses what this release cannot apply; the member stops, exit status 1.
+    The cluster uses features that this kvd release does not support.
 
-    Nothing of it was applied, and nothing is lost: a newer release goes on from there.
+    The member exits with status 1 before applying them. No data is lost, and a newer
+    release can resume from the same data directory.
 
-    :param needed: the cluster's feature level; ``known``: the highest of this release.
+    :param needed: the cluster's feature level.
+    :param known: the highest feature level that this release supports.
     """
 
     def __init__(self, *, needed: int, known: int) -> None:
@@ -171,15 +179,18 @@ class InvariantViolated(KvdError):
 
 class EntriesLost(InvariantViolated):
     """
-    Entries that this member acknowledged are not on its disk; it stops, exit status 1.
+    Entries that this member acknowledged are missing from its disk.
 
-    Its folder is an older copy, or the disk forgot what it had reported as safe. It may
-    have forgotten a vote as well, and must not be started on that folder again.
+    The data directory is an older copy, or the disk lost fsynced data. The member may
+    also have forgotten a vote, so it exits with status 1 and must not be restarted on
+    that directory.
     """
 
 
 class WatchersFailed(KvdError):
-    """Watchers could not be told of changes, by a bug of ours, and have ended; the state is sound."""
+    """
+    A bug prevented notifying some watchers, which were closed. The store is intact.
+    """
 
 
 class ConfigError(KvdError):
@@ -203,6 +214,6 @@ class ConfigError(KvdError):
 
 
 def invariant(condition: object, why: str) -> None:
-    """Raise :class:`InvariantViolated` unless the condition holds; ``-O`` keeps it."""
+    """Raise :class:`InvariantViolated` if the condition is false, even under ``-O``."""
     if not condition:
         raise InvariantViolated(why)

@@ -95,9 +95,10 @@ class InProcess:
 @implementer(IResponse, IPushProducer)
 class InProcessResponse:
     """
-    The response to one request, and the transport of its body.
+    The response to an in-process request, which is also its body's transport.
 
-    :ivar outcome: fires with the response, in a later turn than that of the request.
+    :ivar outcome: fires with the response, always in a later reactor iteration than the
+        request.
     """
 
     version = (b"HTTP", 1, 1)
@@ -110,7 +111,7 @@ class InProcessResponse:
         self._result: Failure | InProcessResponse | None = None
         self._in_request_call = True
         self._chunks: list[bytes] = []
-        self._reason: Failure | None = None  # why the body ended
+        self._reason: Failure | None = None  # set once the body has ended
         self._protocol: IProtocol | None = None
         self.call = Call(request, self)
         self.call.blocked = True  # until deliverBody()
@@ -121,15 +122,15 @@ class InProcessResponse:
         self.headers = Headers()
 
     def enable_delivery(self) -> None:
-        """Let ``outcome`` fire from now on: the caller has it."""
+        """Allow ``outcome`` to fire, once the request has been submitted."""
         self._in_request_call = False
         if self._result is not None:
             self._clock.callLater(0, self._fire)
 
-    # -- the sink of the call -------------------------------------------------------------
+    # -- ResponseSink ------------------------------------------------------------------
 
     def write_response(self, response: Response, cors: bytes) -> None:  # noqa: ARG002 -- there is no browser
-        """See ``ResponseSink``."""
+        """Deliver a complete response to the client."""
         self._set_headers(response.status, response.headers + response.late)
         self.length = len(response.body)
         if response.body and not self._bodiless:
@@ -138,26 +139,26 @@ class InProcessResponse:
         self._set_outcome(self)
 
     def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:  # noqa: ARG002 -- the same
-        """See ``ResponseSink``."""
+        """Deliver the status and headers of a streamed response."""
         self._set_headers(status, headers)
         self._set_outcome(self)
 
     def write_chunk(self, chunk: bytes) -> None:
-        """See ``ResponseSink``."""
+        """Deliver a chunk of a streamed response body."""
         self._chunks.append(chunk)
         self._deliver()
 
     def finish(self) -> None:
-        """See ``ResponseSink``."""
+        """Finish a streamed response body."""
         self._reason = Failure(ResponseDone())
         self._deliver()
 
     def refuse(self, why: str) -> None:
-        """See ``ResponseSink``."""
+        """Fail a request that the member has not started to process."""
         self._set_outcome(Failure(RequestNotSentError(why)))
 
     def abort(self) -> None:
-        """See ``ResponseSink``."""
+        """Fail the response, or its body, because the member has stopped."""
         if self._result is None:
             self._set_outcome(Failure(ResponseLostError(STOPPED)))
         else:
@@ -167,16 +168,16 @@ class InProcessResponse:
     # -- IResponse ------------------------------------------------------------------------
 
     def deliverBody(self, protocol: IProtocol) -> None:
-        """Deliver the body, once; the protocol may pause and close its transport."""
+        """Deliver the body to ``protocol``, which may pause or close its transport."""
         self._protocol = protocol
-        protocol.makeConnection(cast(Any, self))  # Any: a transport that only reads
+        protocol.makeConnection(cast(Any, self))  # a read-only transport
         self.call.resume()
         self._deliver()
 
     def setPreviousResponse(self, response: IResponse) -> None:
         """Do nothing: redirects are not followed here."""
 
-    # -- the body's transport -------------------------------------------------------------
+    # -- the transport of the response body --------------------------------------------
 
     def pauseProducing(self) -> None:
         self.call.blocked = True
@@ -188,7 +189,7 @@ class InProcessResponse:
         self.loseConnection()
 
     def loseConnection(self) -> None:
-        """Cancel the rest of the body; the protocol hears of it in a later turn."""
+        """Cancel the rest of the body, and notify the protocol in a later iteration."""
         self.call.cancel()
         if self._reason is None:
             self._reason = Failure(ConnectionDone())
@@ -196,7 +197,7 @@ class InProcessResponse:
 
     abortConnection = loseConnection
 
-    # -- inside ---------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------
 
     def _set_headers(self, status: int, headers: bytes) -> None:
         self.code = status
@@ -205,14 +206,16 @@ class InProcessResponse:
             self.headers.addRawHeader(name, value)
 
     def _set_outcome(self, result: Failure | InProcessResponse) -> None:
-        """Fire ``outcome``; in a later turn, if this is the one of the request."""
+        """
+        Fire ``outcome``, or postpone that if the request is still being submitted.
+        """
         self._result = result
         if not self._in_request_call:
             self._fire()
 
     def _fire(self) -> None:
         if not self.outcome.called:
-            self.outcome.callback(cast(Any, self._result))  # Any: or its failure
+            self.outcome.callback(cast(Any, self._result))  # may be a Failure
 
     def _on_cancel(self, outcome: Deferred[IResponse]) -> None:
         has_begun = self.call.has_begun

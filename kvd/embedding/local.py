@@ -1,4 +1,4 @@
-"""Client for a member in the same process."""
+"""Creates v2 and v3 clients for a member in the same process."""
 
 from __future__ import annotations
 
@@ -65,7 +65,8 @@ def _make_client(
     user: str | None,
     **options: Any,  # noqa: ANN401 -- of several types
 ) -> AnyClient:
-    # As ``client.sync()`` finds them in the members' list.
+    # Use the advertised URLs, so that the endpoints still match after
+    # ``client.sync()``.
     endpoints = normalize_endpoints(service.config.advertise_client_urls) or (ENDPOINT,)
     http = InProcess(
         service.calls, clock=service.reactor, endpoints=endpoints, user=user

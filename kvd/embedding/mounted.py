@@ -24,8 +24,8 @@ from kvd.server.service import KvdService
 if TYPE_CHECKING:
     from twisted.web.server import Request
 
-# Header fields that are not passed on. The site has read the body already, and the member caches
-# header blocks, which these fields would make different for each body.
+# These header fields are dropped. The site has already read the body, and they vary per
+# request, which would defeat the member's cache of header blocks.
 _FRAMING: Final = frozenset((b"content-length", b"transfer-encoding"))
 _CONNECTION: Final = b"connection"
 
@@ -71,7 +71,7 @@ class MemberResource(Resource):
         self._client_cert_auth = client_cert_auth
 
     def render(self, request: Request) -> int:
-        """Answer a request of any method."""
+        """Submit a request with any HTTP method to the member."""
         names = peer_names(request.transport) if self._client_cert_auth else ()
         client = Client(getattr(request.getClientAddress(), "host", ""), names)
         mounted = MountedCall(request)
@@ -84,17 +84,17 @@ class MemberResource(Resource):
 
 @implementer(IPushProducer)
 class MountedCall:
-    """Answers a ``twisted.web`` request with the response to a call."""
+    """Writes the member's response to a ``twisted.web`` request."""
 
     call: Call
 
     def __init__(self, request: Request) -> None:
         self._request = request
 
-    # -- the sink of the call -------------------------------------------------------------
+    # -- ResponseSink ------------------------------------------------------------------
 
     def write_response(self, response: Response, cors: bytes) -> None:
-        """See ``ResponseSink``."""
+        """Write a complete response, and finish the request."""
         framing = b""
         if response.framed and len(response.body) <= LENGTH_MAX:
             framing = b"Content-Length: %d\r\n" % len(response.body)
@@ -105,29 +105,29 @@ class MountedCall:
         self._request.finish()
 
     def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:
-        """See ``ResponseSink``."""
+        """Write the status and headers of a streamed response."""
         self._set_headers(status, cors + headers)
         self._request.registerProducer(self, True)
         self._request.write(b"")
 
     def write_chunk(self, chunk: bytes) -> None:
-        """See ``ResponseSink``."""
+        """Write a chunk of a streamed response body."""
         self._request.write(chunk)
 
     def finish(self) -> None:
-        """See ``ResponseSink``."""
+        """Finish a streamed response."""
         self._request.unregisterProducer()
         self._request.finish()
 
     def refuse(self, why: str) -> None:
-        """See ``ResponseSink``."""
+        """Respond with status 503, because the member is not serving requests."""
         self.write_response(plain_error(503, why), b"")
 
     def abort(self) -> None:
-        """See ``ResponseSink``."""
+        """Close the connection without finishing the response."""
         self._request.loseConnection()
 
-    # -- the producer of the body ---------------------------------------------------------
+    # -- IPushProducer -----------------------------------------------------------------
 
     def pauseProducing(self) -> None:
         self.call.blocked = True
@@ -138,14 +138,14 @@ class MountedCall:
     def stopProducing(self) -> None:
         self.call.cancel()
 
-    # -- inside ---------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------
 
     def _set_headers(self, status: int, headers: bytes, late: bytes = b"") -> None:
         """
-        Write the head in the port's order: the site's date and connection headers come
-        after ours.
+        Set the status and headers, in the same order as on the member's own port.
 
-        The site decides whether the connection stays open.
+        The site's Date and Connection headers follow the member's headers. The site
+        decides whether the connection stays open.
         """
         request = self._request
         request.setResponseCode(status, REASONS[status].encode("ascii"))
@@ -169,7 +169,9 @@ class MountedCall:
 
 
 def _to_call_request(request: Request, client: Client) -> CallRequest:
-    """Make a call of a request, with what is left of its path below the resource."""
+    """
+    Convert a ``twisted.web`` request, making its path relative to the mount point.
+    """
     path, mark, query = request.uri.partition(b"?")
     names = path.split(b"/")[1:]
     prefix_length = max(0, len(names) - len(request.postpath or ()))
@@ -187,7 +189,7 @@ def _to_call_request(request: Request, client: Client) -> CallRequest:
         for value in values
     ]
     if request.clientproto == b"HTTP/2" and request.getHeader(b"host") is None:
-        fields.append((b"Host", b""))  # which HTTP/1 alone demands
+        fields.append((b"Host", b""))  # only HTTP/1.1 requires this header
     return CallRequest(
         method=request.method,
         target=b"/" + b"/".join(names[prefix_length:]) + mark + query,

@@ -1,4 +1,4 @@
-"""Parts of a member: makes them from its configuration and the recovered data."""
+"""Creates a member's components from its configuration and its recovered data."""
 
 from __future__ import annotations
 
@@ -53,20 +53,22 @@ if TYPE_CHECKING:
 
     from kvd.frontend.metrics.exposition import MetricsPage
 
-_REQUEST_SECONDS = 5.0  # time limit of requests as in etcd, plus two election timeouts
-_COMMAND_OVERHEAD_BYTES = 2 << 20  # maximum size of a command without its value
-# Maximum size of the log in memory between two snapshots, and of its part that is kept before
-# one. A larger configured number of entries raises them, by the size of small entries.
+_REQUEST_SECONDS = 5.0  # etcd's request timeout, plus two election timeouts
+_COMMAND_OVERHEAD_BYTES = 2 << 20  # maximum size of a command, excluding its value
+# Size limits of the in-memory Raft log: the entries since the last snapshot, and the
+# catch-up entries kept from before it. If more entries are configured, the limits grow
+# by _SMALL_ENTRY_BYTES per entry.
 _LOG_BYTES = 32 << 20
 _CATCHUP_BYTES = 8 << 20
 _SMALL_ENTRY_BYTES = 256
 _LOG_BYTES_MAX = 256 << 20  # A huge snapshot-count must not let the WAL fill the disk.
-# Maximum size of the entries that the core hands out at a time. A turn of the node applies up
-# to eight times that: about 4,000 small writes, 50 ms. After a restart there may be 100,000.
+# Maximum size of the committed entries in one Ready. The node applies up to eight times
+# that per reactor iteration, which is about 4,000 small writes or 50 ms. After a
+# restart, 100,000 entries may be pending.
 _APPLY_BYTES_MAX = 64 << 10
-# Request ids begin at random at each start. A clock may be set back over a restart: entries
-# of the process before would then answer requests of this one, and a leader would take its
-# requests for repetitions.
+# Request IDs start at a random number. A clock could be set back across a restart and
+# repeat IDs. Old entries would then complete new requests, and the leader would drop
+# new requests as duplicates.
 _SEQUENCE_RANGE = 1 << 63
 _PROCESS_ID_RANGE = (1 << 63) - 1
 
@@ -74,14 +76,15 @@ _PROCESS_ID_RANGE = (1 << 63) - 1
 @attrs.frozen(kw_only=True)
 class Environment:
     """
-    The surroundings of a member that differ between tests and the real world.
+    The dependencies of a member that differ between production and tests.
 
-    :ivar connect: makes an endpoint for a peer URL.
+    :ivar connect: creates an endpoint for a peer URL.
     :ivar names_of: returns the names in a client's verified certificate.
-    :ivar certificates: returns the TLS certificates in use, and the days left to each.
-    :ivar handshakes: returns the number of handshakes under way at the TLS port that has most,
-        and its limit.
-    :ivar threads: makes the threads that check passwords; ``client_port``: the port for clients.
+    :ivar certificates: returns each TLS certificate in use, and its days until expiry.
+    :ivar handshakes: returns the number of TLS handshakes in progress on the busiest
+        port, and the limit.
+    :ivar threads: creates the thread pool for password checks.
+    :ivar client_port: creates the HTTP server for clients.
     """
 
     reactor: Reactor
@@ -102,8 +105,9 @@ def node_settings(
     config: Config, identity: Identity, *, folder_id: int
 ) -> NodeSettings:
     """
-    The node's settings; milliseconds become seconds and ticks, one tick is a heartbeat
-    interval.
+    Derive the node's settings from the configuration.
+
+    Milliseconds are converted to seconds or ticks. A tick is one heartbeat interval.
     """
     election_ticks = config.election_timeout // config.heartbeat_interval
     return NodeSettings(
@@ -135,8 +139,9 @@ def node_settings(
 
 def pending_removals(log: InitialLog, raft: Raft) -> Callable[[], frozenset[int]]:
     """
-    Find members whose removal is committed in the log that was read, and not applied
-    yet.
+    Return a function that lists members whose removal is committed but unapplied.
+
+    Only removals in the recovered Raft log are considered.
     """
     removals = committed_removals(log.entries, commit=log.hard_state.commit)
     return lambda: frozenset(
@@ -147,12 +152,12 @@ def pending_removals(log: InitialLog, raft: Raft) -> Callable[[], frozenset[int]
 @attrs.define(kw_only=True, slots=False, eq=False)
 class Components:
     """
-    All parts of a member, each made when it is first needed; the service starts them.
+    All components of a member, each created on first use. The service starts them.
 
-    :ivar log: the log that was recovered, or that a new member begins with.
-    :ivar audit_log: the open audit log; None: there is none.
-    :ivar fatal: called when the member cannot go on.
-    :ivar removed: called when the cluster has removed it.
+    :ivar log: the recovered Raft log, or the initial log of a new member.
+    :ivar audit_log: the open audit log, or None if it is disabled.
+    :ivar fatal: called on an error that the member cannot recover from.
+    :ivar removed: called when the member has been removed from the cluster.
     """
 
     config: Config
@@ -169,42 +174,44 @@ class Components:
     audit_log: AuditLog | None = None
 
     def create_all(self) -> None:
-        """Make all of them: what cannot be made must fail a start, and not the stop after it."""
-        _ = self.threads, self.metrics  # which need all the others
+        """
+        Create all components now, so that errors surface at startup, not shutdown.
+        """
+        _ = self.threads, self.metrics  # these depend on all the others
 
     # -- state machines -------------------------------------------------------------
 
     @cached_property
     def auth(self) -> Auth:
-        """The users of the v2 API."""
+        """The state machine for the users and roles of the v2 API."""
         return Auth()
 
     @cached_property
     def v2(self) -> V2:
-        """The keys of the v2 API."""
+        """The state machine for the keys of the v2 API."""
         return V2(history_max=self.config.event_history, auth=self.auth)
 
     @cached_property
     def v3(self) -> V3:
-        """The keys, leases and users of the v3 API."""
+        """The state machine for the keys, leases and users of the v3 API."""
         untaken_max = undelivered_bytes_max(self.config.quota_backend_bytes)
         return V3(undelivered_bytes_max=untaken_max)
 
     @cached_property
     def cluster(self) -> ClusterMachine:
-        """The members of the cluster."""
+        """The state machine for cluster membership."""
         return ClusterMachine()
 
     @property
     def machines(self) -> list[StateMachine]:
-        """All state machines but that of the cluster."""
+        """All state machines except the one for cluster membership."""
         return [self.auth, self.v2, self.v3]
 
     # -- consensus ------------------------------------------------------------------
 
     @cached_property
     def settings(self) -> NodeSettings:
-        """The settings of the node."""
+        """The settings of the Raft node."""
         folder_id = self.folder.directory_id
         return node_settings(self.config, self.identity, folder_id=folder_id)
 
@@ -237,7 +244,7 @@ class Components:
 
     @cached_property
     def transport(self) -> AmpTransport:
-        """The connections with other members."""
+        """The transport that manages the connections to peers."""
         world, settings, cluster = self.world, self.settings, self.cluster
         return AmpTransport(
             connect=world.connect,
@@ -266,7 +273,7 @@ class Components:
 
     @cached_property
     def node(self) -> Node:
-        """The member of the cluster, made of all these."""
+        """The node, which connects Raft to storage, peers and the state machines."""
         world, log = self.world, self.log
         context = NodeContext(
             settings=self.settings,
@@ -291,17 +298,17 @@ class Components:
         self.transport.set_events(node)
         return node
 
-    # -- what clients and operators ask ---------------------------------------------
+    # -- client and operator APIs ------------------------------------------------------
 
     @cached_property
     def threads(self) -> LowPriorityThreads:
-        """The threads that check passwords."""
+        """The thread pool that checks passwords."""
         threads_max = self.config.auth_checks_running_max
         return self.world.threads(self.world.reactor, threads_max)
 
     @cached_property
     def checks(self) -> PasswordChecks:
-        """The queue for checks of passwords."""
+        """The queue of pending password checks."""
         return PasswordChecks(
             threads=self.threads,
             running_max=self.config.auth_checks_running_max,
@@ -311,9 +318,10 @@ class Components:
     @cached_property
     def _should_audit_expiry(self) -> Callable[[int], bool]:
         """
-        Tells by its time if this member writes what ended by itself into the audit log.
+        A predicate on an expiry's time, true if this member should audit the expiry.
 
-        The leader does, and no member when it reads its log again.
+        Only the leader writes expiries to the audit log, and not while it replays
+        entries from before its start.
         """
         started_ns = self.world.wall_time_ns()
         return lambda time_ns: time_ns >= started_ns and self.node.is_leader
@@ -349,7 +357,7 @@ class Components:
 
     @cached_property
     def served(self) -> ServedMember:
-        """The member that the v2 API and the web page work with."""
+        """The view of this member that the v2 API and the web UI use."""
         return ServedMember(
             config=self.config,
             node=self.node,
@@ -371,7 +379,7 @@ class Components:
 
     @cached_property
     def site(self) -> ClientPort:
-        """The port for clients."""
+        """The HTTP server for clients."""
         audit = None
         if self.audit_log is not None:
             audit = AuditOfV2(self.audit_log)
@@ -397,7 +405,7 @@ class Components:
 
     @cached_property
     def page(self) -> WebUi | None:
-        """The web page, unless it is turned off."""
+        """The web UI, or None if it is disabled."""
         if self.config.ui == "off":
             return None
         return WebUi(
@@ -412,7 +420,9 @@ class Components:
 
     @cached_property
     def metrics(self) -> MetricsPort:
-        """The port for metrics and health checks alone."""
+        """
+        The HTTP server for ``listen-metrics-urls``: metrics and health checks only.
+        """
         return MetricsPort(
             config=metrics_settings(self.config),
             handler=self.site.render,
@@ -422,7 +432,7 @@ class Components:
 
     @cached_property
     def exposition(self) -> MetricsPage:
-        """The metrics page; a start does without its library."""
+        """The Prometheus metrics exporter, imported lazily to keep startup fast."""
         from kvd.frontend.metrics.collector import MemberCollector, RuntimeMetricSources  # noqa: PLC0415
         from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector  # noqa: PLC0415
 

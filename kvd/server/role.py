@@ -1,4 +1,4 @@
-"""Runs a process as a member or as a proxy, as its data folder says."""
+"""Runs a process as a member or as a proxy, depending on its data directory."""
 
 # Twisted leaves MultiService without annotations:
 # mypy: allow-untyped-calls
@@ -33,7 +33,7 @@ PROXY_DIRECTORY: Final = "proxy"
 
 
 class ProcessRole(Enum):
-    """The role of a process, fixed by the first use of its data folder."""
+    """The role of a process, fixed by the first use of its data directory."""
 
     MEMBER = "member"
     PROXY = "proxy"
@@ -41,10 +41,12 @@ class ProcessRole(Enum):
 
 def determine_role(disk: Disk, config: Config) -> tuple[ProcessRole, str]:
     """
-    Choose the role by the data folder or, if that is new, by ``proxy``; with a line for
-    the log.
+    Return the role of this process, and a warning to log (possibly empty).
 
-    :raises ConfigError: the folder is both, or cannot be looked at.
+    Existing data decides the role. The ``proxy`` option applies only to a new data
+    directory.
+
+    :raises ConfigError: the directory has data of both roles, or cannot be read.
     """
     data_dir = os.path.abspath(config.data_dir)
     try:
@@ -74,14 +76,14 @@ def determine_role(disk: Disk, config: Config) -> tuple[ProcessRole, str]:
 @attrs.define(kw_only=True, slots=False, eq=False, repr=False)
 class Daemon(MultiService):
     """
-    A :class:`KvdService` or a :class:`ProxyService`, made when this one starts.
+    Runs a :class:`KvdService` or a :class:`ProxyService`, chosen at startup.
 
-    A member that was to found a cluster by discovery, and finds it full, becomes a
-    proxy of that cluster if ``discovery-fallback`` says so.
+    If discovery finds that the cluster is already full, the member becomes a proxy for
+    that cluster, provided that ``discovery-fallback`` is ``proxy``.
 
-    :ivar inner: the service that was made, None before.
-    :param warnings: lines about the configuration, for the log.
-    :param source: the configuration file, empty for none.
+    :ivar inner: the member or proxy service, or None before startup.
+    :param warnings: configuration warnings to log at startup.
+    :param source: the name of the configuration file, or an empty string.
     """
 
     _log = Logger()
@@ -141,7 +143,9 @@ class Daemon(MultiService):
         self.inner.setServiceParent(self)
 
     def _fall_back_to_proxy(self, peer_urls: Sequence[str]) -> None:
-        """Become a proxy of the cluster that others founded, as etcd does."""
+        """
+        Become a proxy for a cluster that was bootstrapped without us, as etcd does.
+        """
         self._falling_back = Deferred.fromCoroutine(self._become_proxy(peer_urls))
         self._falling_back.addErrback(
             lambda failure: self._log.failure(

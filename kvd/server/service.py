@@ -1,6 +1,4 @@
-"""
-Runs a member as a Twisted service: opens its files and ports, and stops it in order.
-"""
+"""The Twisted service that runs a member, with its startup and shutdown sequence."""
 
 from __future__ import annotations
 
@@ -49,7 +47,7 @@ from kvd.server.discovery.failures import ClusterIsFull
 from kvd.server.options.schemes import unauthenticated_peer_urls
 from kvd.store.v2.expiry import EARLIEST_NS, SECOND_NS
 
-_DRAIN_SECONDS: Final = 5.0  # for answers in flight when the member stops
+_DRAIN_SECONDS: Final = 5.0  # for in-flight responses at shutdown
 _CORRUPTION_ADVICE: Final = (
     "; leave the data directory unchanged and replace this member, or restore the "
     "cluster from a backup if the other members have no quorum; without a recent "
@@ -105,7 +103,8 @@ class KvdService(PortService):
         self._audit_log: AuditLog | None = None
         self._components: Components | None = None
         tls = self._tls
-        # Client ports, log and peer ports share one AfterReading, since a write passes them all.
+        # The client ports, the WAL and the peer ports share one scheduler, because
+        # every write passes through all three.
         self._after_reading = after_reading = AfterReading(reactor)
         self._client_ports = ListenerGroup(
             reactor,
@@ -200,10 +199,11 @@ class KvdService(PortService):
         )
 
     def _open_audit_log(self) -> Sequence[str]:
-        """Open the audit log, if there is to be one; :returns: why it cannot be opened."""
+        """Open the audit log if one is configured, and return any error messages."""
         if not self.config.audit_log:
             return ()
-        # A thread of its own: its disk may hang while that of the data does not.
+        # The audit log has its own thread, so that a hung audit disk cannot block the
+        # WAL.
         audit_log = AuditLog(
             self.config.audit_log,
             worker=ThreadWorker(self.reactor, name="kvd-audit", daemon=True),
@@ -237,7 +237,7 @@ class KvdService(PortService):
         )
 
     def _environment(self) -> Environment:
-        """Describe the surroundings of the member; a member in memory has others."""
+        """Return the production dependencies. In-memory members override this."""
         return Environment(
             reactor=self.reactor,
             after_reading=self._after_reading,
@@ -253,9 +253,9 @@ class KvdService(PortService):
 
     def _log_progress(self, line: str) -> None:
         """
-        Log the progress of reading.
+        Log the progress of WAL recovery.
 
-        :raises CancelledError: the member stops, and need not read the rest.
+        :raises CancelledError: the member is stopping, so recovery should be abandoned.
         """
         if self._stopping:
             raise CancelledError
@@ -355,7 +355,9 @@ class KvdService(PortService):
         super()._end(status)
 
     async def _stop(self) -> None:
-        """Hand leadership over, answer what is in flight, and close the files."""
+        """
+        Transfer leadership, finish in-flight requests, and close ports and storage.
+        """
         self._late_imports.stop()
         self._bootstrap.cancel()
         if self._starting is not None:
@@ -372,7 +374,7 @@ class KvdService(PortService):
         node_stopped = None
         if components is not None:
             if self._failed:
-                # Nothing more will be done here: waiting requests fail at once.
+                # The member has failed, so fail pending requests immediately.
                 node_stopped = components.node.stop()
             await components.site.drain(_DRAIN_SECONDS)
         await self._metrics_ports.close()
@@ -390,7 +392,7 @@ class KvdService(PortService):
             await self._audit_log.close()
 
     async def _transfer_leadership(self, components: Components) -> None:
-        """Hand leadership over, so that the cluster need not wait for an election."""
+        """Transfer leadership, so that the cluster need not wait for an election."""
         target = components.node.successor() if components.node.is_leader else 0
         if target:
             done = await components.node.transfer_leadership(target)
@@ -403,7 +405,7 @@ class KvdService(PortService):
 
 
 def _recovery_advice(error: BaseException) -> str:
-    """Suggest the step that loses least after the member has stopped for this error."""
+    """Return recovery advice to append to the log message for a fatal error."""
     match error:
         case StateDiverged():
             return (
@@ -419,7 +421,7 @@ def _recovery_advice(error: BaseException) -> str:
                 "Replacing a dead member)"
             )
         case DataLost():
-            return ""  # the error says it
+            return ""  # the error message already includes advice
         case UpgradeRequired():
             return (
                 ". No data is lost: the newer release can use the same data directory"

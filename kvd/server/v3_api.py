@@ -1,4 +1,4 @@
-"""Puts the services of etcd's v3 API together."""
+"""Assembles the gRPC services of etcd's v3 API."""
 
 from __future__ import annotations
 
@@ -41,13 +41,14 @@ from kvd.store.v2.auth import Auth as AuthOfV2
 @attrs.frozen(kw_only=True, slots=False, eq=False)
 class V3Api:
     """
-    The v3 API of a member: its services, each made when it is first needed.
+    The v3 API services of a member, each created on first use.
 
-    Simulated members have the services for keys alone, also from here.
+    The simulator also uses this class, for the KV and Watch services only.
 
-    :ivar users: the users of the v2 API; ``prove`` finds out if a client is root among them.
-    :ivar audit: writes the calls that change something; None: nothing does.
-    :ivar secret: random bytes of this process, with which it hashes remembered passwords.
+    :ivar users: the users of the v2 API.
+    :ivar prove: checks whether a client's credentials are those of a v2 root user.
+    :ivar audit: records mutating calls in the audit log, or None if that is disabled.
+    :ivar secret: a random per-process key for hashing cached passwords.
     """
 
     context: ServiceContext
@@ -60,7 +61,7 @@ class V3Api:
 
     @cached_property
     def tokens(self) -> Tokens:
-        """The tokens of users."""
+        """The provider of auth tokens, either JWT or simple."""
         signing = self.context.config.auth_token
         if signing is not None:
             return SignedTokens(signing, wall_time_ns=self.context.wall_time_ns)
@@ -68,17 +69,17 @@ class V3Api:
 
     @cached_property
     def authorization(self) -> Authorization:
-        """Finds the users of calls, and checks what they may do."""
+        """Identifies the user of each call, and checks the user's permissions."""
         return Authorization(self.context, self.tokens)
 
     @cached_property
     def quota(self) -> Quota:
-        """The bytes that the store may take."""
+        """The storage quota of the v3 store."""
         return Quota(self.context)
 
     @cached_property
     def watches(self) -> Watches:
-        """All watchers."""
+        """The Watch service."""
         return Watches(self.context, self.authorization)
 
     @cached_property
@@ -86,7 +87,9 @@ class V3Api:
         return GarbageCollector(self.context)
 
     def key_rpcs(self) -> Rpcs:
-        """Make the methods of the KV and Watch services, without a check of users."""
+        """
+        Return the RPCs of the KV and Watch services, without the authorization wrapper.
+        """
         keys = Keys(self.context, self.quota, self.authorization)
         return {
             **service_rpcs("etcdserverpb.KV", keys),
@@ -104,7 +107,7 @@ class V3Api:
 
     @cached_property
     def leases(self) -> Leases:
-        """The Lease service, whose clock counts while this member leads."""
+        """The Lease service, which expires leases while this member is the leader."""
         return Leases(self.context, self.quota, self.authorization.check)
 
     def _cluster_service(self) -> Cluster:
@@ -116,7 +119,7 @@ class V3Api:
         return Cluster(self.context, self.cluster, membership)
 
     def _export_database(self) -> BoltFile:
-        """Begin a copy of the present state for etcd's tools."""
+        """Start exporting the current state as a bbolt database for etcd's tools."""
         store, node = self.context.store, self.context.member
         index, term = node.applied_index, node.applied_term
         return export_database(store, self.cluster, index=index, term=term)
@@ -134,10 +137,10 @@ class V3Api:
 
     @cached_property
     def rpcs(self) -> Rpcs:
-        """All methods, each behind the checks that its calls have to pass."""
+        """All RPCs, wrapped in the availability, authorization and audit layers."""
         leases = coroutine_rpcs("etcdserverpb.Lease", self.leases)
         stored = {**self.key_rpcs(), **leases}
-        # Locks and elections ask for keys as their callers would.
+        # The Lock and Election services access keys with their caller's permissions.
         internal_rpcs = self._with_audit(self.authorization.protect(stored))
         client = ServiceClient(internal_rpcs, self.context.clock)
         maintenance = Maintenance(self.context, self._export_database)
@@ -154,7 +157,8 @@ class V3Api:
         if self.context.config.enable_v2:
             guard = V2AuthGuard(self.context, self.users, self.prove)
             services = guard.protect(services)
-        # Clients see the order of refusals: that of the last check comes first.
+        # The wrapping order decides which error a client sees. The outermost check,
+        # added last, runs first.
         services = self.authorization.protect(services)
         return self._with_audit(self._availability.protect(services))
 
@@ -162,7 +166,7 @@ class V3Api:
         return rpcs if self.audit is None else self.audit.wrap(rpcs)
 
     def start(self) -> None:
-        """Begin to count the time of leases; the member takes part in its cluster."""
+        """Start the background tasks, such as lease expiry and automatic compaction."""
         self.leases.start()
         self._availability.start()
         self._compaction.start()

@@ -1,4 +1,4 @@
-"""Web page of a member: the record of changes and figures behind it, and the page itself."""
+"""Assembles a member's web UI and the recorders of the data that it shows."""
 
 from __future__ import annotations
 
@@ -25,22 +25,24 @@ if TYPE_CHECKING:
 
 EARLY_REQUEST_PREFIXES: Final = (b"GET /ui", b"GET / ")
 """
-Requests that are answered before the member has a leader: the page is needed most when a
-member begins without the others.
+Prefixes of the requests that are served before the member has a leader.
+
+The web UI is most useful when a member cannot reach its peers.
 """
 
 
 @attrs.define(kw_only=True, slots=False, eq=False)
 class WebUi:
     """
-    The web page of a member; changes of keys and figures of the cluster are noted for it.
+    A member's web UI, which records key changes and cluster metrics for display.
 
-    The page itself is made when it is first looked at: a start does without its modules.
+    The UI's API is created on first use, so that startup need not import its modules.
 
-    :ivar port: returns the port that serves it, and authenticates its viewers.
-    :ivar lease_seconds: see :class:`kvd.frontend.ui.keys.KeysEndpoints`, also for ``client_of``.
+    :ivar port: returns the client port, which serves the UI and authenticates users.
+    :ivar lease_seconds: returns the remaining TTL of a lease.
+    :ivar client_of: identifies the client that made a change, using the audit log.
     :ivar metrics: reads the metrics named in ``METRICS``.
-    :ivar sync: returns the slowest sync of the log; None while there is no log.
+    :ivar sync: returns the slowest WAL fsync, or None while the WAL is not open.
     :ivar loop_lag: the longest delay of the event loop.
     """
 
@@ -54,7 +56,7 @@ class WebUi:
 
     @cached_property
     def changes(self) -> ChangeHistory:
-        """The latest changes of both stores."""
+        """The recent changes in the v2 and v3 stores."""
         member = self.member
         changes = ChangeHistory(
             clock=member.clock, bytes_max=member.config.ui_changes_bytes_max
@@ -77,7 +79,7 @@ class WebUi:
 
     @cached_property
     def cluster(self) -> ClusterPage:
-        """The endpoint that shows the cluster."""
+        """The handler for the UI's cluster overview."""
         from kvd.frontend.ui.cluster_page import ClusterPage  # noqa: PLC0415
         from kvd.frontend.ui.key_count import KeyCounter  # noqa: PLC0415
 
@@ -99,16 +101,16 @@ class WebUi:
 
     @cached_property
     def files(self) -> StaticFiles:
-        """The static files."""
+        """The static files of the web UI."""
         return StaticFiles()
 
     def start(self) -> None:
-        """Begin to note changes and figures, and to answer other members."""
+        """Start recording changes and metrics, and serving peers' status queries."""
         self.changes.start()
         self._survey.start()
         self._sampler.start()
 
     def stop(self) -> None:
-        """Note nothing more."""
+        """Stop recording changes and metrics."""
         self._sampler.stop()
         self.changes.stop()

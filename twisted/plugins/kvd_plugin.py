@@ -1,4 +1,4 @@
-"""Tells twistd that there is a ``kvd`` to run, and something to run where it is led."""
+"""Registers the ``kvd`` and ``kvd-when-leader`` plugins with twistd."""
 
 from twisted.application.service import ServiceMaker
 

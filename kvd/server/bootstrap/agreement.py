@@ -1,11 +1,11 @@
 """
-Decides when a member without data may found its cluster.
+Decides when a member with an empty data directory may bootstrap its cluster.
 
-A member that finds its data folder empty is new, or has lost its disk, and cannot know
-which. Had it taken part before, it would have forgotten its votes and what it
-acknowledged, and could bring the cluster to lose a write. So it asks the other
-founders, and waits until all of them know the same of each other.
-``docs/design/founding.rst`` shows why that is enough.
+Such a member cannot tell whether it is new or has lost its disk. If it took part in the
+cluster before, it has forgotten its votes and acknowledged entries, and could cause a
+write to be lost. It therefore queries the other initial members, and waits until they
+all report the same directory IDs. ``docs/design/founding.rst`` explains why this is
+safe.
 """
 
 # Twisted leaves Failure without annotations:
@@ -28,13 +28,13 @@ from kvd.errors import PeerError
 from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, InitialMembers
 
 RETRY_SECONDS: Final = 0.25
-"""Time between two rounds of questions while a founder is missing."""
+"""Delay between rounds of queries while an initial member is unreachable."""
 
 INITIAL_BACKOFF_SECONDS: Final = 0.02
-"""Pause after the first round in which nothing new was heard; twice as long after the next."""
+"""Base delay after a round of queries with no new information. It doubles each time."""
 
 LOG_INTERVAL_SECONDS: Final = 10.0
-"""Time between two log lines that name the missing founders."""
+"""Interval between log messages that list the unreachable initial members."""
 
 _MISSING_MEMBER_ADVICE: Final = (
     ". To start without a member, remove it from initial-cluster on all members and "
@@ -46,22 +46,23 @@ _MISSING_MEMBER_ADVICE: Final = (
 @attrs.define(kw_only=True, eq=False, slots=False)
 class BootstrapAgreement:
     """
-    Asks the other founders, round after round, until this member may begin.
+    Queries the other initial members repeatedly until this member may bootstrap.
 
-    Founders tell each other those that they know: first themselves alone, then all. This
-    one may begin when all others know the same as itself, or when one that has begun knows
-    its data folder from the founding.
+    The members exchange *bootstrap lists* of directory IDs. A list first names only its
+    sender, and later all initial members. This member may bootstrap once all peers
+    report the same list as its own, or once a peer that has already bootstrapped lists
+    this member's directory ID.
 
-    :param founders: this member alone, as it has told the others so far.
-    :param folder_id: id of its data folder. The others are told once all founders were there:
-        before that, the folder may be copied (with the image of a machine), and its id
-        would not say any more whose it is.
-    :param others: the other founding members, and what the log calls them.
-    :param ask: a question to one of them. Fails with :class:`PeerError` when there is no
-        answer, whatever the reason, and with :class:`DataLost` when the answer is that
-        this member has taken part before, with another folder, or was removed.
-    :param waiting: told which founders are missing, in words.
-    :param keep: writes the founders down durably, and tells them to the others from then on.
+    :param bootstrap_list: the list advertised so far, which names only this member.
+    :param directory_id: the ID of this member's data directory. It is revealed only
+        once all initial members are present. Before that, the directory may be cloned
+        with a machine image, and the ID would no longer be unique.
+    :param others: maps the other initial members' IDs to their names in the server log.
+    :param query: queries one peer. Fails with :class:`PeerError` if there is no
+        response. Fails with :class:`DataLost` if this member was removed, or has run
+        before with another data directory.
+    :param persist: stores a bootstrap list durably, and then advertises it to peers.
+    :param on_waiting: called with a description of the unreachable members.
     """
 
     _log = Logger()
@@ -81,9 +82,9 @@ class BootstrapAgreement:
 
     async def agree(self) -> InitialMembers:
         """
-        Wait until this member may begin; returns the founders, the same on all of them.
+        Wait until this member may bootstrap, and return the agreed bootstrap list.
 
-        :raises DataLost: it must not, ever.
+        :raises DataLost: this member must never bootstrap.
         """
         pause = INITIAL_BACKOFF_SECONDS
         while True:
@@ -112,10 +113,10 @@ class BootstrapAgreement:
         self, states: Mapping[int, BootstrapState]
     ) -> InitialMembers | None:
         """
-        Put together what all say; None as long as a founder is missing everywhere.
+        Merge the peers' bootstrap lists, or return None if a member is in none.
 
-        What others know of one that is silent here is good enough: the one that begins
-        first has to hear all of them itself.
+        Second-hand information about an unreachable member is enough here, because the
+        first member to bootstrap must reach all the others directly.
         """
         directory_ids: dict[int, int] = {}
         feature_level = self._bootstrap_list.feature_level
@@ -137,8 +138,9 @@ class BootstrapAgreement:
         self, unreachable: dict[int, str]
     ) -> dict[int, BootstrapState]:
         """
-        Ask all founders once; those without an answer are put into ``silent``, with the
-        reason.
+        Query all other initial members in parallel, and return their responses.
+
+        Members that do not respond are added to ``unreachable``, with the reason.
         """
         states: dict[int, BootstrapState] = {}
 
@@ -162,7 +164,7 @@ class BootstrapAgreement:
         return states
 
     def _log_missing(self, unreachable: Mapping[int, str]) -> None:
-        """Log the missing founders, at once and then from time to time."""
+        """Log the unreachable initial members, at first and then periodically."""
         now = self._clock.seconds()
         if self._logged_at is not None and now - self._logged_at < LOG_INTERVAL_SECONDS:
             return

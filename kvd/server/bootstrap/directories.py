@@ -1,4 +1,4 @@
-"""The folders of a member's data, as its configuration names them."""
+"""Derives a member's data and WAL directories from its configuration."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from kvd.replica.storage.data_dir import StorageSettings
 
 def storage_settings(config: Config) -> StorageSettings:
     """
-    The storage settings of a configuration; folders are made absolute against the
-    present working folder.
+    Return the storage settings for a configuration.
+
+    Relative directories are resolved against the current working directory.
     """
     return StorageSettings(
         data_dir=os.path.abspath(config.data_dir),
@@ -27,14 +28,16 @@ def storage_settings(config: Config) -> StorageSettings:
 
 def describe_storage_error(config: Config, error: KvdError) -> str:
     """
-    Describe why a member cannot use its files: option, path and reason, each once.
+    Return a message for a storage error that names the option to check.
+
+    The option (``data-dir`` or ``wal-dir``), the path and the reason each appear once.
     """
     settings = storage_settings(config)
     path = error.path if isinstance(error, StorageError) else ""
     directories = [(settings.data_dir, "data-dir")]
     if settings.wal_dir:
         directories.append((settings.wal_dir, "wal-dir"))
-    # The inner one first, should one of them lie in the other.
+    # If one directory is nested in the other, check the inner one first.
     for directory, option in sorted(directories, reverse=True):
         if _is_within(path, directory):
             return f"{option}: {error}"

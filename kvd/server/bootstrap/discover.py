@@ -1,4 +1,4 @@
-"""Finds the founding members through a discovery service or the DNS."""
+"""Finds the initial members through a discovery service or DNS SRV records."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ from kvd.store.membership.members import member_id_of
 @attrs.define(kw_only=True, eq=False)
 class InitialMemberDiscovery:
     """
-    Finds the founding members through the discovery service or the DNS.
+    Finds the initial members through a discovery service or DNS SRV records.
 
-    :param fetch: asks the service; None: by HTTP on the reactor.
-    :param records: the DNS; None: the name servers of the configuration.
+    :param fetch: sends requests to the discovery service. Defaults to an HTTP client.
+    :param records: looks up DNS records. Defaults to the configured name servers.
     """
 
     _log = Logger()
@@ -66,9 +66,9 @@ class InitialMemberDiscovery:
 
     async def find_peer_urls(self) -> tuple[str, ...]:
         """
-        Find the peer URLs of the founders, for a process that is none of them.
+        Discover the peer URLs of the initial members, for use by a proxy.
 
-        :raises ConfigError: there are none.
+        :raises ConfigError: discovery failed.
         """
         discovery: TokenDiscovery | SrvDiscovery = (
             self._make_token_discovery()
@@ -90,7 +90,7 @@ class InitialMemberDiscovery:
         is_retry: bool = False,
         before: Callable[[], Deferred[None]] = lambda: succeed(None),
     ) -> TokenDiscovery:
-        # Few members need Twisted's HTTP client.
+        # Imported lazily, because few members need Twisted's HTTP client.
         from kvd.server.discovery.fetch import HttpFetch, make_agent  # noqa: PLC0415
 
         config = self._config
@@ -137,12 +137,16 @@ class InitialMemberDiscovery:
 
 
 def peer_urls(initial_members: InitialMembers) -> tuple[str, ...]:
-    """The peer URLs of all founders."""
+    """Return the peer URLs of all initial members."""
     return tuple(url for _, urls in initial_members for url in urls)
 
 
 def describe_discovery_failure(error: DiscoveryFailed, config: Config) -> list[str]:
-    """Describe a failed discovery and its remedies, in etcd's words."""
+    """
+    Return log lines that describe a failed discovery and how to fix it.
+
+    The wording matches etcd's.
+    """
     url = config.discovery
     if not url:
         return [f"discovery-srv: {error}"]

@@ -31,9 +31,13 @@ from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.expiry import EARLIEST_NS
 
 FORCED_MARKER: Final = "force-new-cluster"
-"""Name that a forced start registers in the data folder; it stays until a start without force."""
+"""
+Marker that a forced start stores in the data directory.
 
-_FALLBACK_INCREMENT: Final = 1_000_000_000  # for a store that is ahead of the clock
+The next start without ``force-new-cluster`` removes it.
+"""
+
+_FALLBACK_INCREMENT: Final = 1_000_000_000  # used if the revision is ahead of the clock
 _CLOCK_MICROSECONDS_MAX: Final = 1 << 52  # year 2112; JSON numbers are exact to 2**53
 _READ_BYTES: Final = 1 << 20
 _BACKUP_ADVICE: Final = (
@@ -62,20 +66,21 @@ async def force_new_cluster(
     feature_level_max: int = NEWEST,
 ) -> InitialLog:
     """
-    Make this member the only one of its cluster, and bump the revisions.
+    Make this member the only member of its cluster, and bump the revisions.
 
-    All changes are in one save, so that a power cut does no harm at any moment. The
-    whole log is kept: all acknowledged entries are in it, and no other member is left
-    to say which ones those are.
+    All log changes are written in one WAL append, so a power failure at any point is
+    safe. Uncommitted entries are kept, because some may have been acknowledged and no
+    other member is left to say which.
 
-    If the others go on all the same, both clusters have one id. The data folder gets a new
-    one, so that members which the others add later are strangers to this one: it would take
-    a leader among them for its own, and be counted for entries that it does not have.
+    If the other members keep running, both clusters have the same cluster ID. This
+    member therefore gets a new directory ID, so that it rejects members that the other
+    cluster adds later. Otherwise it could follow their leader and be counted as storing
+    entries that it does not have.
 
     :param time_ns: the wall clock, in nanoseconds since the epoch.
-    :param feature_level_max: the highest that this member can apply.
-    :raises ConfigError: the cluster has removed this member, or no other member could join it.
-    :raises UpgradeRequired: the cluster's feature level is higher; nothing was written.
+    :param feature_level_max: the highest feature level that this member supports.
+    :raises ConfigError: this member was removed, or its term is implausibly high.
+    :raises UpgradeRequired: the cluster's feature level is higher. Nothing was written.
     """
     recovered = opened.recovered
     if recovered.hard_state.term > TERM_FIRST_MAX:
@@ -92,7 +97,7 @@ async def force_new_cluster(
     own = MemberRecord(
         identity.member_id, config.name, config.initial_advertise_peer_urls, ()
     )
-    # Founders that never ran have said no name.
+    # Initial members that never started have not published a name.
     names = {record.member_id: record.name for record in cluster.members()}
     names[identity.member_id] = config.name
     changes = forced_changes(cluster, own)
@@ -100,8 +105,8 @@ async def force_new_cluster(
     hard_state, entries = recovered.hard_state, recovered.entries
     snapshot_index = recovered.snapshot.index if recovered.snapshot is not None else 0
     last_index = entries[-1].index if entries else snapshot_index
-    # The removal of the other members may be in the log already, but uncommitted for lack of their
-    # votes.
+    # The Raft log may already contain the removal of the other members, uncommitted
+    # because it needed their votes.
     if changes or requests or hard_state.commit < last_index:
         hard_state, added = build_forced_append(
             changes,
@@ -127,7 +132,7 @@ async def read_membership(
     opened: OpenedStorage, feature_level_max: int
 ) -> ClusterMachine:
     """
-    Return the cluster machine at the end of the log, committed or not.
+    Return the cluster membership after all log entries, committed or not.
 
     :raises UpgradeRequired: the cluster's feature level is above ``feature_level_max``.
     """
@@ -175,7 +180,7 @@ def _log_bump(is_bumped: bool) -> None:
 
 
 async def _restore_membership(opened: OpenedStorage, cluster: ClusterMachine) -> None:
-    """Restore the machine from the snapshot, of which no more is read than it takes."""
+    """Load the membership from the snapshot, reading no more of it than needed."""
     reader = await opened.persistence.open_snapshot()
     content = b""
     try:

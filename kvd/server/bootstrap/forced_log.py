@@ -1,8 +1,9 @@
 """
-Log entries for ``force-new-cluster``: remove all other members, whatever the log holds.
+Builds the Raft log entries with which ``force-new-cluster`` removes other members.
 
-The changes go into the log behind all that is there, so that indexes go on and every
-later start comes to the same. They are committed without a vote, as there is no other voter.
+The membership changes are appended after the existing entries, so log indexes keep
+increasing and every later start replays to the same state. They are marked as committed
+without a vote, because no other voter remains.
 """
 
 from __future__ import annotations
@@ -33,10 +34,11 @@ from kvd.store.state_machine import run_to_completion
 
 def restore_cluster(cluster: ClusterMachine, content: bytes) -> bool:
     """
-    Fill the machine from the beginning of a snapshot's content; false if that is too
-    short.
+    Restore the cluster membership from a prefix of a snapshot's content.
 
-    Its section is the first; the others are not looked at.
+    The membership is normally the first section. Other sections are skipped.
+
+    :return: False if the prefix is too short to contain the membership.
     """
     try:
         for section in SectionReader([content]).sections():
@@ -53,7 +55,7 @@ def restore_cluster(cluster: ClusterMachine, content: bytes) -> bool:
 
 
 def replay_membership(cluster: ClusterMachine, entries: Iterable[Entry]) -> None:
-    """Apply the membership changes of the log, and nothing else of it."""
+    """Apply only the log entries that affect the cluster state machine."""
     for index, _, kind, data in entries:
         if kind is EntryKind.CHANGE:
             cluster.change(untag_change(decode_change(data))[1])
@@ -61,7 +63,7 @@ def replay_membership(cluster: ClusterMachine, entries: Iterable[Entry]) -> None
             try:
                 request = decode_request(data)
             except RequestError:
-                continue  # as when it is applied: nothing comes of it
+                continue  # the applier also ignores malformed requests
             if request.machine == cluster.name:
                 cluster.apply(index=index, time_ns=request.time_ns, body=request.body)
 
@@ -70,11 +72,12 @@ def forced_changes(
     cluster: ClusterMachine, own: MemberRecord
 ) -> tuple[ConfigChange, ...]:
     """
-    The changes that leave this member as the only one; none if it already is.
+    Return the membership changes that leave this member as the only one.
 
-    :param cluster: the cluster machine as it stands at the end of the log; carries the
-        changes out.
-    :param own: the record with which this member is added if it is none yet.
+    The result is empty if it already is the only member.
+
+    :param cluster: the membership at the end of the log. The changes are applied to it.
+    :param own: the record to add for this member if the cluster does not list it.
     """
     own_id = own.member_id
     invariant(own_id not in cluster.removed, "a removed member cannot be added again")
@@ -98,7 +101,8 @@ def forced_changes(
             change(ChangeKind.REMOVE, record)
     if last is not None:
         if not set(last.peer_urls).isdisjoint(own.peer_urls):
-            # Two members never have one URL, not even for this moment.
+            # Peer URLs must be unique at all times, so first move the other member to a
+            # placeholder URL.
             placeholder_url = f"http://{last.member_id:x}.invalid:2380"
             change(ChangeKind.UPDATE, attrs.evolve(last, peer_urls=(placeholder_url,)))
         change(ChangeKind.ADD_VOTER, own)
@@ -112,9 +116,10 @@ def _voter_to_remove_last(
     cluster: ClusterMachine, own: MemberRecord
 ) -> MemberRecord | None:
     """
-    The member that is removed last, once this one is there, since a cluster needs a
-    voter; None if this one is there already. Preferably one whose URLs no other member
-    has.
+    Choose the voter to remove only after this member has been added.
+
+    A cluster must always have a voter. Prefer one that shares no peer URL with this
+    member. Return None if this member is already in the cluster.
     """
     if cluster.member(own.member_id) is not None:
         return None
@@ -154,11 +159,11 @@ def build_forced_append(
     term: int,
 ) -> tuple[HardState, tuple[Entry, ...]]:
     """
-    Make entries of the changes, and a hard state by which all of the log is committed.
+    Return new log entries, and a hard state that commits the whole log.
 
-    :param requests: appended after the changes.
-    :param term: the newest one known here; a new one is begun, in which this member is the
-        only one to have entries, unless the others go on.
+    :param requests: appended after the membership changes.
+    :param term: the latest term known to this member. The entries use the next term, in
+        which no other member has entries unless the old cluster keeps running.
     """
     entries = committed_changes(changes, term=term + 1, after_index=last_index)
     entries += tuple(
@@ -172,7 +177,7 @@ def build_forced_append(
 def committed_removals(
     entries: Iterable[Entry], *, commit: int
 ) -> tuple[tuple[int, int], ...]:
-    """Find index and member of each committed removal in the log that was read."""
+    """Return the log index and member ID of each committed member removal."""
     found = []
     for index, _, kind, data in entries:
         if kind is EntryKind.CHANGE and index <= commit:

@@ -1,4 +1,4 @@
-"""The identity and the log with which a member starts."""
+"""The identity and the Raft log with which a member starts."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ CLUSTER_VERSION = "3.4.0"
 @attrs.frozen(kw_only=True)
 class InitialLog:
     """
-    The log with which a member starts.
+    The Raft log and hard state with which a member starts.
 
-    :ivar remotes: the other members, for a member that joins, until its own log names
-        them.
+    :ivar remotes: the existing members. A joining member uses this list to find its
+        peers until its own Raft log names them.
     """
 
     hard_state: HardState
@@ -44,11 +44,12 @@ def initial_member_records(
     member_id_of: Callable[[Iterable[str], str], int] = member_id_of,
 ) -> tuple[MemberRecord, ...]:
     """
-    The founding members; each of them computes the same list from its configuration.
+    Return the records of the initial members, which are the same on each of them.
 
-    Nothing is in it but ids and the URLs that these are made of: founders with other ids
-    are another cluster. Names may be written differently on each member, so each says its
-    own once it runs.
+    A record contains only a member ID and the peer URLs that the ID is derived from.
+    Members that compute different IDs belong to different clusters. Names are omitted
+    because they may differ between the members' configurations. Each member publishes
+    its own name once it is running.
     """
     token = cluster_token(config)
     return tuple(
@@ -58,15 +59,15 @@ def initial_member_records(
 
 
 def cluster_token(config: Config) -> str:
-    """The cluster token, which tells apart clusters with the same URLs."""
+    """Return the token that distinguishes clusters with the same peer URLs."""
     return config.discovery or config.initial_cluster_token
 
 
 def identity_of(config: Config, members: Sequence[MemberRecord]) -> Identity:
     """
-    The identity of this member among the founding ones.
+    Return the member ID and cluster ID of this initial member.
 
-    :param members: the members in the order of ``initial-cluster``.
+    :param members: the initial members, in the order of ``initial-cluster``.
     """
     names = [name for name, _ in config.initial_cluster]
     own = members[names.index(config.name)].member_id
@@ -77,10 +78,10 @@ def bootstrap_log(
     members: Sequence[MemberRecord],
 ) -> tuple[HardState, tuple[Entry, ...]]:
     """
-    Make the hard state and the entries that a new member saves before anything else.
+    Return the hard state and the first Raft log entries of a new cluster.
 
-    Every founding member writes the same entries, in term 1 and already committed, so
-    that their logs match without a leader having sent them.
+    Every initial member writes the same entries, in term 1 and already committed, so
+    their logs match without replication from a leader.
     """
     changes = [
         ConfigChange(ChangeKind.ADD_VOTER, record.member_id, encode_record(record))
@@ -93,7 +94,7 @@ def bootstrap_log(
 def committed_changes(
     changes: Sequence[ConfigChange], *, term: int, after_index: int = 0
 ) -> tuple[Entry, ...]:
-    """Make log entries of membership changes that no leader has asked for."""
+    """Encode membership changes as log entries that belong to no client request."""
     encoded = [encode_change(tag_change(change, NO_REQUEST)) for change in changes]
     return tuple(
         Entry(index, term, EntryKind.CHANGE, data)

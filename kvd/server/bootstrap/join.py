@@ -1,4 +1,4 @@
-"""Joins a running cluster: learns this member's identity from the others."""
+"""Joins a running cluster by fetching this member's ID from the existing members."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -29,10 +29,9 @@ from kvd.store.membership.members import MemberRecord
 @attrs.frozen
 class JoinResult:
     """
-    The identity and the known members with which a joining member begins.
+    The identity and the member list with which a joining member starts.
 
-    :ivar members: the members as the cluster lists them; the first addresses of the
-        others.
+    :ivar members: the members as listed by the cluster, used to find the peers.
     """
 
     identity: Identity
@@ -42,14 +41,14 @@ class JoinResult:
 @attrs.define(kw_only=True, eq=False)
 class JoinRequest:
     """
-    Asks the members of ``initial-cluster`` for the cluster's list of members.
+    Fetches the cluster's member list from the members in ``initial-cluster``.
 
-    A member may lag behind, and know neither that this one was added nor that it has
-    run before: so all are asked, and the most recent list counts.
+    A lagging member may not know that this member was added, or that it has run before.
+    All members are therefore queried, and the most recent list is used.
 
-    :param lookup: all addresses of a name, none if it has none.
-    :param begun: the identity on the disk, if an earlier attempt got that far.
-    :param feature_level_max: the highest that this member can apply.
+    :param lookup: resolves a host name to its IP addresses, which may be none.
+    :param stored_identity: the identity on disk, if an earlier attempt stored one.
+    :param feature_level_max: the highest feature level that this member supports.
     """
 
     _config: Config
@@ -58,20 +57,21 @@ class JoinRequest:
     _clock: IReactorTime
     _stored_identity: Identity | None
     _feature_level_max: int = NEWEST
-    # The places of the URLs that were looked up.
+    # Caches the addresses of the URLs that have been resolved.
     _resolved_urls: dict[str, frozenset[UrlAddress]] = attrs.field(
         factory=dict, init=False
     )
 
     async def run(self) -> JoinResult:
         """
-        Find this member in the cluster's list.
+        Find this member in the cluster's member list.
 
-        One that joined before and has no data yet is known by the identity on its disk: its
-        options may be out of date, and are checked for a first start only.
+        A member that joined earlier but has received no data yet is recognized by the
+        identity on its disk. Its options may be out of date, so they are validated only
+        on the first start.
 
-        :raises ConfigError: no member answers, or the cluster does not know this member as
-            the configuration describes it; each line names the option and the way out.
+        :raises ConfigError: no member responds, or the cluster does not list this
+            member as configured. Each message names the option and a remedy.
         """
         problems = [*bootstrap_problems(self._config, {})]
         if problems and self._stored_identity is None:
@@ -103,11 +103,13 @@ class JoinRequest:
         try:
             queries = [Deferred.fromCoroutine(self._query_peer(url)) for url in urls]
             return await gatherResults(queries, consumeErrors=True)
-        except FirstError as first:  # cancelled, or an error of ours
+        except FirstError as first:  # cancellation, or a bug
             first.subFailure.raiseException()
 
     async def _query_peer(self, url: str) -> ClusterInfo | PeerError:
-        """The answer of the member at this URL, or the reason why there is none."""
+        """
+        Return the member list from the peer at ``url``, or the error that occurred.
+        """
         try:
             return await query_members(self._connect, self._clock, [url])
         except PeerError as error:
@@ -124,9 +126,9 @@ class JoinRequest:
 
     async def _find_own_member(self, facts: ClusterInfo) -> JoinResult:
         """
-        Find this member in one list.
+        Find this member in one peer's member list.
 
-        :raises ConfigError: it is not there, or the cluster is not its own.
+        :raises ConfigError: this member is not listed, or the cluster is incompatible.
         """
         theirs, ours = version_number(facts.version), version_number(CLUSTER_VERSION)
         if theirs is not None and ours is not None and theirs[:2] > ours[:2]:
@@ -152,8 +154,10 @@ class JoinRequest:
 
     def _resume_join(self, stored: Identity, facts: ClusterInfo) -> JoinResult:
         """
-        Take over the other members only. Whether this is still one of them its leader
-        says: the list may be older than our first start.
+        Resume an earlier join, using the list only to find the other members.
+
+        The list may predate this member's first start, so the leader decides whether it
+        is still a member.
         """
         if facts.cluster_id != stored.cluster_id:
             raise ConfigError(
@@ -165,7 +169,11 @@ class JoinRequest:
         return JoinResult(stored, facts.members)
 
     async def _match_members(self, facts: ClusterInfo) -> MemberRecord:
-        """Match each member with one of initial-cluster, and the other way round."""
+        """
+        Match the cluster's members one-to-one with ``initial-cluster``.
+
+        Return the record of this member.
+        """
         wanted = dict(self._config.initial_cluster)
         if len(facts.members) != len(wanted):
             raise self._validation_error(
@@ -193,8 +201,9 @@ class JoinRequest:
 
     async def _urls_match(self, urls: Sequence[str], others: Sequence[str]) -> bool:
         """
-        True if both lists of URLs lead to the same addresses; names are looked up if
-        need be.
+        Return True if two lists of URLs refer to the same addresses.
+
+        Host names are resolved only if the URLs differ as written.
         """
         if set(map(parse_address, urls)) == set(map(parse_address, others)):
             return True
@@ -207,7 +216,7 @@ class JoinRequest:
         )
 
     async def _resolve(self, url: str) -> frozenset[UrlAddress]:
-        """Find the places of a URL; a name without an address is one of its own."""
+        """Resolve a URL. A host name that cannot be resolved stands for itself."""
         if url not in self._resolved_urls:
             found = await resolve_url(url, self._lookup)
             self._resolved_urls[url] = found or frozenset({parse_address(url)})
@@ -229,8 +238,10 @@ def _count_advice(
     facts: ClusterInfo, wanted: Mapping[str, Sequence[str]], own_name: str
 ) -> str:
     """
-    Suggest how to make both lists equally long; two members of one name look like one
-    with the peer URLs of both.
+    Suggest a fix when ``initial-cluster`` lists the wrong number of members.
+
+    One cause is a duplicate name, because two members with the same name are parsed as
+    one member with two peer URLs.
     """
     for name, urls in wanted.items():
         named = set(map(parse_address, urls))

@@ -1,7 +1,4 @@
-"""
-Compares a member's advertised peer URLs with its own in ``initial-cluster``, looking up
-names.
-"""
+"""Checks the advertised peer URLs against ``initial-cluster``, resolving host names."""
 
 from __future__ import annotations
 
@@ -28,10 +25,10 @@ from kvd.errors import ConfigError
 from kvd.server.options.checks import ResolvedUrls, peer_url_differences
 
 LOOKUP_TIMEOUT_SECONDS: Final = 30.0
-"""Time limit for looking up all names together, as in etcd."""
+"""Total timeout for resolving all host names, as in etcd."""
 
 RETRY_SECONDS: Final = 1.0
-"""Pause before a name without an address is looked up again, as in etcd."""
+"""Delay before retrying a host name that did not resolve, as in etcd."""
 
 Lookup = Callable[[str], Deferred[frozenset[str]]]
 
@@ -39,9 +36,9 @@ Lookup = Callable[[str], Deferred[frozenset[str]]]
 @implementer(IResolutionReceiver)
 class _AddressCollector:
     """
-    Collects the addresses of one name.
+    Collects the IP addresses of one host name.
 
-    :ivar done: fires with all of them, none for a name that is not known.
+    :ivar done: fires with the set of addresses, which is empty for an unknown name.
     """
 
     def __init__(self) -> None:
@@ -49,7 +46,7 @@ class _AddressCollector:
         self._found: set[str] = set()
 
     def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
-        """Nothing: a lookup in a thread cannot be taken back."""
+        """Do nothing, because a lookup in a thread cannot be cancelled."""
 
     def addressResolved(self, address: IAddress) -> None:
         if isinstance(address, IPv4Address | IPv6Address):
@@ -61,17 +58,14 @@ class _AddressCollector:
 
 
 def resolve_host(reactor: Reactor, host: str) -> Deferred[frozenset[str]]:
-    """
-    Look up all addresses of a name, in a thread of the reactor's; none if there are
-    none.
-    """
+    """Resolve a host name in the reactor's thread pool. The result may be empty."""
     receiver = _AddressCollector()
     reactor.nameResolver.resolveHostName(receiver, host)
     return receiver.done
 
 
 async def resolve_url(url: str, lookup: Lookup) -> frozenset[UrlAddress]:
-    """Find all places to which a URL leads, one for each address of its host."""
+    """Return the (scheme, IP address, port) of every address of a URL's host."""
     place = parse_address(url)
     if normalize_ip(place.host):
         return frozenset({place})
@@ -82,8 +76,9 @@ async def resolve_url(url: str, lookup: Lookup) -> frozenset[UrlAddress]:
 @attrs.define(kw_only=True, eq=False)
 class PeerUrlCheck:
     """
-    Compares the advertised peer URLs with those that ``initial-cluster`` has for this member,
-    where they are written in different ways and names have to be looked up.
+    Checks that the advertised peer URLs match this member's ``initial-cluster`` entry.
+
+    Host names are resolved if the URLs differ as written.
     """
 
     _log = Logger()
@@ -94,7 +89,11 @@ class PeerUrlCheck:
     _deadline: float = attrs.field(default=0.0, init=False)
 
     async def check(self) -> None:
-        """:raises ConfigError: a difference, in etcd's words."""
+        """
+        Compare the two sets of URLs.
+
+        :raises ConfigError: they differ. The message matches etcd's.
+        """
         config = self._config
         own = dict(config.initial_cluster).get(config.name, ())
         advertised = config.initial_advertise_peer_urls
@@ -112,7 +111,7 @@ class PeerUrlCheck:
             raise ConfigError(f"{option}: {difference} ({_describe_addresses(urls)})")
 
     async def _resolve_with_retries(self, url: str) -> frozenset[UrlAddress]:
-        """The addresses of a URL, none if its name cannot be resolved in time."""
+        """Return the addresses of a URL, or an empty set if resolution times out."""
         while True:
             addresses = await resolve_url(url, self._lookup)
             if addresses:
@@ -130,7 +129,7 @@ class PeerUrlCheck:
 
 
 def _describe_addresses(urls: ResolvedUrls) -> str:
-    """List the addresses of each name, for the log."""
+    """Format the IP addresses of each URL for an error message."""
     shown = []
     for url, addresses in urls.items():
         hosts = sorted(address for _, address, _ in addresses)

@@ -1,4 +1,8 @@
-"""Gives a member its identity and log: recovered, forced, founded or joined."""
+"""
+Determines a starting member's identity and Raft log.
+
+The member recovers from disk, forces a new cluster, bootstraps a cluster or joins one.
+"""
 
 from __future__ import annotations
 
@@ -52,33 +56,24 @@ T = TypeVar("T")
 @attrs.define(kw_only=True, eq=False)
 class Bootstrap:
     """
-    Determines identity and log of a member, once its files are open.
+    Determines a member's identity and Raft log once its storage is open.
 
-    ::
+    The first case that matches applies::
 
-        data on the disk?  -- yes --> force-new-cluster? -- yes --> the only member
-             | no                         | no
-             |                            a backup? -- yes --> refused
-             |                            | no
-             |                          recovered
-        joined before? -- yes --> joined again, whatever the options say
-             | no
-        the founders are to be found? -- yes --> asked for, or refused
-             | no                                   |
-             +--------------------------------------+
-        to join a cluster? -- yes --> the members know it? -- no --> refused
-             | no                          | yes
-             |                           joined
-        one of several founders? -- yes --> the others are asked, until all are there
-             | no                            | one knows it       | none does
-             |                               refused: it lost     |
-             |                               its data             |
-             +----------------------------------------------------+
-        founded
+        the data directory has a Raft log or a snapshot:
+            force-new-cluster is set     -> become the only member
+            the directory is a backup    -> refuse to start
+            otherwise                    -> recover
+        an earlier join was interrupted  -> resume it, regardless of the options
+        otherwise, after running discovery if it is configured:
+            the cluster state is existing -> join, if the cluster lists this member
+            there are other initial members -> wait for all of them, then bootstrap,
+                                             unless one reports that data was lost
+            otherwise                    -> bootstrap a single-member cluster
 
-    :param member_id_of: the id of a founder with these peer URLs, in a cluster of this token.
-    :param feature_level_max: the highest that this member can apply.
-    :param waiting: told whom the member waits for, in words.
+    :param member_id_of: computes a member ID from peer URLs and the cluster token.
+    :param feature_level_max: the highest feature level that this member supports.
+    :param on_waiting: called with a description of what the member is waiting for.
     """
 
     _log = Logger()
@@ -91,7 +86,7 @@ class Bootstrap:
     _member_id_of: Callable[[Iterable[str], str], int] = member_id_of
     _feature_level_max: int = NEWEST
     _on_waiting: Callable[[str], None] = lambda _: None
-    # The step of the bootstrap that is being waited for, so that it can be cancelled.
+    # The bootstrap step in progress, kept so that it can be cancelled.
     _pending_step: Deferred[Any] | None = attrs.field(default=None, init=False)
     _bootstrap_transport: BootstrapTransport | None = attrs.field(
         default=None, init=False
@@ -101,13 +96,14 @@ class Bootstrap:
         self, opened: OpenedStorage, *, read_seconds: float
     ) -> tuple[Identity, InitialLog]:
         """
-        Recover an old member, or write the first entries of a new one.
+        Recover an existing member, or initialize the storage of a new one.
 
-        :param read_seconds: duration of opening the files, for the log.
-        :raises ConfigError: a new member's options do not found a cluster, or do not
-            fit the one that it is to join.
-        :raises ClusterIsFull: others founded it; this one may become its proxy.
-        :raises DataLost: it has run before.
+        :param read_seconds: how long opening the storage took, for the server log.
+        :raises ConfigError: a new member's options are invalid for bootstrapping, or do
+            not match the cluster that it should join.
+        :raises ClusterIsFull: discovery found that the cluster was bootstrapped without
+            this member, which may become a proxy.
+        :raises DataLost: this member has run before and lost its data.
         """
         recovered = opened.recovered
         for note in recovered.notes:
@@ -126,7 +122,7 @@ class Bootstrap:
             directory = await opened.persistence.folder()
             if (
                 not directory.founders.directory_ids
-            ):  # it joined, and its leader has not come to it yet
+            ):  # it joined, but has received nothing from the leader yet
                 return await self._join(opened)
         if not self._config.initial_cluster:
             self._config = await self._discover(opened)
@@ -135,16 +131,12 @@ class Bootstrap:
         return await self._bootstrap_new_cluster(opened)
 
     def cancel(self) -> None:
-        """
-        End the search for other members; :meth:`run` ends with a CancelledError.
-        """
+        """Stop waiting for other members. :meth:`run` then raises CancelledError."""
         if self._pending_step is not None:
             self._pending_step.cancel()
 
     def finish(self) -> Deferred[None]:
-        """
-        Stop answering the other founders; fires when their connections have ended.
-        """
+        """Stop serving bootstrap queries. Fires when their connections have closed."""
         return (
             succeed(None)
             if self._bootstrap_transport is None
@@ -188,8 +180,10 @@ class Bootstrap:
 
     async def _should_force_new_cluster(self, opened: OpenedStorage) -> bool:
         """
-        Tell if this start makes the member the only one; an option that was forgotten after one
-        that did must not remove the members that were added since.
+        Return True if this start should apply ``force-new-cluster``.
+
+        If the option was left set after a forced start, it is ignored. Applying it
+        again would remove the members that have been added since.
         """
         has_option = self._config.force_new_cluster
         if opened.recovered.backup_of is not None:
@@ -198,7 +192,8 @@ class Bootstrap:
         if was_forced and has_option:
             cluster = await read_membership(opened, self._feature_level_max)
             if len(cluster.members()) == 1:
-                # No member is at risk, and an older copy of the data needs the bump.
+                # There is no other member to remove, and an older copy of the data
+                # needs the revision bump.
                 return True
             self._log.warn(
                 "force-new-cluster is ignored because it was already applied at the "
@@ -213,7 +208,7 @@ class Bootstrap:
         return has_option and not was_forced
 
     async def _join(self, opened: OpenedStorage) -> tuple[Identity, InitialLog]:
-        """Join a running cluster; the log comes from its leader."""
+        """Join a running cluster, whose leader will send the Raft log."""
         existing = opened.recovered.identity
         self._log.info("fetching the member list from the existing cluster")
         self._peer_ports.reject()
@@ -227,7 +222,8 @@ class Bootstrap:
         )
         joined = await self._run_cancellable(request.run())
         if existing is None:
-            # A new folder id, since this folder may be a copy of another member's.
+            # Generate a new directory ID, because this directory may be a copy of
+            # another member's.
             await opened.persistence.reset_directory_identity()
             await opened.persistence.initialize(joined.identity)
         self._log.info(
@@ -252,7 +248,8 @@ class Bootstrap:
                 discovery.find(registrations=opened.persistence, is_retry=existing)
             )
         except DiscoveryFailed as failed:
-            # Others founded the cluster, their URLs are known, and a proxy is wanted.
+            # Fall back to proxy mode only if the cluster is full and its peer URLs are
+            # known.
             is_full = isinstance(failed, ClusterIsFull) and failed.initial_members
             if is_full and self._config.discovery_fallback == "proxy":
                 raise
@@ -308,13 +305,13 @@ class Bootstrap:
         )
 
     def _check_options(self) -> None:
-        """:raises ConfigError: they do not found a cluster."""
+        """Raise :class:`ConfigError` if the bootstrap options are invalid."""
         problems = [*bootstrap_problems(self._config, {})]
         if problems:
             raise ConfigError(problems)
 
     async def _run_cancellable(self, step: Coroutine[Any, Any, T]) -> T:
-        """Wait for other members, or the network; :meth:`cancel` ends that."""
+        """Run a bootstrap step that :meth:`cancel` can interrupt."""
         self._pending_step = waiting = Deferred.fromCoroutine(step)
         return await waiting
 
@@ -325,18 +322,19 @@ class Bootstrap:
         persistence: Storage,
     ) -> InitialMembers:
         """
-        Agree with all founders on their data folders and feature level; a member that lost
-        its data must not begin again.
+        Agree with all initial members on the directory IDs and the feature level.
+
+        This prevents a member that has lost its data from bootstrapping again.
         """
         own = identity.member_id
         directory = await persistence.folder()
-        # The folder's id is kept only if other founders may count on it: any other id may be that
-        # of the machine from whose image this machine was made.
+        # Keep the stored directory ID only if peers may already rely on it. Any other
+        # ID may have been cloned with a machine image.
         is_known = directory.founders.directory_ids.get(own) == directory.directory_id
         if not is_known:
             directory = await persistence.reset_directory_identity()
         if len(members) == 1:
-            if is_known:  # it was stopped before its first entries were on the disk
+            if is_known:  # stopped earlier, before writing its first entries
                 return directory.founders
             own_list = InitialMembers(
                 {own: directory.directory_id}, self._feature_level_max

@@ -26,13 +26,13 @@ from kvd.server.discovery.failures import LookupFailed, Unreachable
 from kvd.server.discovery.srv import SrvTarget
 
 QUERY_TIMEOUTS_SECONDS: Final = (1, 3, 6)
-"""Time-outs of the attempts for each question to a server."""
+"""Timeouts of the successive attempts for each DNS query."""
 
 _RESOLV_CONF: Final = "/etc/resolv.conf"
 _HOSTS: Final = b"/etc/hosts"
 _FAMILIES: Final = {dns.A: socket.AF_INET, dns.AAAA: socket.AF_INET6}
 
-Payload = Any  # twisted.names does not say which record has what
+Payload = Any  # twisted.names does not type its record payloads
 Answers = tuple[list[dns.RRHeader], list[dns.RRHeader], list[dns.RRHeader]]
 
 
@@ -50,12 +50,14 @@ class OneShotResolver(Resolver):
 @attrs.frozen(eq=False)
 class DnsRecords:
     """
-    Implements :class:`kvd.server.discovery.srv.DnsLookup`: asks the hosts file, then name
-    servers.
+    Implements :class:`kvd.server.discovery.srv.DnsLookup` with ``twisted.names``.
 
-    :param servers: address and port of each; none: those of ``/etc/resolv.conf``.
-    :param resolver: makes the resolver, with the arguments of Twisted's.
-    :param hosts: the hosts file.
+    Host names are looked up in the hosts file first.
+
+    :param servers: the address and port of each name server. If empty, those in
+        ``/etc/resolv.conf`` are used.
+    :param resolver: a factory that takes the arguments of Twisted's ``Resolver``.
+    :param hosts: the path of the hosts file.
     """
 
     _reactor: Reactor
@@ -136,8 +138,8 @@ async def _look_up(name: str, lookup: Deferred[Answers]) -> list[dns.RRHeader]:
         answers, _, _ = await lookup
     except DNSNameError:
         raise LookupFailed("the name does not exist in DNS") from None
-    # A name server that cannot reach others says that it failed. The connection is
-    # for answers that are too long for a datagram.
+    # A name server responds with SERVFAIL if it cannot reach its upstream servers.
+    # ConnectError comes from the TCP fallback for responses too large for UDP.
     except (DeferredTimeout, DNSServerError, ConnectError, OSError) as error:
         raise Unreachable(
             f"DNS lookup of {name} failed: {type(error).__name__}"

@@ -1,4 +1,4 @@
-"""Errors of discovery."""
+"""Errors raised by cluster discovery."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ from typing import TypeAlias
 from kvd.errors import KvdError
 
 InitialMembers: TypeAlias = tuple[tuple[str, tuple[str, ...]], ...]
-"""Name and peer URLs of each founding member, as ``initial-cluster`` has them."""
+"""The name and peer URLs of each initial member, as in ``initial-cluster``."""
 
 
 class DiscoveryFailed(KvdError):
-    """Raised when discovery fails for good: another attempt would not help."""
+    """Discovery failed permanently, and a retry would not help."""
 
 
 class AlreadyRegistered(DiscoveryFailed):
-    """Raised when the registry has an entry for this id."""
+    """The discovery service already has a registration with this member ID."""
 
     def __init__(self) -> None:
         super().__init__("discovery: found duplicate id")
 
 
 class DuplicateName(DiscoveryFailed):
-    """Raised when two founders have the same name."""
+    """Two initial members registered with the same name."""
 
     def __init__(self) -> None:
         super().__init__("discovery: found duplicate name")
@@ -41,12 +41,12 @@ class ClusterIsFull(DiscoveryFailed):
 
 
 class Unreachable(KvdError):
-    """Raised when the service or the DNS gave no usable answer; try again later."""
+    """The discovery service or DNS server gave no usable response. Retry later."""
 
 
 class TimedOut(Unreachable):
-    """Raised when the service gave no answer in time."""
+    """A request to the discovery service timed out."""
 
 
 class LookupFailed(KvdError):
-    """Raised when the DNS has no such records, or refuses to answer."""
+    """The DNS records do not exist, or the name server rejected the query."""

@@ -1,7 +1,4 @@
-"""
-HTTP client for a discovery service: one request and its response, bounded in time and
-bytes.
-"""
+"""HTTP client for a discovery service, with a timeout and a response size limit."""
 
 # Twisted leaves its HTTP client and Failure without annotations:
 # mypy: allow-untyped-calls
@@ -43,22 +40,22 @@ from kvd.server.discovery.failures import DiscoveryFailed, TimedOut, Unreachable
 from kvd.server.discovery.registry import FetchResponse
 
 BYTES_MAX: Final = 1 << 20
-"""Limit of a response's body; a hundred members need a tenth of it."""
+"""Maximum size of a response body. A hundred members need about a tenth of it."""
 
 REDIRECTS_MAX: Final = 10
 """Maximum number of redirects that one request follows, as in etcd."""
 
 CONNECT_SECONDS: Final = 30.0
-"""Time limit for making a connection, as in etcd."""
+"""Timeout for establishing a connection, as in etcd."""
 
 _REDIRECT_CODES: Final = frozenset({301, 302, 303, 307, 308})
 
 
 def make_agent(reactor: Reactor, proxy: str) -> IAgent:
     """
-    Make the agent that sends the requests; it keeps no connections.
+    Create an HTTP agent that does not use persistent connections.
 
-    :param proxy: ``http://host:port`` of an HTTP proxy, empty for none.
+    :param proxy: the ``http://host:port`` of an HTTP proxy, or an empty string.
     """
     pool = connection_pool(reactor, persistent=False)
     if not proxy:
@@ -74,7 +71,7 @@ def make_agent(reactor: Reactor, proxy: str) -> IAgent:
 
 
 class _SystemTrustPolicy(BrowserLikePolicyForHTTPS):
-    """Trusts the authorities of the machine."""
+    """A TLS policy that trusts the system's CA certificates."""
 
     def creatorForNetloc(
         self, hostname: bytes, port: int
@@ -86,12 +83,12 @@ class _SystemTrustPolicy(BrowserLikePolicyForHTTPS):
 @attrs.frozen(kw_only=True)
 class HttpFetch:
     """
-    Implements :class:`Fetch` over an agent.
+    Implements :class:`Fetch` with a Twisted agent.
 
     Redirects are followed with the same method, as in etcd.
 
-    :ivar is_proxied: true if the agent sends to a proxy, which would get requests for ``https`` in
-        plain text.
+    :ivar is_proxied: True if the agent uses an HTTP proxy. Redirects to ``https`` are
+        then rejected, because the proxy would receive the request in plain text.
     """
 
     agent: IAgent
@@ -144,7 +141,7 @@ class HttpFetch:
 
 
 def _classify_failure(failure: Failure) -> Failure:
-    """Sort a failed request by whether it may go better later."""
+    """Convert a request failure to a retryable or a permanent discovery error."""
     if failure.check(ResponseTooLargeError):
         why = f"discovery: bad discovery endpoint: {failure.value}"
         return Failure(DiscoveryFailed(why))

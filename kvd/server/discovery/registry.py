@@ -1,10 +1,12 @@
 """
-Registry of a discovery token: ordinary v2 keys, which any etcd may serve.
+Client for the v2 keys under a discovery token, which any etcd can serve.
 
 ::
 
-    TOKEN/_config/size   how many members found the cluster
-    TOKEN/<id>           name=url1,name=url2      the first of them, in order of creation
+    TOKEN/_config/size   the number N of initial members
+    TOKEN/<id>           name=url1,name=url2
+
+The first N registrations, in order of creation, are the initial members.
 """
 
 from __future__ import annotations
@@ -27,13 +29,13 @@ from kvd.server.discovery.failures import (
 )
 
 REQUEST_SECONDS: Final = 5.0
-"""Time limit for a request to the discovery service, as in etcd."""
+"""Timeout for a request to the discovery service, as in etcd."""
 
 WATCH_SECONDS: Final = 60.0
-"""Longest silence of a watch; then the keys are read again."""
+"""Timeout for a watch, after which the keys are read again."""
 
 SIZE_MAX: Final = 100
-"""Members that one token may be for."""
+"""Maximum cluster size for a discovery token."""
 
 _DIGITS: Final = re.compile(r"[0-9]{1,19}", re.ASCII)
 _LOGGED_CHARS_MAX: Final = 200
@@ -41,7 +43,7 @@ _LOGGED_CHARS_MAX: Final = 200
 
 @attrs.frozen
 class Registration:
-    """The entry of one registered member."""
+    """One member's registration with the discovery service."""
 
     member_id: str
     value: str
@@ -51,9 +53,9 @@ class Registration:
 @attrs.frozen
 class RegistrySnapshot:
     """
-    All registered members, in the order in which they came.
+    All registrations under a discovery token, in order of creation.
 
-    :ivar index: the service's index at that moment.
+    :ivar index: the etcd index of the discovery service when they were read.
     """
 
     index: int
@@ -63,9 +65,9 @@ class RegistrySnapshot:
 @attrs.frozen
 class FetchResponse:
     """
-    The response of the service.
+    An HTTP response from the discovery service.
 
-    :ivar index: ``X-Etcd-Index``, 0 when there is none.
+    :ivar index: the ``X-Etcd-Index`` header, or 0 if it is missing.
     """
 
     status: int
@@ -74,30 +76,31 @@ class FetchResponse:
 
 
 class Fetch(Protocol):
-    """Sends a request to the service."""
+    """Sends an HTTP request to the discovery service."""
 
     def __call__(
         self, method: str, url: str, *, form: str = "", seconds: float
     ) -> Deferred[FetchResponse]:
         """
-        Send a request; returns any response whatever its status. Cancelling gives up at
-        once.
+        Send a request, and return the response regardless of its status.
 
-        :raises Late: not within so many seconds.
-        :raises Unreachable: no connection, or it was lost.
-        :raises DiscoveryFailed: an answer that is too long, or leads nowhere.
+        Cancelling aborts the request immediately.
+
+        :raises TimedOut: there was no response within ``seconds``.
+        :raises Unreachable: the connection failed or was lost.
+        :raises DiscoveryFailed: the response is too large, or is an invalid redirect.
         """
 
 
 class Registry:
     """
-    Reads and writes the keys of one token.
+    Reads and writes the keys under one discovery token.
 
-    Every request raises :class:`~kvd.server.discovery.failures.Unreachable` when it may
-    go better later, and :class:`~kvd.server.discovery.failures.DiscoveryFailed` when
-    not, in etcd's words where it has them.
+    Methods raise :class:`~kvd.server.discovery.failures.Unreachable` for temporary
+    failures and :class:`~kvd.server.discovery.failures.DiscoveryFailed` for permanent
+    ones. Messages match etcd's where possible.
 
-    :param url: the discovery URL; its path is the folder of the keys.
+    :param url: the discovery URL. Its path is the v2 directory that holds the keys.
     """
 
     def __init__(self, *, url: str, fetch: Fetch) -> None:
@@ -107,7 +110,7 @@ class Registry:
         self._fetch = fetch
 
     async def size(self) -> int:
-        """Number of members that the cluster will have."""
+        """Return the number of initial members that the token expects."""
         response = await self._request("GET", "/_config/size")
         if response.status != 200:
             raise _error_from_response(response, "discovery: size key not found")
@@ -121,7 +124,7 @@ class Registry:
         return size
 
     async def entries(self) -> RegistrySnapshot:
-        """Read all entries."""
+        """Return all registrations under the token."""
         response = await self._request("GET", "")
         if response.status != 200:
             raise _error_from_response(response, "discovery: token not found")
@@ -143,9 +146,9 @@ class Registry:
 
     async def register(self, member_id: str, value: str) -> int:
         """
-        Register a member; returns the index at which that happened.
+        Register a member, and return the etcd index of the registration.
 
-        :raises AlreadyRegistered: there is such an entry.
+        :raises AlreadyRegistered: the member ID is already registered.
         """
         form = f"value={quote(value, safe='')}"
         response = await self._request(
@@ -159,8 +162,9 @@ class Registry:
 
     async def wait(self, since: int) -> None:
         """
-        Wait until something below the token has changed at or after this index, or
-        might have; the caller reads the entries again.
+        Wait for a change under the token at or after the etcd index ``since``.
+
+        This may also return without a change, so the caller must read the keys again.
         """
         path = f"?wait=true&recursive=true&waitIndex={since}"
         with suppress(TimedOut):
@@ -181,7 +185,7 @@ class Registry:
 
 
 def _error_from_response(response: FetchResponse, not_found: str) -> DiscoveryFailed:
-    """Make the error for an unexpected response."""
+    """Return the error to raise for an unexpected response."""
     if _error_code(response) == ErrorCode.KEY_NOT_FOUND:
         return DiscoveryFailed(not_found)
     if _error_code(response):
@@ -226,7 +230,9 @@ def _error_code(response: FetchResponse) -> int:
 
 
 def _error_text(response: FetchResponse) -> str:
-    """Error text as etcd's clients print it, or the beginning of whatever came."""
+    """
+    Format an error response as etcd's clients do, or return the start of its body.
+    """
     document = _parse_json(response)
     code, message = (
         _int_field(document, "errorCode"),
@@ -239,6 +245,6 @@ def _error_text(response: FetchResponse) -> str:
 
 
 def _sanitize_for_log(text: str) -> str:
-    """Shorten a text for a log line, without control characters."""
+    """Truncate text and escape its control characters for a log message."""
     cut = text if len(text) <= _LOGGED_CHARS_MAX else f"{text[:_LOGGED_CHARS_MAX]}..."
     return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in cut.strip())

@@ -1,4 +1,4 @@
-"""Retries for discovery: repeats an attempt until it reaches the service."""
+"""Retries discovery with exponential backoff while the service is unreachable."""
 
 # Twisted leaves deferLater without annotations:
 # mypy: allow-untyped-calls
@@ -16,7 +16,7 @@ from twisted.logger import Logger
 from kvd.server.discovery.failures import InitialMembers, Unreachable
 
 RETRY_EXPONENT_MAX: Final = 8
-"""Pauses are 2, 4, ... seconds, and 256 from the eighth on, as etcd's."""
+"""Retry delays double from 2 seconds up to 256 seconds, as in etcd."""
 
 _log = Logger()
 
@@ -27,10 +27,11 @@ async def retry_until_reachable(
     service: str,
 ) -> InitialMembers:
     """
-    Repeat an attempt after a pause, as often as it raises ``Unreachable``; returns or
-    raises what the first one does that reaches the service.
+    Call ``attempt``, retrying with backoff for as long as it raises ``Unreachable``.
 
-    :param service: name of the service, for the log.
+    Any other result or exception is passed on to the caller.
+
+    :param service: the name of the service, for log messages.
     """
     failures = 0
     while True:

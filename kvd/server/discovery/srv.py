@@ -1,4 +1,4 @@
-"""Discovery by DNS: finds the founders by SRV records."""
+"""DNS discovery, which finds the initial members in SRV records."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ from kvd.server.discovery.failures import (
 from kvd.server.discovery.retries import retry_until_reachable
 
 TARGETS_MAX: Final = 100
-"""Members that a domain may name."""
+"""Maximum number of members that the SRV records of a domain may list."""
 
 _SERVICE_NAMES: Final = (("https", "etcd-server-ssl"), ("http", "etcd-server"))
 
 
 @attrs.frozen(order=True)
 class SrvTarget:
-    """The target of an SRV record; the host without its last dot."""
+    """The target of an SRV record. The host name has no trailing dot."""
 
     priority: int
     host: str
@@ -44,34 +44,35 @@ class DnsLookup(Protocol):
         """
         Look up the SRV records of a name.
 
-        :raises LookupFailed: none.
-        :raises Unreachable: no name server could tell.
+        :raises LookupFailed: there are no such records.
+        :raises Unreachable: no name server responded.
         """
 
     def addresses(self, host: str) -> Deferred[frozenset[str]]:
         """
-        Look up the addresses of a host.
+        Look up the IP addresses of a host.
 
-        :raises LookupFailed: none.
-        :raises Unreachable: no name server could tell.
+        :raises LookupFailed: the host has no address.
+        :raises Unreachable: no name server responded.
         """
 
 
 @attrs.define(kw_only=True, eq=False)
 class SrvDiscovery:
     """
-    Finds the founders by a domain's SRV records.
+    Finds the initial members in a domain's SRV records.
 
-    Each target is a member of one URL. This member is found among them by its address
-    and port; the names of the others are not in the DNS, so they get numbers.
+    Each SRV target is a member with one peer URL. This member recognizes its own target
+    by address and port. The DNS does not contain member names, so the other members are
+    numbered.
 
-    While the name servers do not answer it begins again after a pause, as often as that
-    takes: half of the records would found another cluster than all of them.
+    The lookup is retried for as long as the name servers do not respond, because a
+    partial set of records would bootstrap a different cluster.
 
-    :param suffix: ``discovery-srv-name``.
+    :param suffix: the ``discovery-srv-name`` option.
     :param name: this member's name.
-    :param advertised: its peer URLs.
-    :param read: text as ``initial-cluster`` has it; a ValueError says what is wrong.
+    :param advertised: this member's peer URLs.
+    :param parse_members: parses ``initial-cluster`` syntax, or raises ValueError.
     """
 
     _log = Logger()
@@ -83,14 +84,14 @@ class SrvDiscovery:
     _name: str
     _advertised: Sequence[str]
     _parse_members: Callable[[str], InitialMembers]
-    # The latest question about a target that no name server answered.
+    # Set if the name servers did not respond to the address lookup of a target.
     _last_lookup_error: Unreachable | None = attrs.field(default=None, init=False)
 
     async def join(self) -> InitialMembers:
         """
-        Find the founders, this member among them.
+        Return the initial members, which must include this member.
 
-        :raises DiscoveryFailed: there are none, or this one is not among them.
+        :raises DiscoveryFailed: there are no SRV records, or none is for this member.
         """
         return await retry_until_reachable(
             self._join, self._clock, f"DNS records of {self._domain}"
@@ -98,9 +99,9 @@ class SrvDiscovery:
 
     async def observe(self) -> InitialMembers:
         """
-        Find the founders for a member or proxy that is none of them.
+        Return the initial members, for a process that is not one of them.
 
-        :raises DiscoveryFailed: there are none.
+        :raises DiscoveryFailed: there are no SRV records.
         """
         return await retry_until_reachable(
             partial(self._look_up_members, {}),
@@ -112,7 +113,7 @@ class SrvDiscovery:
         members = await self._look_up_members(await self._own_addresses())
         if self._name in dict(members):
             return members
-        if self._last_lookup_error is not None:  # this member may be behind that name
+        if self._last_lookup_error is not None:  # the unresolved target may be ours
             raise self._last_lookup_error
         raise DiscoveryFailed(
             f'cannot find local etcd member "{self._name}" in SRV records'
@@ -134,7 +135,7 @@ class SrvDiscovery:
                 )
                 continue
             named = len(specs) + len(targets)
-            if named > TARGETS_MAX:  # to look them up would take hours
+            if named > TARGETS_MAX:  # resolving them all could take hours
                 raise DiscoveryFailed(
                     f"the SRV records of {self._domain} list {named} members, but at "
                     f"most {TARGETS_MAX} are allowed"
@@ -161,10 +162,11 @@ class SrvDiscovery:
         numbers: Iterator[str],
     ) -> str:
         """
-        One member in the syntax of ``initial-cluster``.
+        Return ``name=url`` for an SRV target, as in ``initial-cluster``.
 
-        A target without address is a member all the same: its host may only not be up
-        yet, and a founder that left it out would found another cluster than the others.
+        A target that does not resolve still counts as a member, because its host may
+        not be up yet. Omitting it would bootstrap a different cluster than the peers
+        do.
         """
         host = f"[{target.host}]" if ":" in target.host else target.host
         url = f"{scheme}://{host}:{target.port}"

@@ -1,4 +1,4 @@
-"""Discovery by token: finds the founders through a discovery service."""
+"""Token discovery, which finds the initial members through a discovery service."""
 
 # Twisted leaves deferLater without annotations:
 # mypy: allow-untyped-calls
@@ -25,37 +25,36 @@ from kvd.server.discovery.registry import Registration, Registry, RegistrySnapsh
 from kvd.server.discovery.retries import retry_until_reachable
 
 REREAD_DELAY_SECONDS: Final = 1.0
-"""Pause before the keys are read again when a watch ended without a change."""
+"""Delay before reading the keys again after a watch returned without a change."""
 
 
 @attrs.define(kw_only=True, eq=False)
 class TokenDiscovery:
     """
-    Registers a member at a discovery service, and waits for the other founders.
+    Registers a member with a discovery service and waits for the other members.
 
     ::
 
-        size -> read the entries -- N others --> ClusterIsFull
-                   | room
-                register -- id is taken --> DiscoveryFailed
+        read size N and the registrations -- N other members --> ClusterIsFull
+                   | fewer than N
+                register -- ID already registered --> AlreadyRegistered
                    |
-                read the entries -- N, without us --> ClusterIsFull
+                read the registrations -- first N exclude us --> ClusterIsFull
                    |      ^
-                fewer     | something changed, or a minute has passed
+                fewer     | a change, or a one-minute timeout
                    +-> watch
                    |
-                   N, one of them us --> the founders
+                first N include us --> the initial members
 
-    Whenever the service cannot be reached it begins again after a pause, as often as
-    that takes.
+    The procedure restarts after a delay whenever the service is unreachable.
 
-    :param url: URL of the service, for the log.
-    :param member_id: our id, in hexadecimal.
-    :param may_be_ours: an entry of this member's id may be its own, from an attempt that
-        was cut short.
-    :param before: called before anything is registered.
-    :param value: ``name=url1,name=url2``: the name and URLs of this member.
-    :param read: text as ``initial-cluster`` has it; a ValueError says what is wrong.
+    :param url: the URL of the service, for log messages.
+    :param member_id: this member's ID, in hexadecimal.
+    :param may_be_registered: True if an existing registration with this ID may come
+        from an interrupted attempt by this member.
+    :param before_register: called before this member registers.
+    :param value: this member's name and peer URLs, as ``name=url1,name=url2``.
+    :param parse_members: parses ``initial-cluster`` syntax, or raises ValueError.
     """
 
     _log = Logger()
@@ -69,16 +68,18 @@ class TokenDiscovery:
     _may_be_registered: bool = False
     _before_register: Callable[[], Deferred[None]] = lambda: succeed(None)
     _registered: bool = attrs.field(default=False, init=False)
-    # Index at which our entry was created, 0 when it is not known.
+    # The etcd index at which this member registered, or 0 if it is unknown.
     _created_index: int = attrs.field(default=0, init=False)
 
     async def join(self) -> InitialMembers:
         """
-        Register this member; returns once all founders are there. Cancelling takes
-        nothing back.
+        Register this member, and return the initial members once all have registered.
 
-        :raises ClusterIsFull: others took all places.
-        :raises DiscoveryFailed: the id is taken, or what is registered is unusable.
+        Cancelling does not remove the registration.
+
+        :raises ClusterIsFull: enough other members registered first.
+        :raises DiscoveryFailed: the ID is already registered, or a registration is
+            invalid.
         """
         return await retry_until_reachable(
             self._join, self._clock, f"discovery service at {self._url}"
@@ -86,9 +87,9 @@ class TokenDiscovery:
 
     async def observe(self) -> InitialMembers:
         """
-        Wait for all founders without being one of them.
+        Wait for all initial members to register, without registering this process.
 
-        :raises DiscoveryFailed: what is registered is unusable.
+        :raises DiscoveryFailed: a registration is invalid.
         """
         return await retry_until_reachable(
             self._observe, self._clock, f"discovery service at {self._url}"
@@ -116,9 +117,9 @@ class TokenDiscovery:
     async def _wait_for_change(
         self, snapshot: RegistrySnapshot, size: int
     ) -> RegistrySnapshot:
-        """Wait for the next change, or for a while, and read the entries again."""
+        """Wait for a change or a timeout, and then read the registrations again."""
         self._log_progress(snapshot, size)
-        # A member of the service that lags may not have our own entry yet.
+        # A lagging member of the discovery service may not have our registration yet.
         await self._registry.wait(max(snapshot.index + 1, self._created_index))
         now = await self._registry.entries()
         if now != snapshot:
@@ -132,7 +133,8 @@ class TokenDiscovery:
             if len(snapshot.entries) >= size:
                 raise self._cluster_full_error(snapshot, size)
             await self._before_register()
-            # The answer may be lost after the entry was made: then it is there, and ours.
+            # The request may succeed although its response is lost. A retry must then
+            # accept the existing registration as ours.
             is_retry, self._may_be_registered = self._may_be_registered, True
             try:
                 self._created_index = await self._registry.register(
@@ -153,7 +155,7 @@ class TokenDiscovery:
     def _members_if_complete(
         self, snapshot: RegistrySnapshot, size: int
     ) -> InitialMembers | None:
-        """The founders, if all are there; else None."""
+        """Return the initial members, or None if some have not registered yet."""
         first = snapshot.entries[:size]
         own = self._own_registration(snapshot)
         if own in first and len(first) == size:
@@ -171,8 +173,9 @@ class TokenDiscovery:
 
     def _includes_own_write(self, snapshot: RegistrySnapshot) -> bool:
         """
-        True if the service knows our entry: a member of it that lags may not have it
-        yet.
+        Return True if the snapshot is at least as recent as our own registration.
+
+        A lagging member of the discovery service can return an older one.
         """
         return snapshot.index >= self._created_index
 

@@ -18,12 +18,13 @@ def with_reachable_urls(
     config: Config, given: Container[str], default_host: Callable[[], str]
 ) -> tuple[Config, list[str]]:
     """
-    Advertise the address of the default route, as etcd does, for a member that listens
-    everywhere and advertises its default, which is localhost.
+    Replace advertised localhost defaults with the address of the default route.
 
-    :param given: the options that were set.
-    :param default_host: returns that address, empty when there is none.
-    :return: the configuration, and lines for the log.
+    As in etcd, this applies to a member that listens on 0.0.0.0.
+
+    :param given: the names of the options that were set explicitly.
+    :param default_host: returns the address of the default route, or an empty string.
+    :return: the new configuration, and warnings to log.
     """
     ports: dict[str, int | None] = {}
     for listen, advertised in (
@@ -45,7 +46,7 @@ def with_reachable_urls(
             "address from, so set the URL explicitly"
         )
         return config, [line]
-    # Any: values of several options.
+    # Any, because the dictionary holds values for options of different types.
     urls: dict[str, Any] = {
         name: (f"http://{host}:{port}",) for name, port in ports.items()
     }

@@ -1,8 +1,9 @@
 """
-Checks options against each other, in etcd's words where it has them.
+Validates options against each other, with etcd's error messages where possible.
 
-Where an option is *unsure*, a default stands in for what was meant: a complaint about
-it together with another one could be false, so none is made.
+An option is *unreliable* if its value could not be read, so that its default was
+substituted. Conflicts that involve such an option could be spurious, and are not
+reported.
 """
 
 from __future__ import annotations
@@ -19,12 +20,10 @@ from kvd.server.options.option import Setting, format_problem
 from kvd.server.options.schemes import scheme_problems
 
 ResolvedUrls: TypeAlias = Mapping[str, AbstractSet[UrlAddress]]
-"""The places to which each of some URLs leads."""
-_ELECTION_TIMEOUT_MAX_MS: Final = 50_000  # ms, etcd's
-_HANG_TIMEOUT_MIN_MS: Final = (
-    1_000  # ms; a shorter turn may be ordinary work, not a hang
-)
-_HEARTBEATS_MIN: Final = 5  # in an election timeout, etcd's
+"""Maps each URL to the addresses that it resolves to."""
+_ELECTION_TIMEOUT_MAX_MS: Final = 50_000  # as in etcd
+_HANG_TIMEOUT_MIN_MS: Final = 1_000  # a shorter stall may be ordinary work
+_HEARTBEATS_MIN: Final = 5  # per election timeout, as in etcd
 _NONE: Final[frozenset[str]] = frozenset()
 _BOOTSTRAP_OPTIONS: Final = ("initial-cluster", "discovery", "discovery-srv")
 
@@ -37,9 +36,10 @@ def cross_option_problems(
     proxy: bool = False,
 ) -> Iterator[str]:
     """
-    Describe each pair of options that does not fit together, one line each.
+    Yield an error message for each combination of options that conflict.
 
-    :param proxy: true if it may become a proxy, which advertises nothing and hears no members.
+    :param proxy: True if the process may run as a proxy, which advertises no URLs and
+        does not listen for peers.
     """
     listens, advertises = "listen-client-urls", "advertise-client-urls"
     if not proxy and listens in given and advertises not in {*given, *unreliable}:
@@ -86,7 +86,7 @@ def _discovery_problems(config: Config, given: Mapping[str, Setting]) -> Iterato
 def _listen_conflict_problems(
     config: Config, given: Mapping[str, Setting], unreliable: AbstractSet[str]
 ) -> Iterator[str]:
-    """Find addresses on which two options want to listen."""
+    """Yield an error for each URL that appears in two listen options."""
     urls = {
         "listen-client-urls": ("clients", config.client_urls),
         "listen-peer-urls": ("members", config.listen_peer_urls),
@@ -146,10 +146,10 @@ def bootstrap_problems(
     config: Config, given: Mapping[str, Setting], unreliable: AbstractSet[str] = _NONE
 ) -> Iterator[str]:
     """
-    Describe what keeps a new member from founding its cluster, or from joining one.
+    Yield an error for each option that prevents bootstrapping or joining a cluster.
 
-    They matter only to a member without data: later its identity is on its disk, and
-    the initial options are not looked at again.
+    These checks apply only to a member without data. Once its identity is on disk, the
+    ``initial-*`` options are ignored.
     """
     if config.force_new_cluster:
         yield format_problem(
@@ -169,7 +169,7 @@ def bootstrap_problems(
         return
     members = dict(config.initial_cluster)
     if "name" in unreliable:
-        pass  # which of them is this one cannot be told
+        pass  # we cannot tell which entry is this member
     elif config.name not in members:
         yield format_problem(
             given,
@@ -179,7 +179,7 @@ def bootstrap_problems(
         )
     elif (
         "initial-advertise-peer-urls" not in unreliable
-        and config.initial_cluster_state == "new"  # else the cluster knows its URLs
+        and config.initial_cluster_state == "new"  # a joining member skips this check
     ):
         yield from _advertised_url_problems(config, members[config.name], given)
     urls = [url for _, urls in config.initial_cluster for url in urls]
@@ -195,10 +195,10 @@ def _advertised_url_problems(
     config: Config, own: tuple[str, ...], given: Mapping[str, Setting]
 ) -> Iterator[str]:
     """
-    Check that the advertised peer URLs are the member's own ones of initial-cluster.
+    Check the advertised peer URLs against this member's ``initial-cluster`` entry.
 
-    Host names are not looked up here, but when the member begins: two of them may well
-    be the same address, so a difference that rests on a name is let pass.
+    Only IP addresses are compared here. Different host names may resolve to the same
+    address, so they are resolved and compared when the member starts.
     """
     advertised = config.initial_advertise_peer_urls
     if all(normalize_ip(parse_address(url).host) for url in (*own, *advertised)):
@@ -213,10 +213,10 @@ def peer_url_differences(
     name: str, own: ResolvedUrls, advertised: ResolvedUrls
 ) -> Iterator[tuple[str, str, ResolvedUrls]]:
     """
-    Compare the URLs that ``initial-cluster`` has for this member with the advertised ones.
+    Compare this member's URLs in ``initial-cluster`` with its advertised peer URLs.
 
-    :return: an option, what it lacks in etcd's words, and the URLs that lead to no place of
-        the others.
+    :return: for each mismatch, the option at fault, etcd's error message, and the URLs
+        that have no counterpart.
     """
     missing, extra = _unmatched_urls(own, advertised), _unmatched_urls(advertised, own)
     if missing:

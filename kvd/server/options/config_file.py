@@ -1,10 +1,11 @@
 """
-Reads the configuration file: a YAML (hence also JSON) mapping from option to value.
+Parses the configuration file, a YAML or JSON mapping from option names to values.
 
-The text of a value is taken as it stands, so that no YAML notion of dates or octal
-changes it; only ``null`` means that the option is not set. A number is kept as one, too:
-etcd's files have numbers where its flags have texts (``7200000000000`` for ``2h``), and
-templates write large ones as ``8.589934592e+09``.
+Values are kept as literal text, so YAML's rules for dates and octal numbers do not
+alter them. Only ``null`` is special, and means that the option is not set. Integers are
+also recorded in plain digits, because etcd's files use numbers where its flags use text
+(``7200000000000`` for ``2h``), and templates write large numbers as
+``8.589934592e+09``.
 """
 
 from __future__ import annotations
@@ -33,9 +34,9 @@ _TLS_KEYS: Final = (
     "auto-tls",
     "ca-file",
 )
-# The sections of etcd's file, whose keys differ from the flags' names:
-# section -> key in it -> option. The last ones of both are flags only in etcd; a file that
-# has them must not lose what they forbid.
+# Maps each section of etcd's configuration file, and each key in it, to an option name.
+# The last keys of the two TLS sections exist only as flags in etcd. They are accepted
+# here so that a security restriction in a file is never ignored.
 SECTIONS: Final = {
     "client-transport-security": {
         **{key: key for key in _TLS_KEYS},
@@ -68,9 +69,10 @@ class _Mark(Protocol):
 
 def parse_config_file(data: bytes, path: str) -> tuple[dict[str, Setting], list[str]]:
     """
-    Read the options of a file by the names that stand there, and its problems.
+    Parse a configuration file into settings by option name, and a list of errors.
 
-    :raises ConfigError: it is not such a file; the line names file, line and column.
+    :raises ConfigError: the file is not a valid YAML mapping. The message includes the
+        path, line and column.
     """
     if len(data) > BYTES_MAX:
         raise ConfigError(
@@ -89,7 +91,7 @@ def parse_config_file(data: bytes, path: str) -> tuple[dict[str, Setting], list[
         location = _format_mark(error.problem_mark or error.context_mark)
         reason = quote_for_log(error.problem or error.context or "syntax error")[1:-1]
         raise ConfigError(f"{path}{location}: not valid YAML: {reason}") from None
-    except ValueError as error:  # PyYAML's own, for example an impossible code point
+    except ValueError as error:  # from PyYAML, such as an invalid code point
         raise ConfigError(f"{path}: not valid YAML: {error}") from None
     if root is None or root.tag == _NULL:
         return {}, []
@@ -155,7 +157,9 @@ def _setting_from_node(node: yaml.Node, where: str) -> Setting:
 
 
 def _integer_digits(node: yaml.ScalarNode) -> str:
-    """Write a whole number in digits; empty for what is none, or a text in quotes."""
+    """
+    Return an unquoted integer in plain digits, or an empty string for other values.
+    """
     try:
         number = Decimal(node.value if node.style is None else "")
     except InvalidOperation:
@@ -165,7 +169,7 @@ def _integer_digits(node: yaml.ScalarNode) -> str:
 
 
 def _check_depth_and_aliases(text: str, path: str) -> None:
-    """Refuse what would cost more than its length: depth, and aliases."""
+    """Reject deep nesting and YAML aliases, which can make a small file expensive."""
     depth = 0
     for event in yaml.parse(text, Loader=yaml.SafeLoader):
         reason = ""
@@ -194,7 +198,7 @@ def _decode_utf8(data: bytes, path: str) -> str:
 
 
 def _format_position(text: str, position: int) -> str:
-    """Line and column, from 1, of a position in text."""
+    """Return ``:line:column``, counted from 1, for an offset in the text."""
     lines = text[:position].split("\n")
     return f":{len(lines)}:{len(lines[-1]) + 1}"
 

@@ -1,4 +1,4 @@
-"""The types of options that say where other founders are found."""
+"""Parsers for the values of the discovery options."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kvd.server.options.values import ValueType
 
 _LABEL: Final = r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 _DOMAIN: Final = re.compile(rf"{_LABEL}(\.{_LABEL})*\.?", re.ASCII)
-# Maximum length of a domain; with its SRV prefix it fits into a DNS name's 253 characters.
+# With its SRV prefix, a domain must fit into the 253 characters of a DNS name.
 _DOMAIN_MAX: Final = 200
 _SUFFIX: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]{0,40}[A-Za-z0-9])?", re.ASCII)
 _PRINTABLE: Final = re.compile(r"[!-~]*", re.ASCII)
@@ -21,7 +21,7 @@ _SERVERS_MAX: Final = 10
 
 
 class DiscoveryUrl(ValueType):
-    """The type of ``discovery``: ``http://host/path/TOKEN``; empty for none."""
+    """Parses the ``discovery`` URL, ``http://host/path/TOKEN``, which may be empty."""
 
     metavar = "URL"
 
@@ -40,8 +40,9 @@ class DiscoveryUrl(ValueType):
 
 class ProxyUrl(ValueType):
     """
-    The type of a proxy's URL: ``http://host:port`` or, as for etcd, ``host:port``;
-    empty for none.
+    Parses an HTTP proxy URL, which may be empty.
+
+    Both ``http://host:port`` and ``host:port`` are accepted, as in etcd.
     """
 
     metavar = "URL"
@@ -64,7 +65,7 @@ class ProxyUrl(ValueType):
 
 
 class Domain(ValueType):
-    """The type of a DNS domain; empty for none."""
+    """Parses a DNS domain name, which may be empty."""
 
     metavar = "DOMAIN"
 
@@ -75,7 +76,7 @@ class Domain(ValueType):
 
 
 class SrvSuffix(ValueType):
-    """The type of the text behind ``_etcd-server-`` in the name of an SRV record."""
+    """Parses the suffix that follows ``_etcd-server-`` in an SRV record's name."""
 
     metavar = "NAME"
 
@@ -86,10 +87,7 @@ class SrvSuffix(ValueType):
 
 
 class NameServers(ValueType):
-    """
-    The type of a list of name servers: ``address:port,...``; the port is 53 when there
-    is none.
-    """
+    """Parses a list of name servers, ``address:port,...``. The default port is 53."""
 
     metavar = "ADDRESSES"
 
@@ -117,9 +115,7 @@ def _parse_name_server(text: str) -> tuple[str, int]:
 
 def _check_url(url: str, expected: str) -> None:
     """
-    Check a URL.
-
-    :raises ValueError: it is none that we could ask.
+    Raise ValueError unless ``url`` is a valid HTTP or HTTPS URL without credentials.
     """
     try:
         parts = urlsplit(url)
@@ -135,7 +131,8 @@ def _check_url(url: str, expected: str) -> None:
     ):
         raise ValueError(f"expected a URL like {expected}")
     if "@" in parts.netloc:
-        # The password would be in the log of every member, and go into every member's id.
+        # The password would appear in every member's server log, and would be hashed
+        # into the member IDs.
         raise ValueError(
             f"expected a URL like {expected}, without a user name or password"
         )

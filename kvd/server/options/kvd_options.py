@@ -1,4 +1,4 @@
-"""kvd's own options; most of them limit how much may be outstanding at one time."""
+"""The options that kvd has and etcd does not. Most of them are resource limits."""
 
 from __future__ import annotations
 
@@ -73,8 +73,8 @@ KVD_OPTIONS: Final = (
         "data, in milliseconds; a member that differs from the majority exits; 0 "
         "disables the check",
     ),
-    # More than this would not fit into one message between members, which no option
-    # changes; nor then would the log ever get past the entry.
+    # A larger request would exceed the fixed size limit of a peer message, and its
+    # entry would block replication forever.
     kvd_option(
         "request-bytes-max",
         in_bytes(1024, 60 << 20),

@@ -1,7 +1,8 @@
 """
-Loads the configuration: flags over environment over file over default.
+Loads the configuration from flags, the environment, a file and the defaults.
 
-Nothing here touches the system: the environment, and how a file is read, are given.
+That is also the order of precedence. This module does no I/O: the caller supplies the
+environment and a function that reads files.
 """
 
 from __future__ import annotations
@@ -113,24 +114,24 @@ def load(
 
 
 class _SettingsCollector:
-    """The options of all sources, the stronger one last."""
+    """Collects settings from all sources. Later sources override earlier ones."""
 
     def __init__(self) -> None:
         self.given: dict[str, Setting] = {}
         self.warnings: list[str] = []
         self.problems: list[str] = []
-        self.invalid: set[str] = set()  # options whose own text is refused
-        self.incomplete = False  # a file that may set more was not read
-        self.unread = False  # a flag has a text that its option cannot read
-        self.may_pass = False  # the disk with the file or the data may not be there yet
+        self.invalid: set[str] = set()  # options with an invalid value
+        self.incomplete = False  # a configuration file could not be read
+        self.unread = False  # the value of a flag could not be parsed
+        self.may_pass = False  # the cause may be a disk that is not mounted yet
         self._ignored: dict[str, Setting] = {}
 
     def unreliable_options(self) -> frozenset[str]:
-        """Options whose default stands in for a value that could not be read."""
+        """Return the options that use their default because a value was unreadable."""
         unreliable = set(self.invalid)
         if self.incomplete:
             unreliable |= BY_NAME.keys() - self.given.keys()
-        # The defaults of these two options follow from the name.
+        # The defaults of these two options are derived from the member name.
         if "name" in unreliable:
             unreliable |= {"data-dir", "initial-cluster"} - self.given.keys()
         if unreliable & {"discovery", "discovery-srv"}:
@@ -152,7 +153,11 @@ class _SettingsCollector:
                 self._add(name, given)
 
     def add_environment(self, environ: Mapping[str, str]) -> None:
-        """Add variables, KVD_ after ETCD_; an empty one is an unset one, as for etcd."""
+        """
+        Add environment variables. ``KVD_*`` overrides ``ETCD_*``.
+
+        An empty variable counts as unset, as in etcd.
+        """
         for variable in sorted(environ):
             prefix, _, rest = variable.partition("_")
             if (
@@ -178,14 +183,14 @@ class _SettingsCollector:
                 self._add(name, Setting(text, f"flag --{name}", flag=True))
 
     def reject_value(self, name: str, error: ValueError, given: Setting) -> None:
-        """Record a value that the option cannot have."""
+        """Record an invalid value for an option."""
         self.problems.append(format_problem({name: given}, name, str(error)))
         self.invalid.add(name)
         if given.flag and not isinstance(error, UnusableValueError):
             self.unread = True
 
     def warn_about_ignored_options(self) -> None:
-        """Add one line for all options that have no effect and do no harm."""
+        """Add a single warning that lists all harmless options that have no effect."""
         if self._ignored:
             names = ", ".join(
                 f"{name} ({g.where})" for name, g in self._ignored.items()
@@ -234,9 +239,9 @@ class _SettingsCollector:
 
 def read(kind: ValueType, given: Setting) -> object:
     """
-    Read an option's text.
+    Parse a setting with the given value type.
 
-    :raises ValueError: what was expected instead.
+    :raises ValueError: the value is invalid. The message says what was expected.
     """
     if given.nested:
         raise ValueError("expected a single value or a list, not a YAML mapping")
@@ -244,7 +249,7 @@ def read(kind: ValueType, given: Setting) -> object:
 
 
 def _flag_text(kind: ValueType, given: Setting) -> str:
-    """The text as it would stand in a flag: in etcd's files durations are nanoseconds."""
+    """Return a setting in flag syntax. In etcd's files, durations are nanoseconds."""
     if given.number and isinstance(kind, Milliseconds):
         return f"{given.number}ns"
     return given.number if given.number and isinstance(kind, Integer) else given.text
@@ -252,8 +257,10 @@ def _flag_text(kind: ValueType, given: Setting) -> str:
 
 def _build_config(collector: _SettingsCollector) -> Config:
     """
-    Make the configuration; defaults stand in for refused values, so that the rest is
-    checked too.
+    Build the configuration from the collected settings.
+
+    Invalid values are replaced by defaults, so that the other options are still
+    checked.
     """
     values: dict[str, object] = {}
     for option in OPTIONS:
@@ -265,12 +272,12 @@ def _build_config(collector: _SettingsCollector) -> Config:
         except ValueError as error:
             if given.text or given.flag or given.nested:
                 collector.reject_value(option.name, error, given)
-            else:  # an empty text in a file, as templates leave them: not set, as for etcd
+            else:  # as in etcd, an empty value in a file means unset
                 del collector.given[option.name]
     name = values.get("name", _DEFAULTS.name)
     values.setdefault("data_dir", f"{name}.kvd")
     urls: object = _DEFAULTS.initial_advertise_peer_urls
-    if name != _DEFAULTS.name:  # as etcd: with the name only, nothing else is wrong
+    if name != _DEFAULTS.name:  # as in etcd, setting only the name is valid
         urls = values.get("initial_advertise_peer_urls", urls)
     discovered = values.get("discovery") or values.get("discovery_srv")
     values.setdefault("initial_cluster", () if discovered else ((name, urls),))
@@ -300,9 +307,10 @@ def _unknown_option_warning(name: str, given: Setting) -> str:
 
 def current_option_name(name: str) -> str:
     """
-    Find the present name of an option; etcd 3.6 took ``experimental-`` from most that had it.
+    Return the current name of an option that may have been renamed.
 
-    An unknown name stays as it is.
+    For example, etcd 3.6 dropped the ``experimental-`` prefix from most options. An
+    unknown name is returned unchanged.
     """
     name = DEPRECATED_NAMES.get(name) or OLD_NAMES.get(name, name)
     plain = name.removeprefix(_EXPERIMENTAL)
@@ -314,6 +322,6 @@ def current_option_name(name: str) -> str:
 
 
 def closest_option_name(name: str) -> str:
-    """Find the option that was probably meant, empty when there is none."""
-    names = [*BY_NAME, *OLD_NAMES, *FILE_FLAGS]  # those that have an effect
+    """Return the option that a misspelled name most resembles, or an empty string."""
+    names = [*BY_NAME, *OLD_NAMES, *FILE_FLAGS]  # supported options only
     return next(iter(difflib.get_close_matches(name, names, n=1, cutoff=0.75)), "")

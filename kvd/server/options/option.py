@@ -1,4 +1,4 @@
-"""The description of an option."""
+"""Types that describe a configuration option and a value given for it."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Option:
 
     @property
     def boolean(self) -> bool:
-        """True if ``--name`` alone means true."""
+        """True if the flag ``--name`` may be given without a value, meaning true."""
         return isinstance(self.kind, Boolean)
 
     @property
@@ -51,7 +51,7 @@ class Option:
 def kvd_option(
     name: str, kind: ValueType, meaning: str, *, reached: str = ""
 ) -> Option:
-    """Describe an option that etcd does not have."""
+    """Define an option that exists only in kvd, not in etcd."""
     return Option(name, kind, meaning, kvd_only=True, reached=reached)
 
 
@@ -66,13 +66,14 @@ def in_milliseconds(minimum: int, maximum: int) -> Integer:
 @attrs.frozen
 class Setting:
     """
-    The text of an option with its source.
+    The unparsed value of an option, and its source.
 
-    :ivar where: origin, for the operator: ``kvd.yml:3``, ``environment variable KVD_NAME``.
-    :ivar nested: a mapping stood there, for which no option of ours has a use.
-    :ivar flag: true if it is from the command line.
-    :ivar number: the digits of a whole number in a file, however it was written;
-        empty for anything else.
+    :ivar where: the source for messages, such as ``kvd.yml:3`` or
+        ``environment variable KVD_NAME``.
+    :ivar nested: True if the value was a YAML mapping, which no kvd option accepts.
+    :ivar flag: True if the value came from the command line.
+    :ivar number: the value in plain digits if it was an integer in a file, otherwise an
+        empty string.
     """
 
     text: str
@@ -86,10 +87,9 @@ def format_problem(
     given: Mapping[str, Setting], option: str, message: str, *, source: str = ""
 ) -> str:
     """
-    Describe a problem in one line: the option, what was expected, what was found, and
-    where.
+    Format a one-line error with the option, the message, the value and its source.
 
-    :param source: the option that was found, if it is another one.
+    :param source: the option whose value to show, if it is not ``option``.
     """
     setting = given.get(source or option)
     if setting is None:
@@ -98,6 +98,6 @@ def format_problem(
 
 
 def quote_for_log(text: str) -> str:
-    """Quote a text for a log line, without control characters and shortened."""
+    """Quote and truncate text for a log message, and escape its control characters."""
     cut = text if len(text) <= _LOGGED_CHARS_MAX else text[:_LOGGED_CHARS_MAX] + "..."
     return '"' + "".join(c if c.isprintable() else ascii(c)[1:-1] for c in cut) + '"'

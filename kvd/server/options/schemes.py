@@ -1,4 +1,4 @@
-"""Checks the TLS options against the schemes of the URLs, in etcd's words."""
+"""Validates the TLS options against the URL schemes, with etcd's error messages."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvd.server.options.option import Setting, format_problem
 
 
 def scheme_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[str]:
-    """Describe each option that TLS lacks, one line each."""
+    """Yield an error for each TLS option that is required but not set."""
     clients, peers = tls_settings(config)
     yield from _port_tls_problems("client", config.client_urls, clients, given)
     yield from _port_tls_problems("peer", config.listen_peer_urls, peers, given)
@@ -53,12 +53,12 @@ def _port_tls_problems(
 
 
 def _first_https_url(urls: Sequence[str]) -> str:
-    """The first https URL, empty when there is none."""
+    """Return the first https URL, or an empty string."""
     return next((url for url in urls if url.startswith("https:")), "")
 
 
 def scheme_warnings(config: Config) -> Iterator[str]:
-    """Warn of certificates and rules that the URLs do not use."""
+    """Yield a warning for each http URL on which the TLS options have no effect."""
     clients, peers = tls_settings(config)
     for port, urls, tls in (
         ("client", config.client_urls, clients),
@@ -80,7 +80,7 @@ def scheme_warnings(config: Config) -> Iterator[str]:
 
 
 def unauthenticated_peer_urls(config: Config) -> tuple[str, ...]:
-    """Find peer URLs that other machines reach without showing a certificate."""
+    """Return the non-loopback peer URLs that do not require a client certificate."""
     _, tls = tls_settings(config)
     return tuple(
         url

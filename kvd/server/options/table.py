@@ -1,4 +1,4 @@
-"""The table of all options that kvd acts on: etcd's here, kvd's own beside it."""
+"""The table of all supported options. Those shared with etcd are defined here."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from kvd.server.options.values import (
 _COUNT_MAX: Final = 1_000_000_000
 _HOUR: Final = 3_600_000
 
-# In the order of the fields of Config, and of docs/configuration.rst.
+# Keep the same order as the fields of Config and docs/configuration.rst.
 OPTIONS: Final = (
     Option(
         "name",
@@ -395,7 +395,7 @@ OPTIONS: Final = (
 )
 
 BY_NAME: Final = {option.name: option for option in OPTIONS}
-# An older name of etcd's -> today's.
+# Maps option names of older etcd versions to the current names.
 OLD_NAMES: Final = {old: option.name for option in OPTIONS for old in option.old_names}
 # Deprecated names of kvd's own options -> the current name. Using one logs a warning.
 DEPRECATED_NAMES: Final = {

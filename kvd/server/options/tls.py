@@ -1,4 +1,4 @@
-"""The TLS options, etcd's; the same ones for the clients' and for the peers' port."""
+"""etcd's TLS options, which exist for both the client port and the peer port."""
 
 from __future__ import annotations
 
@@ -16,11 +16,12 @@ def _port_tls_options(
     port: str, others: str, certificates: str, *, auth: str, allowed_cn: str = ""
 ) -> Iterator[Option]:
     """
-    Describe the options of one port.
+    Yield the TLS options of the client port or the peer port.
 
-    :param others: name of those that connect to it; ``certificates``: theirs, in words.
-    :param auth: meaning of ``client-cert-auth``.
-    :param allowed_cn: difference of ``cert-allowed-cn`` from etcd's.
+    :param others: the help text's name for those who connect to the port.
+    :param certificates: the help text's name for their certificates.
+    :param auth: the help text of ``client-cert-auth``.
+    :param allowed_cn: how ``cert-allowed-cn`` differs from etcd.
     """
     prefix = "" if port == "client" else f"{port}-"
     yield Option(

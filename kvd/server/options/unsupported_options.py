@@ -1,4 +1,4 @@
-"""Options of etcd's that kvd knows and does not act on, each with the reason."""
+"""etcd options that kvd recognizes but does not support, each with the reason."""
 
 from __future__ import annotations
 
@@ -40,9 +40,9 @@ class UnsupportedOption:
 
     def is_no_op_value(self, text: str) -> bool:
         """
-        True if etcd, too, would behave with this value as kvd does.
+        Return True if etcd behaves like kvd when the option has this value.
 
-        :raises ValueError: it may not stand there.
+        :raises ValueError: the value is invalid.
         """
         return not text or self.kind.read(text) in map(
             self.kind.read, filter(None, self.inert)
@@ -72,7 +72,7 @@ def _unsupported_boolean(name: str, why: str, *inert: str) -> UnsupportedOption:
 
 
 def _no_op_boolean(name: str, why: str) -> UnsupportedOption:
-    """Describe a switch with both of whose positions etcd behaves as kvd does."""
+    """Define a boolean option for which both values are accepted without a warning."""
     return _unsupported_boolean(name, f"{why}; both values are accepted", "true")
 
 
@@ -84,7 +84,8 @@ def _missing_feature(name: str, kind: ValueType, *default: str) -> UnsupportedOp
     )
 
 
-# Most of these began with ``experimental-`` before etcd 3.6; see ``current_option_name``.
+# Most of these had the prefix ``experimental-`` before etcd 3.6. See
+# ``current_option_name``.
 UNSUPPORTED: Final = (
     UnsupportedOption(
         "v2-deprecation",
@@ -100,7 +101,7 @@ UNSUPPORTED: Final = (
             )
         ),
     ),
-    # Both values are accepted: the wait that it shortens is over before a client can connect.
+    # The delay that this option shortens is over before a client can connect.
     _no_op_boolean(
         "initial-election-tick-advance",
         "the first election waits for the full election timeout, or starts "
@@ -110,9 +111,7 @@ UNSUPPORTED: Final = (
     _missing_feature("backend-batch-limit", _COUNT, "0"),
     _missing_feature("backend-bbolt-freelist-type", _ANY, "array"),
     _missing_feature("bootstrap-defrag-threshold-megabytes", _COUNT, "0"),
-    _missing_feature(
-        "client-cert-file", _ANY
-    ),  # of etcd's gateway towards its own port
+    _missing_feature("client-cert-file", _ANY),  # used by etcd's own gRPC gateway
     _missing_feature("client-key-file", _ANY),
     _missing_feature("compaction-batch-limit", _COUNT, "1000", "0"),
     _missing_feature("compaction-sleep-interval", _DURATION, "0"),

@@ -1,9 +1,8 @@
 """
-The types of options' values: each reads a text and shows a default.
+Value types, which parse the values of options and format their defaults.
 
-A kind reads text, and shows a default as the text that gives it. A refusal is a
-``ValueError`` whose message is what the operator reads; where etcd has words for the
-mistake they are used.
+An invalid value raises a ``ValueError`` whose message is shown to the operator. The
+messages match etcd's where possible.
 """
 
 from __future__ import annotations
@@ -25,7 +24,8 @@ from kvd.net.tls.ciphers import INSECURE_SUITES, SUITES, SUITES_1_3
 _DIGITS = re.compile(r"-?[0-9]{1,18}", re.ASCII)
 _TRUE = frozenset({"1", "t", "true", "y", "yes", "on"})
 _FALSE = frozenset({"0", "f", "false", "n", "no", "off"})
-# Control characters, and surrogates: bytes that are no UTF-8, which only a file's name may have.
+# Control characters and surrogates. Surrogates stand for bytes that are not valid
+# UTF-8, which are allowed only in file names.
 _CONTROL = re.compile("[\x00-\x1f\x7f\ud800-\udfff]")
 _INVALID_PATH_CHARS = re.compile("[\x00-\x1f\x7f]")
 _SCHEMES = frozenset({"http", "https", "unix", "unixs"})
@@ -40,9 +40,9 @@ _VERSION = re.compile(r"[1-9][0-9]?(\.(0|[1-9][0-9]{0,3})){2}")
 _HOST = re.compile(r"[A-Za-z0-9._-]{1,253}", re.ASCII)
 _PACKAGE = re.compile(r"\*|[A-Za-z0-9_][A-Za-z0-9_./-]*", re.ASCII)
 
-# The words of log-level, and those of etcd's older logger.
+# The level names of log-level, and those of etcd's older logger, capnslog.
 _LEVELS = {**ETCD_LEVELS, "WARN": "warn", "PANIC": "fatal", "FATAL": "fatal"}
-# Options of etcd 3.6 and later that may come and go.
+# The feature gates of etcd 3.6 and later.
 _GATES = frozenset(
     {
         "AllAlpha",
@@ -62,15 +62,17 @@ _GATES = frozenset(
 
 class UnusableValueError(ValueError):
     """
-    A readable value that cannot be used: etcd refuses it later, with another status.
+    A value that parses but cannot be used.
+
+    etcd rejects such values after parsing its flags, with a different exit status.
     """
 
 
 class ValueType(ABC):
     """
-    The type of an option's value.
+    Parses and formats the value of an option.
 
-    :ivar metavar: one word for the help text.
+    :ivar metavar: the placeholder for the value in the help text.
     """
 
     @property
@@ -80,22 +82,22 @@ class ValueType(ABC):
     @abstractmethod
     def read(self, text: str) -> object:
         """
-        Convert a text to a value.
+        Parse the text of a value.
 
-        :raises ValueError: what was expected instead.
+        :raises ValueError: the text is invalid. The message says what was expected.
         """
 
     def show(self, value: object) -> str:
-        """Convert a default to the text that gives it; several stand between commas."""
+        """Format a value as text that parses back to it. Lists are comma-separated."""
         return ",".join(map(str, value)) if isinstance(value, tuple) else str(value)
 
 
 @attrs.frozen
 class Text(ValueType):
     """
-    The type of any text without control characters.
+    Parses any text without control characters.
 
-    :ivar path: true if it names a file or a folder.
+    :ivar path: True if the text is the path of a file or directory.
     """
 
     metavar: str = "TEXT"
@@ -126,9 +128,9 @@ class MemberName(ValueType):
 @attrs.frozen
 class Integer(ValueType):
     """
-    The type of a whole number in decimal digits and nothing else.
+    Parses a decimal integer within bounds.
 
-    :ivar zero: value that 0 stands for.
+    :ivar zero: the value to substitute for 0.
     """
 
     minimum: int
@@ -152,7 +154,7 @@ class Integer(ValueType):
 
 @attrs.frozen
 class AutoOrInteger(ValueType):
-    """A whole number within bounds, or ``auto``, which is read as None."""
+    """Parses an integer within bounds, or ``auto``, which becomes None."""
 
     minimum: int
     maximum: int
@@ -197,9 +199,10 @@ class Boolean(ValueType):
 @attrs.frozen
 class Choice(ValueType):
     """
-    The type of one of a few words.
+    Parses one of a fixed set of words.
 
-    :ivar unknown: etcd's words where it finds out only after it has read them all.
+    :ivar unknown: etcd's error message, if etcd validates the value only after parsing
+        all flags.
     """
 
     words: tuple[str, ...]
@@ -220,8 +223,7 @@ class Choice(ValueType):
 
 class Milliseconds(ValueType):
     """
-    The type of a duration in Go's notation, ``5s``, ``2h45m`` or ``100ms``, that is kept in
-    milliseconds.
+    Parses a Go duration, such as ``5s``, ``2h45m`` or ``100ms``, into milliseconds.
     """
 
     metavar = "DURATION"
@@ -230,7 +232,7 @@ class Milliseconds(ValueType):
         seconds = _parse_duration(text)
         if seconds < 0:
             raise ValueError("expected a non-negative duration")
-        return max(round(seconds * 1000), int(seconds > 0))  # 0 may mean never
+        return max(round(seconds * 1000), int(seconds > 0))  # 0 can mean "never"
 
     def show(self, value: object) -> str:
         for unit, size in (("h", 3_600_000), ("m", 60_000), ("s", 1000)):
@@ -240,7 +242,7 @@ class Milliseconds(ValueType):
 
 
 class Retention(ValueType):
-    """The type of ``auto-compaction-retention``: a duration, or a number alone."""
+    """Parses ``auto-compaction-retention``, which is a duration or a plain number."""
 
     metavar = "DURATION"
 
@@ -258,7 +260,7 @@ def _parse_duration(text: str) -> float:
 
 
 class StringList(ValueType):
-    """The type of texts between commas; empty pieces are skipped."""
+    """Parses a comma-separated list of strings, skipping empty items."""
 
     metavar = "LIST"
 
@@ -271,7 +273,7 @@ class StringList(ValueType):
 
 
 class CipherSuites(ValueType):
-    """The type of cipher suites by Go's names, between commas."""
+    """Parses a comma-separated list of TLS cipher suites, using Go's names."""
 
     metavar = "SUITES"
 
@@ -288,7 +290,7 @@ class CipherSuites(ValueType):
 
 
 class AuthToken(ValueType):
-    """The type of ``auth-token``: ``simple``, or ``jwt`` with its parts between commas."""
+    """Parses ``auth-token``: ``simple``, or ``jwt`` with comma-separated parameters."""
 
     metavar = "TOKENS"
 
@@ -328,7 +330,7 @@ class AuthToken(ValueType):
 
 
 class FeatureGates(ValueType):
-    """``Name=true,Other=false``, with the names that etcd knows."""
+    """Parses etcd's feature gates, in the form ``Name=true,Other=false``."""
 
     metavar = "NAME=BOOLEAN,..."
 
@@ -345,7 +347,7 @@ class FeatureGates(ValueType):
 
 
 class PackageLevels(ValueType):
-    """``package=LEVEL,package2=LEVEL``; the package ``*`` is every one."""
+    """Parses log levels, ``package=LEVEL,...``. The name ``*`` matches all packages."""
 
     metavar = "PACKAGE=LEVEL,..."
 
@@ -366,11 +368,11 @@ class PackageLevels(ValueType):
 @attrs.frozen
 class Urls(ValueType):
     """
-    The type of URLs between commas, kept as given.
+    Parses a comma-separated list of URLs, without normalizing them.
 
-    :ivar bind: true if they are listened on, so the host must be an address or localhost.
-    :ivar unix: sockets in the file system may be among them.
-    :ivar empty: whether there may be none.
+    :ivar bind: True for listen URLs, whose host must be an IP address or localhost.
+    :ivar unix: True if Unix socket URLs are allowed.
+    :ivar empty: True if the list may be empty.
     """
 
     bind: bool = False
@@ -394,9 +396,9 @@ class Urls(ValueType):
 
 class Members(ValueType):
     """
-    The type of the founding members: ``name=url,name2=url2``.
+    Parses the initial members, in the form ``name=url,name2=url2``.
 
-    A repeated name collects URLs, an empty piece is skipped.
+    Repeating a name gives that member several URLs. Empty items are skipped.
     """
 
     metavar = "NAME=URL,..."
@@ -420,11 +422,7 @@ class Members(ValueType):
 
 
 def check_url(url: str, *, bind: bool) -> None:
-    """
-    Refuse what etcd refuses, in its words, and what kvd cannot serve.
-
-    :raises ValueError: why.
-    """
+    """Raise ValueError for a URL that etcd rejects or that kvd does not support."""
     if _CONTROL.search(url) or " " in url:
         raise ValueError("expected a URL without spaces or control characters")
     scheme, colon, _ = url.partition(":")
@@ -461,10 +459,10 @@ def check_url(url: str, *, bind: bool) -> None:
 
 def check_unix_url(url: str) -> None:
     """
-    Check the URL of a Unix socket: an absolute path or, as etcd knows it, ``host:port``
-    for the name of a file.
+    Raise ValueError unless ``url`` is a valid Unix socket URL.
 
-    :raises ValueError: why not.
+    The socket is named by an absolute path or, as in etcd, by a file name of the form
+    ``host:port``.
     """
     path = socket_path(url)
     if _CONTROL.search(url) or len(path.encode()) > PATH_BYTES_MAX:

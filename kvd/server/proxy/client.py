@@ -40,17 +40,17 @@ from kvd.net.http_client import (
 from kvd.server.proxy.header_fields import Fields
 
 IDLE_CONNECTIONS_MAX: Final = 128
-"""Unused connections kept for each member."""
+"""Maximum number of idle connections kept for each member."""
 
 IDLE_SECONDS: Final = 30
-"""Time for which an unused connection is kept; the member may vanish meanwhile."""
+"""How long an idle connection is kept, since the member may disappear meanwhile."""
 
 
 SAFE_METHODS: Final = frozenset({b"GET", b"HEAD"})
-"""Methods that may be sent twice; others are not, or a write might be carried out twice."""
+"""HTTP methods that can be retried. Retrying others could apply a write twice."""
 
 KEEPALIVE_SECONDS: Final = 30
-"""Silence after which the kernel sends the first probe; as in Go."""
+"""Idle time before the kernel sends the first TCP keepalive probe, as in Go."""
 PROBES_MAX: Final = 9
 _PROBE_INTERVAL_SECONDS: Final = 5
 
@@ -58,11 +58,10 @@ _PROBE_INTERVAL_SECONDS: Final = 5
 @attrs.frozen(kw_only=True)
 class UpstreamRequest:
     """
-    A request as it is sent to a member.
+    A request that the proxy sends to a member.
 
-    :ivar target: path and query, in visible ASCII.
-    :ivar fields: header fields without those that concern one connection only; ``Host`` may
-        lack.
+    :ivar target: the path and query, in printable ASCII.
+    :ivar fields: the header fields, without hop-by-hop fields. ``Host`` may be missing.
     """
 
     method: bytes
@@ -73,15 +72,15 @@ class UpstreamRequest:
 
 class MemberClient:
     """
-    Sends requests to members.
+    Sends HTTP requests to members.
 
-    Should a kept connection turn out to be closed already, a request that may be sent twice is
-    sent once more on a new one.
+    If a pooled connection turns out to be closed, a GET or HEAD request is retried once
+    on a new connection.
 
-    :param connect: an endpoint for a URL.
+    :param connect: creates an endpoint for a URL.
     :param prepare: called with the transport of each new connection.
-    :param dial_seconds: time that ``connect`` takes at most.
-    :param read_seconds: time after which a silent member is given up; 0: never.
+    :param dial_seconds: the connection timeout of those endpoints.
+    :param read_seconds: the timeout for a member's response, or 0 for none.
     """
 
     def __init__(
@@ -105,17 +104,16 @@ class MemberClient:
 
     def send(self, url: str, upstream_request: UpstreamRequest) -> Deferred[IResponse]:
         """
-        Send a request; fires when the head of the response has come. Cancelling closes
-        the connection.
+        Send a request. The Deferred fires when the response headers have arrived.
 
-        Fails with :class:`kvd.net.http_client.RequestNotSentError` or
-        :class:`kvd.net.http_client.ResponseLostError`.
+        It fails with :class:`kvd.net.http_client.NotSent` or
+        :class:`kvd.net.http_client.Lost`. Cancelling closes the connection.
         """
         headers = Headers()
         for name, value in upstream_request.fields:
             headers.addRawHeader(name, value)
-        # The pool reads this flag when the request gets its connection, which is now. By default
-        # Twisted would send a DELETE twice.
+        # The pool reads this flag synchronously, in the call below. By default, Twisted
+        # would also retry a DELETE.
         self._pool.retryAutomatically = upstream_request.method in SAFE_METHODS
         pending = self._agent.request(
             upstream_request.method,
@@ -142,7 +140,7 @@ class _EndpointFactory:
     def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
         host = b"[%b]" % uri.host if b":" in uri.host else uri.host
         url = f"{uri.scheme.decode('ascii')}://{host.decode('ascii')}:{uri.port}"
-        # zope's plugin does not see that a class implements an interface.
+        # The mypy-zope plugin does not see that this class implements the interface.
         return cast(
             IStreamClientEndpoint, _MemberEndpoint(self._connect(url), self._prepare)
         )
@@ -151,7 +149,7 @@ class _EndpointFactory:
 @implementer(IStreamClientEndpoint)
 @attrs.define(eq=False)
 class _MemberEndpoint:
-    """Connects to a member; every failure to do so is :class:`RequestNotSentError`."""
+    """Connects to a member, and reports any connection failure as :class:`NotSent`."""
 
     _endpoint: IStreamClientEndpoint
     _prepare: Callable[[object], None]
@@ -162,7 +160,8 @@ class _MemberEndpoint:
             return protocol
 
         def on_failure(failure: Failure) -> Failure:
-            # A failed handshake, too: its own KvdError would end the request.
+            # Convert TLS handshake errors too. Otherwise they would fail the request,
+            # and the next member would not be tried.
             return Failure(RequestNotSentError(failure.getErrorMessage()))
 
         attempt: Deferred[IProtocol] = self._endpoint.connect(protocolFactory)
@@ -171,12 +170,12 @@ class _MemberEndpoint:
 
 def enable_keepalive(transport: object, *, write_milliseconds: int) -> None:
     """
-    Let the kernel end a connection whose other end is gone.
+    Enable TCP keepalive, so that the kernel closes a connection to a dead host.
 
-    A watch may be silent for days, so nothing but this would ever end it.
+    A watch can be idle for days, so nothing else would detect the failure.
 
-    :param write_milliseconds: time limit for sent data to be acknowledged; 0: what the system
-        thinks right, about a quarter of an hour.
+    :param write_milliseconds: the timeout for sent data to be acknowledged. 0 selects
+        the system default of about 15 minutes.
     """
     if isinstance(transport, TLSMemoryBIOProtocol):
         transport = transport.transport

@@ -1,10 +1,10 @@
 """
-Data folder of a proxy: keeps the members' peer URLs for its next start.
+The proxy's data directory, which stores the members' peer URLs across restarts.
 
 ::
 
-    <data-dir>/lock             held while the proxy runs, as by a member
-    <data-dir>/proxy/cluster    {"PeerURLs":["http://10.0.0.1:2380",...]}, as etcd's
+    <data-dir>/lock             locked while the proxy runs, as by a member
+    <data-dir>/proxy/cluster    {"PeerURLs":["http://10.0.0.1:2380",...]}, as in etcd
 """
 
 from __future__ import annotations
@@ -17,7 +17,11 @@ from kvd.server.proxy.documents import BYTES_MAX, decode_peer_urls, encode_peer_
 
 
 class ProxyDataDir:
-    """Reads, writes and locks the folder; blocking, for the worker."""
+    """
+    Locks, reads and writes a proxy's data directory.
+
+    The methods block, so call them in the worker thread.
+    """
 
     def __init__(self, disk: Disk, data_dir: str) -> None:
         self._disk = disk
@@ -28,11 +32,10 @@ class ProxyDataDir:
 
     def open(self) -> tuple[str, ...]:
         """
-        Make and lock the folder, and read the peer URLs that were written last.
+        Create and lock the data directory, and return the saved peer URLs, if any.
 
-        :returns: empty when none were.
-        :raises StorageError: another process has it, a member of etcd's, or it cannot be
-            read.
+        :raises StorageError: the directory is locked by another process, belongs to an
+            etcd member, or cannot be read.
         """
         try:
             return self._open()
@@ -63,9 +66,9 @@ class ProxyDataDir:
 
     def write(self, peer_urls: tuple[str, ...]) -> None:
         """
-        Replace the peer URLs in one step.
+        Replace the saved peer URLs atomically.
 
-        :raises StorageError: it could not be; what was there before is there.
+        :raises StorageError: the write failed, and the previous URLs remain.
         """
         try:
             replace_file(self._disk, self._path, encode_peer_urls(peer_urls))
@@ -73,7 +76,7 @@ class ProxyDataDir:
             raise storage_error_from(error, self._path) from error
 
     def release(self) -> None:
-        """Unlock the folder."""
+        """Release the lock on the data directory."""
         lock, self._lock = self._lock, None
         if lock is not None:
             lock.release()

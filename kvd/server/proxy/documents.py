@@ -1,4 +1,4 @@
-"""JSON documents of the proxy: its own file, and the members' list of an etcd."""
+"""The JSON formats of the proxy's peer URL file and of etcd's member list."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ class MemberUrls:
 
 
 def encode_peer_urls(peer_urls: Iterable[str]) -> bytes:
-    """Encode the content of the proxy's file."""
+    """Encode peer URLs for the file ``proxy/cluster`` in the data directory."""
     text = json.dumps({_PEER_URLS: list(peer_urls)}, separators=(",", ":"))
     return text.encode("ascii")
 
 
 def decode_peer_urls(data: bytes) -> tuple[str, ...]:
     """
-    Decode the content of the proxy's file; etcd's proxies write the same.
+    Decode the peer URLs in ``proxy/cluster``, which has the same format in etcd.
 
-    :raises ValueError: for anything else, with what is wrong.
+    :raises ValueError: the data is invalid.
     """
     document = _parse_json(data)
     urls = _string_list_field(document, _PEER_URLS)
@@ -47,9 +47,9 @@ def decode_peer_urls(data: bytes) -> tuple[str, ...]:
 
 def decode_members(data: bytes) -> MemberUrls:
     """
-    Decode the array of members that an etcd's peer port sends for ``/members``.
+    Decode the member list that etcd serves at ``/members`` on its peer port.
 
-    :raises ValueError: for anything else, with what is wrong.
+    :raises ValueError: the data is invalid.
     """
     document = _parse_json(data)
     if not isinstance(document, list):

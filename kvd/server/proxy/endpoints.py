@@ -1,6 +1,7 @@
 """
-Endpoints of the proxy: the members' client URLs, asked for again and again, without those that
-failed lately.
+Tracks the members' client URLs to which the proxy forwards requests.
+
+The list is refreshed periodically, and URLs that failed recently are skipped.
 """
 
 # Twisted leaves Failure without annotations:
@@ -28,15 +29,15 @@ _FAST_RETRY_SECONDS: Final = 1.0
 @attrs.define(kw_only=True, eq=False)
 class Endpoints:
     """
-    Client URLs in the order in which they are tried.
+    The members' client URLs, in the order in which the proxy tries them.
 
     ::
 
-        available -- failed --> held -- failure_wait_seconds later --> available
+        available -- failure --> unavailable -- failure_wait_seconds --> available
 
-    :ivar urls: all of them.
-    :param shuffle: brings a list into another order, so that proxies do not all burden
-        the same member.
+    :ivar urls: all client URLs, including the unavailable ones.
+    :param shuffle: shuffles a list in place, so that proxies do not all prefer the same
+        member.
     """
 
     _log = Logger()
@@ -45,12 +46,10 @@ class Endpoints:
     _shuffle: Callable[[list[str]], None]
     _failure_wait_seconds: float
     urls: tuple[str, ...] = attrs.field(default=(), init=False)
-    _unavailable_until: dict[str, float] = attrs.field(
-        factory=dict, init=False
-    )  # until when
+    _unavailable_until: dict[str, float] = attrs.field(factory=dict, init=False)
 
     def replace(self, urls: Iterable[str]) -> None:
-        """Replace all URLs; one that is held for its failure stays so."""
+        """Replace all URLs. A URL that is marked unavailable stays unavailable."""
         listed = sorted(set(urls))
         if set(listed) != set(self.urls):
             self._log.info(
@@ -64,14 +63,16 @@ class Endpoints:
         self.urls = tuple(listed)
 
     def available(self) -> tuple[str, ...]:
-        """Endpoints that are not held, in the order in which they should be tried."""
+        """
+        Return the endpoints that have not failed recently, in order of preference.
+        """
         now = self._clock.seconds()
         for url in [url for url, end in self._unavailable_until.items() if end <= now]:
             del self._unavailable_until[url]
         return tuple(url for url in self.urls if url not in self._unavailable_until)
 
     def mark_failed(self, url: str, why: str) -> None:
-        """Hold an endpoint for a while: it did not answer."""
+        """Mark an endpoint as temporarily unavailable after a failed request."""
         if url in self._unavailable_until or url not in self.urls:
             return
         self._unavailable_until[url] = (
@@ -88,16 +89,17 @@ class Endpoints:
 @attrs.define(kw_only=True, eq=False)
 class EndpointRefresh:
     """
-    Keeps the list of endpoints current, by the members' own lists.
+    Periodically refreshes the proxy's endpoints from the cluster's member list.
 
-    An answer replaces the endpoints, and the peers that are asked the next time. When
-    no peer answers, or no member has published its client URLs yet, all stays as it is.
+    A response replaces both the endpoints and the peer URLs to query next time. If no
+    peer responds, or no member has published a client URL, the endpoints are kept.
 
-    :param ask: fetches what these peers know; fails with :class:`PeerError`.
-    :param keep: writes peer URLs down for the next start; may fail with
+    :param fetch_members: fetches the member list from the given peer URLs. Fails with
+        :class:`PeerError`.
+    :param save_peer_urls: stores the peer URLs for the next start. May fail with
         :class:`StorageError`.
-    :param interval_seconds: time between the end of one question and the next; a second as
-        long as there is no endpoint, if it is 30 or more, as etcd does.
+    :param interval_seconds: the delay between refreshes. As in etcd, an interval of 30
+        seconds or more drops to one second while no endpoint is available.
     """
 
     _log = Logger()
@@ -135,7 +137,7 @@ class EndpointRefresh:
         return first
 
     def stop(self) -> Deferred[None]:
-        """Stop asking; fires when nothing is under way any more."""
+        """Stop refreshing. The Deferred fires once no refresh is in flight."""
         self._stopped = True
         stopped: Deferred[None] = Deferred()
         self._running.addBoth(lambda _: stopped.callback(None))
@@ -187,7 +189,7 @@ class EndpointRefresh:
         try:
             await self._save_peer_urls(peer_urls)
         except StorageError as problem:
-            # It matters at the next start only: forwarding goes on.
+            # The file is needed only at the next start, so keep forwarding.
             self._log.error(
                 "cannot save the peer URLs in the data directory: {why}", why=problem
             )
@@ -206,7 +208,7 @@ class EndpointRefresh:
         return tuple(usable)
 
     def _log_problem(self, words: str) -> None:
-        """Log a problem once, not every second."""
+        """Log a refresh error, unless it repeats the previous one."""
         if words and words != self._problem:
             self._log.warn("{words}", words=words)
         self._problem = words

@@ -1,4 +1,4 @@
-"""Forwarder of client requests: tries one member after the other until one answers."""
+"""Forwards client requests, trying each member in turn until one responds."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ from kvd.server.proxy.header_fields import request_fields
 from kvd.server.proxy.relay import relay_response
 
 _METHODS: Final = frozenset({"GET", "HEAD", "PUT", "POST", "DELETE"})
-_OTHER: Final = "other"  # clients may invent any number of methods
-_LATENCY_BUCKETS: Final = exponential_bounds(0.0005, 13)  # seconds, etcd's
-# What makes of a GET a watch, whose answer may never come to an end.
+_OTHER: Final = "other"  # bounds the metric labels, as clients can send any method
+_LATENCY_BUCKETS: Final = exponential_bounds(0.0005, 13)  # in seconds, as in etcd
+# Query parameters that make a GET a watch, whose response may never finish.
 _WATCH_PARAMETERS: Final = [
     f"&wait={true}&" for true in ("1", "t", "T", "true", "True", "TRUE")
 ]
@@ -58,9 +58,9 @@ class DropReason(Enum):
 
 class ForwardingStats:
     """
-    Counts of requests, responses and failures since the start, by method.
+    Counters of requests, responses and failures since startup, by HTTP method.
 
-    :ivar latency_seconds: durations until a member's response; not of watches.
+    :ivar latency_seconds: histograms of the members' response times, excluding watches.
     """
 
     def __init__(self) -> None:
@@ -83,16 +83,16 @@ class Forwarder:
 
     ::
 
-        body complete -> first endpoint -- any answer --> relayed
-                              | no connection; or no answer, and the method is safe
+        body received -> first endpoint -- any response --> relay it to the client
+                              | no connection, or no response to a GET or HEAD
                               v
                          next endpoint ... none left --> 502
 
-    A request that may have been carried out is not sent again, unless it only reads.
+    A write that may have taken effect is never retried.
 
-    :param read_seconds: longest pause in a response before it is given up; 0: no limit.
-    :param bodies: size of the request bodies that wait for an answer, in bytes. That of a lock
-        may wait for ever.
+    :param read_seconds: the idle timeout for a member's response, or 0 for none.
+    :param bodies: limits the total bytes of request bodies that await a response. A
+        lock request may wait indefinitely.
     """
 
     endpoints: Endpoints
@@ -106,9 +106,9 @@ class Forwarder:
         self, request: Request, *, host: bytes | None
     ) -> Response | Deferred[AnyResponse]:
         """
-        Forward a request, and answer with a member's response.
+        Forward a request to a member, and return the member's response.
 
-        :param host: the one that the client meant, None if it named none.
+        :param host: the host that the client requested, or None if it sent none.
         """
         counts, label = self.counts, _method_label(request.method)
         counts.requests[label] += 1
@@ -129,7 +129,7 @@ class Forwarder:
         )
         endless = request.method == "GET" and _is_watch(request.query)
         reservation = request.client.address, len(request.body)
-        # An address that has more than its share may still read.
+        # A client that exceeds its share may still send requests without a body.
         if request.body and not self.bodies.take(*reservation):
             counts.dropped[label, DropReason.NO_BODY] += 1
             return _TOO_MANY_BODIES
@@ -184,7 +184,7 @@ def _is_watch(query: str) -> bool:
 
 
 def _request_target(request: Request) -> bytes:
-    """Path and query of a request, escaped so that any server takes them."""
+    """Return the request's path and query, escaped so that any server accepts them."""
     target = strings.escape_path(request.path.encode("utf-8", "surrogateescape"))
     if not request.query:
         return target.encode("ascii")

@@ -10,7 +10,7 @@ from kvd.base.gocompat import strings
 
 Fields: TypeAlias = tuple[tuple[bytes, bytes], ...]
 
-# What concerns one connection only (RFC 9110 7.6.1, and etcd's list).
+# Hop-by-hop fields, which are never forwarded (RFC 9110 7.6.1, and etcd's list).
 _HOP_BY_HOP: Final = frozenset(
     {
         b"connection",
@@ -25,11 +25,11 @@ _HOP_BY_HOP: Final = frozenset(
         b"upgrade",
     }
 )
-# Made anew for a request whose body has come completely.
+# Request fields that the proxy drops or regenerates after reading the whole body.
 _REGENERATED: Final = frozenset(
     {b"content-length", b"expect", b"host", b"x-forwarded-for"}
 )
-# What we say ourselves of an answer.
+# The proxy sets its own CORS fields, and drops those of the member's response.
 _CORS_FIELDS: Final = frozenset(
     {
         b"access-control-allow-headers",
@@ -37,7 +37,7 @@ _CORS_FIELDS: Final = frozenset(
         b"access-control-allow-origin",
     }
 )
-_NAME_CACHE_SIZE: Final = 1024  # whose spelling is remembered
+_NAME_CACHE_SIZE: Final = 1024  # for _canonical_name
 _FORWARDED: Final = b"X-Forwarded-For"
 
 
@@ -45,11 +45,11 @@ def request_fields(
     fields: Iterable[tuple[bytes, bytes]], *, client: str, host: bytes | None
 ) -> Fields:
     """
-    Header fields of a request to a member.
+    Return the header fields to send to a member for a client's request.
 
-    :param fields: the client's, with lower-case names.
-    :param client: its address, which is added to ``X-Forwarded-For``.
-    :param host: None where an HTTP/1.0 client named none.
+    :param fields: the client's header fields, with lowercase names.
+    :param client: the client's address, which is added to ``X-Forwarded-For``.
+    :param host: the requested host, or None if an HTTP/1.0 client sent none.
     """
     received = tuple(fields)
     unwanted = _HOP_BY_HOP | _REGENERATED | _connection_options(received)
@@ -72,10 +72,11 @@ def response_fields(
     fields: Iterable[tuple[bytes, bytes]], *, length: int | None
 ) -> Fields:
     """
-    Header fields of a response to a client, but for CORS: in the order of the names, as
-    Go's server.
+    Return the header fields to send to the client for a member's response.
 
-    :param length: length of the body, where the response has to state it.
+    CORS fields are omitted. The rest are sorted by name, as Go's HTTP server does.
+
+    :param length: the ``Content-Length`` to set, or None to leave it unchanged.
     """
     received = [(name.lower(), value) for name, value in fields]
     unwanted = _HOP_BY_HOP | _CORS_FIELDS | _connection_options(received)
@@ -91,7 +92,7 @@ def response_fields(
 
 
 def _connection_options(fields: Iterable[tuple[bytes, bytes]]) -> frozenset[bytes]:
-    """Names of the fields that ``Connection`` limits to one connection."""
+    """Return the field names that the ``Connection`` header marks as hop-by-hop."""
     return frozenset(
         token.strip(b" \t").lower()
         for name, value in fields
@@ -103,9 +104,9 @@ def _connection_options(fields: Iterable[tuple[bytes, bytes]]) -> frozenset[byte
 @lru_cache(_NAME_CACHE_SIZE)
 def _canonical_name(name: bytes) -> bytes:
     """
-    Spell a name as Go does: ``X-Etcd-Index``, and also ``Www-Authenticate``.
+    Capitalize a header name as Go does, such as ``Www-Authenticate``.
 
-    Empty for what is no name.
+    Return empty bytes if the name is invalid.
     """
     if not strings.is_token(name):
         return b""

@@ -1,7 +1,7 @@
 """
-Query for the URLs of all members, at the members' peer ports.
+Fetches the URLs of all members from the members' peer ports.
 
-A kvd answers by AMP, an etcd by HTTP: the proxy can stand before either.
+The proxy works with both kvd, which responds over AMP, and etcd, which uses HTTP.
 """
 
 # Twisted leaves Failure without annotations:
@@ -39,9 +39,11 @@ _Query: TypeAlias = Callable[[Sequence[str]], Awaitable[MemberUrls]]
 
 class MemberQuery:
     """
-    Asks a kvd or an etcd for its members; tries first what worked last.
+    Fetches the member list from a kvd or etcd cluster.
 
-    :param connect: an endpoint for a peer URL.
+    The protocol that worked last time is tried first.
+
+    :param connect: creates an endpoint for a peer URL.
     """
 
     def __init__(
@@ -54,9 +56,9 @@ class MemberQuery:
 
     async def fetch_members(self, peer_urls: Sequence[str]) -> MemberUrls:
         """
-        Ask one peer after the other; returns the first list with any members.
+        Query the peers one at a time, and return the first non-empty member list.
 
-        :raises PeerError: none did; with what came of each.
+        :raises PeerError: no peer returned one. The message lists each peer's error.
         """
         problems = []
         for query in list(self._queries):
@@ -77,7 +79,7 @@ class MemberQuery:
             tuple(
                 url
                 for member in facts.members
-                if not member.stays_learner  # which refuses most calls of v3
+                if not member.stays_learner  # learners reject most v3 requests
                 for url in member.client_urls
             ),
         )

@@ -1,4 +1,4 @@
-"""Metrics of a proxy, made when they are read."""
+"""The Prometheus metrics of a proxy, computed on each scrape."""
 
 from __future__ import annotations
 
@@ -33,18 +33,18 @@ gauge     kvd_proxy_endpoints_available                       Number of member c
 
 @attrs.frozen
 class ProxyCollector(Collector):
-    """Provides ``prometheus_client``'s Collector for one proxy."""
+    """A ``prometheus_client`` collector for the metrics of a proxy."""
 
     port: ProxyPort
     forwarder: Forwarder
     loop: StallWatchdog
 
     def collect(self) -> Iterator[Metric]:
-        """All metrics as Prometheus's client library wants them."""
+        """Return all metric families, for ``prometheus_client``."""
         return group_into_families((*PROXY, *OWN), self.samples())
 
     def samples(self) -> Iterator[Sample]:
-        """All values as they are now."""
+        """Yield the current value of every metric."""
         port, forwarder = self.port, self.forwarder
         counts, endpoints = forwarder.counts, forwarder.endpoints
         for method, count in sorted(counts.requests.items()):

@@ -1,4 +1,4 @@
-"""Client port of the proxy: answers some requests itself and forwards the others."""
+"""The proxy's client port, which serves some requests itself and forwards the rest."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ _READS = frozenset(("GET", "HEAD"))
 
 class ProxyPort(HttpPort):
     """
-    Answers clients as etcd's proxy does.
+    Serves HTTP clients with the same behavior as etcd's v2 proxy.
 
-    :param metrics: returns all metrics in the text format of Prometheus.
+    :param metrics: returns all metrics in the Prometheus text format.
     """
 
-    # A client that has closed its sending side gets no answer, as in etcd: most such clients are
-    # gone, and nothing limits the time that a member takes.
+    # As in etcd, a client that half-closes its connection gets no response. Most such
+    # clients are gone, and a member may take arbitrarily long to respond.
     serves_half_closed = False
 
     def __init__(
@@ -56,18 +56,19 @@ class ProxyPort(HttpPort):
         super().__init__(config=config, clock=clock, wall_time_ns=wall_time_ns)
         self._forwarder = forwarder
         self._metrics = metrics
-        # Only the web page's files are served here; its API is forwarded to the members. An etcd
-        # has no such API, and the page does without.
+        # The proxy serves only the web UI's static files, and forwards its API
+        # requests. If the members run etcd, which lacks that API, the UI works without
+        # it.
         self._ui_files = None if config.ui == "off" else StaticFiles()
         self._readonly = config.proxy == "readonly"
         self._request_bytes_max = config.request_bytes_max
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
         """
-        Clean path, handler, and bytes of a body that it takes (0: none).
+        Return a request's path, its handler, and its body size limit (0: no body).
 
-        In the order of etcd's proxy: Host, ``*``, clean path, metrics, readonly, OPTIONS,
-        routes. Origins come before routes.
+        The checks run in the same order as in etcd's proxy: Host, ``*``, path cleaning,
+        metrics, read-only mode, OPTIONS, routes. The origin is checked before routes.
         """
         path = line.path
         own = self._local_handler(line, fields)
@@ -78,7 +79,7 @@ class ProxyPort(HttpPort):
         return path, forward, self._request_bytes_max
 
     def _local_handler(self, line: RequestLine, fields: HeaderBlock) -> Handler | None:
-        """Handler of a request that is not forwarded; else None."""
+        """Return the handler for a request that the proxy serves itself, or None."""
         rejection = self.disallowed_host_handler(line, fields)
         if rejection is not None:
             return rejection
@@ -98,7 +99,7 @@ class ProxyPort(HttpPort):
             and line.method not in _READS
             and self.is_cross_origin(line, fields)
         ):
-            return reject_cross_origin_write  # also with a password, which nobody here can check
+            return reject_cross_origin_write  # the proxy cannot verify credentials
         if line.path == _ENDPOINTS_PATH:
             return self._list_endpoints
         if self._ui_files is None or line.path.startswith(API):
@@ -119,7 +120,7 @@ class ProxyPort(HttpPort):
 
 
 def _without_cors(handler: Handler) -> Handler:
-    """Leave out CORS headers, which etcd's proxy adds later than a member does."""
+    """Wrap a handler to omit CORS headers, as etcd's proxy does for early responses."""
 
     def handle(request: Request) -> Response:
         response = handler(request)
@@ -131,5 +132,5 @@ def _without_cors(handler: Handler) -> Handler:
 
 
 def _reject_write(request: Request) -> Response:
-    """Refuse a write at a read-only proxy; as in Go, HEAD gets no length."""
+    """Reject a request to a read-only proxy. As in Go, HEAD gets no Content-Length."""
     return Response(501, b"", b"", framed=request.method != "HEAD", cors=False)

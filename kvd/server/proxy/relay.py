@@ -1,4 +1,4 @@
-"""Relay for the body of a response, from a member to the client, a piece at a time."""
+"""Streams the body of a member's response to the proxy's client."""
 
 # Twisted leaves Failure and TimeoutMixin without annotations:
 # mypy: allow-untyped-calls
@@ -29,7 +29,7 @@ from kvd.server.proxy.header_fields import response_fields
 
 _BODILESS: Final = frozenset({204, 304})
 _EVENTS: Final = (b"Content-Type", b"text/event-stream")
-# The header field that marks answers of the web page's API, which no other site may read.
+# This header marks responses of the web UI's API, which other origins must not read.
 _SAME_ORIGIN_ONLY: Final = (b"Cross-Origin-Resource-Policy", b"same-origin")
 
 
@@ -42,10 +42,10 @@ def relay_response(
     read_seconds: float,
 ) -> StreamedResponse:
     """
-    Pass a member's response on: its head now, its body as it comes.
+    Return a response that streams a member's response to the client.
 
-    :param endless: whether it answers a watch.
-    :param read_seconds: longest pause of a member before it is given up; 0: no limit.
+    :param endless: True if the request is a watch.
+    :param read_seconds: the idle timeout for the member's response, or 0 for none.
     """
     length = None if response.length is UNKNOWN_LENGTH else int(response.length)
     bodiless = method == "HEAD" or response.code in _BODILESS
@@ -114,13 +114,13 @@ class Relay(Protocol, TimeoutMixin):
         self._between_events = True
 
     def begin(self, response: IResponse) -> None:
-        """Begin to read the member's response."""
+        """Start reading the body of the member's response."""
         response.deliverBody(cast(IProtocol, self))
         # deliverBody() resumes reading even if the protocol has paused it, so pause only now.
         self._started = True
         self._pause_if_blocked()
 
-    # -- from the member ------------------------------------------------------------------
+    # -- events from the member --------------------------------------------------------
 
     def connectionMade(self) -> None:
         self.setTimeout(self._read_seconds or None)
@@ -152,7 +152,8 @@ class Relay(Protocol, TimeoutMixin):
         )
 
     def _abort_response(self, why: str) -> None:
-        # The client must see that something lacks, so the body gets no proper end.
+        # Abort instead of finishing, so that the client sees that the body is
+        # truncated.
         if not self._closed:
             self._mark_closed()
             self._log.info("a member's response was interrupted: {why}", why=why)
@@ -163,7 +164,7 @@ class Relay(Protocol, TimeoutMixin):
             self.setTimeout(None)
             cast(IPushProducer, self.transport).pauseProducing()
 
-    # -- from the client ------------------------------------------------------------------
+    # -- events from the client --------------------------------------------------------
 
     def resume(self) -> None:
         if not self._closed:
@@ -185,8 +186,8 @@ class Relay(Protocol, TimeoutMixin):
         self._close_upstream()
 
     def finish(self) -> None:
-        # Only a watch has places where it may end; any other body is let come to its
-        # own end, or is cut when that takes too long.
+        # Only a watch can be closed early, between events. Any other body runs to
+        # completion, or is aborted when the drain times out.
         self._finishing = self._endless
         if self._finishing and not self._closed:
             self._finish_at_event_boundary()

@@ -1,4 +1,4 @@
-"""Proxy as a Twisted service: starts and stops its parts."""
+"""The Twisted service that runs a proxy."""
 
 # Twisted leaves MultiService and Failure without annotations:
 # mypy: allow-untyped-calls
@@ -36,7 +36,7 @@ from kvd.server.proxy.member_query import MemberQuery
 from kvd.server.proxy.metrics import ProxyCollector
 from kvd.server.proxy.port import ProxyPort
 
-_DRAIN_SECONDS: Final = 5.0  # for answers in flight when the proxy stops
+_DRAIN_SECONDS: Final = 5.0  # for in-flight responses at shutdown
 
 
 class ProxyService(PortService):
@@ -96,7 +96,7 @@ class ProxyService(PortService):
         self._client = self._make_client(
             partial(self._tls.connect_to_client_url, seconds=seconds)
         )
-        # An etcd's peer port, where other certificates are shown than to clients.
+        # A separate client queries etcd's peer ports, which use the peer certificates.
         self._peers = self._make_client(self._tls.connect)
         self._endpoints = Endpoints(
             clock=reactor,
@@ -150,7 +150,7 @@ class ProxyService(PortService):
     # -- start ----------------------------------------------------------------------
 
     async def _start(self) -> None:
-        # A forwarded request has a client at one end and a member at the other.
+        # Each forwarded request needs two sockets: one to the client, one to a member.
         capacity = self._prepare(sockets_each=2)
         if capacity is not None:
             self._port.limit_connections(capacity.clients)
@@ -196,7 +196,7 @@ class ProxyService(PortService):
     # -- stop -----------------------------------------------------------------------
 
     async def _stop(self) -> None:
-        """Answer what is in flight, end watches, and close the files."""
+        """Finish in-flight requests, close watches, and unlock the data directory."""
         if self._discovery is not None:
             self._discovery.cancel()
         await self._endpoint_refresh.stop()
