@@ -1,4 +1,4 @@
-"""``kvd backup``: a copy of a member's data, taken while it is at work or at rest."""
+"""``kvd backup``: copies the data of a running or stopped member."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.disk import Disk, RealDisk
 
 _DIRECTORY_FLAGS: Final = ("data-dir", "wal-dir", "backup-dir", "backup-wal-dir")
-# The name of a backup that was made with --keep, and nothing else in its folder.
+# Matches only the names of the timestamped backups that --keep creates.
 _TIMESTAMP_NAME: Final = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 
 
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
-    """Run ``kvd backup``, which is a command of kvctl, too."""
+    """Run ``kvd backup``, which is also available as ``kvctl backup``."""
     command = next(
         subcommand for subcommand in PROGRAM.subcommands if subcommand.name == "backup"
     )
@@ -72,9 +72,9 @@ def run(
 
 def checked_directories(context: Context, *, keep: int = 0) -> dict[str, str]:
     """
-    Return the absolute directories, by the flags that name them.
+    Validate the directory flags and return their absolute paths, keyed by flag name.
 
-    :raises Failed: with a line for each problem.
+    :raises CommandError: with one line per invalid flag.
     """
     context.arguments(0, "kvd: this command takes only flags, no positional arguments")
     given = {name: context.text(name) for name in _DIRECTORY_FLAGS}
@@ -93,9 +93,11 @@ def write_backup(
     read: ContentsReader | None = None,
 ) -> BackupSummary:
     """
-    Write a backup, showing progress; see :func:`kvd.replica.storage.backup.back_up`.
+    Write a backup and print its progress.
 
-    :raises Failed: no backup was made.
+    See :func:`kvd.replica.storage.backup.back_up`.
+
+    :raises CommandError: if no backup was made.
     """
     member, backup = (
         StorageSettings(data_dir=directories[data], wal_dir=directories.get(wal, ""))
@@ -110,7 +112,7 @@ def write_backup(
         pause=time.sleep,
         read=read,
     )
-    # SIGTERM ends it like Ctrl-C, so that the unfinished backup is removed.
+    # Treat SIGTERM like Ctrl-C, so that the partial backup is removed.
     before = signal.signal(signal.SIGTERM, _on_sigterm)
     try:
         while True:
@@ -128,10 +130,12 @@ def write_backup(
 
 def _outdated_backups(parent_dir: str, newest: str, *, keep: int) -> list[str]:
     """
-    All dated backups of a folder but the last ``keep``, and unfinished ones that are older.
+    Return the timestamped backups to delete, keeping the newest ``keep``.
 
-    :param newest: the one just made. The clock was ahead when those with later dates were made, so
-        they are the first to go.
+    Partial backups older than the oldest kept backup are included.
+
+    :param newest: name of the backup just made. Backups with later timestamps were made
+        while the clock was wrong, so they are deleted first.
     """
     names = os.listdir(parent_dir)
     dated = sorted(
@@ -149,7 +153,7 @@ def _outdated_backups(parent_dir: str, newest: str, *, keep: int) -> list[str]:
 
 
 def _validate_flags(directories: Mapping[str, str], keep: int) -> list[str]:
-    """Problems that show before anything is read."""
+    """Return the flag errors that can be detected without reading any data."""
     problems = [
         f"{name}: this flag is required (--{name} DIR)"
         for name in ("data-dir", "backup-dir")
@@ -193,7 +197,7 @@ def describe_error(error: StorageError, directories: Mapping[str, str]) -> str:
     :param directories: absolute, by the options that name them.
     """
     around = [name for name, path in directories.items() if error.path.startswith(path)]
-    # Take the folder with the longest path, in case one folder lies inside another.
+    # Use the longest matching path, in case one directory is inside another.
     option = max(around, key=lambda name: len(directories[name]), default="")
     line = f"{option}: {error}" if option else str(error)
     data = directories["data-dir"]
@@ -211,7 +215,7 @@ def describe_error(error: StorageError, directories: Mapping[str, str]) -> str:
 
 
 def format_report(done: BackupSummary, directory: str) -> str:
-    """Lines about a finished backup, one fact each."""
+    """Format the summary of a completed backup, one fact per line."""
     source = f"{done.member.member_id:x} of cluster {done.member.cluster_id:x}"
     snapshot = f"snapshot at index {done.snapshot_index}, {done.snapshot_bytes} bytes"
     if not done.snapshot_index:
@@ -228,7 +232,7 @@ def format_report(done: BackupSummary, directory: str) -> str:
 
 
 def _random_id() -> int:
-    """A random member id, which is never 0."""
+    """Return a random nonzero 64-bit member or cluster ID."""
     return secrets.randbelow((1 << 64) - 1) + 1
 
 

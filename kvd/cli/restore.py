@@ -1,4 +1,4 @@
-"""``kvd restore``: makes a data folder of a snapshot of etcd's, with the keys of the v3 API."""
+"""``kvd restore``: creates a data directory from an etcd v3 snapshot."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from kvd.store.v2.auth import Auth
 from kvd.store.v2.machine import V2
 
 _CHUNK_BYTES: Final = 1 << 20
-_SECTOR_BYTES: Final = 512  # a database has whole sectors; a checksum may follow
+_SECTOR_BYTES: Final = 512  # a database is whole sectors, plus an optional checksum
 _COMMAND: Final = """
 restore <snapshot>            create a data directory from an etcd v3 snapshot
     --data-dir directory      an empty or new directory that is not a mount point
@@ -59,7 +59,7 @@ def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
 
 
 def run(context: Context) -> None:
-    """Make a data folder."""
+    """Create a data directory from the snapshot file given as the argument."""
     (file,) = context.arguments(
         1, "kvd: expected exactly one snapshot file (see kvd restore --help)"
     )
@@ -95,7 +95,11 @@ def run(context: Context) -> None:
 
 
 def _create_data_dir(data_dir: str, v3: V3) -> None:
-    """:raises StorageError: the folder is not free."""
+    """
+    Write a new data directory that contains the restored v3 store.
+
+    :raises StorageError: if the directory is not empty.
+    """
     # Make sure that a member will be able to read the data.
     section = v3.snapshot()
     run_to_completion(V3().restoring(version=section.version, chunks=section.chunks))()
@@ -103,7 +107,7 @@ def _create_data_dir(data_dir: str, v3: V3) -> None:
     auth = Auth()
     applier = Applier([auth, V2(auth=auth), v3], cluster)
     applier.applied_index = 1
-    # Random ids of no other cluster: --force-new-cluster makes this member the only one.
+    # Use new random IDs. --force-new-cluster later makes this the only member.
     identity = Identity(1 + secrets.randbelow(1 << 63), 1 + secrets.randbelow(1 << 63))
     create_data_dir_from_snapshot(
         RealDisk(),
@@ -116,7 +120,11 @@ def _create_data_dir(data_dir: str, v3: V3) -> None:
 
 
 def _read_snapshot(path: str, bump: int, *, skip_checksum: bool) -> V3:
-    """:raises StorageError: the file is no snapshot, or damaged."""
+    """
+    Load an etcd snapshot file into a new v3 store.
+
+    :raises StorageError: if the file is not a snapshot, or is corrupt.
+    """
     v3 = V3()
     if not os.stat(path).st_size:
         raise StorageError("the snapshot file is empty", path=path)
@@ -143,11 +151,15 @@ def _read_snapshot(path: str, bump: int, *, skip_checksum: bool) -> V3:
 
 
 def _verify_checksum(data: mmap.mmap) -> None:
-    """:raises StorageError: the file was cut, or does not agree with its checksum."""
+    """
+    Verify the SHA-256 checksum at the end of a snapshot, if it has one.
+
+    :raises StorageError: if the file is truncated or the checksum does not match.
+    """
     checksum = hashlib.sha256()
     rest = len(data) % _SECTOR_BYTES
     if not rest:
-        return  # a database from etcd's own data folder has no checksum
+        return  # a database copied from etcd's data directory has no checksum
     if rest != checksum.digest_size:
         raise StorageError("the file is truncated or is not an etcd snapshot")
     size = len(data) - rest
@@ -158,7 +170,9 @@ def _verify_checksum(data: mmap.mmap) -> None:
 
 
 def _cluster_without_members() -> ClusterMachine:
-    """Make a machine at the feature level that the v3 machine needs."""
+    """
+    Create an empty membership state machine at the feature level that v3 requires.
+    """
     cluster = ClusterMachine()
     state = {"members": [], "removed": [], "version": CLUSTER_VERSION}
     chunks = [dump(state | level_as_json(NEWEST))]

@@ -1,8 +1,8 @@
 """
-``twistd kvd``: the command line, and a service made from it.
+``twistd kvd``: parses the command line and creates the member's service.
 
-Parsing reads the configuration file and nothing else; files, ports and timers begin in
-``startService``, because twistd forks in between.
+Parsing only reads the configuration file. Other files, ports and timers are opened in
+``startService``, because twistd may fork in between.
 """
 
 from __future__ import annotations
@@ -46,11 +46,11 @@ PROXY_DIRECTORY: Final = "proxy"
 _ROUTE_PROBE_ADDRESS: Final = (
     "203.0.113.1",
     9,
-)  # reserved for documentation, on no network
+)  # TEST-NET-3 (RFC 5737)
 _EXIT_BAD_CONFIGURATION: Final = 1
 _EXIT_BAD_USAGE: Final = 2
 _SHORT: Final = {"h": "help", "c": "config"}
-# For each flag, true if its name alone means "true".
+# Maps each flag name to whether it is a boolean flag.
 _SWITCHES: Final = {
     **dict.fromkeys(FILE_FLAGS, False),
     **{option.name: option.boolean for option in OPTIONS},
@@ -60,9 +60,9 @@ _SWITCHES: Final = {
 
 class Options(usage.Options):
     """
-    Every option of a member: ``--name value``, ``--name=value``, ``-name value``.
+    A member's options, given as ``--name value``, ``--name=value`` or ``-name value``.
 
-    :ivar loaded: the configuration, once :meth:`parseOptions` has returned.
+    :ivar loaded: the configuration, set by :meth:`parseOptions`.
     """
 
     longdesc = (
@@ -87,10 +87,10 @@ class Options(usage.Options):
 
     def parseOptions(self, options: Sequence[str] | None = None) -> None:
         """
-        Parse, read the file, and check everything.
+        Parse the flags, read the configuration file, and validate all options.
 
-        Mistakes end the process with a line each on standard error: twistd would print
-        all its own options before them.
+        On errors, print one line each to standard error and exit. Raising
+        ``UsageError`` would make twistd print all of its own options first.
         """
         given = sys.argv[1:] if options is None else options
         try:
@@ -108,7 +108,8 @@ class Options(usage.Options):
                 is_proxy=_is_proxy,
                 default_host=_default_host,
             )
-            # twistd changes to a user of its option --uid later.
+            # With --uid, twistd switches to another user later, so skip the owner
+            # check.
             if self.parent is None or not self.parent.get("uid"):
                 data_dir = self.loaded.config.data_dir
                 check_data_dir_owner(data_dir, given, user_id=os.geteuid())
@@ -147,9 +148,11 @@ class Options(usage.Options):
 
 def split_flags(arguments: Sequence[str]) -> list[tuple[str, str]]:
     """
-    Name and text of each flag, by etcd's rules; a boolean alone is true.
+    Split arguments into (name, value) pairs by etcd's rules.
 
-    :raises FlagError: not a flag, not one that is known, or without a value.
+    A boolean flag without a value is true.
+
+    :raises FlagError: for a positional argument, an unknown flag or a missing value.
     """
     flags = []
     rest = list(arguments)
@@ -175,7 +178,9 @@ def _takes_value(name: str) -> bool:
 
 
 def version() -> str:
-    """Make four lines as etcd does; tools look for ``etcd Version``, which we answer as."""
+    """
+    Return the ``--version`` text, including the ``etcd Version`` line that tools parse.
+    """
     from kvd.base.process.logs import release  # noqa: PLC0415 -- not at every start
     from kvd.frontend.admin.versions import SERVER_VERSION  # noqa: PLC0415 -- not at every start
 
@@ -189,7 +194,7 @@ def version() -> str:
 
 
 def makeService(options: Options) -> IService:
-    """Make the service of a member or proxy, not started."""
+    """Create the unstarted service for a member or proxy."""
     from twisted.internet import reactor  # noqa: PLC0415 -- twistd chooses it before
 
     from kvd.base.process.host import Standalone  # noqa: PLC0415 -- the same
@@ -235,7 +240,7 @@ def _read_file(path: str) -> bytes:
 
 
 def _default_host() -> str:
-    """The address of the default route; nothing is sent, a route is looked up."""
+    """Return the local address of the default route, without sending any packets."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect(_ROUTE_PROBE_ADDRESS)
@@ -250,7 +255,7 @@ def _is_new_member(data_dir: str) -> bool:
     try:
         reject_etcd_files(RealDisk(), os.path.abspath(data_dir))
     except StorageError:
-        return False  # the operator learns it when the folder is opened
+        return False  # the error is reported when the data directory is opened
     except OSError:
         pass
     return True
@@ -260,11 +265,14 @@ def check_data_dir_owner(
     data_dir: str, arguments: Sequence[str], *, user_id: int
 ) -> None:
     """
-    Refuse that root writes into the data of another user, whose member could not read it then,
-    or where the first start of that member will put them.
+    Refuse to run as root on a data directory that belongs to another user.
 
-    :param arguments: command line of this start, which the right command repeats.
-    :raises ConfigError: the data, or the private folder for them, belong to another user.
+    That user's member could not read the files that root creates. The check also
+    applies to a private parent of a data directory that does not exist yet.
+
+    :param arguments: the command line, which is repeated in the suggested command.
+    :raises ConfigError: if the data, or its private parent directory, has another
+        owner.
     """
     if user_id:
         return
@@ -273,13 +281,13 @@ def check_data_dir_owner(
         path = os.path.dirname(path)
     found = os.stat(path)
     owner = found.st_uid
-    # New data belong to the folder's owner only if the folder is private, as /var/lib/kvd is.
+    # A directory's owner counts only if the directory is private, like /var/lib/kvd.
     is_shared = stat.S_ISDIR(found.st_mode) and found.st_mode & 0o077
     if not owner or is_shared:
         return
     try:
         change = f"runuser -u {getpwuid(owner).pw_name} --"
-    except KeyError:  # runuser takes names only
+    except KeyError:  # runuser does not accept numeric user IDs
         change = f"setpriv --reuid={owner} --clear-groups"
     raise ConfigError(
         f"data-dir: {data_dir} belongs to another user, who could not read files that "

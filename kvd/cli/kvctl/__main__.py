@@ -1,8 +1,8 @@
 """
-The console script ``kvctl``, and ``python -m kvd.cli.kvctl``.
+The ``kvctl`` console script, also run by ``python -m kvd.cli.kvctl``.
 
-To import the rest takes most of a command's time. Ctrl-C meanwhile, which a shell's loop
-makes likely, has to end it without a traceback.
+Imports take most of a command's run time, so Ctrl-C in a shell loop usually arrives
+during them. SIGINT is reset to its default action first, to avoid a traceback.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""``kvctl user``, ``role`` and ``auth``: manages users, roles, and the switch of authentication."""
+"""``kvctl user``, ``role`` and ``auth``: manage v2 users, roles and authentication."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from kvd.cli.kvctl.transport import JSON, EndpointResponse, Request
 _NEW_PASSWORD: Final = "New password: "  # noqa: S105 -- a prompt
 _AUTH_ENABLE_PATH: Final = "/v2/auth/enable"
 _Patterns: TypeAlias = Sequence[str] | None
-"""Keys, or prefixes of keys with an asterisk; None where none were ever given."""
+"""Keys, or key prefixes ending in an asterisk. None if none were ever granted."""
 
 
 class Account(NamedTuple):
     """
-    The user or the role that a command is given, at its cluster.
+    The user or role that a command operates on, and the cluster that stores it.
 
     :ivar kind: ``user`` or ``role``.
     """
@@ -41,9 +41,9 @@ class Account(NamedTuple):
         deadline: float | None = None,
     ) -> EndpointResponse:
         """
-        Send a request about it.
+        Send a request to the URL of this user or role.
 
-        :raises ClusterError: no member answered, or the server refused, in its words.
+        :raises ClusterError: if no member responds, or the server rejects the request.
         """
         path = _account_path(self.kind, self.name)
         about = (encode_json(document).encode(), JSON) if document else ()
@@ -54,21 +54,22 @@ class Account(NamedTuple):
 
 def _connect(context: Context) -> Cluster:
     """
-    Connect to the cluster for one such command.
+    Connect to the cluster for a ``user``, ``role`` or ``auth`` command.
 
-    :raises Failed: it cannot be reached.
+    :raises CommandError: if the cluster is unreachable.
     """
     cluster = context.cluster
-    if context.is_set("debug"):  # etcdctl says it again for these commands
+    if context.is_set("debug"):  # etcdctl prints the endpoints twice for these commands
         context.warn(f"Cluster-Endpoints: {', '.join(cluster.endpoints)}")
     return cluster
 
 
 def _account_from_args(context: Context) -> Account:
     """
-    The user or role that a command is given.
+    Return the user or role named by the command's argument.
 
-    :raises Failed: there is not one name, or the cluster cannot be reached.
+    :raises CommandError: if there is not exactly one argument, or the cluster is
+        unreachable.
     """
     kind = context.path[-2].name
     missing = "a username" if kind == "user" else "a role name"
@@ -104,7 +105,9 @@ def _toggle_auth(context: Context, method: str, done: str) -> None:
 
 
 def _account_path(kind: str, name: str) -> str:
-    """The request target of a user or a role; of all of them when the name is empty."""
+    """
+    Return the URL path of a user or role, or of the whole list if ``name`` is empty.
+    """
     return escape_path(f"/v2/auth/{kind}s/{name}").rstrip("/")
 
 
@@ -140,7 +143,7 @@ def _change_roles(context: Context) -> None:
     if not roles:
         raise CommandError("No roles specified; please use `--roles`")
     user = _account_from_args(context)
-    # The last word, grant or revoke, is also the name of the field.
+    # The subcommand name (grant or revoke) is also the JSON field name.
     document = {"user": user.name, "roles": None, context.path[-1].name: roles}
     documents.parse_object(user.send("PUT", document).body)
     context.print_lines(f"User {user.name} updated")
@@ -153,10 +156,12 @@ def _user_document(name: str, password: str) -> dict[str, Any]:  # JSON
 
 def _check_exists(user: Account) -> None:
     """
-    Check that a user exists. The server would create one that does not, and etcdctl
-    then fails without a message: a mistyped name would be a new user.
+    Check that a user exists before changing the password.
 
-    :raises ClusterError: with the server's words.
+    Otherwise, the server would create a new user for a mistyped name. etcdctl has this
+    problem, and then fails without a message.
+
+    :raises ClusterError: with the server's error message.
     """
     response = user.send("GET", accepted=(200, 404))
     if response.status == 404:
@@ -168,13 +173,14 @@ def _check_exists(user: Account) -> None:
 
 def _parse_role_names(user: dict[str, Any]) -> list[str]:  # JSON
     """
-    The names of a user's roles, which an answer gives whole.
+    Return a user's role names, from a response that lists names or full role objects.
 
-    etcdctl reads them as names first, gets as many empty ones, and shows those, too: it
-    prints a blank for each role. Scripts that split the line at its blanks get the same
-    as from etcdctl.
+    For role objects, the result starts with one empty string per role. This reproduces
+    etcdctl's output, which has an extra space per role because etcdctl first tries to
+    decode the objects as names. Scripts that split the line on spaces therefore see the
+    same fields.
 
-    :raises BadAnswer: there are others.
+    :raises InvalidResponse: if the roles have another type.
     """
     found = documents.field(user, "roles", list)
     if any(isinstance(entry, dict) for entry in found):
@@ -200,7 +206,7 @@ def _add_role(context: Context) -> None:
     try:
         _parse_role(role.send("GET", deadline=deadline))
     except ClusterError:
-        pass  # the server says why if it cannot be added either
+        pass  # if the PUT fails too, its error is reported
     else:
         raise CommandError(f"Role {role.name} already exists")
     document = {"role": role.name, "permissions": _permissions_document()}
@@ -209,7 +215,7 @@ def _add_role(context: Context) -> None:
 
 
 def _change_permissions(context: Context) -> None:
-    verb = context.path[-1].name  # also the name of the field
+    verb = context.path[-1].name  # also the JSON field name
     path = checked_path(context.text("path"))
     kinds = [kind for kind in ("read", "write", "readwrite") if context.is_set(kind)]
     if len(kinds) != 1:
@@ -230,9 +236,9 @@ def _change_permissions(context: Context) -> None:
 
 def checked_path(path: str) -> str:
     """
-    Check a path, which must be given as the server would have it.
+    Return a permission path after checking that it is in canonical form.
 
-    :raises Failed: it is not; the right one is told.
+    :raises CommandError: if it is not. The message includes the canonical form.
     """
     if not path:
         raise CommandError("No path specified; please use `--path`")
@@ -252,9 +258,9 @@ def _permissions_document(kind: str = "", path: str = "") -> dict[str, Any]:  # 
 
 def _parse_role(response: EndpointResponse) -> tuple[str, _Patterns, _Patterns]:
     """
-    The name of a role, and the patterns that it may read, and write.
+    Parse a role into its name, its readable key patterns and its writable key patterns.
 
-    :raises BadAnswer: it is none.
+    :raises InvalidResponse: if the response is not a role.
     """
     document = documents.parse_object(response.body)
     permissions = documents.field(document, "permissions", dict)

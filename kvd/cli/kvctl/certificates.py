@@ -1,7 +1,7 @@
 """
-``kvctl certificates``: makes an authority and certificates for a cluster.
+``kvctl certificates``: generates a CA and TLS certificates for a cluster.
 
-It writes files and asks no member; what makes certificates is loaded when it runs.
+The command only writes local files. It imports the certificate generator lazily.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from kvd.cli.kvctl.errors import CommandError
 
 
 def run(context: Context) -> None:
-    """Make the certificates that the command's flags ask for."""
+    """Generate the certificates requested by the command's flags."""
     from kvd.net.tls.generate import generate  # noqa: PLC0415 -- no other command needs it
 
     if len(context.args) > 1:

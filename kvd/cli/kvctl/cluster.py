@@ -1,6 +1,4 @@
-"""
-The cluster as kvctl's commands see it: endpoints, tried in turn until one answers.
-"""
+"""Sends kvctl's requests to a cluster, failing over from one endpoint to the next."""
 
 from __future__ import annotations
 
@@ -53,7 +51,7 @@ class Cluster:
         self._preferred_index = 0
 
     def reshuffle(self) -> None:
-        """Ask the endpoints in another order from now on."""
+        """Shuffle the order in which endpoints are tried."""
         self._endpoints = tuple(self._shuffle(self._endpoints))
 
     @property
@@ -62,21 +60,25 @@ class Cluster:
         return tuple(item.url for item in self._endpoints)
 
     def deadline(self) -> float:
-        """The time limit of a command that begins now; for :meth:`send`."""
+        """
+        Return the deadline of a command that starts now, to be passed to :meth:`send`.
+        """
         return self._clock() + self._total_seconds
 
     def send(
         self, request: Request, *, once: bool = False, deadline: float | None = None
     ) -> EndpointResponse:
         """
-        Send a request to the endpoints in turn; returns the first answer whose status
-        is below 500.
+        Try each endpoint in order, and return the first response with a status below
+        500.
 
-        :param once: not to be sent again once an endpoint may have carried it out: the
-            failure of that one is raised, or of the last one.
-        :param deadline: result of :meth:`deadline`, for several requests of one command;
-            None: this one has all the time that a command has.
-        :raises ClusterError: none; :class:`AllEndpointsFailed` says what each endpoint said.
+        :param once: True if the request is not idempotent. It is not retried after an
+            endpoint may have executed it, and that endpoint's (or the last endpoint's)
+            error is raised.
+        :param deadline: a result of :meth:`deadline`, shared by several requests of one
+            command. By default, this request gets the whole command timeout.
+        :raises ClusterError: if there is no such response. :class:`AllEndpointsFailed`
+            lists each endpoint's error.
         """
         if not self._endpoints:
             raise NoEndpoints
@@ -104,13 +106,13 @@ class Cluster:
         self, url: str, target: str, body: bytes | None = None
     ) -> EndpointResponse:
         """
-        Send a GET, or a POST of JSON, to this endpoint only, for information about itself; any
-        status will do.
+        Send a GET, or a POST with a JSON body, to one endpoint, and accept any status.
 
-        The request has no credentials: it needs none, and a process that answers at an
-        advertised URL must not get a password.
+        This is used to query a member about itself. The request carries no credentials:
+        it needs none, and whatever listens at an advertised URL must not receive a
+        password.
 
-        :raises ClusterError: it does not answer.
+        :raises ClusterError: if the endpoint does not respond.
         """
         try:
             endpoint = parse_endpoint(url)
@@ -122,13 +124,13 @@ class Cluster:
 
     def sync(self) -> None:
         """
-        Replace the given endpoints by the client URLs of all members.
+        Replace the configured endpoints with the client URLs of all members.
 
-        If all given endpoints were https, only https ones replace them, unless there
-        are none: credentials should not be sent in clear text.
+        If all configured endpoints use https, only https URLs replace them (unless
+        there are none), so that credentials are not sent in clear text.
 
-        :raises NoEndpoints: no member says where it is reached.
-        :raises ClusterError: no member could be reached, or none answered with a list.
+        :raises NoEndpoints: if no member advertises a client URL.
+        :raises ClusterError: if no member is reachable, or none returns a member list.
         """
         members = parse_members(self.send(Request("GET", MEMBERS_PATH)))
         urls = [url for item in members for url in item.client_urls]
@@ -149,10 +151,14 @@ class Cluster:
 def _check_server_error(
     endpoint: Endpoint, response: EndpointResponse
 ) -> EndpointResponse:
-    """:raises EndpointFailed: the server, or a proxy in front of it, has an error."""
+    """
+    Return the response if its status is below 500.
+
+    :raises EndpointFailed: if the server, or a proxy in front of it, reports an error.
+    """
     if response.status < 500:
         return response
-    if b'"code":' in response.body:  # the v3 API names the error
+    if b'"code":' in response.body:  # v3 error responses include a message
         message = documents.text_field(documents.parse_object(response.body), "message")
     elif response.status in {500, 503}:
         message = f"client: etcd member {endpoint.url} has no leader"

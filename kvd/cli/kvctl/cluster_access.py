@@ -1,4 +1,4 @@
-"""Connects to the cluster that flags, environment or DNS name, as etcdctl does."""
+"""Connects to the cluster given by flags, environment or DNS, as etcdctl does."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def environment_variable(environ: Mapping[str, str], name: str) -> str:
 
 
 def _flag_or_variable(context: Context, flag: str) -> str:
-    """The text of a flag, or else of the environment variable with one of its names."""
+    """Return a global flag's value, falling back to its environment variables."""
     names = next(
         definition.names for definition in GLOBAL_FLAGS if definition.name == flag
     )
@@ -81,9 +81,9 @@ def _sync_endpoints(
     cluster: Cluster, debug_log: Callable[[str], object] | None
 ) -> None:
     """
-    Sync the endpoints; any failure but one of connections leaves them as they are.
+    Discover the members' client URLs. Most errors leave the endpoints unchanged.
 
-    :raises Failed:
+    :raises CommandError: if no endpoint is reachable, or no member has a client URL.
     """
     given = ",".join(cluster.endpoints)
     if debug_log is not None:
@@ -106,9 +106,9 @@ def _sync_endpoints(
 
 def build_settings(context: Context) -> TransportSettings:
     """
-    The settings of requests: time-outs, TLS and user.
+    Build the timeout, TLS and credential settings from the flags.
 
-    :raises Failed: files of TLS that cannot be used.
+    :raises CommandError: if a TLS file is unusable.
     """
     total = context.seconds("total-timeout")
     bytes_max = context.number("response-bytes-max")
@@ -129,27 +129,27 @@ def build_settings(context: Context) -> TransportSettings:
 
 def given_endpoints(context: Context) -> list[Endpoint]:
     """
-    The endpoints out of the DNS, or else out of flags and environment.
+    Return the endpoints from DNS SRV records, or else from flags and the environment.
 
-    :raises Failed: one that cannot be read, or the DNS does not answer.
+    :raises CommandError: if an endpoint is malformed or the DNS lookup fails.
     """
     texts = _discover_endpoints(context)
     if not texts:
         texts = (_endpoints_setting(context) or DEFAULT_ENDPOINTS).split(",")
-    if context.text("api") == "3":  # etcdctl 3 takes them without a scheme, too
+    if context.text("api") == "3":  # etcdctl 3 also accepts endpoints without a scheme
         files = tls_files(context)
         scheme = "https" if files.ca or files.certificate else "http"
         texts = [text if "://" in text else f"{scheme}://{text}" for text in texts]
     try:
         return [parse_endpoint(text) for text in texts]
     except ValueError as error:
-        # As etcdctl takes them for v3, they have no scheme.
+        # The user may have given host:port, which etcdctl accepts only for v3.
         hint = "v2 endpoints must be URLs, such as http://127.0.0.1:2379"
         raise CommandError(str(error), hint=hint) from None
 
 
 def are_endpoints_given(context: Context) -> bool:
-    """True if a flag, the environment or the DNS names endpoints, not the defaults."""
+    """Return whether endpoints or an SRV domain were specified explicitly."""
     return bool(_srv_domain(context)[0] or _endpoints_setting(context))
 
 
@@ -159,7 +159,9 @@ def _endpoints_setting(context: Context) -> str:
 
 
 def _srv_domain(context: Context) -> tuple[str, bool]:
-    """The domain of the SRV records, and whether insecure ones may be used."""
+    """
+    Return the SRV discovery domain, and whether endpoints without TLS are allowed.
+    """
     insecure = context.is_set("insecure-discovery")
     is_set = bool(environment_variable(context.environ, "INSECURE_DISCOVERY"))
     return _flag_or_variable(context, "discovery-srv"), insecure or is_set
@@ -182,7 +184,9 @@ def _discover_endpoints(context: Context) -> list[str]:
 
 
 def tls_files(context: Context) -> TlsFiles:
-    """The TLS files that flags and environment name; they are not read yet."""
+    """
+    Return the TLS file paths from the flags and environment, without reading them.
+    """
     domain, insecure = _srv_domain(context)
     return TlsFiles(
         ca=_flag_or_variable(context, "ca-file"),
@@ -195,7 +199,11 @@ def tls_files(context: Context) -> TlsFiles:
 def read_credentials(
     context: Context, user: str, prompt: str
 ) -> tuple[str, str] | None:
-    """Name and password of ``name[:password]``, which is asked for; None without a name."""
+    """
+    Split ``name[:password]``, and prompt for the password if it is missing.
+
+    Return None if there is no user name.
+    """
     name, colon, password = user.partition(":")
     if name and not colon:
         password = prompt_password(context.streams, prompt)

@@ -1,13 +1,12 @@
 """
-The commands of kvctl, declared as help shows them; parsing, help and completion are made of
-that.
+Command declarations, help output, and the context in which a command runs.
 
-::
+Commands are declared in the same layout as their help. Parsing, help and shell
+completion are all derived from the declaration::
 
     get <key>                 show the value of a key
-        --quorum, -q          read through the leader and a majority: never stale
-
-        More than a line about the command, for its own help.
+        --quorum, -q          use a linearizable read, which is never stale
+        A longer description, shown in the command's own help.
     member                    list, add, remove and update members
     member add <name> <url>   add a new member, before it is started
 """
@@ -31,23 +30,24 @@ if TYPE_CHECKING:
 
 
 CommandHandler = Callable[["Context"], int | None]
-"""Carries a command out; returns its exit status, None for 0."""
+"""Runs a command and returns its exit status, or None for 0."""
 T = TypeVar("T")
 
 
 class Command(NamedTuple):
     """
-    One command, or a group of them.
+    A kvctl command, or a group of subcommands.
 
-    :ivar name: the word that is typed.
-    :ivar help: one line.
-    :ivar run: function that carries it out, or raises
-        :class:`kvd.cli.kvctl.errors.CommandError`; None for a group.
-    :ivar arguments: arguments as its usage shows them, such as ``<key> <value>``.
-    :ivar flags: its own, beside ``--help``.
-    :ivar subcommands: commands of a group.
-    :ivar about: more than a line, for its own help.
-    :ivar aliases: other words for it.
+    :ivar name: the command's name on the command line.
+    :ivar help: one-line summary.
+    :ivar run: the handler, which may raise :class:`kvd.cli.kvctl.errors.CommandError`.
+        None for a group.
+    :ivar arguments: positional arguments as shown in the usage line, such as
+        ``<key> <value>``.
+    :ivar flags: the command's own flags, excluding ``--help``.
+    :ivar subcommands: the commands in a group.
+    :ivar about: longer description, shown in the command's own help.
+    :ivar aliases: alternative names.
     """
 
     name: str
@@ -66,9 +66,9 @@ class Command(NamedTuple):
 
 def parse_commands(text: str, run: Mapping[str, CommandHandler]) -> tuple[Command, ...]:
     """
-    Parse declarations of commands, a group before its own.
+    Parse command declarations. A group must be declared before its subcommands.
 
-    :param run: functions that carry them out, by all of its words.
+    :param run: handlers keyed by full command name, such as ``member add``.
     """
     found: dict[str, Command] = {}
     for declaration in re.split(r"\n(?=\S)", text.strip()):
@@ -93,9 +93,9 @@ def parse_commands(text: str, run: Mapping[str, CommandHandler]) -> tuple[Comman
 
 def format_help(path: Sequence[Command]) -> str:
     """
-    The help of the program, of a group of commands, or of one command.
+    Format the help text of the program, a command group or a single command.
 
-    :param path: the commands from the program to this one.
+    :param path: the commands from the root command to this one.
     """
     command, name = path[-1], " ".join(subcommand.name for subcommand in path)
     version = f" {__version__}" if len(path) == 1 else ""
@@ -126,7 +126,7 @@ def _flag_help_row(flag: Flag) -> tuple[str, str]:
 
 
 def align_columns(rows: Iterable[Sequence[str]]) -> list[str]:
-    """The lines of a table; two blanks stand between its columns."""
+    """Format table rows as lines with aligned columns, separated by two spaces."""
     rows = list(rows)
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return ["  ".join(map(str.ljust, cells, widths)).rstrip() for cells in rows]
@@ -134,14 +134,15 @@ def align_columns(rows: Iterable[Sequence[str]]) -> list[str]:
 
 class Context:
     """
-    The context of one command that was typed.
+    The arguments, flags, streams and cluster connection of one command invocation.
 
-    :param path: the commands from the program to this one, its name last.
-    :param args: the words behind the flags.
-    :param values: values of the command's flags and of the global ones, by first names.
-    :param environ: environment of the process.
-    :param connect: connects to the cluster; its second argument is ``sync``.
-    :ivar closing: has what the command's end closes, however it ends.
+    :param path: the commands from the root command to the one being run.
+    :param args: the positional arguments.
+    :param values: values of the command's flags and the global flags, keyed by primary
+        name.
+    :param environ: the process environment.
+    :param connect: connects to the cluster. Its second argument is ``sync``.
+    :ivar closing: cleanup callbacks that run when the command exits, even on error.
     """
 
     def __init__(
@@ -163,33 +164,33 @@ class Context:
 
     def arguments(self, count: int, expected: str) -> tuple[str, ...]:
         """
-        The command's arguments, if there are so many.
+        Return the positional arguments, checking that there are exactly ``count``.
 
-        :param expected: message for any other number of them.
-        :raises Failed: there are more, or fewer.
+        :param expected: the error message for any other number of arguments.
+        :raises CommandError: if the number of arguments is wrong.
         """
         if len(self.args) != count:
             raise CommandError(expected)
         return self.args
 
     def text(self, flag: str) -> str:
-        """A flag's text; flags are looked up by their first name, without dashes."""
+        """Return the value of a string flag, given its primary name without dashes."""
         return self._value(flag, str)
 
     def number(self, flag: str) -> int:
-        """A flag's whole number."""
+        """Return the value of an integer flag."""
         return self._value(flag, int)
 
     def seconds(self, flag: str) -> float:
-        """A flag's duration."""
+        """Return the value of a duration flag, in seconds."""
         return self._value(flag, float)
 
     def is_set(self, flag: str) -> bool:
-        """True if a switch is given."""
+        """Return the value of a boolean flag."""
         return self._value(flag, bool)
 
     def texts(self, flag: str) -> tuple[str, ...]:
-        """All texts of a flag that may be given several times."""
+        """Return all values of a repeatable flag."""
         return self._value(flag, tuple)
 
     def _value(self, flag: str, kind: type[T]) -> T:
@@ -200,33 +201,32 @@ class Context:
 
     @property
     def output(self) -> str:
-        """
-        The output format: ``simple``, ``extended``, ``json``, or another word that was
-        given.
-        """
+        """The value of ``--output``, normally ``simple``, ``extended`` or ``json``."""
         return self.text("output")
 
     @cached_property
     def cluster(self) -> Cluster:
         """
-        The cluster, connected and synced at its first use: as etcdctl's commands do
-        that first, even before they check their arguments.
+        The cluster, which is connected and synced on first access.
 
-        :raises Failed: there is none to be reached.
+        Like etcdctl, commands access it before they validate their arguments.
+
+        :raises CommandError: if the cluster is unreachable.
         """
         return self.connect()
 
     def connect(self, *, sync: bool = True) -> Cluster:
         """
-        Connect to the cluster once more; etcdctl makes some of its commands' clients
-        for each request.
+        Open a new connection to the cluster, independent of :attr:`cluster`.
 
-        :raises Failed:
+        etcdctl also creates a new client per request for some commands.
+
+        :raises CommandError: if the flags are invalid or the cluster is unreachable.
         """
         return self._connect(self, sync)
 
     def print_lines(self, *lines: str) -> None:
-        """Print lines of the result."""
+        """Print lines to standard output."""
         self.streams.out.writelines(f"{line}\n" for line in lines)
 
     def warn(self, line: str) -> None:

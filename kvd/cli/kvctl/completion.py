@@ -1,9 +1,10 @@
 """
-``kvctl completion``: scripts for shells, and the candidates that these ask kvctl for.
+``kvctl completion``: shell completion scripts, and the candidates that they request.
 
-A script runs ``kvctl completion candidates -- WORD...``, with the words of the line behind the
-program's name; the last of them is to be completed. Each candidate is a line, perhaps with a tab
-and an explanation behind it. The line ``:file`` alone leaves it to the shell to find files.
+A script runs ``kvctl completion candidates -- WORD...`` with the words that follow the
+program name. The last word is the one to complete. kvctl prints one candidate per line,
+optionally followed by a tab and a description. The single line ``:file`` tells the
+shell to complete file names itself.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ if TYPE_CHECKING:
 
 _COMPLETE_FILES: Final = ":file"
 _FILE_PLACEHOLDERS: Final = ("file", "directory", "<file>", "[directory]")
-"""Placeholders of help that stand for the name of a file."""
+"""Help placeholders that denote a file or directory name."""
 SHELLS: Final = {
-    # Keys are names that other users chose: no shell may see one before it is quoted.
+    # Keys are untrusted input, so the scripts must quote them before shell evaluation.
     "bash": r"""# kvctl completion bash: source <(kvctl completion bash)
 _kvctl() {
   # COMP_WORDS is cut at colons and equal signs, of which URLs have some.
@@ -84,7 +85,7 @@ complete -c kvctl -f -a '(__kvctl)'
 
 
 def run(context: Context) -> None:
-    """Print the script of the given shell, or candidates for a script."""
+    """Print a shell's completion script, or the candidates that a script requests."""
     if context.args[:1] == ("candidates",) and len(context.args) > 1:
         context.print_lines(*candidates(context, context.args[1:]))
         return
@@ -95,18 +96,18 @@ def run(context: Context) -> None:
 
 def candidates(context: Context, words: Sequence[str]) -> Iterator[str]:
     """
-    Complete the last word: a line for each word that it may become.
+    Yield one line for each possible completion of the last word.
 
-    :param words: words of the line, without the program's name.
+    :param words: the command line without the program name.
     """
     *before, current = words
     api = context.text("api")
     for flag, word in pairwise(before):
         api = word if flag == "--api" else api
     top = command = root_command(api)
-    # The program's own flags, which are also used to ask the cluster for keys.
+    # The global flags, which are reused to query the cluster for keys.
     global_flags: list[str] = []
-    placeholder = ""  # of the flag whose value comes next
+    placeholder = ""  # set if the next word is a flag's value
     has_argument = False
     for word in before:
         below = [
@@ -158,9 +159,9 @@ def _complete_keys(
     current: str, flags: Sequence[str], environ: Mapping[str, str]
 ) -> list[str]:
     """
-    The keys beside the one that is typed.
+    List the keys in the directory of a partially typed key.
 
-    :param flags: flags of the program, which say what cluster has them.
+    :param flags: the global flags, which select the cluster.
     """
     parent = current.rpartition("/")[0] or "/"
     short_timeouts = ("--timeout", "500ms", "--total-timeout", "1s")

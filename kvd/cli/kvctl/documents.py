@@ -1,4 +1,4 @@
-"""Reads and writes the JSON of the APIs beside the keys."""
+"""Parses and validates JSON responses from the members, auth and v3 APIs."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ def parse_object(
     body: bytes, pairs_hook: ObjectPairsHook | None = None
 ) -> dict[str, Any]:  # JSON
     """
-    Parse an answer's object; ``null`` is an empty one.
+    Parse a response body as a JSON object. ``null`` becomes an empty object.
 
-    :param pairs_hook: makes an object of its names and values; None: it has them as they are.
-    :raises BadAnswer: it is something else.
+    :param pairs_hook: passed to :func:`json.loads` as ``object_pairs_hook``.
+    :raises InvalidResponse: if the body is not a JSON object.
     """
     try:
         document = json.loads(
@@ -42,9 +42,9 @@ def parse_object(
 
 def field(document: Mapping[str, Any], name: str, kind: type[T]) -> T:
     """
-    A field of this type; empty if it is missing.
+    Return a field of the given type, or an empty value if it is missing.
 
-    :raises BadAnswer: it is something else.
+    :raises InvalidResponse: if the field has another type.
     """
     value = document.get(name)
     if value is None:
@@ -58,9 +58,9 @@ def field(document: Mapping[str, Any], name: str, kind: type[T]) -> T:
 
 def list_field(document: Mapping[str, Any], name: str, kind: type[T]) -> list[T]:
     """
-    A field with a list of values of this type; empty if it is missing.
+    Return a list field with items of the given type, or ``[]`` if it is missing.
 
-    :raises BadAnswer: it is something else.
+    :raises InvalidResponse: if the field or an item has another type.
     """
     values = field(document, name, list)
     if not all(isinstance(value, kind) for value in values):
@@ -72,15 +72,15 @@ def list_field(document: Mapping[str, Any], name: str, kind: type[T]) -> list[T]
 
 
 def text_field(document: Mapping[str, Any], name: str) -> str:
-    """A text field; see :func:`field`."""
+    """Return a string field. See :func:`field`."""
     return field(document, name, str)
 
 
 class ErrorResponse(InvalidResponse):
     """
-    The server refused the request.
+    The server rejected the request.
 
-    :ivar status: HTTP status.
+    :ivar status: the HTTP status.
     """
 
     def __init__(self, text_field: str, status: int) -> None:
@@ -89,7 +89,11 @@ class ErrorResponse(InvalidResponse):
 
 
 def check_status(response: EndpointResponse, *expected: int) -> None:
-    """Check an answer's status; only a server that forbids something may say why."""
+    """
+    Raise :class:`ErrorResponse` if the status is unexpected.
+
+    The server's message is included only for 403 Forbidden.
+    """
     if response.status in expected:
         return
     reason = f"unexpected status code {response.status}"
@@ -103,9 +107,9 @@ def check_status_with_message(
     response: EndpointResponse, expected: Sequence[int]
 ) -> None:
     """
-    Check an answer's status, and raise with the server's words.
+    Raise :class:`ErrorResponse` with the server's message if the status is unexpected.
 
-    :raises BadAnswer: it has none.
+    :raises InvalidResponse: if the error body is malformed.
     """
     if response.status not in expected:
         raise ErrorResponse(
@@ -117,9 +121,10 @@ def to_command_error(
     error: ClusterError, prefix: str = "", hint: str = ""
 ) -> CommandError:
     """
-    The error that ends a command: the bare words, perhaps with others before them.
+    Convert a cluster error to a ``CommandError``, with an optional message prefix.
 
-    :param hint: hint for a terminal, unless there is a better one.
+    :param hint: advice shown on a terminal. A 401 response replaces it with advice to
+        log in.
     """
     if isinstance(error, ErrorResponse) and error.status == HTTPStatus.UNAUTHORIZED:
         hint = "use --username to authenticate as a user with the root role"

@@ -20,10 +20,10 @@ class Endpoint(NamedTuple):
     """
     The client URL of one member.
 
-    :ivar url: URL as it is shown.
-    :ivar scheme: ``http``, ``https``, ``unix``, ``unixs``, or what was given.
-    :ivar host: host without brackets, and without a dot at its end; empty if there is none.
-    :ivar path: path below which the API is, without a slash at its end.
+    :ivar url: the URL as it is displayed.
+    :ivar scheme: ``http``, ``https``, ``unix``, ``unixs``, or an unsupported scheme.
+    :ivar host: the host without brackets or a trailing dot. It may be empty.
+    :ivar path: the API's path prefix, without a trailing slash.
     """
 
     url: str
@@ -39,8 +39,10 @@ class Endpoint(NamedTuple):
     @property
     def socket_path(self) -> str:
         """
-        The path of a Unix socket: of ``unix://host:port`` a file of that name, of
-        ``unix:///path`` that one.
+        The Unix socket path, or an empty string for a TCP endpoint.
+
+        ``unix://host:port`` means the file named ``host:port``, and ``unix:///path``
+        means ``/path``.
         """
         if not self.scheme.startswith("unix"):
             return ""
@@ -48,15 +50,15 @@ class Endpoint(NamedTuple):
 
     @property
     def prefix(self) -> str:
-        """The path of the URL, which stands before every request target."""
+        """The URL path that is prepended to every request target."""
         return "" if self.socket_path else self.path
 
 
 def parse_endpoint(text: str) -> Endpoint:
     """
-    Parse an endpoint's URL; without a scheme it is http.
+    Parse an endpoint URL. The default scheme is http.
 
-    :raises ValueError: it cannot be read.
+    :raises ValueError: if the URL is malformed.
     """
     match = _URL_PATTERN.fullmatch(text)
     if match is None:
@@ -66,7 +68,7 @@ def parse_endpoint(text: str) -> Endpoint:
             match = _URL_PATTERN.fullmatch(text)
         elif _SCHEME.fullmatch(scheme) and scheme.lower() not in _PORTS:
             return Endpoint(text, scheme.lower(), "", 0)
-    if match is None and "@" in text:  # behind a password, which is not shown
+    if match is None and "@" in text:  # do not print a password in the error message
         raise ValueError("an endpoint URL must not contain credentials; use --username")
     if match is None:
         raise ValueError(f"endpoint {text}: expected scheme://host:port")
@@ -82,7 +84,7 @@ def parse_endpoint(text: str) -> Endpoint:
 
 
 def escape_path(path: str) -> str:
-    """The request target of a path: without empty and dotted segments, escaped."""
+    """Return a URL path with empty and dot segments removed, percent-encoded."""
     return strings.escape_path(
         strings.clean_path(path.encode("utf-8", "surrogateescape"))
     )

@@ -1,4 +1,4 @@
-"""The errors that end a command, with etcdctl's messages and exit statuses."""
+"""kvctl's exceptions, with etcdctl's error messages and exit statuses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NOT_HEALTHY: Final = 5
 DEFAULT_ENDPOINT_URLS: Final = frozenset(
     {"http://127.0.0.1:2379", "http://127.0.0.1:4001"}
 )
-# Words of a failure, in small letters, and what they may mean.
+# Lowercase fragments of error messages, and the hint to show for each.
 _HINTS: Final = """
 connection refused         nothing is listening there: check that a member is running and that this is its client port
 not known                  the host name does not resolve: check its spelling
@@ -36,12 +36,12 @@ has no leader              the cluster has no leader or no quorum: run kvctl che
 
 class CommandError(KvdError):
     """
-    Ends the command with a message and an exit status.
+    Aborts the command with an error message and an exit status.
 
-    :ivar text: text for standard error, a line end follows; may have several lines.
+    :ivar text: the message for standard error, without a trailing newline.
     :ivar status: the process's exit status.
-    :ivar hint: advice on what may be done about it; only a terminal sees it, since etcdctl says
-        nothing of the kind.
+    :ivar hint: advice for the user. It is printed only on a terminal, so that scripts
+        see the same output as from etcdctl.
     """
 
     def __init__(self, text: str, status: int = BAD_ARGUMENTS, hint: str = "") -> None:
@@ -53,11 +53,11 @@ class CommandError(KvdError):
 
 class ClusterError(KvdError):
     """
-    No endpoint gave a usable answer.
+    No endpoint returned a usable response.
 
-    :ivar connection: whether none was even reached: etcdctl gives up while it syncs
-        only for that.
-    :ivar detail: answers of the endpoints, a line each; empty for the errors below.
+    :ivar connection: True if no endpoint could be reached. Like etcdctl, kvctl aborts
+        during endpoint sync only in this case.
+    :ivar detail: one line per endpoint error. Only :class:`AllEndpointsFailed` sets it.
     """
 
     connection = False
@@ -68,8 +68,8 @@ class EndpointFailed(ClusterError):
     """
     A request to one endpoint failed.
 
-    :ivar endpoint: its URL.
-    :ivar sent: whether the endpoint may have carried it out all the same.
+    :ivar endpoint: the endpoint's URL.
+    :ivar sent: True if the endpoint may have executed the request anyway.
     """
 
     def __init__(
@@ -82,7 +82,9 @@ class EndpointFailed(ClusterError):
 
     @property
     def with_endpoint(self) -> str:
-        """The message with the endpoint's URL; etcdctl's own messages stay as they are."""
+        """
+        The message prefixed with the endpoint's URL, unless it is an etcdctl message.
+        """
         text = str(self)
         return text if text.startswith("client: ") else f"{self.endpoint}: {text}"
 
@@ -95,7 +97,7 @@ class NoEndpoints(ClusterError):
 
 
 class DeadlineExceeded(ClusterError):
-    """The time limit of the command is over."""
+    """The command's total timeout expired."""
 
     connection = True
 
@@ -107,7 +109,7 @@ class AllEndpointsFailed(ClusterError):
     """
     Every endpoint was tried and failed.
 
-    :ivar failures: failures in the order of the tries.
+    :ivar failures: the errors, in the order of the attempts.
     """
 
     def __init__(self, failures: Sequence[EndpointFailed]) -> None:
@@ -123,7 +125,7 @@ class AllEndpointsFailed(ClusterError):
 
 
 class InvalidResponse(ClusterError):
-    """The answer is not one of a v2 server."""
+    """The response is not a valid etcd API response."""
 
 
 NOT_JSON: Final = (
@@ -135,7 +137,7 @@ EMPTY_BODY: Final = "client: response body is empty"
 
 class KeysApiError(KvdError):
     """
-    The server refused a request about a key.
+    The v2 keys API returned an error.
 
     :ivar code: etcd's error code.
     """
@@ -147,8 +149,7 @@ class KeysApiError(KvdError):
 
 def etcdctl_error(error: KvdError, status: int = SERVER_ERROR) -> CommandError:
     """
-    Make the error that prints ``Error:``, the text, and each endpoint's failure, as
-    etcdctl does.
+    Wrap an error in etcdctl's format: ``Error:``, the message, and endpoint errors.
     """
     message = error.with_endpoint if isinstance(error, EndpointFailed) else error
     text = f"Error:  {message}"
@@ -160,9 +161,9 @@ def etcdctl_error(error: KvdError, status: int = SERVER_ERROR) -> CommandError:
 
 
 def format_failure_hints(failures: Sequence[EndpointFailed]) -> str:
-    """The endpoints that were tried, each one's failure, and what that may mean."""
+    """Format the endpoints that were tried, their errors, and troubleshooting hints."""
     lines = ["kvctl tried these endpoints:"]
-    hints: dict[str, None] = {}  # each once
+    hints: dict[str, None] = {}  # an ordered set
     for failure in failures:
         words = str(failure).removeprefix("client: ")
         lines.append(f"  {failure.endpoint}: {words}")

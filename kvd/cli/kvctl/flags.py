@@ -1,10 +1,10 @@
 """
-Parses flags as etcdctl does: by Go's ``flag`` package, after ``urfave/cli`` has
-reordered them.
+Parses flags as etcdctl does, following Go's ``flag`` package and ``urfave/cli``.
 
-One dash or two; ``-name=text`` or the next word; a switch takes a word only with ``=``;
-parsing ends at the first word that is no flag, or after ``--``. A command's own flags may
-also follow its arguments: they are moved to the front, each with the word behind it.
+A flag starts with one or two dashes. Its value follows an ``=`` or is the next word,
+but a boolean flag takes a value only with ``=``. Parsing stops at the first positional
+argument or after ``--``. A command's own flags may also follow its arguments, because
+they are first moved to the front.
 """
 
 from __future__ import annotations
@@ -37,14 +37,15 @@ _DECLARATION: Final = re.compile(
 
 class Flag(NamedTuple):
     """
-    A flag of a command.
+    A command-line flag.
 
-    :ivar names: names without dashes; the first is the one that a command asks for.
-    :ivar help: one line.
-    :ivar placeholder: word that stands for its value in help, and tells the type of that;
-        empty for a switch. Three dots behind it: the flag may be given several times.
-    :ivar default: its value when it is not given, as it would be typed; empty: nothing of
-        its type.
+    :ivar names: names without dashes. Commands look the flag up by the first (primary)
+        name.
+    :ivar help: one-line description.
+    :ivar placeholder: the value's name in help, which also determines its type. It is
+        empty for a boolean flag, and ends with ``...`` for a repeatable flag.
+    :ivar default: the default value as it would be typed. If empty, the default is the
+        type's zero value.
     """
 
     names: tuple[str, ...]
@@ -68,7 +69,7 @@ class Flag(NamedTuple):
 
     @property
     def kind(self) -> type[FlagValue]:
-        """The type of its value: a duration is a float, in seconds."""
+        """The Python type of the flag's value. A duration is a float, in seconds."""
         if not self.placeholder:
             return bool
         if self.placeholder.endswith("..."):
@@ -85,12 +86,12 @@ class Flag(NamedTuple):
 
 def parse_flag_declarations(lines: Iterable[str]) -> tuple[Flag, ...]:
     """
-    Parse flags that are declared as help shows them.
+    Parse flag declarations, which use the same layout as the help output.
 
     ::
 
         --recursive, -r          list subdirectories, too
-        --timeout duration=2s    time limit for the answer of an endpoint
+        --timeout duration=2s    timeout for each request to an endpoint
     """
     flags = []
     for line in lines:
@@ -111,11 +112,11 @@ def parse(
     before: Mapping[str, FlagValue] | None = None,
 ) -> tuple[dict[str, FlagValue], list[str]]:
     """
-    Parse flags up to the first word that is none; return the values of all flags by their first
-    names, and the words from that one on.
+    Parse flags up to the first positional argument.
 
-    :param before: values of flags that were given before other words.
-    :raises Failed: they cannot be read.
+    :param before: values of flags that appeared earlier on the command line.
+    :return: the values of all flags keyed by primary name, and the remaining words.
+    :raises CommandError: if a flag is unknown or has an invalid value.
     """
     known = {name: flag for flag in flags for name in flag.accepted_names}
     values = {flag.name: flag.default_value for flag in flags} | dict(before or {})
@@ -147,13 +148,13 @@ def move_flags_to_front(
     flags: Sequence[Flag], words: Sequence[str], *, strictly: bool = False
 ) -> list[str]:
     """
-    Move all flags of the command to the front, as urfave/cli 1.22 does.
+    Move the command's flags before its positional arguments, as urfave/cli 1.22 does.
 
-    The word behind a flag moves with it, even behind a switch; ``--`` moves to the front
-    of what stays.
+    The word after a flag moves with it, even after a boolean flag. ``--`` is placed
+    before the remaining words.
 
-    :param strictly: True for the rules of etcdctl 3: a switch takes no word along, and what
-        looks like a flag is one, even if there is none of that name.
+    :param strictly: True for etcdctl 3's rules: a boolean flag does not take the next
+        word with it, and unknown flags are moved too.
     """
     names = {name for flag in flags for name in flag.accepted_names}
     switches = {
@@ -180,7 +181,7 @@ def move_flags_to_front(
 
 
 def _flag_name(word: str) -> str:
-    """The name that a word would give as a flag, empty if it is none."""
+    """Return the flag name in a word, or an empty string if the word is not a flag."""
     if not word.startswith("-"):
         return ""
     return word.removeprefix("--").removeprefix("-").partition("=")[0]
@@ -203,14 +204,14 @@ def _parse_bool(text: str) -> bool:
 
 
 def _parse_int64(text: str) -> int:
-    """Parse a whole number of 64 bits, decimal, ``0x``, ``0o`` or ``0b``."""
+    """Parse a signed 64-bit integer in decimal, ``0x``, ``0o`` or ``0b`` notation."""
     value = int(text, 0)
     if not -(2**63) <= value < 2**63:
         raise ValueError(text)
     return value
 
 
-# Each raises ValueError for what is no value.
+# Each parser raises ValueError for invalid input.
 _PARSERS: Final[dict[type[FlagValue], Callable[[str], FlagValue]]] = {
     bool: _parse_bool,
     str: str,

@@ -1,4 +1,4 @@
-"""Calls methods of the v3 API through the members' JSON gateway, with the user's token."""
+"""Calls v3 API methods through the members' JSON gateway, with token authentication."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ BAD_FEATURE: Final = 4
 BAD_ARGUMENTS: Final = 128
 
 Message: TypeAlias = dict[str, Any]
-"""Fields by their names in etcd's ``rpc.proto``; each type of message has others."""
+"""A v3 message as JSON, with the field names from etcd's ``rpc.proto``."""
 
 _STRING_FIELDS: Final = frozenset(
     {"cancel_reason", "error", "key", "message", "token", "type", "value"}
@@ -42,9 +42,9 @@ _TOKEN_ERRORS: Final = (
 
 class Gateway:
     """
-    The v3 API of a cluster.
+    A client for a cluster's v3 JSON gateway.
 
-    :ivar auth: a user's name and password; None without.
+    :ivar auth: the user name and password, or None.
     """
 
     def __init__(self, cluster: Cluster, auth: tuple[str, str] | None) -> None:
@@ -72,7 +72,7 @@ class Gateway:
         :param error: text of a refusal, with braces where the cluster's reason belongs.
         :raises Failed: no member answered, which is then its cause, or the cluster refused it.
         """
-        # A write is sent once, and may take all the time that there is.
+        # A write is sent only once, so it may use the whole command timeout.
         send = partial(
             self._post, method, message, patient=not reads, streamed=streamed
         )
@@ -82,7 +82,7 @@ class Gateway:
             try:
                 return send()
             except ErrorResponse as rejection:
-                # It was not carried out: a member forgets tokens when it starts.
+                # The call was not executed. Members forget their tokens on restart.
                 if not self.auth or not str(rejection).endswith(_TOKEN_ERRORS):
                     raise
             self.authenticate()
@@ -98,12 +98,17 @@ class Gateway:
     def _post(
         self, method: str, message: Mapping[str, object], **options: bool
     ) -> Message:
-        """:raises ClusterError: :class:`ErrorResponse`, if it was the cluster's decision."""
+        """
+        POST one message to the gateway and parse the response.
+
+        :raises ClusterError: on failure, or its subclass :class:`ErrorResponse` if the
+            cluster rejected the call.
+        """
         body = json.dumps(
             message, default=lambda data: b64encode(data).decode()
         ).encode("ascii")
         request = Request("POST", f"/v3/{method}", body, JSON, **options)
-        # Only a write is waited for with patience, and it is sent once.
+        # Only writes set long_poll, and writes must not be sent twice.
         once, deadline = request.long_poll, self.cluster.deadline()
         response = self.cluster.send(request, once=once, deadline=deadline)
         if request.streamed and response.status == 200:
@@ -114,9 +119,9 @@ class Gateway:
 
     def authenticate(self) -> None:
         """
-        Get a new token for the requests that follow, if the command has a user.
+        Fetch a new auth token for later requests, if a user was specified.
 
-        :raises Failed: the user does not exist, or has another password.
+        :raises CommandError: if the user name or password is wrong.
         """
         if self.auth is None:
             return
@@ -132,9 +137,10 @@ class Gateway:
 
 def _parse_response(body: bytes, status: int) -> Message:
     """
-    Parse a response, also one of a stream, which is within another object.
+    Parse a gateway response, unwrapping the ``result`` of a streamed message.
 
-    :raises Refused: or :class:`InvalidResponse`.
+    :raises ErrorResponse: if the response is an error.
+    :raises InvalidResponse: if the response is malformed.
     """
     document = parse_object(body, _convert_int64_strings)
     error = document.get("error")
@@ -149,16 +155,19 @@ def _parse_response(body: bytes, status: int) -> Message:
 
 def connect_gateway(context: Context, *formats: str) -> Gateway:
     """
-    Connect to the v3 API of the endpoints that a command is given; etcdctl 3 does not ask them
-    for others, either.
+    Connect to the v3 gateway of the given endpoints.
 
-    :param formats: names of the output formats that the command has; without any, all.
-    :raises Failed: for settings that cannot be used, and an unknown output format.
+    Like etcdctl 3, this does not discover other members' endpoints.
+
+    :param formats: the output formats that the command supports. The default is
+        ``simple`` and ``json``.
+    :raises CommandError: if the settings are invalid or the output format is
+        unsupported.
     """
     if context.output not in (formats or ("simple", "json")):
         raise CommandError("Error: unsupported output format", BAD_FEATURE)
     request_settings = build_settings(context)
-    # A write may take all the time of the command, but connecting to one endpoint may not.
+    # A write may use the whole command timeout, but one connection attempt may not.
     dial_seconds = min(
         request_settings.dial_seconds, request_settings.request_seconds or inf
     )
@@ -170,7 +179,7 @@ def connect_gateway(context: Context, *formats: str) -> Gateway:
 
 
 def _convert_int64_strings(pairs: list[tuple[str, Any]]) -> Message:
-    """An object of JSON, in which numbers of 64 bits are texts, with numbers for these."""
+    """Build a JSON object, converting 64-bit integers from strings to ints."""
     return {
         name: int(value)
         if isinstance(value, str) and name not in _STRING_FIELDS
@@ -180,11 +189,11 @@ def _convert_int64_strings(pairs: list[tuple[str, Any]]) -> Message:
 
 
 def prefix_range_end(prefix: bytes) -> bytes:
-    """The first key behind those with a prefix; a zero byte if there is none."""
+    """Return the ``range_end`` that selects all keys with the given prefix."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\0"
 
 
 def as_bytes(text_field: str) -> bytes:
-    """The bytes of a text that was typed, also of one that is no UTF-8."""
+    """Encode a command-line argument to its original bytes, even if it is not UTF-8."""
     return text_field.encode("utf-8", "surrogateescape")

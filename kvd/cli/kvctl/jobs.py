@@ -1,4 +1,6 @@
-"""Runs a command's jobs in threads, so that Ctrl-C does not wait for a silent member."""
+"""
+Runs blocking calls in threads, so that an unresponsive member cannot delay Ctrl-C.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +19,9 @@ Out = TypeVar("Out")
 
 class JobPool:
     """
-    Threads for jobs that may be left in the middle when the command ends.
+    A thread pool whose unfinished jobs are abandoned when the command exits.
 
-    :param max_concurrent: number of jobs that run at the same time; others wait for them.
+    :param max_concurrent: number of jobs that run at the same time. Others are queued.
     """
 
     def __init__(self, context: Context, max_concurrent: int = JOBS_MAX) -> None:
@@ -27,12 +29,15 @@ class JobPool:
         context.closing.callback(self._threads.terminate)
 
     def submit(self, job: Callable[..., Out], *args: object) -> Callable[[], Out]:
-        """Begin a job; return a function that waits for its result, or raises its error."""
+        """
+        Start a job, and return a function that waits for its result or raises its
+        error.
+        """
         pending = self._threads.apply_async(job, args)
 
         def result() -> Out:
-            # Python handles a signal between two waits, or if it interrupts one. One that
-            # comes just as a wait begins does neither, so no wait is for ever.
+            # Wait in short intervals. A signal that arrives just as a wait starts does
+            # not interrupt it, and Python runs the handler only after the wait returns.
             while not pending.ready():
                 pending.wait(_WAKE_SECONDS)
             return pending.get()

@@ -1,4 +1,4 @@
-"""The commands that read, list and change keys and directories, each by one request."""
+"""The v2 commands that read, list and modify keys and directories."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from kvd.cli.kvctl.transport import FORM, Request
 
 def key_argument(context: Context) -> str:
     """
-    The key: the first argument, once the cluster is connected, as etcdctl does first.
+    Return the key argument, after connecting to the cluster as etcdctl does.
 
-    :raises Failed: there is no key, or no cluster.
+    :raises CommandError: if the key is missing or the cluster is unreachable.
     """
     _ = context.cluster
     if not context.args:
@@ -33,17 +33,17 @@ def key_argument(context: Context) -> str:
 
 def value_argument(context: Context, missing: CommandError | None = None) -> str:
     """
-    The value: the second argument, or all of standard input, as it is.
+    Return the second argument, or else all of standard input unmodified.
 
-    :param missing: the error if there is neither.
-    :raises Failed:
+    :param missing: the error to raise if both are absent.
+    :raises CommandError: if there is no value.
     """
     if len(context.args) > 1:
         return context.args[1]
     try:
         value = context.streams.stdin.read()
     except OSError:
-        value = b""  # a folder, for example
+        value = b""  # for example, stdin is a directory
     if not value:
         raise missing or CommandError("Error:  value required")
     return value.decode("utf-8", "surrogateescape")
@@ -53,15 +53,15 @@ def send_key_request(
     context: Context, method: str, key: str, query: Mapping[str, str], **fields: str
 ) -> KeysResponse:
     """
-    Send one request about a key to the cluster.
+    Send one request to the v2 keys API.
 
-    :param fields: fields of the form in the body that a ``PUT`` or a ``POST`` has.
-    :raises Failed: no member answered, or the server refused it.
+    :param fields: form fields for the body of a ``PUT`` or ``POST``.
+    :raises CommandError: if no member responds, or the server rejects the request.
     """
     body = encode_form(fields).encode("ascii") if method in {"PUT", "POST"} else None
     content_type = "" if method == "GET" else FORM
     request = Request(method, key_target(key, query), body, content_type)
-    # What was perhaps done must not be done again at another endpoint, and then fail.
+    # A delete or create that may have succeeded would fail if retried elsewhere.
     once = method == "DELETE" or query.get("prevExist") == "false"
     try:
         return parse_response(context.cluster.send(request, once=once))
@@ -71,9 +71,9 @@ def send_key_request(
 
 def _read_key(context: Context, key: str, *, recursive: bool) -> KeysResponse:
     """
-    Read a key or a directory, as the flags say.
+    Read a key or directory, honoring ``--sort`` and ``--quorum``.
 
-    :raises Failed:
+    :raises CommandError: if the read fails.
     """
     query = {
         "recursive": _format_bool(recursive),
@@ -119,7 +119,7 @@ def _ls(context: Context) -> None:
 
 
 def print_tree(context: Context, node: Node) -> None:
-    """Draw all below a node, with values if ``--values`` is given."""
+    """Print a node's descendants as a tree, with values if ``--values`` is given."""
     from kvd.cli.kvctl.tree import draw_tree, style_for_locale  # noqa: PLC0415 -- for this alone
 
     style = style_for_locale(context.environ)
@@ -149,7 +149,7 @@ def _write_key(context: Context, query: dict[str, str], method: str = "PUT") -> 
 
 
 def _write_directory(context: Context, **query: str) -> None:
-    """Create a directory, or change the ttl of an existing one."""
+    """Create a directory, or change the TTL of an existing one."""
     query["dir"] = "true"
     response = send_key_request(
         context, "PUT", key_argument(context), query, **_ttl_field(context)
@@ -176,9 +176,9 @@ def _ttl_field(context: Context) -> dict[str, str]:
 
 def _compare_condition(context: Context, flags: str) -> dict[str, str]:
     """
-    Make the condition of the flags ``--...-value`` and ``--...-index``.
+    Build ``prevValue`` and ``prevIndex`` from the ``-value`` and ``-index`` flags.
 
-    A negative index is a large one without a sign, as it is for etcdctl.
+    As in etcdctl, a negative index wraps around to an unsigned 64-bit integer.
     """
     value, index = context.text(f"{flags}-value"), context.number(f"{flags}-index")
     condition = {}

@@ -17,9 +17,9 @@ V3_MEMBERS_PATH: Final = "/v3/cluster/member/list"
 
 def parse_members(response: EndpointResponse) -> list[Member]:
     """
-    Parse an answer with all members, which are sorted by id.
+    Parse a member list response. The server sorts members by ID.
 
-    :raises BadAnswer: it has another status, or no such list.
+    :raises InvalidResponse: if the status is not 200 or the list is malformed.
     """
     documents.check_status(response, 200)
     listed = documents.list_field(
@@ -30,9 +30,9 @@ def parse_members(response: EndpointResponse) -> list[Member]:
 
 def _parse_v3_id(document: dict[str, Any]) -> str:  # JSON
     """
-    The id of a member as the v3 API writes it: decimal; empty if there is none.
+    Convert the decimal ``ID`` of a v3 member to hexadecimal, or return "" if absent.
 
-    :raises BadAnswer: it is no number.
+    :raises InvalidResponse: if the ID is not a number.
     """
     text = documents.text_field(document, "ID")
     try:
@@ -43,9 +43,9 @@ def _parse_v3_id(document: dict[str, Any]) -> str:  # JSON
 
 def parse_member(document: dict[str, Any]) -> Member:  # JSON
     """
-    Parse a member.
+    Parse one member of a v2 or v3 member list.
 
-    :raises BadAnswer: it is none.
+    :raises InvalidResponse: if a field has the wrong type.
     """
     return Member(
         documents.text_field(document, "id") or _parse_v3_id(document),

@@ -1,4 +1,4 @@
-"""Finds the members of a cluster, and reads state and metrics of all at the same time."""
+"""Discovers a cluster's members and fetches their status and metrics concurrently."""
 
 from __future__ import annotations
 
@@ -60,10 +60,10 @@ class MemberListUnavailable(Exception):
 @attrs.frozen
 class MemberSurvey:
     """
-    Finds the members of a cluster and observes all of them at once.
+    Discovers the members of a cluster and queries all of them concurrently.
 
-    :param cluster: its endpoints are asked first; they stay good for members whose own URLs do
-        not lead to them from here.
+    :param cluster: supplies the initial endpoints. They are also the fallback for
+        members whose advertised URLs are unreachable from this host.
     """
 
     _cluster: Cluster
@@ -72,9 +72,9 @@ class MemberSurvey:
 
     def find(self) -> DiscoveredCluster:
         """
-        Find the members, as one of them lists them.
+        Fetch the member list, and find a working endpoint for each member.
 
-        :raises MemberListUnavailable:
+        :raises MemberListUnavailable: if no endpoint returns the list.
         """
         errors: dict[str, str] = {}
         given = sorted(self._cluster.endpoints)
@@ -93,9 +93,10 @@ class MemberSurvey:
 
     def with_learners(self, found: DiscoveredCluster) -> DiscoveredCluster:
         """
-        Add to a cluster's members whether they are learners, if one of them tells.
+        Mark which members are learners, if any member serves the v3 member list.
 
-        A member that stays a learner does not, nor does an etcd without its gateway.
+        Learners do not serve that list, and neither does etcd with its gateway
+        disabled.
         """
 
         def fetch_learner_flags(url: str) -> dict[str, bool | None]:
@@ -115,7 +116,7 @@ class MemberSurvey:
         return attrs.evolve(found, members=members)
 
     def observe(self, found: DiscoveredCluster) -> list[Observation]:
-        """Observe each member, in the order of the list."""
+        """Fetch each member's status and metrics, in member list order."""
 
         def observe_member(member: Member) -> Observation:
             endpoint = found.endpoints.get(member.member_id)
@@ -129,7 +130,9 @@ class MemberSurvey:
     def _query_all(
         self, query: Callable[[str], Out], urls: Iterable[str], errors: dict[str, str]
     ) -> dict[str, Out]:
-        """Ask all URLs at once; those that fail get their trouble instead of an answer."""
+        """
+        Query all URLs concurrently. Return the results, and add failures to ``errors``.
+        """
         pending = {url: self._jobs.submit(query, url) for url in urls}
         results = {}
         for url, wait in pending.items():
@@ -139,11 +142,11 @@ class MemberSurvey:
                 errors[url] = str(error)
         return results
 
-    # -- one endpoint; each raises ClusterError --------------------------------------------
+    # -- Queries to a single endpoint, which may raise ClusterError --------------------
 
     def _fetch_members(self, url: str) -> list[Member]:
         response = self._cluster.query_endpoint(url, MEMBERS_PATH)
-        if response.status == HTTPStatus.NOT_FOUND:  # without the v2 API
+        if response.status == HTTPStatus.NOT_FOUND:  # the v2 API is disabled
             response = self._cluster.query_endpoint(url, V3_MEMBERS_PATH, b"{}")
         members = parse_members(response)
         if not members:
@@ -151,7 +154,7 @@ class MemberSurvey:
         return members
 
     def _fetch_member_id(self, url: str) -> str:
-        """The id of the member that answers."""
+        """Return the ID of the member that serves a URL."""
         raft = self._get_json(url, "/debug/vars").get("raft.status")
         member_id = raft.get("id") if isinstance(raft, dict) else None
         if not isinstance(member_id, str) or not member_id:
@@ -160,7 +163,8 @@ class MemberSurvey:
 
     def _observe_member(self, member: Member, url: str) -> Observation:
         """
-        Observe a member; what it does not answer is left out, and becomes the trouble.
+        Fetch one member's status, omitting failed queries and recording the first
+        error.
         """
         seen: dict[str, Any] = {"endpoint": url}
         errors: list[str] = []
@@ -188,7 +192,10 @@ class MemberSurvey:
         return {"healthy": healthy, "store_is_full": True}
 
     def _query_health(self, url: str, target: str) -> tuple[bool, str]:
-        """The answer to a question for health, with its reason if it has one."""
+        """
+        Query a health endpoint, and return whether it is healthy and the reported
+        reason.
+        """
         response = self._get(url, target, HEALTH_STATUSES)
         try:
             document = json.loads(response.body)

@@ -1,4 +1,4 @@
-"""``kvctl member`` and ``cluster-health``: lists, changes and checks the members."""
+"""``kvctl member`` and ``cluster-health``: membership changes and health checks."""
 
 from __future__ import annotations
 
@@ -42,9 +42,9 @@ _HEALTH: Final = "/health"
 
 def list_members(cluster: Cluster, deadline: float | None = None) -> list[Member]:
     """
-    All members, sorted by id.
+    Return all members, sorted by ID.
 
-    :raises ClusterError: no member answered, or not with that list.
+    :raises ClusterError: if no member returns a valid list.
     """
     return parse_members(cluster.send(Request("GET", MEMBERS_PATH), deadline=deadline))
 
@@ -53,9 +53,9 @@ def new_member_environment(
     name: str, added: Member, listed: Sequence[Member]
 ) -> list[str]:
     """
-    The environment variables with which a new member is started.
+    Return the environment variables needed to start a newly added member.
 
-    :param name: its own name, which the cluster does not know yet.
+    :param name: the new member's name, which the cluster does not know yet.
     """
     initial_cluster = ",".join(
         f"{name if member.member_id == added.member_id else member.name}={url}"
@@ -156,9 +156,9 @@ def _update_member(context: Context) -> None:
 
 def _encode_peer_urls(*given: str) -> bytes:
     """
-    Encode the body of a request with peer URLs.
+    Encode a request body containing peer URLs.
 
-    :raises Failed: one of them cannot be one; the servers never say why.
+    :raises CommandError: if a URL is invalid. The server would not give the reason.
     """
     from kvd.base.gocompat.urls import BadUrlError, peer_urls  # noqa: PLC0415 -- takes its time
 
@@ -171,10 +171,10 @@ def _encode_peer_urls(*given: str) -> bytes:
 @contextmanager
 def _as_command_error(before: str = "", *, changes: bool = False) -> Iterator[None]:
     """
-    End the command with the cluster's error, and words before it.
+    Convert a ``ClusterError`` in the block to a ``CommandError`` with a message prefix.
 
-    :param changes: True for a change, whose refusal looks like the lack of a leader: both have
-        the status 500.
+    :param changes: True for a membership change. This adds a hint, because a rejected
+        change and a missing leader both return status 500.
     """
     try:
         yield
@@ -198,9 +198,9 @@ def check_health(
     context: Context, pause: Callable[[float], object] = time.sleep
 ) -> int:
     """
-    Check the members' health, once or forever.
+    Check the members' health once, or repeatedly with ``--forever``.
 
-    :param pause: lets these seconds go by.
+    :param pause: sleeps for the given number of seconds.
     """
     forever = context.is_set("forever")
     try:
@@ -214,13 +214,13 @@ def check_health(
             context.streams.out.flush()
             pause(INTERVAL_SECONDS)
     except KeyboardInterrupt:
-        if forever:  # Ctrl-C is the normal end of an endless check
+        if forever:  # Ctrl-C is the normal way to stop --forever
             return 0
         raise
 
 
 def health_summary(healthy: int, *, total: int) -> str:
-    """The health of the cluster, by the number of its healthy members."""
+    """Describe the cluster as healthy, degraded or unavailable."""
     if healthy == total:
         return "cluster is healthy"
     return "cluster is degraded" if healthy else "cluster is unavailable"
@@ -228,9 +228,9 @@ def health_summary(healthy: int, *, total: int) -> str:
 
 def parse_health(body: bytes) -> bool:
     """
-    Parse an answer of ``/health``; its status says the same.
+    Return whether the body of a ``/health`` response reports a healthy member.
 
-    :raises BadAnswer: it says neither.
+    :raises InvalidResponse: if the ``health`` field is neither a string nor a boolean.
     """
     health = documents.parse_object(body).get("health")
     if health is not None and not isinstance(health, str | bool):
@@ -244,7 +244,7 @@ def _connect_and_list_members(context: Context) -> tuple[Cluster, Sequence[Membe
     """
     Connect to the cluster and list its members.
 
-    :raises Failed: there is no list of members to be had.
+    :raises CommandError: if the member list is unavailable.
     """
     cluster = context.connect(sync=False)
     try:
@@ -255,7 +255,7 @@ def _connect_and_list_members(context: Context) -> tuple[Cluster, Sequence[Membe
 
 
 def _is_healthy(context: Context, cluster: Cluster, member: Member) -> bool:
-    """Ask a member's URLs in turn for its health; the first answer counts."""
+    """Try a member's client URLs in order, and report the first health response."""
     who = f"member {member.member_id}"
     if not member.client_urls:
         context.print_lines(f"{who} is unreachable: no available published client urls")
@@ -278,9 +278,9 @@ def _is_healthy(context: Context, cluster: Cluster, member: Member) -> bool:
 
 def _query_health(cluster: Cluster, url: str) -> bool:
     """
-    Ask one URL for its health.
+    Return whether the member at a URL reports that it is healthy.
 
-    :raises ClusterError: no answer, or one that says neither.
+    :raises ClusterError: if there is no valid response.
     """
     try:
         response = cluster.query_endpoint(url, _HEALTH)

@@ -19,11 +19,11 @@ KEYS: Final = "/v2/keys"
 
 class Node(NamedTuple):
     """
-    A node of the tree: a key or a directory.
+    A v2 key or directory.
 
     :ivar key: empty for the root.
-    :ivar nodes: None where the server sent none.
-    :ivar expiration: time as the server wrote it, empty without.
+    :ivar nodes: the children, or None if the server sent none.
+    :ivar expiration: the expiration time in the server's format, or empty.
     """
 
     key: str
@@ -38,9 +38,9 @@ class Node(NamedTuple):
 
 class KeysResponse(NamedTuple):
     """
-    The answer to a request about a key.
+    A parsed response from the v2 keys API.
 
-    :ivar etcd_index: the store's, when the server answered.
+    :ivar etcd_index: the store's index at the time of the response.
     """
 
     action: str
@@ -51,10 +51,10 @@ class KeysResponse(NamedTuple):
 
 def parse_response(http_response: EndpointResponse) -> KeysResponse:
     """
-    Parse an answer.
+    Parse an HTTP response from the v2 keys API.
 
-    :raises KeysApiError: the server said no.
-    :raises BadAnswer: no v2 server says that.
+    :raises KeysApiError: if the server returned an error.
+    :raises InvalidResponse: if the response is malformed.
     """
     if http_response.status not in {200, 201}:
         raise _parse_error(http_response.body)
@@ -74,7 +74,7 @@ def parse_response(http_response: EndpointResponse) -> KeysResponse:
 
 
 def print_response(context: Context, response: KeysResponse) -> None:
-    """Print an answer in the format of ``--output``."""
+    """Print a response in the format selected by ``--output``."""
     node = response.node
     deleted = response.action == "delete"
     before = "" if response.previous is None else response.previous.value
@@ -99,7 +99,7 @@ def print_response(context: Context, response: KeysResponse) -> None:
 
 def response_json(response: KeysResponse) -> str:
     """
-    The answer as Go's client library writes it, whose order differs from the server's.
+    Encode a response with the Go client's field order, which differs from the server's.
     """
     previous = response.previous
     document = {
@@ -111,7 +111,7 @@ def response_json(response: KeysResponse) -> str:
 
 
 def walk(node: Node) -> Iterator[Node]:
-    """All nodes below a node, each directory before what is in it."""
+    """Yield a node's descendants depth first, each directory before its contents."""
     stack = list(reversed(node.nodes or ()))
     while stack:
         child = stack.pop()
@@ -170,7 +170,7 @@ def _require_str(value: object) -> str:
 
 def _parse_node(document: dict[str, Any]) -> Node:
     """
-    Parse a node with all that is below it; the JSON parser has limited its depth.
+    Parse a node and its descendants. The JSON parser has already limited the depth.
     """
     children = document.get("nodes")
     return Node(
@@ -204,6 +204,6 @@ def encode_form(fields: Mapping[str, str]) -> str:
 
 
 def key_target(key: str, query: Mapping[str, str] | None = None) -> str:
-    """The request target of a key."""
+    """Return the v2 API URL path and query string for a key."""
     path = escape_path(f"{KEYS}{'' if key.startswith('/') or not key else '/'}{key}")
     return f"{path}?{encode_form(query)}" if query else path

@@ -1,4 +1,6 @@
-"""Looks for keys with the API that was not chosen: each API has keys of its own."""
+"""
+Hints about keys in the other API version, since v2 and v3 have separate keyspaces.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,11 @@ from kvd.cli.kvctl.transport import Request
 
 
 def missing_key_hint(context: Context, cluster: Cluster, key: str) -> str:
-    """The command line that finds a missing key; empty without one, or without a terminal."""
+    """
+    Suggest a command if a missing key exists in the other API version.
+
+    Return an empty string if it does not, or if standard error is not a terminal.
+    """
     if not context.streams.err.isatty() or not _count_keys(context, cluster, key):
         return ""
     api = _other_api_version(context)
@@ -23,7 +29,7 @@ def missing_key_hint(context: Context, cluster: Cluster, key: str) -> str:
 
 
 def warn_about_unexported_keys(context: Context, cluster: Cluster, prefix: str) -> None:
-    """Say how many keys an export leaves out, if the cluster tells."""
+    """Warn if the other API version has keys that the export does not include."""
     if count := _count_keys(context, cluster, prefix.rstrip("/"), below=True):
         api = _other_api_version(context)
         context.warn(
@@ -40,9 +46,9 @@ def _count_keys(
     context: Context, cluster: Cluster, key: str, *, below: bool = False
 ) -> int:
     """
-    Count the keys that the other API has; 0 where they cannot be read.
+    Count matching keys in the other API version, or return 0 on error.
 
-    :param below: True to count all that is below the key, too.
+    :param below: True to also count the keys under ``key``.
     """
     try:
         if _other_api_version(context) == "2":

@@ -32,8 +32,10 @@ _NAMES_IN_V3: Final = {"set": "put", "rm": "del"}
 
 def main() -> None:
     """
-    Run kvctl as a process, which SIGINT ends without a message: the first lets the command clean
-    up, a second does not wait for that.
+    Run kvctl as a process and exit with the command's status.
+
+    The first SIGINT lets the command clean up, and a second one exits immediately.
+    Neither prints a message.
     """
     before = signal.getsignal(signal.SIGINT)
     try:
@@ -59,33 +61,33 @@ def _run_as_process() -> int:
     except OSError as error:
         status = _handle_write_error(streams, error)
     if status == PIPE_CLOSED:
-        # Nobody reads any more. End as programs do that never thought of it, and
-        # before the interpreter tries to write the rest.
+        # The reader has closed the pipe. Die from SIGPIPE like other Unix tools, before
+        # the interpreter tries to flush the remaining output.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         os.kill(os.getpid(), signal.SIGPIPE)
     return status
 
 
 def _handle_write_error(streams: Streams, error: OSError) -> int:
-    """The exit status when the result cannot be written."""
+    """Report a failure to write to standard output, and return the exit status."""
     if isinstance(error, BrokenPipeError):
         return PIPE_CLOSED
     streams.err.write(f"Error:  {error.strerror}\n")
     nowhere = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(nowhere, streams.out.fileno())  # or it is tried again at the end
+    os.dup2(nowhere, streams.out.fileno())  # or the flush at exit fails again
     os.close(nowhere)
     return BAD_ARGUMENTS
 
 
 def run(argv: Sequence[str], environ: Mapping[str, str], streams: Streams) -> int:
     """
-    Run the command that was typed.
+    Parse a kvctl command line and run the command.
 
-    :param argv: arguments without the program's name.
-    :return: the exit status: 0 well, 1 bad arguments, 2 no connection, 3 no such
-        command, 4 refused by the cluster, 5 not healthy, 130 interrupted, 141 a closed
+    :param argv: the arguments without the program name.
+    :return: the exit status: 0 success, 1 bad arguments, 2 no connection, 3 unknown
+        command, 4 rejected by the cluster, 5 unhealthy, 130 interrupted, 141 broken
         pipe.
-    :raises OSError: the result cannot be written.
+    :raises OSError: if the output cannot be written.
     """
     return _run_and_report_errors(lambda: _run(argv, environ, streams), streams)
 
@@ -94,9 +96,9 @@ def run_standalone(
     command: Command, words: Sequence[str], streams: Streams | None = None
 ) -> int:
     """
-    Run a command of the program ``kvd``, such as ``kvd backup``; see :func:`run`.
+    Run a subcommand of ``kvd``, such as ``kvd backup``. See :func:`run`.
 
-    :param streams: None: the process's own.
+    :param streams: defaults to the process's standard streams.
     """
     own = streams or process_streams()
     path = [command._replace(name=f"kvd {command.name}")]
@@ -119,7 +121,7 @@ def _connect(context: Context, sync: bool) -> Cluster:
 
 
 def _run_and_report_errors(run: Callable[[], int], streams: Streams) -> int:
-    """Carry something out; tell an error, and return the exit status."""
+    """Call ``run``, print any command error, and return the exit status."""
     try:
         return run()
     except (CommandError, ClusterError) as error:
@@ -179,10 +181,10 @@ def _parse_flags(
     before: Mapping[str, FlagValue],
 ) -> tuple[dict[str, FlagValue], list[str]]:
     """
-    Parse the flags of the last command; with the v3 API also those of the program.
+    Parse the flags of the last command in ``path``, and with v3 also the global flags.
 
-    :param before: values of the flags that stood before the command.
-    :raises Failed: after it was told and help was given, on standard output.
+    :param before: values of the flags that preceded the command.
+    :raises CommandError: after printing the error and the help to standard output.
     """
     command = path[-1]
     flags = command.flags
@@ -201,9 +203,9 @@ def _parse_flags(
 
 def _print_help(path: Sequence[Command], words: Sequence[str], streams: Streams) -> int:
     """
-    Print the help of the given command, or of the last one.
+    Print help for the command named by ``words``, or else for the last one in ``path``.
 
-    :raises Failed: nothing is called so.
+    :raises CommandError: if there is no command with that name.
     """
     named = [
         subcommand
@@ -229,9 +231,9 @@ def _print_help(path: Sequence[Command], words: Sequence[str], streams: Streams)
 
 def _select_api(flag: FlagValue, environ: Mapping[str, str]) -> str:
     """
-    The API that the flag ``--api`` or the environment names.
+    Return the API version selected by ``--api`` or the environment.
 
-    :raises Failed: there is no such API.
+    :raises CommandError: if the version is not 2 or 3.
     """
     version = flag or environ.get("KVCTL_API") or environ.get("ETCDCTL_API") or "2"
     if version not in {"2", "3"}:
@@ -240,7 +242,7 @@ def _select_api(flag: FlagValue, environ: Mapping[str, str]) -> str:
 
 
 def root_command(api: str) -> Command:
-    """The program with the commands of this API: ``2`` or ``3``."""
+    """Return the top-level kvctl command for API version ``2`` or ``3``."""
     if api == "2":
         return PROGRAM
     from kvd.cli.kvctl.v3 import table  # noqa: PLC0415 -- v2 commands start faster
@@ -249,7 +251,7 @@ def root_command(api: str) -> Command:
 
 
 def suggest_command(word: str, known: Iterable[str]) -> str:
-    """The command that is most like the typed word; empty if there is none."""
+    """Return a "did you mean" hint for a mistyped command, or an empty string."""
     import difflib  # noqa: PLC0415 -- only needed after a typo
 
     near = difflib.get_close_matches(word, list(known), n=1, cutoff=0.6)
@@ -258,10 +260,11 @@ def suggest_command(word: str, known: Iterable[str]) -> str:
 
 def suggest_other_api(program: Command, words: Sequence[str]) -> str:
     """
-    The command line for an unknown command that another API has; empty if none has it.
+    Explain how to run a command that only the other API version or etcdctl has.
 
-    :param program: the program with the commands of the chosen API.
-    :param words: the words that were typed, from the command's name on.
+    :param program: the root command of the selected API version.
+    :param words: the command line, starting at the command's name.
+    :return: the explanation, or an empty string if the command is unknown.
     """
     word = words[0]
     if word in _ONLY_ETCDCTL.split():

@@ -1,4 +1,4 @@
-"""A progress bar, on a terminal and nowhere else."""
+"""A progress bar that is shown only on a terminal."""
 
 from __future__ import annotations
 
@@ -10,10 +10,7 @@ if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
 
 ProgressCallback = Callable[..., object]
-"""
-Takes the amount that is done so far; then the total and the text before the bar, if they are
-others now.
-"""
+"""Called with the amount of work done, and optionally a new total and a new label."""
 
 
 @contextmanager
@@ -21,10 +18,11 @@ def progress_bar(
     context: Context, label: str, total: float | None
 ) -> Iterator[ProgressCallback]:
     """
-    Show a progress bar on standard error, so that the result may go elsewhere. Lines that the
-    command writes there meanwhile appear above it.
+    Show a progress bar on standard error, so that standard output can be redirected.
 
-    :param total: None if it is unknown.
+    Lines that the command writes to standard error appear above the bar.
+
+    :param total: the total amount of work, or None if it is unknown.
     """
     streams = context.streams
     if not streams.err.isatty():
@@ -36,7 +34,7 @@ def progress_bar(
     from rich.progress import Progress  # noqa: PLC0415
 
     console = Console(file=streams.err)
-    # Some are shown for days: four pictures a second take little processor time.
+    # A bar may be shown for days, so limit refreshes to keep CPU use low.
     with Progress(console=console, transient=True, refresh_per_second=4) as progress:
         task = progress.add_task(label, total=total)
         above = cast(TextIO, FileProxy(console, streams.err))

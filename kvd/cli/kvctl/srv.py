@@ -14,7 +14,7 @@ from kvd.cli.kvctl.errors import CommandError
 
 TARGETS_MAX: Final = 1000
 TOTAL_SECONDS: Final = 6.0
-"""Time in which all name servers are asked, some of them again, for one kind of records."""
+"""Timeout for one SRV lookup, including all name servers and retries."""
 
 _KINDS: Final = (("https", "-ssl"), ("http", ""))
 
@@ -23,11 +23,11 @@ def client_urls(
     domain: str, service: str = "", resolver: Resolver | None = None
 ) -> list[str]:
     """
-    The client URLs of a domain, those with TLS first.
+    Look up the client URLs in a domain's SRV records, with https URLs first.
 
-    :param service: ends the records' names, where a domain has several clusters.
-    :param resolver: asks the name servers; None: those of the system.
-    :raises Failed: there are no records of either kind.
+    :param service: suffix of the record names, for a domain with several clusters.
+    :param resolver: defaults to the system's DNS configuration.
+    :raises CommandError: if there are no records of either kind.
     """
     urls = []
     problems = []

@@ -1,4 +1,4 @@
-"""The standard streams of a command; tests replace them."""
+"""A command's standard streams, which tests can replace."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import BinaryIO, Final, NamedTuple, TextIO
 
 ERROR_HANDLER: Final = "kvctl"
 """
-The rule by which text becomes bytes: a byte that was no UTF-8 on its way in is itself again, and
-what JSON calls a character but is none becomes U+FFFD.
+Name of the codec error handler for output. It restores bytes that were not valid UTF-8
+on input, and replaces other lone surrogates (allowed in JSON) with U+FFFD.
 """
 
 
@@ -33,9 +33,10 @@ class Streams(NamedTuple):
     """
     The standard streams of a command.
 
-    :ivar stdin: bytes.
-    :ivar out: text, in which surrogates stand for bytes that are no UTF-8.
-    :ivar err: text, as ``out``.
+    :ivar stdin: binary input.
+    :ivar out: text output, in which surrogates represent bytes that are not valid
+        UTF-8.
+    :ivar err: error output, encoded like ``out``.
     """
 
     stdin: BinaryIO
@@ -43,7 +44,9 @@ class Streams(NamedTuple):
     err: TextIO
 
     def warn(self, text: str) -> None:
-        """Write lines to ``err``, at once and behind all that ``out`` was given."""
+        """
+        Write a line to standard error immediately, after flushing standard output.
+        """
         self.out.flush()
         self.err.write(f"{text}\n")
         self.err.flush()
@@ -51,13 +54,15 @@ class Streams(NamedTuple):
 
 def process_streams() -> Streams:
     """
-    The process's own streams; a closed one reads as empty, and drops what is written.
+    Return the process's standard streams.
+
+    A closed input stream reads as empty, and a closed output stream discards writes.
     """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(encoding="utf-8", errors=ERROR_HANDLER, newline="\n")
     return Streams(
-        # What is not open is None, which typeshed does not know.
+        # A closed stream is None, although typeshed does not declare that.
         getattr(sys.stdin, "buffer", None) or io.BytesIO(),
         sys.stdout or _NullStream(),
         sys.stderr or _NullStream(),
@@ -65,17 +70,14 @@ def process_streams() -> Streams:
 
 
 class _NullStream(io.StringIO):
-    """Drops what is written."""
+    """A text stream that discards everything written to it."""
 
     def write(self, text: str) -> int:
         return len(text)
 
 
 def prompt_password(streams: Streams, prompt: str) -> str:
-    """
-    Read a password from standard input, not shown on the terminal; empty at the end of
-    input.
-    """
+    """Read a password from standard input without echoing it. Return "" on EOF."""
     if streams.stdin.isatty():
         from getpass import getpass  # noqa: PLC0415 -- for this alone
 

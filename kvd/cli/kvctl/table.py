@@ -195,10 +195,10 @@ certificates [directory]      generate a CA and TLS certificates for members and
 
 def lazy_handler(module: str) -> CommandHandler:
     """
-    The function ``run`` of a module that is loaded when its command runs.
+    Return a handler that imports a module on demand and calls its ``run`` function.
 
-    :param module: its name below ``kvd.cli.kvctl``; with a leading dot, a sibling of
-        it.
+    :param module: a name relative to ``kvd.cli.kvctl``, or to ``kvd.cli`` if it starts
+        with a dot.
     """
 
     def run(context: Context) -> int:

@@ -1,4 +1,4 @@
-"""TLS settings of kvctl's connections, out of the files that the flags name."""
+"""Builds kvctl's TLS context from the certificate files named by the flags."""
 
 from __future__ import annotations
 
@@ -11,12 +11,13 @@ from kvd.cli.kvctl.errors import CommandError
 
 class TlsFiles(NamedTuple):
     """
-    The certificate files of a client.
+    The paths of a client's TLS files.
 
-    :ivar ca: authorities to trust; empty: the system's.
-    :ivar certificate: this client's, empty without.
-    :ivar key: private key of that certificate.
-    :ivar server_name: name that certificates of servers must carry; empty: their host's.
+    :ivar ca: the trusted CA certificates. If empty, the system's CAs are used.
+    :ivar certificate: the client certificate, or empty.
+    :ivar key: the client certificate's private key.
+    :ivar server_name: the name that server certificates must have. It defaults to the
+        endpoint's host.
     """
 
     ca: str = ""
@@ -26,9 +27,9 @@ class TlsFiles(NamedTuple):
 
     def check(self) -> None:
         """
-        Check that the files can be read, before any request is sent.
+        Check that the files are usable, before any request is sent.
 
-        :raises Failed: worded as etcdctl does.
+        :raises CommandError: with the same message as etcdctl.
         """
         if bool(self.certificate) != bool(self.key):
             raise CommandError(
@@ -40,9 +41,9 @@ class TlsFiles(NamedTuple):
 
     def context(self) -> ssl.SSLContext:
         """
-        Make the TLS context.
+        Create the TLS context.
 
-        :raises Failed: a file cannot be read, or holds something else.
+        :raises CommandError: if a file is unreadable or invalid.
         """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_2

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
 
 MIN_REFRESH_SECONDS: Final = 0.1
-# Columns that go first where there is no room, the last of them first.
+# Columns to drop on a narrow terminal, starting from the end of this tuple.
 _OPTIONAL_COLUMNS: Final = ("MEMORY", "TERM", "WATCHES", "APPLIED", "INDEX", "SNAPSHOT")
 _READS: Final = ("GET", "QGET", "HEAD")
 _WRITES: Final = ("PUT", "POST", "DELETE")
@@ -42,10 +42,10 @@ _WRITES: Final = ("PUT", "POST", "DELETE")
 @attrs.frozen
 class Row:
     """
-    One member's row.
+    One member's row in the ``kvctl top`` table.
 
-    :ivar cells: one for each heading.
-    :ivar bad: the member cannot be asked, or says that it is not well.
+    :ivar cells: one value per column.
+    :ivar bad: True if the member is unreachable or unhealthy.
     """
 
     cells: tuple[str, ...]
@@ -56,9 +56,9 @@ def build_rows(
     now: Sequence[Observation], before: Mapping[str, Observation] | None = None
 ) -> list[Row]:
     """
-    Make the rows, sorted by the members' names, harmless for a terminal.
+    Build the table rows, sorted by member name, with control characters escaped.
 
-    :param before: an earlier look at each, by id; None: there are no rates yet.
+    :param before: each member's previous observation by ID, used to compute rates.
     """
     found = []
     for observation in sorted(
@@ -98,7 +98,7 @@ def _rate_cell(
     older = before.total("etcd_http_received_total", method=methods)
     seconds = observed.at_seconds - before.at_seconds
     if newer is None or older is None or seconds <= 0 or newer < older:
-        return NOTHING  # newer < older: it was started again meanwhile
+        return NOTHING  # newer < older means that the member restarted
     return f"{(newer - older) / seconds:.1f}"
 
 
@@ -106,7 +106,8 @@ def _number_cell(value: int | None) -> str:
     return NOTHING if value is None else str(value)
 
 
-# Each takes the look at the member, those at all members, and the earlier one at this member.
+# Each function takes this member's observation, all members' observations, and this
+# member's previous observation.
 _COLUMNS: Final[dict[str, Callable[..., str]]] = {
     "MEMBER": lambda observed, *_: observed.member.shown,
     "STATE": lambda observed, *_: _state_cell(observed),
@@ -133,9 +134,9 @@ NOTE: Final = len(HEADINGS) - 1
 
 def columns_that_fit(found: Sequence[Row], width: int) -> list[int]:
     """
-    The columns that fit beside each other, without the note.
+    Return the indexes of the columns that fit the terminal, excluding the note column.
 
-    :param width: width in characters; a blank stands between two columns.
+    :param width: the terminal's width. Columns are separated by one space.
     """
     columns = list(range(NOTE))
     widths = [
@@ -150,7 +151,7 @@ def columns_that_fit(found: Sequence[Row], width: int) -> list[int]:
 
 
 def format_notes(found: Sequence[Row]) -> list[str]:
-    """The notes on members, a line each."""
+    """Return one line for each member that has a note, such as an error."""
     return [f"{row.cells[0]}: {row.cells[NOTE]}" for row in found if row.cells[NOTE]]
 
 
@@ -164,8 +165,9 @@ def format_plain(found: Sequence[Row]) -> list[str]:
 
 def run(context: Context) -> None:
     """
-    Refresh until interrupted on a terminal; print once with ``--once``, or without a
-    terminal.
+    Show a live table until interrupted.
+
+    With ``--once``, or if the output is not a terminal, print a single table.
     """
     pause_seconds = context.seconds("interval")
     if pause_seconds < MIN_REFRESH_SECONDS:
@@ -182,8 +184,9 @@ def _poll_tables(
     survey: MemberSurvey, pause: Callable[[], object]
 ) -> Iterator[Sequence[Row] | str]:
     """
-    Generate the rows of each refresh, or the reason why there are none; the first rows
-    have no rates yet.
+    Yield the rows for each refresh, or an error message if no member responds.
+
+    The first table has no rates.
     """
     before: dict[str, Observation] = {}
     while True:

@@ -1,6 +1,8 @@
 """
-Sends requests to one endpoint by ``http.client``, each with two time limits: for its
-headers, after which the next endpoint is tried, and for the whole command.
+Sends blocking HTTP requests to a single endpoint with ``http.client``.
+
+Each request has two timeouts. After the header timeout, the caller can try the next
+endpoint. After the command's deadline, the command fails.
 """
 
 from __future__ import annotations
@@ -26,7 +28,9 @@ FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"
 
 KEEPALIVE_SECONDS: Final = 30
-"""Time after which a silent connection is probed: a watch finds out that its member is gone."""
+"""
+Idle time before TCP keepalive probes start, so that a watch detects a dead member.
+"""
 PORT_MAX: Final = 65_535
 
 _READ_BYTES: Final = 1 << 20
@@ -56,11 +60,12 @@ class Request(NamedTuple):
 
 class EndpointResponse(NamedTuple):
     """
-    An endpoint's answer to a request.
+    An HTTP response from one endpoint.
 
-    :ivar endpoint: its URL.
-    :ivar headers: headers by their names in lower case.
-    :ivar lines: lines of a streamed body, which raise as :meth:`HttpTransport.send` does.
+    :ivar endpoint: the endpoint's URL.
+    :ivar headers: the headers, keyed by lowercase name.
+    :ivar lines: the lines of a streamed body. Iterating raises the same errors as
+        :meth:`HttpTransport.send`.
     """
 
     endpoint: str
@@ -72,12 +77,12 @@ class EndpointResponse(NamedTuple):
 
 class TransportSettings(NamedTuple):
     """
-    The settings of requests: time-outs, TLS, user and limits.
+    The timeouts, size limit, TLS files and credentials for requests.
 
-    :ivar request_seconds: time limit for the headers of an answer; 0: no end.
-    :ivar dial_seconds: time limit for a connection.
-    :ivar body_bytes_max: maximum size of one answer.
-    :ivar auth: a user's name and password.
+    :ivar request_seconds: timeout for the response headers, or 0 for none.
+    :ivar dial_seconds: timeout for connecting.
+    :ivar body_bytes_max: maximum size of a response body.
+    :ivar auth: the user name and password.
     """
 
     request_seconds: float
@@ -89,10 +94,10 @@ class TransportSettings(NamedTuple):
 
 class Connection(HTTPConnection):
     """
-    An HTTP connection to one endpoint: by TCP or a Unix socket, with or without TLS.
+    An HTTP connection to one endpoint over TCP or a Unix socket, optionally with TLS.
 
-    :param tls: None without.
-    :param server_name: name that the server's certificate must carry.
+    :param tls: None for an unencrypted connection.
+    :param server_name: the name that the server's certificate must have.
     """
 
     def __init__(
@@ -103,7 +108,8 @@ class Connection(HTTPConnection):
         self._endpoint = endpoint
         self._tls = tls
         self._server_name = server_name
-        # The socket: http.client forgets its own reference when the last response takes it over.
+        # Keep a reference to the socket, because http.client drops its own when the
+        # connection's last response takes ownership.
         self._connected: socket.socket | None = None
 
     def connect(self) -> None:
@@ -116,7 +122,7 @@ class Connection(HTTPConnection):
             self.sock.connect(endpoint.socket_path)
         elif not endpoint.host:
             raise OSError("the endpoint URL has no host")
-        elif endpoint.port > PORT_MAX:  # the system would take the last 16 bits of it
+        elif endpoint.port > PORT_MAX:  # the OS would truncate it to 16 bits
             raise OSError(errno.EINVAL, f"invalid port {endpoint.port}")
         else:
             super().connect()
@@ -128,7 +134,7 @@ class Connection(HTTPConnection):
         self._connected = self.sock
 
     def set_timeout(self, seconds: float | None) -> None:
-        """Let each step from now on take so long at most; None: any time."""
+        """Set the timeout for each later socket operation. None disables it."""
         self.timeout = seconds
         if self._connected is not None:
             self._connected.settimeout(seconds)
@@ -143,7 +149,7 @@ class Connection(HTTPConnection):
 
 
 def error_text(error: Exception) -> str:
-    """The error of a connection in the words of the system, OpenSSL or http.client."""
+    """Return a short message for an OS, OpenSSL or ``http.client`` error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"TLS: {error.verify_message.lower()}"
     if isinstance(error, ssl.SSLError) and error.reason:
@@ -174,7 +180,7 @@ class HttpTransport:
         self._settings = settings
         self._debug_log = debug_log
         self._clock = clock
-        # Idle connections by URL; at most as many as there were requests at one time.
+        # Idle connections by URL. Their number is bounded by the peak concurrency.
         self._idle: dict[str, list[Connection]] = {}
         self._tls: ssl.SSLContext | None = None
         self.authorization = ""
@@ -187,12 +193,13 @@ class HttpTransport:
         self, endpoint: Endpoint, request: Request, deadline: float | None
     ) -> EndpointResponse:
         """
-        Send a request once. A redirect is a failure: no member sends one.
+        Send a request once. A redirect is an error, because members never send one.
 
-        :param deadline: end of the command's time, by the clock; None: it may take any time.
-        :raises EndpointFailed: no answer, or not in time.
-        :raises BadAnswer: a longer one than is taken.
-        :raises DeadlineExceeded:
+        :param deadline: the command's deadline on the transport's clock, or None for no
+            deadline.
+        :raises EndpointFailed: if the connection fails or the header timeout expires.
+        :raises InvalidResponse: if the response exceeds the size limit.
+        :raises DeadlineExceeded: if the deadline passes.
         """
         if self._debug_log is not None:
             self._debug_log(curl_command(endpoint, request))
@@ -236,9 +243,10 @@ class HttpTransport:
         self, endpoint: Endpoint, connection: Connection, due: float
     ) -> Iterator[dict[str, bool]]:
         """
-        Make errors of a connection those of its endpoint.
+        Convert connection errors to ``EndpointFailed`` or ``DeadlineExceeded``.
 
-        It yields a dict, for ``sent``: whether the request may have been carried out.
+        The caller sets ``sent`` in the yielded dict once the server may have executed
+        the request.
         """
         progress = {"sent": False}
         try:
@@ -263,7 +271,7 @@ class HttpTransport:
     def _stream_lines(
         self, endpoint: Endpoint, connection: Connection, response: HTTPResponse
     ) -> Iterator[bytes]:
-        """The lines of a body that may never end, each as soon as it is there."""
+        """Yield the lines of a streamed response body as they arrive."""
         bytes_max = self._settings.body_bytes_max
         connection.set_timeout(None)
         try:
@@ -279,22 +287,25 @@ class HttpTransport:
             connection.close()
 
     def close(self) -> None:
-        """Close the connections that are kept, but for those that threads use."""
+        """Close the idle connections. Connections in use are left open."""
         for connections in self._idle.values():
             while connections:
                 connections.pop().close()
 
     def _get_connection(self, endpoint: Endpoint) -> Connection:
-        with suppress(LookupError):  # there is none
+        with suppress(LookupError):  # no idle connection
             idle = self._idle[endpoint.url].pop()
-            # Readable means that it was closed, or that unexpected bytes have come.
+            # A readable idle socket has been closed or has received unexpected data.
             if not select.select([idle.sock], [], [], 0)[0]:
                 return idle
             idle.close()
         return self.new_connection(endpoint)
 
     def new_connection(self, endpoint: Endpoint) -> Connection:
-        """Make a connection of the caller's own, which has to be connected yet."""
+        """
+        Create an unconnected connection that belongs to the caller rather than the
+        pool.
+        """
         if endpoint.secure and self._tls is None:
             self._tls = self._settings.files.context()
         return Connection(
@@ -305,9 +316,9 @@ class HttpTransport:
 
     def _apply_deadline(self, connection: Connection, due: float) -> None:
         """
-        Let each step on a connection last until this time at most.
+        Set the connection's socket timeout to the time remaining until ``due``.
 
-        :raises TimeoutError: it is over.
+        :raises TimeoutError: if that time has already passed.
         """
         seconds = due - self._clock()
         if seconds <= 0:
@@ -330,7 +341,7 @@ class HttpTransport:
                 headers=headers,
             )
         except (BrokenPipeError, ConnectionResetError):
-            # The server may have refused it before it had read all of it.
+            # The server may have rejected the request before reading all of it.
             with suppress(OSError, HTTPException):
                 return connection.getresponse()
             raise
@@ -340,10 +351,11 @@ class HttpTransport:
         self, connection: Connection, response: HTTPResponse, deadline: float
     ) -> bytes:
         """
-        Read the whole body.
+        Read the whole response body.
 
-        :raises BadAnswer: it has more than ``body_bytes_max``.
-        :raises HTTPException: or OSError: it was cut off.
+        :raises InvalidResponse: if the body exceeds ``body_bytes_max``.
+        :raises HTTPException: if the body is truncated. This may also raise
+            ``OSError``.
         """
         bytes_max = self._settings.body_bytes_max
         body = bytearray()
@@ -356,7 +368,7 @@ class HttpTransport:
             raise HTTPException(
                 "the connection closed before the response was complete"
             )
-        response.read()  # it knows that it is complete: the connection is free again
+        response.read()  # marks the response complete, so the connection is reusable
         return bytes(body)
 
 
@@ -369,7 +381,7 @@ def _too_large_error(bytes_max: int) -> InvalidResponse:
 def curl_command(endpoint: Endpoint, request: Request) -> str:
     """The request as the curl command line that ``--debug`` prints."""
     line = f"curl -X {request.method} {endpoint.url.rstrip('/')}{request.target}"
-    # The body of a login holds a password.
+    # An authentication request's body contains a password.
     if request.body is not None and not request.target.endswith("/authenticate"):
         line += f" -d {quote(request.body)}"
     return f"cURL Command: {line}"

@@ -11,7 +11,7 @@ _VALUE_CHARACTERS_MAX: Final = 60
 
 
 class TreeStyle(NamedTuple):
-    """The line pieces of a drawing, the first four equally wide."""
+    """The strings used to draw a tree's branches. The first four have equal widths."""
 
     branch: str
     last: str
@@ -25,7 +25,7 @@ ASCII: Final = TreeStyle("|-- ", "`-- ", "|   ", "    ", "...")
 
 
 def style_for_locale(environ: Mapping[str, str]) -> TreeStyle:
-    """The style for a locale, found as POSIX does: line characters, or ASCII."""
+    """Return the Unicode tree style if the POSIX locale uses UTF-8, or else ASCII."""
     for name in ("LC_ALL", "LC_CTYPE", "LANG"):
         if environ.get(name):
             encoding = environ[name].partition(".")[2].partition("@")[0]
@@ -36,9 +36,9 @@ def style_for_locale(environ: Mapping[str, str]) -> TreeStyle:
 
 def draw_tree(node: Node, style: TreeStyle, *, values: bool = False) -> Iterator[str]:
     """
-    Draw a node and everything below it, a line each.
+    Yield the lines of a tree diagram of a node and its descendants.
 
-    :param values: show them, too: their beginning, on one line.
+    :param values: True to also show the start of each value.
     """
     yield _label(node.key or "/", node, style, values=values)
     stack = [(child, "", last) for child, last in _children_reversed(node)]
@@ -54,7 +54,9 @@ def draw_tree(node: Node, style: TreeStyle, *, values: bool = False) -> Iterator
 
 
 def _children_reversed(node: Node) -> list[tuple[Node, bool]]:
-    """The children of a node and whether each is the last, backwards."""
+    """
+    Return a node's children in reverse order, each with a flag that marks the last.
+    """
     nodes = node.nodes or ()
     return [(child, position == 0) for position, child in enumerate(reversed(nodes))]
 
@@ -69,7 +71,7 @@ def _label(name: str, node: Node, style: TreeStyle, *, values: bool) -> str:
 
 
 def truncate_value(value: str, style: TreeStyle) -> str:
-    """The beginning of a value, on one line."""
+    """Escape and truncate a value so that it fits on one line."""
     shown = printable(value)
     if len(shown) <= _VALUE_CHARACTERS_MAX:
         return shown
@@ -77,7 +79,9 @@ def truncate_value(value: str, style: TreeStyle) -> str:
 
 
 def printable(text: str) -> str:
-    """Make a text harmless for a terminal, on one line: other characters as escapes."""
+    """
+    Escape unprintable characters, so that the text is one line and safe for a terminal.
+    """
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)

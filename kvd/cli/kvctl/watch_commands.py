@@ -22,17 +22,16 @@ from kvd.cli.kvctl.node import KeysResponse, key_target, parse_response, print_r
 from kvd.cli.kvctl.transport import Request
 
 RUNNING_MAX: Final = 1000
-"""Commands of one ``exec-watch`` that run at a time; then it waits for one to end."""
+"""Maximum number of commands that ``exec-watch`` runs concurrently."""
 
 Spawner = Callable[[Context, list[str], KeysResponse], "subprocess.Popen[bytes]"]
 
 
 def watch_changes(context: Context, key: str) -> Iterator[KeysResponse]:
     """
-    The changes of a key, or of everything below it, each requested by the index of the
-    last.
+    Yield the changes to a key or subtree, resuming each long poll after the last index.
 
-    :raises Failed: the cluster cannot be asked, or no longer knows what came next.
+    :raises CommandError: if the cluster is unreachable or no longer has the next event.
     """
     after = context.number("after-index")
     index = (after + 1) % 2**64 if after else 0
@@ -47,7 +46,7 @@ def watch_changes(context: Context, key: str) -> Iterator[KeysResponse]:
             response = parse_response(context.cluster.send(request))
         except InvalidResponse as error:
             if str(error) == EMPTY_BODY:
-                continue  # the member ended it without an event
+                continue  # the member closed the long poll without an event
             raise etcdctl_error(error) from None
         except (ClusterError, KeysApiError) as error:
             raise etcdctl_error(error) from None
@@ -57,7 +56,7 @@ def watch_changes(context: Context, key: str) -> Iterator[KeysResponse]:
 
 def _watch(context: Context) -> None:
     key = key_argument(context)
-    with suppress(KeyboardInterrupt):  # which is how it ends
+    with suppress(KeyboardInterrupt):  # Ctrl-C is the normal way to stop
         for response in watch_changes(context, key):
             if response.node.is_dir:
                 continue
@@ -76,7 +75,7 @@ def _exec_watch(context: Context) -> None:
         del words[1]
     if len(words) < 2:
         raise CommandError("Error:  key and command to exec required")
-    with suppress(KeyboardInterrupt):  # which is how it ends
+    with suppress(KeyboardInterrupt):  # Ctrl-C is the normal way to stop
         run_on_each_change(context, words[0], words[1:])
 
 
@@ -89,12 +88,12 @@ def run_on_each_change(
     start: Spawner | None = None,
 ) -> None:
     """
-    Run a command for each change, without waiting for it to end.
+    Start a command for each change, without waiting for it to exit.
 
-    :param running_max: maximum number of running commands; at that the oldest one is waited
-        for.
-    :param start: starts it; None: as a process.
-    :raises Failed: there is no such command, or no further change.
+    :param running_max: maximum number of running commands. At the limit, wait for the
+        oldest.
+    :param start: starts the command. The default spawns a subprocess.
+    :raises CommandError: if the command cannot be started, or the watch fails.
     """
     running: list[subprocess.Popen[bytes]] = []
     for response in watch_changes(context, key):
@@ -111,9 +110,9 @@ def _spawn_command(
     context: Context, command: list[str], response: KeysResponse
 ) -> subprocess.Popen[bytes]:
     """
-    Start the command.
+    Spawn the command with the change in its ``ETCD_WATCH_*`` environment variables.
 
-    :raises Failed: there is no such command.
+    :raises CommandError: if the command cannot be started.
     """
     about = {
         "ETCD_WATCH_ACTION": response.action,

@@ -1,6 +1,8 @@
-"""The program that the leader runs: a plugin of ``twistd``, or an application file."""
+"""
+Loads the program that the leader runs: a ``twistd`` plugin or an application file.
+"""
 
-# Twisted leaves its plugins and loaders without annotations:
+# Twisted's plugin and application loaders have no type annotations.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations
@@ -20,10 +22,10 @@ _FILES = (".tac", ".py")
 @attrs.frozen
 class Program:
     """
-    A service that can be made and run again and again.
+    A named factory for the service that the leader runs.
 
-    :ivar name: name for log lines.
-    :ivar make: the service, not started; a new one each time.
+    :ivar name: the name used in log messages.
+    :ivar make: returns a new, unstarted service on each call.
     """
 
     name: str
@@ -34,12 +36,13 @@ def load_program(
     words: Sequence[str], *, makers: Iterable[IServiceMaker], parent: object
 ) -> Program:
     """
-    Find the program of a command line.
+    Load the twistd plugin or application file named on the command line.
 
-    :param words: a file that defines ``application``; or a plugin's name, and its options.
-    :param makers: all plugins.
-    :param parent: twistd's own options, which a plugin's may look at.
-    :raises usage.UsageError: there is no such thing, or it refuses its options.
+    :param words: a file that defines ``application``, or a plugin name followed by its
+        options.
+    :param makers: the available twistd plugins.
+    :param parent: twistd's own options, which the plugin's options may access.
+    :raises usage.UsageError: if the program is not found or its options are invalid.
     """
     if not words:
         raise usage.UsageError("specify the twistd plugin or .tac file to run after --")
@@ -53,7 +56,7 @@ def load_program(
         raise usage.UsageError(
             f"unknown twistd plugin {name}; available plugins: {known}"
         )
-    options: Any = maker.options()  # each plugin has its own
+    options: Any = maker.options()  # each plugin has its own Options class
     options.parent = parent
     try:
         options.parseOptions(arguments)
@@ -64,10 +67,9 @@ def load_program(
 
 def _load_application_file(name: str, arguments: Sequence[str]) -> Program:
     """
-    The program of an application file, which is read at each run, and now to see
-    whether that is possible.
+    Check an application file's syntax, and return a program that loads it on each run.
     """
-    path = os.path.abspath(name)  # twistd may change its folder
+    path = os.path.abspath(name)  # twistd may change the working directory
     if arguments:
         raise usage.UsageError(f"{name} takes no options")
     try:

@@ -1,6 +1,6 @@
-"""Runs a service as long as this process leads an election, and not longer."""
+"""Runs a service only while this process is the leader of an election."""
 
-# Twisted leaves MultiService, LoopingCall and Failure without annotations:
+# Twisted's MultiService, LoopingCall and Failure have no type annotations.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from kvd.client.v3 import Client as V3Client
 
 TOKEN_VARIABLE: Final = "KVD_LEADER_TOKEN"  # noqa: S105 -- not a secret
 RETRY_SECONDS: Final = 5.0
-"""Pause after a failed start, or a failure that will not end with the present leader."""
+"""Delay before campaigning again after an election error or a failed service start."""
 
-# Number of checks that this process still leads, within the time that the guard gives it.
+# Number of leadership checks per watchdog timeout.
 _CHECKS_PER_TIMEOUT: Final = 8
 
 
@@ -40,14 +40,14 @@ class Settings:
     """
     The settings of a candidate in an election.
 
-    :ivar endpoints: endpoints of the cluster.
-    :ivar api: the API in whose keys the election is held, 2 or 3.
-    :ivar election: a directory of its own.
-    :ivar name: the candidate's name for the others; empty: host and process number.
-    :ivar ttl: seconds after which a leader that is gone is replaced.
-    :ivar margin_seconds: time before the end of ``ttl`` in which a leader that could not
-        keep its leadership alive has to stop.
-    :ivar auth: a user's name and password.
+    :ivar endpoints: the cluster's client URLs.
+    :ivar api: the API version that stores the election's keys, 2 or 3.
+    :ivar election: the key prefix reserved for this election.
+    :ivar name: the candidate's name. If empty, the host name and PID are used.
+    :ivar ttl: seconds after which a failed leader is replaced.
+    :ivar margin_seconds: the final part of the TTL, within which a leader that cannot
+        renew its leadership must stop.
+    :ivar auth: the user name and password.
     """
 
     endpoints: tuple[str, ...]
@@ -62,8 +62,7 @@ class Settings:
     @property
     def limits(self) -> Limits:
         """
-        The client's limits, so short that several members can be tried before the
-        leadership is lost.
+        Client timeouts short enough to try several members before leadership expires.
         """
         defaults = Limits()
         return attrs.evolve(
@@ -75,37 +74,36 @@ class Settings:
 
 class Alarm:
     """
-    Ends the process unless it is armed again in time, by the kernel's alarm clock.
+    A watchdog that kills the process with SIGALRM unless it is rearmed in time.
 
-    Its signal has its default action, which ends the process also where no Python
-    code can run any more. It begins with no fork in between: one would not inherit it.
+    The signal keeps its default action, so it works even when no Python code can run.
+    The timer must be armed after any fork, because child processes do not inherit it.
     """
 
     def __init__(self) -> None:
         self._is_signal_configured = False
 
     def arm(self, seconds: float) -> None:
-        """
-        End the process after so many seconds; replaces the time that was set before.
-        """
+        """Kill the process after ``seconds``, replacing any previous timer."""
         if not self._is_signal_configured:
-            # A process inherits what its parent ignores or blocks.
+            # The parent process may have ignored or blocked SIGALRM, which is
+            # inherited.
             self._is_signal_configured = True
             signal.signal(signal.SIGALRM, signal.SIG_DFL)
-            if os.getpid() == 1:  # to which the kernel applies no default action
+            if os.getpid() == 1:  # the kernel applies no default signal action to PID 1
                 exit_on_signal(signal.SIGALRM)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
         signal.setitimer(signal.ITIMER_REAL, seconds)
 
     def disarm(self) -> None:
-        """Cancel the end of the process."""
+        """Cancel the watchdog timer."""
         signal.setitimer(signal.ITIMER_REAL, 0)
 
 
 @attrs.define(kw_only=True, slots=False, eq=False, repr=False)
 class WhenLeader(MultiService):
     """
-    Campaigns in an election, and runs a service while it leads.
+    Campaigns in an election, and runs a service while this process is the leader.
 
     ::
 
@@ -113,12 +111,11 @@ class WhenLeader(MultiService):
                         |                          |
                         +--------------------------+---> stopped
 
-    The guard is told at short intervals that this process leads. It ends the process
-    after three quarters of the margin without such a call: that is when the service
-    does not stop in time after the leadership was lost, and when the event loop stands
-    still.
+    The watchdog (``guard``) is rearmed at short intervals while leadership is held. It
+    kills the process if three quarters of the margin pass without that. This happens if
+    the service is slow to stop after leadership is lost, or if the reactor is blocked.
 
-    :param reactor: time.
+    :param reactor: used for timers.
     """
 
     _log = Logger()
@@ -129,7 +126,7 @@ class WhenLeader(MultiService):
     _program: Program
     _guard: Alarm
     _problem: str = attrs.field(default="", init=False)
-    # The present wait, for the leadership or for its end; stopping cancels it.
+    # The Deferred that is currently awaited. stopService cancels it.
     _waiting: Deferred[Any] | None = attrs.field(default=None, init=False)
     _running: Deferred[None] | None = attrs.field(default=None, init=False)
     _stopping: bool = attrs.field(default=False, init=False)
@@ -147,15 +144,15 @@ class WhenLeader(MultiService):
 
     def startService(self) -> None:
         super().startService()
-        # The process id is read only now: twistd may have forked into another process.
+        # Read the PID only now, because twistd may have forked.
         self._name = self._settings.name or f"{socket.gethostname()}:{os.getpid()}"
         self._running = Deferred.fromCoroutine(self._run())
         self._running.addErrback(lambda failure: self._log.failure("leading", failure))
 
     def stopService(self) -> Deferred[None]:
         """
-        Stop; fires when the service has stopped and the leadership, if any, is given
-        up.
+        Stop the child service and resign leadership. The Deferred fires when both are
+        done.
         """
         self._stopping = True
         if self._waiting is not None:
@@ -168,7 +165,7 @@ class WhenLeader(MultiService):
         await self._client.close()
         await maybeDeferred(super().stopService)
 
-    # -- a life -------------------------------------------------------------------------
+    # -- Campaigning and leading -------------------------------------------------------
 
     async def _run(self) -> None:
         settings = self._settings
@@ -187,10 +184,13 @@ class WhenLeader(MultiService):
                 await self._wait_before_retry()
 
     async def _campaign(self) -> Held | None:
-        """Campaign until this process leads; None: it was stopped meanwhile."""
+        """
+        Campaign until this process is elected. Return None if the service stops first.
+        """
         while not self._stopping:
             try:
-                # Ask for the leader first: unlike the campaign, that fails when no member answers.
+                # Query the leader first. Unlike campaigning, this fails if no member
+                # responds.
                 leader = await self._wait(self._election.leader())
                 self._problem = ""
                 self._log.info(
@@ -199,7 +199,8 @@ class WhenLeader(MultiService):
                 )
                 held: Held = await self._wait(self._election.campaign(self._name))
             except CancelledError:
-                # The process may end next, and others would wait until the key runs out.
+                # Withdraw before exiting, or other candidates would wait for the key to
+                # expire.
                 await self._election.withdrawn()
             except ClientError as problem:
                 self._log_problem_once(str(problem))
@@ -210,16 +211,16 @@ class WhenLeader(MultiService):
 
     async def _lead(self, held: Held) -> None:
         """
-        Run the service until the leadership is lost, or this service is to stop; then
-        release the leadership.
+        Run the child service until leadership is lost or this service stops, then
+        resign.
         """
         if self._stopping:
             await held.release()
             return
         lost = held.when_lost()
         checks = self._start_leadership_checks(held)
-        # Nothing but a cancellation comes out of it, and there is no finally, which the
-        # garbage collector may run, too.
+        # The code below can only raise CancelledError. It avoids ``finally``, which
+        # would also run if the coroutine were garbage-collected.
         started = self._start(held.token)
         if started:
             with suppress(CancelledError):
@@ -235,7 +236,7 @@ class WhenLeader(MultiService):
             await self._wait_before_retry()
 
     def _start_leadership_checks(self, held: Held) -> Timers:
-        """Arm the guard at short intervals, as long as this process leads."""
+        """Rearm the watchdog at short intervals while this process is the leader."""
         seconds = self._settings.margin_seconds * 3 / 4
 
         def check() -> None:
@@ -248,8 +249,10 @@ class WhenLeader(MultiService):
 
     def _start(self, token: int) -> bool:
         """
-        Start the service; true if that succeeded. What there is of it is to be stopped
-        in any case.
+        Start the child service, and return whether that succeeded.
+
+        The caller must stop the service in either case, since it may have partly
+        started.
         """
         name = self._program.name
         self._log.info(
@@ -284,9 +287,9 @@ class WhenLeader(MultiService):
 
     async def _wait(self, deferred: Deferred[Any]) -> Any:  # noqa: ANN401 -- its result
         """
-        Wait for a Deferred, which stopping this service cancels.
+        Await a Deferred, canceling it if this service stops.
 
-        :raises CancelledError: it is to stop.
+        :raises CancelledError: if this service is stopping.
         """
         if self._stopping:
             deferred.cancel()
@@ -301,7 +304,7 @@ class WhenLeader(MultiService):
             await self._wait(deferLater(self._reactor, RETRY_SECONDS))
 
     def _log_problem_once(self, problem: str) -> None:
-        """Log a problem, once as long as it is the same."""
+        """Log an election error, unless it repeats the previous one."""
         if problem != self._problem:
             self._problem = problem
             self._log.error(

@@ -24,15 +24,15 @@ _PASSWORD_BYTES_MAX = 4096
 _EXIT_BAD_USAGE = 2
 _CLIENTS: Final = {"2": Client, "3": V3Client}
 SYNC_SECONDS = 60.0
-"""Time after which the members are asked for again: they may have moved."""
+"""Interval between refreshes of the member list, since client URLs may change."""
 
 
 class Options(usage.Options):
     """
-    The options of an election, and after ``--`` the program that its winner runs.
+    The election options, followed by ``--`` and the program that the leader runs.
 
-    :ivar settings: the settings, once :meth:`parseOptions` has returned.
-    :ivar program: the program that the winner runs, once they are there.
+    :ivar settings: the election settings, set by :meth:`parseOptions`.
+    :ivar program: the program that the leader runs, set by :meth:`parseOptions`.
     """
 
     synopsis = "--election PATH [options] -- PLUGIN [plugin options] | FILE.tac"
@@ -80,15 +80,15 @@ class Options(usage.Options):
         self._words: tuple[str, ...] = ()
 
     def parseArgs(self, *words: str) -> None:
-        """Take the program's words; :meth:`parseOptions` checks them."""
+        """Store the program's command line, which :meth:`parseOptions` validates."""
         self._words = words
 
     def parseOptions(self, options: Sequence[str] | None = None) -> None:
         """
-        Parse, and check everything.
+        Parse and validate all options.
 
-        A mistake ends the process with one line on standard error: twistd would print
-        all its own options before it.
+        On an error, print one line to standard error and exit. Raising ``UsageError``
+        would make twistd print all of its own options first.
         """
         try:
             super().parseOptions(options)  # type: ignore[no-untyped-call]  # Twisted's
@@ -102,7 +102,12 @@ class Options(usage.Options):
             _exit_with_error(str(problem))
 
     def _settings(self) -> Settings:
-        """:raises usage.UsageError: or OSError, or ValueError."""
+        """
+        Validate the options and build the election settings.
+
+        :raises usage.UsageError: if an option is invalid. Unreadable files and bad URLs
+            raise ``OSError`` or ``ValueError``.
+        """
         election: str | None = self["election"]
         if not election or not election.strip("/"):
             raise usage.UsageError(
@@ -168,7 +173,9 @@ class Options(usage.Options):
 
 
 def makeService(options: Options) -> IService:
-    """Make the service, not started; the program's own service is made when it runs."""
+    """
+    Create the unstarted election service. The child service is created once elected.
+    """
     from twisted.internet import reactor  # noqa: PLC0415 -- twistd chooses it before
 
     from kvd.cli.when_leader.service import Alarm, WhenLeader  # noqa: PLC0415 -- the same
@@ -176,7 +183,7 @@ def makeService(options: Options) -> IService:
     settings, program = options.settings, options.program
     if settings is None or program is None:
         raise usage.UsageError("parseOptions() must be called before makeService()")
-    # The length of a leadership must not depend on the time of day being set.
+    # Leadership deadlines must not be affected by changes to the wall clock.
     use_monotonic_clock(reactor)
     client = _CLIENTS[settings.api](
         reactor,

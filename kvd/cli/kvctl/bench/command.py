@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
 
 WORKLOADS: Final = {"put": 1.0, "get": 0.0, "quorum-get": 0.0, "mixed": 0.2}
-"""The part that writes have in each kind of workload."""
+"""The fraction of requests that are writes, for each workload."""
 BOUNDS: Final = {
     "clients": (1, 10_000),
     "keys": (1, 1_000_000),
@@ -40,8 +40,9 @@ _WARNING: Final = (
 
 def run(context: Context) -> int:
     """
-    Run the benchmark: 0, or 4 if a request failed; interrupted, it reports what it
-    measured so far.
+    Run the benchmark, and return exit status 0, or 4 if any request failed.
+
+    If interrupted, it reports the measurements so far.
     """
     kind, seconds = _validate_flags(context)
     cluster = context.cluster
@@ -78,9 +79,9 @@ def run(context: Context) -> int:
 
 def _validate_flags(context: Context) -> tuple[str, float]:
     """
-    Check the flags; returns the workload and its seconds, 0 for no such end.
+    Validate the flags, and return the workload name and duration (0 if not timed).
 
-    :raises Failed: there is no such load.
+    :raises CommandError: if the workload is unknown or a flag is out of range.
     """
     word = context.args[0] if context.args else "put"
     if word not in WORKLOADS or len(context.args) > 1:
@@ -100,9 +101,9 @@ def _run_benchmark(
     context: Context, kind: str, prefix: str, seconds: float, result: LoadResult
 ) -> None:
     """
-    Write the keys, and then measure.
+    Preload the keys, then run the measured workload.
 
-    :param seconds: duration of the measurement; 0: it is a number of requests.
+    :param seconds: duration of the measurement, or 0 to send ``--total`` requests.
     """
     keys = context.number("keys")
     writes = build_writes(prefix, keys=keys, size=context.number("size"))
@@ -113,7 +114,7 @@ def _run_benchmark(
             break
         for reason, count in preload.errors.most_common():
             context.warn(f"kvctl: {count} keys could not be written: {reason}")
-    # Which key comes next is no secret.
+    # The choice of keys does not need cryptographic randomness.
     requests = generate_requests(kind, writes, Random())  # noqa: S311
     if seconds:
         end_seconds = time.monotonic() + seconds
@@ -126,9 +127,10 @@ def _run_benchmark(
 
 def build_writes(prefix: str, *, keys: int, size: int) -> list[Request]:
     """
-    Make the writes that create the keys, before anything is measured.
+    Build one PUT request per benchmark key.
 
-    :param prefix: the key below which all others are; no other client has any there.
+    :param prefix: directory that holds the benchmark's keys and is used by no other
+        client.
     :param size: size of each value in bytes.
     """
     form = urlencode({"value": "v" * size}).encode()
@@ -142,10 +144,10 @@ def generate_requests(
     workload: str, writes: Sequence[Request], random: Random
 ) -> Iterator[Request]:
     """
-    Generate the requests that are measured, without end.
+    Generate an endless random sequence of requests for a workload.
 
-    :param writes: the writes of all keys.
-    :param random: chooses which key comes next, and whether it is read or written.
+    :param writes: one PUT request per key.
+    :param random: chooses the next key, and whether it is read or written.
     """
     query = "?quorum=true" if workload == "quorum-get" else ""
     while True:
@@ -164,9 +166,10 @@ def _run_load(
     timed: bool = False,
 ) -> None:
     """
-    Send requests, and show how far that is.
+    Send the requests while showing a progress bar.
 
-    :param timed: whether the total is a time in seconds.
+    :param timed: True if ``total`` is a duration in seconds rather than a request
+        count.
     """
     cluster = context.cluster
     load = LoadGenerator(
@@ -185,9 +188,9 @@ def remove_keys(
     context: Context, prefix: str, pause: Callable[[float], object] = time.sleep
 ) -> None:
     """
-    Remove the tree, and what comes into it from requests that were given up on.
+    Delete the benchmark's keys, retrying if timed-out writes recreate them.
 
-    Keys that cannot be removed are named, so that the operator can do it.
+    If that fails, print the command with which the operator can delete them.
     """
     cluster, target = context.cluster, f"/v2/keys{quote(prefix)}"
     reason = "writes still in flight keep recreating it"

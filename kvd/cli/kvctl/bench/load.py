@@ -1,4 +1,4 @@
-"""The load of a benchmark: clients that send one request after the other."""
+"""The benchmark's load generator: clients that each send one request at a time."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from kvd.cli.kvctl.endpoint import Endpoint
 from kvd.cli.kvctl.transport import HttpTransport, Request, error_text
 
 ERRORS_MAX: Final = 100
-PAUSE_SECONDS: Final = 0.1  # after a request that failed
+PAUSE_SECONDS: Final = 0.1  # after a failed request
 _PROGRESS_INTERVAL_SECONDS: Final = 0.2
 _DRAIN_SECONDS: Final = 5.0
 _READ_BYTES: Final = 1 << 16
@@ -29,13 +29,13 @@ _READ_BYTES: Final = 1 << 16
 @attrs.define
 class LoadResult:
     """
-    The latencies and errors of a load.
+    The latencies and errors measured in a benchmark run.
 
-    :ivar latencies: number of answers by their latency in seconds, which is rounded to three
-        digits: any number of them takes the memory of some thousands.
-    :ivar errors: number of errors of each kind, by their words; ``ERRORS_MAX`` different
-        ones, the rest together.
-    :ivar elapsed_seconds: duration of the load, once it is over.
+    :ivar latencies: response counts by latency in seconds. Latencies are rounded to
+        three significant digits, which limits the counter to a few thousand entries.
+    :ivar errors: error counts by message. After ``ERRORS_MAX`` distinct messages, the
+        rest are counted together.
+    :ivar elapsed_seconds: duration of the run, set when it finishes.
     """
 
     latencies: Counter[float] = attrs.field(factory=Counter)
@@ -59,7 +59,7 @@ class LoadResult:
 
 
 class _ParserCallbacks:
-    """Notes for the parser that an answer has come to its end."""
+    """httptools callbacks that record when a response is complete."""
 
     is_complete = False
 
@@ -70,14 +70,14 @@ class _ParserCallbacks:
 @attrs.define(eq=False)
 class LoadGenerator:
     """
-    A number of clients, spread over the endpoints, which send requests until these end.
+    Concurrent clients, spread over the endpoints, that send a sequence of requests.
 
-    Each has a thread and a connection, and one whose request fails goes on with the next
-    endpoint. httptools reads the answers: ``http.client`` needs more processor time for one
-    than a server does to give it.
+    Each client has its own thread and connection, and moves to the next endpoint after
+    an error. Responses are parsed with httptools, because ``http.client`` needs more
+    CPU time to parse a response than the server needs to produce it.
 
-    :param answer_seconds: time limit for an answer; 0: none.
-    :param result: grows meanwhile.
+    :param timeout_seconds: response timeout, or 0 for none.
+    :param result: updated as responses arrive.
     """
 
     _transport: HttpTransport
@@ -141,9 +141,10 @@ class LoadGenerator:
 
 def send_and_read_status(connection: socket, request: bytes) -> int:
     """
-    Send a request; return the status of its answer, once that is complete.
+    Send a request, read the whole response, and return its HTTP status.
 
-    :raises OSError: or HttpParserError: there is none.
+    :raises OSError: if the connection fails.
+    :raises HttpParserError: if the response is malformed.
     """
     connection.sendall(request)
     callbacks = _ParserCallbacks()
@@ -157,7 +158,7 @@ def send_and_read_status(connection: socket, request: bytes) -> int:
 
 
 def encode_common_headers(endpoint: Endpoint, authorization: str) -> bytes:
-    """The headers that all requests to an endpoint have."""
+    """Encode the HTTP headers shared by all requests to an endpoint."""
     host = urlsplit(endpoint.url).netloc or "localhost"
     headers = f"Host: {host}\r\nUser-Agent: kvctl\r\n"
     if authorization:
@@ -166,7 +167,7 @@ def encode_common_headers(endpoint: Endpoint, authorization: str) -> bytes:
 
 
 def encode_request(request: Request, headers: bytes) -> bytes:
-    """Encode a request; a body is a form."""
+    """Encode an HTTP/1.1 request. The body, if any, must be a URL-encoded form."""
     first = f"{request.method} {request.target} HTTP/1.1\r\n".encode("ascii")
     if not request.body:
         return b"%b%b\r\n" % (first, headers)

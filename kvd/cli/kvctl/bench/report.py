@@ -14,10 +14,10 @@ PERCENTILES: Final = (50.0, 90.0, 99.0, 99.9)
 
 def build_report(setting: Mapping[str, object], result: LoadResult) -> dict[str, Any]:
     """
-    The report as ``--output json`` prints it.
+    Build the benchmark report in the form that ``--output json`` prints.
 
-    :param setting: settings of the benchmark: ``kind``, ``clients``, ``keys``, ``sizeBytes`` and
-        ``endpoints``.
+    :param setting: the benchmark's parameters: ``kind``, ``clients``, ``keys``,
+        ``sizeBytes`` and ``endpoints``.
     """
     latencies, seconds = result.latencies, result.elapsed_seconds
     count = latencies.total()
@@ -63,7 +63,7 @@ def format_report(stats: Mapping[str, Any]) -> list[str]:
 
 
 def percentile(latencies: Counter[float], percent: float) -> float:
-    """The latency that so many of a hundred answers did not exceed; 0: there was none."""
+    """Return the given latency percentile in seconds, or 0 if there are no samples."""
     wanted = math.ceil(latencies.total() * percent / 100)
     for seconds in sorted(latencies):
         wanted -= latencies[seconds]

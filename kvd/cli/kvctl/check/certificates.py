@@ -43,8 +43,9 @@ class HandshakeResult:
 
 def check_files(files: TlsFiles, *, now: dt.datetime) -> Iterator[Finding]:
     """
-    Check this client's certificate and its trusted authorities. A file that cannot be read is
-    left out: the first request tells of it.
+    Check the client's certificate, private key and CA files.
+
+    Unreadable files are skipped, because the first request reports them.
     """
     found: dict[str, list[x509.Certificate]] = {}
     for option, path in (("--cert-file", files.certificate), ("--ca-file", files.ca)):
@@ -73,7 +74,7 @@ def check_files(files: TlsFiles, *, now: dt.datetime) -> Iterator[Finding]:
 
 
 def _read_file(path: str) -> bytes | None:
-    """Read a file; None: it is not given, or cannot be read."""
+    """Return a file's contents, or None if the path is empty or unreadable."""
     try:
         return Path(path).read_bytes() if path else None
     except OSError:
@@ -146,7 +147,7 @@ def _check_private_key(certificate: x509.Certificate, path: str) -> Iterator[Fin
 def _is_issued_by_any(
     chain: Sequence[x509.Certificate], ca_certificates: Sequence[x509.Certificate]
 ) -> bool:
-    """True if an authority has issued a certificate of the chain."""
+    """Return whether any of the CAs issued a certificate in the chain."""
     for certificate, ca in product(chain, ca_certificates):
         with suppress(InvalidSignature, *PARSE_ERRORS):
             certificate.verify_directly_issued_by(ca)
@@ -155,7 +156,7 @@ def _is_issued_by_any(
 
 
 def _parse_pem(data: bytes) -> list[x509.Certificate]:
-    """Parse certificates; empty if they are none."""
+    """Parse PEM certificates. Return an empty list if the data is invalid."""
     try:
         found = x509.load_pem_x509_certificates(data)
         for certificate in found:
@@ -177,7 +178,7 @@ def _parse_der(data: bytes) -> x509.Certificate | None:
 
 
 def https_urls(urls: Iterable[str]) -> list[str]:
-    """The https URLs, each once; without those that are no URLs."""
+    """Return the distinct valid https URLs among ``urls``."""
     found: dict[str, None] = {}
     for url in urls:
         try:
@@ -190,16 +191,16 @@ def https_urls(urls: Iterable[str]) -> list[str]:
 
 
 class _EndpointUnreachable(Exception):
-    """The connection failed, so nothing can be said of certificates."""
+    """The TCP connection failed, so the certificate could not be checked."""
 
 
 def handshake(url: str, files: TlsFiles) -> HandshakeResult:
     """
-    Connect with the trust of the flags; once more without, to see the certificate
-    anyway.
+    Perform a TLS handshake with an endpoint, using the client's TLS files.
 
-    Of a member that cannot be reached nothing is shown, and that is no trouble with
-    certificates: who looks at the members tells of it.
+    If verification fails, connect again without it to fetch the certificate. An
+    unreachable member yields an empty result rather than an error, because the quorum
+    check reports it.
     """
     try:
         return HandshakeResult(_fetch_peer_certificate(url, files, files.context()))

@@ -1,4 +1,4 @@
-"""``kvctl check``: runs all checks that are possible from here."""
+"""``kvctl check``: runs the diagnostic checks for the local host and the cluster."""
 
 from __future__ import annotations
 
@@ -30,17 +30,17 @@ if TYPE_CHECKING:
     from kvd.cli.kvctl.tls import TlsFiles
 
 CLOCK_SAMPLES: Final = 5
-# This pause spreads the glimpses over all parts of a second.
+# This interval spreads the clock samples evenly over one second.
 CLOCK_SAMPLE_INTERVAL_SECONDS: Final = 0.21
 MOUNTS: Final = "/proc/self/mounts"
 
 
 def run(context: Context) -> int:
     """
-    Run the checks: 0, or 1 if there is a problem.
+    Run the checks, and return exit status 1 if a problem was found, or else 0.
 
-    A configuration file is looked at by itself unless endpoints are given, so that it
-    can be checked before a start, when no member answers.
+    With ``--config``, the cluster is checked only if endpoints are also given. A
+    configuration file can therefore be validated before any member is running.
     """
     findings = list(_check_local_host(context))
     if are_endpoints_given(context) or not context.text("config"):
@@ -122,8 +122,7 @@ def _check_local_host(context: Context) -> Iterator[Finding]:
 
 def _check_data_dir(data_dir: str) -> Iterator[Finding]:
     """
-    Check the disk under a folder; one that does not exist yet is judged by where it
-    would be.
+    Check the file system of a data directory, or of its nearest existing ancestor.
     """
     real = os.path.realpath(data_dir)
     while not os.path.isdir(real) and real != os.path.dirname(real):
@@ -146,7 +145,7 @@ def _date_samples(
     found: DiscoveredCluster, cluster: Cluster, jobs: JobPool
 ) -> dict[str, list[clocks.DateSample]]:
     """
-    Take several ``Date`` samples of each member that answers, spread over a second.
+    Sample the ``Date`` header of each reachable member several times over one second.
     """
 
     def samples(endpoint: str) -> list[clocks.DateSample]:
@@ -176,7 +175,11 @@ def _check_server_certificates(
 
 
 def _resolve_host(host: str) -> list[str]:
-    """:raises OSError: it cannot be looked up."""
+    """
+    Return the sorted IP addresses of a host.
+
+    :raises OSError: if the name does not resolve.
+    """
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except UnicodeError:
@@ -185,17 +188,15 @@ def _resolve_host(host: str) -> list[str]:
 
 
 def exit_status(findings: Iterable[Finding]) -> int:
-    """
-    The exit status: 1 if there is a problem, else 0; warnings alone do not fail a
-    check.
-    """
+    """Return 1 if any finding is a problem, or else 0. Warnings do not count."""
     return int(any(finding.level is Level.PROBLEM for finding in findings))
 
 
 def format_text(findings: Sequence[Finding]) -> list[str]:
     """
-    The findings as lines of text; the advice stands under each finding, harmless for a
-    terminal.
+    Format findings as lines of text, with the advice below each finding.
+
+    Control characters are escaped, so the lines are safe to print on a terminal.
     """
     width = max((len(finding.about) for finding in findings), default=0)
     lines: list[str] = []

@@ -1,8 +1,8 @@
 """
-Checks a member's configuration file, read as the member would read it.
+Validates a member's configuration file with the member's own option loader.
 
-The one place where kvctl knows something of the server: what an option may be is said in
-:mod:`kvd.server.options` alone, and a second opinion would soon be a wrong one.
+This is the only place where kvctl imports server code. Options are defined only in
+:mod:`kvd.server.options`, because a second definition would drift out of date.
 """
 
 from __future__ import annotations
@@ -32,8 +32,11 @@ def check_configuration(
     exists: Callable[[str], bool],
 ) -> Generator[Finding, None, Config | None]:
     """
-    Check a configuration file: errors that the member reports, and mistakes that it
-    would not see; return the configuration, None if it is none.
+    Yield findings for a configuration file, and return the ``Config`` (None if
+    invalid).
+
+    The findings include the errors that a member would report at startup, and likely
+    mistakes that it would accept.
     """
     from kvd.server.options.load import load  # noqa: PLC0415 -- for this alone
 
@@ -69,7 +72,7 @@ _NOT_FATAL: Final = "the member will still start; check that this is intended"
 
 
 def _check_option_combinations(config: Config) -> Iterator[Finding]:
-    """Find options that are allowed one by one, and are seldom meant together."""
+    """Find options that are valid individually but probably wrong in combination."""
     peer_urls = dict(config.initial_cluster)
     peer_urls[config.name] = config.initial_advertise_peer_urls
     members = [

@@ -1,4 +1,4 @@
-"""Copies users and roles; passwords stay behind, since no API shows them."""
+"""Copies users and roles. Passwords are not copied, because no API exposes them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kvd.cli.kvctl.transfer.clients import ClusterClients, create_if_absent
 
 _PASSWORD_BYTES: Final = 24
 _ROOT: Final = "root"
-"""Name of the role that may do everything, whatever permissions it shows."""
+"""The role that has full access, regardless of its listed permissions."""
 
 
 async def copy_v2_accounts(source: ClusterClients, target: ClusterClients) -> None:
@@ -32,8 +32,10 @@ async def copy_v2_accounts(source: ClusterClients, target: ClusterClients) -> No
 
 async def copy_v3_accounts(source: ClusterClients, target: ClusterClients) -> None:
     """
-    Create the users and roles of the v3 API that the target does not have; the others get what
-    they may do in the source, too.
+    Create the v3 users and roles that the target lacks.
+
+    Existing users and roles are also granted the roles and permissions that they have
+    on the source.
     """
     for role in (await source.call("auth/role/list")).get("roles", ()):
         await create_if_absent(target.call("auth/role/add", name=role))
@@ -52,6 +54,10 @@ async def copy_v3_accounts(source: ClusterClients, target: ClusterClients) -> No
 
 
 def _random_password(target: ClusterClients, user: str, api: str) -> str:
-    """Make a password that is never shown; say so first, since the move may be interrupted."""
+    """
+    Generate a password that is never shown, and warn that it must be reset.
+
+    The warning is printed immediately, because the migration may be interrupted.
+    """
     target.report(f"{api} user {user} needs a new password on the target")
     return secrets.token_urlsafe(_PASSWORD_BYTES)

@@ -1,6 +1,6 @@
-"""``kvctl move``: flags to clients, the reactor around a move, and its report."""
+"""``kvctl move``: parses the flags, runs the migration in a reactor, and reports."""
 
-# Twisted leaves Failure without annotations:
+# Twisted's Failure has no type annotations.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 EXIT_DIFFERENT: Final = 1
 _REACH_TIMEOUT_SECONDS: Final = 5.0
-"""Time in which a member may start before its URL is taken for wrong."""
+"""How long to wait for a first response before treating the URLs as wrong."""
 LIMITS: Final = Limits(
     request_seconds=30.0, body_bytes_max=32 << 20, changes_max=500, idle_max=16
 )
@@ -55,14 +55,15 @@ LIMITS: Final = Limits(
 
 def run(context: Context) -> int:
     """
-    Move the keys: 0, or 1 if some are not in the target as they are in the source.
+    Run the migration, and return exit status 0, or 1 if the clusters still differ.
 
-    :raises Failed: flags that cannot be meant, or a refusal.
-    :raises KeyboardInterrupt: the move was interrupted; it may be begun again.
+    :raises CommandError: if the flags are invalid or a cluster rejects a request.
+    :raises KeyboardInterrupt: if interrupted. Running the command again resumes the
+        migration.
     """
     from twisted.internet import reactor as installed  # noqa: PLC0415 -- runs here
 
-    reactor = cast(Any, installed)  # all of its interfaces
+    reactor = cast(Any, installed)  # no single type covers all reactor interfaces
     context.arguments(0, "move: this command takes options only, no arguments")
     if context.text("only") not in {"", "2", "3"}:
         raise CommandError("move: --only must be 2 or 3 (the API version to migrate)")
@@ -71,8 +72,9 @@ def run(context: Context) -> int:
     try:
         with progress_bar(context, "move", None) as advance:
             shown = advance if context.streams.err.isatty() else None
-            # As a job: blockingCallFromThread waits without a limit, and can miss Ctrl-C.
-            # Any: the result of the coroutine, for which Twisted's annotations have no word.
+            # Use a job, because blockingCallFromThread waits without a timeout and can
+            # miss Ctrl-C. The type is Any because Twisted's annotations omit coroutine
+            # results.
             migration: Any = JobPool(context, 1).submit(
                 blockingCallFromThread,
                 reactor,
@@ -95,9 +97,11 @@ def _connect_clusters(
     context: Context, reactor: Reactor
 ) -> tuple[ClusterClients, ClusterClients]:
     """
-    Make the clients of both clusters, or twice those of the one that all commands have.
+    Create the clients for the source and target clusters.
 
-    :raises Failed: for flags that cannot be used.
+    With ``--v2-to-v3``, both are the cluster given by ``--endpoints``.
+
+    :raises CommandError: if the flags are invalid.
     """
 
     def report(line: str) -> None:
@@ -143,10 +147,12 @@ def make_clients(
     auth: tuple[str, str] | None,
 ) -> ClusterClients:
     """
-    Make the clients of one cluster, which ask only the given members: what those advertise,
-    such as ``localhost``, may be the other cluster from here.
+    Create the v2 and v3 clients for one cluster.
 
-    :raises Failed: for flags that cannot be used.
+    They use only the given URLs. An advertised URL such as ``localhost`` could reach
+    the other cluster from this host.
+
+    :raises CommandError: if the flags are invalid.
     """
     files.check()
     options: dict[str, Any] = {"auth": auth, "limits": LIMITS}
@@ -194,21 +200,21 @@ async def _run_migration(
 
 async def check_reachable(flag: str, side: ClusterClients) -> None:
     """
-    Wait for a first answer, for some seconds only: URLs that have not led to a cluster yet may be
-    wrong.
+    Wait a few seconds for a cluster's first response, to detect wrong URLs early.
 
-    :param flag: the one with the URLs.
-    :raises Failed: there was none, or none of an etcd's.
+    :param flag: name of the flag that supplied the URLs.
+    :raises CommandError: if no valid etcd response arrives in time.
     """
     retries = side.v3.retries
     until = retries.clock.seconds() + _REACH_TIMEOUT_SECONDS
-    request = partial(side.v3.range, MARKER, serializable=True)  # without a leader, too
+    request = partial(side.v3.range, MARKER, serializable=True)  # needs no leader
     try:
         await retries.until_response(request, deadline_seconds=until)
     except (NoResponse, OutcomeUnknown) as problem:
-        line, _, _ = str(problem).partition("\n")  # a web server sends a page
+        # a web server may return a whole page
+        line, _, _ = str(problem).partition("\n")
         raise CommandError(f"move: --{flag}: {line}", SERVER_ERROR) from None
-    except ClientError:  # what is refused was answered
+    except ClientError:  # a rejection proves that the cluster is reachable
         return
 
 
@@ -219,9 +225,10 @@ async def _store_pairs(
     leases: LeaseMirror,
 ) -> list[tuple[Store, Store]]:
     """
-    The stores to move, by the flags and by what both clusters have.
+    Return the (source, target) pairs of stores to migrate, according to the flags.
 
-    :raises Failed: keys of the source cannot be moved.
+    :raises CommandError: if a cluster does not serve a selected API, or the
+        ``--v2-to-v3`` key is not a directory.
     """
     if top := context.text("v2-to-v3"):
         top = normalize_prefix(top)
@@ -260,7 +267,10 @@ async def _has_api(store: Store) -> bool:
 def _call_on_enter(
     context: Context, reactor: Reactor, callback: Callable[[], None]
 ) -> None:
-    """Act when a line comes from standard input; its end is none."""
+    """
+    Call ``callback`` in the reactor when a line is read from standard input (not on
+    EOF).
+    """
 
     def wait() -> None:
         if context.streams.stdin.readline():
@@ -270,7 +280,7 @@ def _call_on_enter(
 
 
 def _print_report(context: Context, move: Migration, target: ClusterClients) -> int:
-    """Print what was compared at the end; return the exit status."""
+    """Print the result of the final comparison, and return the exit status."""
     for mover in move.migrators:
         found, complete, title = (
             mover.comparison,

@@ -1,4 +1,4 @@
-"""Compares both sides of a move, and collects what has to be written."""
+"""Compares the source and target of a migration, and batches the writes needed."""
 
 from __future__ import annotations
 
@@ -9,22 +9,26 @@ from typing import Final
 from kvd.cli.kvctl.transfer.records import Record
 
 SUBTREES_MAX: Final = 50
-"""Maximum number of subtrees that a report tells apart."""
+"""Maximum number of key prefixes that a report lists separately."""
 NAMES_MAX: Final = 20
-"""Maximum number of keys that a report names."""
-_OPERATIONS_MAX: Final = 128  # of a transaction: etcd's option max-txn-ops
-_BATCH_BYTES: Final = 1 << 20  # a request has half a megabyte more: max-request-bytes
+"""Maximum number of keys that a report lists by name."""
+_OPERATIONS_MAX: Final = 128  # per transaction (etcd's max-txn-ops)
+_BATCH_BYTES: Final = 1 << 20  # 0.5 MiB below the default max-request-bytes
 
 
 class Batch:
-    """Changes that one request can take: the newest of each key."""
+    """
+    Pending changes that fit in one request. Only the newest change per key is kept.
+    """
 
     def __init__(self) -> None:
         self._records: dict[bytes, Record] = {}
         self._bytes = 0
 
     def has_capacity(self, changes: tuple[Record, ...]) -> bool:
-        """True if these can be written with the others; what is alone always can."""
+        """
+        Return whether the changes fit. An empty batch accepts changes of any size.
+        """
         size_bytes = sum(record.size_bytes for record in changes)
         return not self._records or (
             len(self._records) + len(changes) <= _OPERATIONS_MAX
@@ -37,7 +41,7 @@ class Batch:
             self._bytes += record.size_bytes
 
     def take(self) -> list[tuple[Record, ...]]:
-        """Remove all changes; return them in pieces, each for one transaction."""
+        """Remove all changes, and return them in chunks of one transaction each."""
         records = tuple(self._records.values())
         self._records, self._bytes = {}, 0
         return [
@@ -49,7 +53,7 @@ class Batch:
 async def join_by_key(
     source: AsyncIterator[Record], target: AsyncIterator[Record]
 ) -> AsyncIterator[tuple[Record | None, Record | None]]:
-    """Join both sides by key, in the order of keys; None: that side does not have it."""
+    """Merge two sorted record streams into pairs, with None for a missing key."""
     left, right = await anext(source, None), await anext(target, None)
     while left is not None or right is not None:
         if right is None or (left is not None and left.key < right.key):
@@ -64,7 +68,7 @@ async def join_by_key(
 
 
 class Digest:
-    """The number and a checksum of some keys with their values, in their order."""
+    """The count and checksum of an ordered sequence of keys and values."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -80,7 +84,9 @@ class Digest:
 
 
 class ProblemKeys:
-    """Keys that an operator has to look at: their number, and the first of their names."""
+    """
+    A count of keys that need an operator's attention, and messages for the first few.
+    """
 
     def __init__(self) -> None:
         self.count = 0
@@ -119,7 +125,7 @@ class Comparison:
         self.subtrees: dict[str, Digest] = {}
 
     def add(self, source: Record | None, target: Record | None) -> Record | None:
-        """Take a key; return what has to be written to the target, None: nothing."""
+        """Compare one key, and return the record to write to the target, if any."""
         key = (source or target or Record(b"", None)).key
         self.count += 1
         self.expiring += source is not None and source.ttl is not None
@@ -131,7 +137,7 @@ class Comparison:
                 return None
             if (
                 source or not one.lease
-            ):  # else its lease has ended since the reading began
+            ):  # otherwise, its lease expired during the comparison
                 self.different.add(
                     key, f"only in the {'target' if target else 'source'}"
                 )

@@ -1,4 +1,4 @@
-"""One move of all stores together: the check before it, the switch, and what is told."""
+"""Coordinates the migration of all stores: safety checks, switchover and progress."""
 
 from __future__ import annotations
 
@@ -25,12 +25,13 @@ _REPORT_INTERVAL_SECONDS: Final = 5.0
 @attrs.define(eq=False)
 class Migration:
     """
-    A move of several stores from one cluster to another, or within one.
+    A migration of several stores from one cluster to another, or within one cluster.
 
-    :param when_equal: True: switch as soon as the target has everything.
-    :param advance: shows the progress of the store that has the most left; None: lines tell it.
+    :param when_equal: True to start the switchover as soon as the target has caught up.
+    :param advance: updates a progress bar for the store with the most work left. If
+        None, status lines are printed instead.
     :param quiet_seconds: time without a write after which the writers count as stopped.
-    :ivar read_only_seconds: time from the switch to the end.
+    :ivar read_only_seconds: duration of the switchover.
     """
 
     migrators: Sequence[StoreMigrator]
@@ -47,10 +48,11 @@ class Migration:
 
     async def claim_target(self, *, delete_others: bool) -> None:
         """
-        Check that the target has nothing to lose, and mark it as a copy of the source.
+        Check that no target data would be lost, and mark the target as a copy.
 
-        :param delete_others: True if its other keys may be removed and overwritten.
-        :raises Failed: it has keys that did not come by this move.
+        :param delete_others: True if the target's existing keys may be deleted or
+            overwritten.
+        :raises CommandError: if the target has keys that this migration did not write.
         """
         for migrator in self.migrators:
             if (await migrator.source.read_marker())[1]:
@@ -60,7 +62,8 @@ class Migration:
                 )
             _, mark = await migrator.target.read_marker()
             is_copy = mark == await migrator.source.cluster_id()
-            # A source without keys may have lost them, and the target is their only copy.
+            # An empty source may have lost its keys, leaving the target as the only
+            # copy.
             may_proceed = delete_others or (
                 is_copy and await _has_keys(migrator.source)
             )
@@ -71,7 +74,8 @@ class Migration:
                 )
         for migrator in self.migrators:
             await migrator.target.write_marker(await migrator.source.cluster_id())
-            # Ids do not tell: clusters with the same initial configuration have the same.
+            # Cluster IDs cannot detect this, since equal initial configurations give
+            # equal IDs.
             if (await migrator.source.read_marker())[1]:
                 await migrator.target.write_marker("")
                 raise CommandError("move: --from and --to are the same cluster")
@@ -80,15 +84,16 @@ class Migration:
 
     async def run(self) -> None:
         """
-        Move, and return when both sides are equal and nobody writes, or cannot become equal.
+        Migrate until the clusters are equal and writes have stopped, or cannot be
+        equal.
 
-        :raises ClientError: a refusal that concerns all keys.
+        :raises ClientError: for an error that affects all keys.
         """
         self._reported_seconds = self._clock.seconds()
         if self._when_equal:
             self.request_switchover()
         renew = self._leases.renew
-        # The end renews what is due once more, and fails if that is refused.
+        # Renewal errors are only reported here. The final renewal raises them.
         timers = Timers(
             self._clock,
             lambda failure: self._report(f"failed to renew leases: {failure.value}"),
@@ -108,13 +113,16 @@ class Migration:
         self.read_only_seconds = self._clock.seconds() - (self._switched_seconds or 0)
 
     async def _move_keys(self) -> None:
-        """Run all movers, until their sources were not written to for long enough."""
+        """
+        Run all migrators until their sources have had no writes for the quiet period.
+        """
         moving = self.migrators
         hidden = [migrator for migrator in moving[1:] if migrator.source.is_subtree]
-        # The index of the v2 API's root counts the writes of hidden keys, too.
+        # The v2 root's index also counts writes to hidden keys.
         watched = [migrator for migrator in moving if migrator not in hidden]
         while moving:
-            # Hidden keys once more: they go with a directory that the root's mover makes anew.
+            # Migrate hidden keys again, since recreating their parent directory deletes
+            # them.
             for migrators in (moving, hidden):
                 runs = [
                     Deferred.fromCoroutine(migrator.run()) for migrator in migrators
@@ -138,7 +146,8 @@ class Migration:
                     )
             await self._leases.renew()
             has_lost, self._leases.has_lost = self._leases.has_lost, False
-            # The first that was done may have been written to until the last was.
+            # A store that finished early may have been written to while the others
+            # finished.
             moving = [e for e in watched if has_lost or not await e.is_current()]
 
     async def _copy_leases(self) -> None:
@@ -147,14 +156,16 @@ class Migration:
 
     @property
     def is_equal(self) -> bool:
-        """True if the last comparisons have found no difference, and no doubt."""
+        """True if the last comparisons found no differing, rejected or lossy keys."""
         return not any(
             names.count for migrator in self.migrators for names in migrator.problems
         )
 
     @property
     def summary(self) -> str:
-        """The result of a move that ended with equal keys."""
+        """
+        A one-line description of how exactly a successful migration matches the source.
+        """
         if all(migrator.imports for migrator in self.migrators):
             return "keys, values and revisions match"
         if all(migrator.is_ahead for migrator in self.migrators):
@@ -163,7 +174,7 @@ class Migration:
 
     @property
     def warnings(self) -> list[str]:
-        """Sentences on the revisions that the target does not preserve."""
+        """Warnings about revisions that the target does not preserve."""
         lines = []
         for migrator in self.migrators:
             api = "v3" if isinstance(migrator.target, V3Store) else "v2"
@@ -190,12 +201,12 @@ class Migration:
         return list(dict.fromkeys(lines))
 
     def request_switchover(self) -> None:
-        """Ask for the writers to stop, once all is ready; the move ends when they have."""
+        """Request the switchover, which starts when all stores are ready."""
         for migrator in self.migrators:
             migrator.is_preparing = True
 
     def _tick(self) -> None:
-        """Begin the switch if all is ready for it, and say how far the move is."""
+        """Start the switchover if all stores are ready, and report progress."""
         is_wanted = all(
             migrator.is_preparing and migrator.is_ready for migrator in self.migrators
         )

@@ -1,4 +1,4 @@
-"""Makes a target's keys like those of a source, and keeps them so until nobody writes."""
+"""Copies one store's keys to a target, and keeps them in sync until writes stop."""
 
 from __future__ import annotations
 
@@ -35,16 +35,16 @@ from kvd.client.v3 import AuthenticationFailed, PermissionDenied
 from kvd.client.v3 import Watch as V3Watch
 
 POLL_SECONDS: Final = 0.3
-"""Pause between two looks at how far the source is."""
+"""Interval between polls of the source's revision."""
 SMALL_STORE_KEYS: Final = 10_000
 TRACKED_BYTES_MAX: Final = 16 << 20
 _ATTEMPTS_MAX: Final = 3
 _EXPIRY_GRACE_SECONDS: Final = 1.0
-"""Time after which a cluster has removed the keys of a lease that it tells to have ended."""
+"""Time that a cluster may take to delete a lease's keys after reporting it expired."""
 _READ_AHEAD: Final = 100
 """Number of keys that a replay reads from the source at a time."""
 _RESTORE_JUMP: Final = 10**8
-"""A revision that rises by this much at once was raised by a restore, not by writes."""
+"""A revision jump of this size indicates a restore rather than writes."""
 _OUT_OF_ORDER: Final = "created or modified out of order"
 _NOT_POLLED: Final = (2**63, -1)
 _DENIED: Final = (AuthenticationFailed, PermissionDenied, Unauthorized)
@@ -111,31 +111,31 @@ class StoreMigrator:
     comparison: Comparison = attrs.field(factory=lambda: Comparison(0), init=False)
     full_comparison: Comparison = attrs.field(factory=lambda: Comparison(0), init=False)
     compared_seconds: float = attrs.field(default=0.0, init=False)
-    # Keys that were written since the last comparison of all began; None: too many to know.
+    # Keys written since the last full comparison started, or None if too many to track.
     _written: set[bytes] | None = attrs.field(default=None, init=False)
     _written_bytes: int = attrs.field(default=0, init=False)
-    # True if the end compares all keys, whatever the watch has told.
+    # True if the final comparison reads all keys, regardless of the watch's events.
     _always_compares_all: bool = attrs.field(default=False, init=False)
     _preparations: int = attrs.field(default=0, init=False)
-    # Number of times that the source had moved on when the end was to begin.
+    # Number of times that the source changed just before a final comparison.
     _stale_comparisons: int = attrs.field(default=0, init=False)
     _is_following: bool = attrs.field(default=False, init=False)
     _is_idle: bool = attrs.field(default=False, init=False)
     # True once the backlog has stopped shrinking: a busy source never leaves it empty.
     _is_steady: bool = attrs.field(default=False, init=False)
-    # True if a key was written, not only removed, since the last look.
+    # True if a key was put (not just deleted) since the last poll.
     _has_put: bool = attrs.field(default=False, init=False)
-    # Position up to which the watch or a comparison has told all changes.
+    # Source position up to which a watch or comparison has delivered all changes.
     _applied: int = attrs.field(default=0, init=False)
-    # The newest position that the source has had.
+    # The highest source position seen so far.
     _newest: int = attrs.field(default=0, init=False)
-    # The most changes that the target was behind since it last had them all.
+    # The target's largest lag since it was last in sync, for the progress bar.
     _backlog: int = attrs.field(default=1, init=False)
-    # The source's position at the last look, and the one that was applied then.
+    # The source's position and the applied position at the last poll.
     _last_poll: tuple[int, int] = attrs.field(default=_NOT_POLLED, init=False)
-    # The target's revision after the last comparison of all keys had ordered them.
+    # The target's revision after the last full comparison restored the key order.
     _ordered_until: int = attrs.field(default=0, init=False)
-    # The long step of a comparison that is in progress: its name, work done, and total.
+    # The long-running step in progress, as (name, work done, total work).
     _task: tuple[str, int, int] | None = attrs.field(default=None, init=False)
 
     def __str__(self) -> str:
@@ -149,7 +149,7 @@ class StoreMigrator:
 
     @property
     def progress(self) -> tuple[int, int]:
-        """The keys compared, or changes caught up with, and the number of all of them."""
+        """The (done, total) counts of the current phase, for the progress bar."""
         if self._task is not None:
             return self._task[1:]
         if self._is_following:
@@ -158,7 +158,7 @@ class StoreMigrator:
 
     @property
     def problems(self) -> tuple[ProblemKeys, ...]:
-        """Keys that are not the same on both sides, or may not be."""
+        """The keys that differ, were rejected, or may have been copied inexactly."""
         return (
             self.comparison.different,
             self.comparison.rejected,
@@ -167,12 +167,11 @@ class StoreMigrator:
 
     @property
     def is_ready(self) -> bool:
-        """True if the end would take no less time if it began later."""
+        """True if delaying the switchover would not make it any shorter."""
         return (
             self._always_compares_all
             or (self._has_caught_up and self._written is not None)
-            or self._preparations
-            >= _ATTEMPTS_MAX  # programs write faster than it can follow
+            or self._preparations >= _ATTEMPTS_MAX  # clients write too fast to catch up
         )
 
     @property
@@ -186,7 +185,10 @@ class StoreMigrator:
         return isinstance(self.source, MigratedStore)
 
     async def choose_method(self) -> None:
-        """Find out whether the target can import keys. It must have been claimed."""
+        """
+        Detect whether the target can import revisions. The target must be claimed
+        first.
+        """
         if not self.is_in_place:
             mark, position = (
                 await self.source.cluster_id(),
@@ -202,7 +204,8 @@ class StoreMigrator:
 
         :param margin: number of revisions that the source may still use up.
         """
-        # Such a watcher starts one revision later, which must be below the compaction.
+        # A watcher resumes one revision later, which must still be below the
+        # compaction.
         goal = await self._source_position() + margin + 2
         await self._raise_revision(goal)
         if not self.imports and not self.is_in_place:
@@ -227,11 +230,13 @@ class StoreMigrator:
 
     async def run(self) -> None:
         """
-        Move, and return when both sides are equal and nobody writes to the source any more,
-        or when some keys stay different whatever is written.
+        Migrate until the stores are equal and writes to the source have stopped.
 
-        :raises ClientError: a refusal that concerns all keys.
-        :raises Failed: the source has lost writes, or is the target.
+        Also return if some keys still differ after several attempts to write them.
+
+        :raises ClientError: for an error that affects all keys, such as denied
+            permission.
+        :raises CommandError: if the source has lost writes, or is the target.
         """
         tries = 0
         while True:
@@ -247,8 +252,9 @@ class StoreMigrator:
 
     async def is_current(self) -> bool:
         """
-        True if the source was not written to since the last comparison began. Keys that have
-        expired there since are removed from the target.
+        Return whether the source has had no writes since the last comparison started.
+
+        Keys that have expired on the source since then are deleted from the target.
         """
         position, found = await self._source_position(), self.comparison
         if position > found.position and not found.is_stale:
@@ -257,7 +263,9 @@ class StoreMigrator:
         return not found.is_stale
 
     async def _follow_expiries(self, until: int) -> None:
-        """Move the comparison on towards a position, while each change is known to be an expiry."""
+        """
+        Advance the comparison toward ``until`` as long as each change is an expiration.
+        """
         found, batch = self.comparison, Batch()
         watch = self.source.watch_expiries(found.position)
         with closing(watch), suppress(ClientError):
@@ -270,7 +278,8 @@ class StoreMigrator:
                     found.position = until if self.source.is_subtree else found.position
                     break
                 position, changes = self.source.decode_event(change)
-                # In a whole store a gap is a change that no watch tells, as of a hidden key.
+                # In a whole store, a gap means an unreported change, such as to a
+                # hidden key.
                 is_next = self.source.is_subtree or position == found.position + 1
                 if not is_next or not await self.source.is_expiry(change):
                     break
@@ -280,10 +289,11 @@ class StoreMigrator:
 
     async def _source_position(self) -> int:
         """
-        Read the source's revision or index.
+        Read the source's current revision or index.
 
-        :raises Failed: it is lower than before, so that the target may have the only copy; or it
-            is the target's own, which is equal to itself whatever it lacks.
+        :raises CommandError: if the source was restored or went backward, so the target
+            may have the only copy of some writes. Also if the source URLs now reach the
+            target, which would always compare equal to itself.
         """
         before = self._newest
         position, mark = await self.source.read_marker()
@@ -304,7 +314,9 @@ class StoreMigrator:
         return position
 
     async def _compare(self) -> None:
-        """Read both sides, or what was written of them, and write to the target what differs."""
+        """
+        Compare all keys, or only recently written ones, and write the differences.
+        """
         position = await self._source_position()
         if position != self.comparison.position:
             self.compared_seconds = self._clock.seconds()
@@ -335,7 +347,8 @@ class StoreMigrator:
 
     async def _restore_order(self, timeline: Timeline) -> None:
         """Rewrite the keys of a comparison that are missing or out of order."""
-        # A waiting lock's key is its fencing token, so no key's revision may fall.
+        # A lock waiter's revision is its fencing token, so no key's revision may
+        # decrease.
         await self._raise_revision(self.comparison.position)
         stale, steps = timeline.plan(is_ahead=self.is_ahead)
         await self._replay(stale, steps)
@@ -378,7 +391,7 @@ class StoreMigrator:
         self._task = None
 
     async def _keys_to_recheck(self) -> Sequence[bytes] | None:
-        """The keys that need to be compared at the end; None: all."""
+        """Return the keys that the final comparison must read, or None for all keys."""
         if (
             self._always_compares_all
             or self._written is None
@@ -387,13 +400,14 @@ class StoreMigrator:
             return None
         if self._applied < self.comparison.position:
             self.comparison.position = self._applied
-            # A write that came after the watch is followed first.
+            # First follow any write that arrived after the watch was closed.
             if not await self.is_current():
                 self._stale_comparisons += 1
                 return ()
         for _ in range(_ATTEMPTS_MAX):
             count = await self.source.count()
-            # A key whose lease ends is gone on one side first: then the source moves on, too.
+            # Counts differ briefly while a lease expires on one cluster before the
+            # other.
             if not await self.is_current() or count == await self.target.count():
                 return sorted(self._written)
             await deferLater(self._clock, _EXPIRY_GRACE_SECONDS)
@@ -401,8 +415,10 @@ class StoreMigrator:
 
     async def _follow(self) -> None:
         """
-        Carry out the source's changes since the last comparison, until its history is lost, or
-        until nobody writes any more and that is the moment to switch.
+        Apply the source's changes since the last comparison to the target.
+
+        Return when the source's history is lost, or when writes have stopped during the
+        switchover.
         """
         watch = self.source.watch(self.comparison.position)
         poll_timers = Timers(self._clock, lambda _: watch.close())
@@ -432,7 +448,7 @@ class StoreMigrator:
             return
         except ClientError:
             self._written = None
-            # Whatever is missing now, the next comparison finds it.
+            # The next comparison will find any missed changes.
             await deferLater(self._clock, POLL_SECONDS)
         finally:
             self._is_idle = self._is_following = False
@@ -453,11 +469,13 @@ class StoreMigrator:
         await self._write(batch)
 
     async def _poll_source(self, watch: Watch | V3Watch) -> None:
-        """Find out how far behind the target is; end the watch if that is the moment."""
+        """
+        Measure the target's lag, and close the watch when it is time to compare again.
+        """
         position = await self._source_position()
         seen_position, seen_applied = self._last_poll
         self._last_poll = position, self._applied
-        # An index also counts writes that no watch tells of, those of hidden keys.
+        # The v2 index also counts writes to hidden keys, which watches do not report.
         is_quiet = self._is_idle and self._applied == seen_applied
         self.behind = 0 if is_quiet else max(0, position - self._applied)
         self._backlog = max(self.behind, self._backlog) if self.behind else 1
@@ -473,7 +491,7 @@ class StoreMigrator:
             watch.close()
 
     async def _add_to_batch(self, batch: Batch, changes: tuple[Record, ...]) -> None:
-        """Add changes to a batch, which is written before if it has no room for them."""
+        """Add changes to a batch, writing the batch first if they do not fit."""
         if not batch.has_capacity(changes):
             await self._write(batch)
         batch.add(changes)
@@ -489,12 +507,15 @@ class StoreMigrator:
         for records in batch.take():
             is_removed = any(record.value is None for record in records)
             if is_removed and not self._is_following:
-                # What the source did not show is missing there only if it still has its data.
+                # Before deleting keys missing from the source, check that it has not
+                # lost data.
                 await self._source_position()
             await self._write_records(records)
 
     async def _write_records(self, records: tuple[Record, ...]) -> None:
-        """Write keys together, or each alone if one of them is refused."""
+        """
+        Write records in one request, or one by one if the target rejects the batch.
+        """
         write = self.target.import_all if self.imports else self.target.write
         try:
             await write(records)

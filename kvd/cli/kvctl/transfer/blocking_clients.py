@@ -1,11 +1,12 @@
 """
-The clients of both APIs on kvctl's own connections, for commands that wait for each answer.
+Runs the v2 and v3 Twisted clients over kvctl's blocking HTTP transport.
 
-Such a command has all flags of the program: a Unix socket, ``--debug``, the names of a discovery
-service. Its requests block, so it needs no reactor, and asks from many threads.
+``export`` and ``import`` use these clients in order to support all global flags,
+including Unix sockets, ``--debug`` and SRV discovery. Requests block, so no reactor is
+needed, and concurrency comes from threads.
 """
 
-# Twisted leaves Failure without annotations:
+# Twisted's Failure has no type annotations.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations
@@ -33,12 +34,12 @@ from kvd.cli.kvctl.transport import Request
 from kvd.client.v3 import Client as V3Client
 
 T = TypeVar("T")
-_URL: Final = "http://cluster:80"  # stands for all endpoints: the cluster tries them
+_URL: Final = "http://cluster:80"  # a placeholder; Cluster picks the endpoint
 
 
 @attrs.frozen
 class _BufferedResponse:
-    """An answer, in the form of Twisted's."""
+    """A fully read HTTP response that imitates Twisted's ``IResponse``."""
 
     code: int
     headers: Headers
@@ -52,16 +53,20 @@ class _BufferedResponse:
 @attrs.frozen
 class ClusterHttp:
     """
-    Sends the requests of a client by :class:`Cluster`, in the place of treq.
+    A replacement for treq that sends a client's requests through :class:`Cluster`.
 
-    :param seconds: time limit for one answer; 0: that of the command.
+    :param seconds: the timeout per request, or 0 to use the command's timeout.
     """
 
     _cluster: Cluster
     _seconds: float = 0.0
 
     def request(self, method: str, url: str, **options: Any) -> Deferred[IResponse]:  # noqa: ANN401 -- treq's
-        """:raises ClusterError: no endpoint answers."""
+        """
+        Send a request synchronously, and return an already fired Deferred.
+
+        :raises ClusterError: if no endpoint responds.
+        """
         target, headers = url.removeprefix(_URL), options["headers"]
         if "Authorization" in headers:
             self._cluster.transport.authorization = headers["Authorization"]
@@ -81,12 +86,16 @@ class ClusterHttp:
 
 
 class BlockingClusterClients(ClusterClients):
-    """A cluster that is asked once, since each of its endpoints was tried then."""
+    """Clients that do not retry, because ``Cluster`` already tries every endpoint."""
 
     async def send(
         self, request: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """:raises ClusterError: no endpoint answers, or not as a member does."""
+        """
+        Send a request once.
+
+        :raises ClusterError: if no endpoint returns a valid response.
+        """
         try:
             return await request(*args, **kwargs)
         except client.BadResponse:
@@ -95,9 +104,9 @@ class BlockingClusterClients(ClusterClients):
 
 def connect_cluster(context: Context) -> tuple[Cluster, tuple[str, str] | None]:
     """
-    The cluster of the command's flags; and the user, if it needs a token.
+    Connect to the cluster, and return it with the credentials if v3 needs a token.
 
-    :raises Failed: it cannot be reached, or the flags cannot be meant.
+    :raises CommandError: if the cluster is unreachable or the flags are invalid.
     """
     if context.text("api") == "2":
         return context.cluster, None
@@ -110,12 +119,12 @@ def make_blocking_clients(
     cluster: Cluster, auth: tuple[str, str] | None = None, *, seconds: float = 0.0
 ) -> ClusterClients:
     """
-    Make the clients of a cluster, for one thread.
+    Create blocking v2 and v3 clients for use by a single thread.
 
-    :param seconds: time limit for one answer; 0: that of the command.
+    :param seconds: the timeout per request, or 0 to use the command's timeout.
     """
     http = ClusterHttp(cluster, seconds)
-    # The connections have limits of their own.
+    # The transport enforces its own response size limit.
     limits = client.Limits(body_bytes_max=1 << 62)
     v2 = client.Client(Clock(), [_URL], http=http, limits=limits)
     v3 = V3Client(Clock(), [_URL], http=http, limits=limits, auth=auth)
@@ -123,7 +132,9 @@ def make_blocking_clients(
 
 
 def run_blocking(awaitable: Awaitable[T]) -> T:
-    """Carry out something whose requests block, so that it never waits."""
+    """
+    Return the result of an awaitable that only makes blocking calls and never suspends.
+    """
     try:
         next(awaitable.__await__())
     except StopIteration as end:
@@ -134,6 +145,6 @@ def run_blocking(awaitable: Awaitable[T]) -> T:
 
 
 def iterate_blocking(items: AsyncIterator[T]) -> Iterator[T]:
-    """Iterate over something whose requests block."""
+    """Iterate synchronously over an async iterator that only makes blocking calls."""
     while (item := run_blocking(anext(items, None))) is not None:
         yield item

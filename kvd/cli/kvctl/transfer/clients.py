@@ -1,4 +1,4 @@
-"""A cluster that keys come from or go to, asked until it answers."""
+"""The v2 and v3 clients for the source or target of a transfer, with retries."""
 
 from __future__ import annotations
 
@@ -18,26 +18,31 @@ from kvd.client.v3 import PermissionDenied
 P = ParamSpec("P")
 T = TypeVar("T")
 KeyFilter: TypeAlias = Sequence[bytes] | None
-"""Keys that are read alone, in their order; None: all are read."""
+"""A sorted list of keys to read, or None to read all keys."""
 MARKER: Final = "kvctl-move"
 """
-Name of a key that a target has while it is a copy under way; its value is the id of the source's
-cluster. It lets a move go on after an interruption, and keeps another one from a live cluster.
+The key that marks a cluster as the target of an unfinished migration.
+
+Its value is the source's cluster ID. The marker allows an interrupted migration to
+resume, and its absence protects a live cluster from being overwritten.
 """
 Reporter = Callable[[str], object]
 _REQUESTS_MAX: Final = 16
 _REPORT_INTERVAL_SECONDS: Final = 10.0
-_TOO_OLD: Final = "not capable"  # the error of a feature level that is too low
+_TOO_OLD: Final = "not capable"  # the cluster's feature level is too low
 _TRANSIENT_ERRORS: Final = ("database space exceeded", "too many requests")
-"""Refusals that time or an operator mends; a request that is too large has their status, too."""
+"""
+Errors that waiting or an operator can resolve. They are matched by message, because
+"request too large" has the same status.
+"""
 
 
 @attrs.define
 class ClusterClients:
     """
-    The clients of one cluster.
+    The v2 and v3 clients of one cluster.
 
-    :param name: ``source`` or ``target``, for what is told.
+    :param name: ``source`` or ``target``, for use in messages.
     """
 
     name: str
@@ -50,16 +55,17 @@ class ClusterClients:
         self, request: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """
-        Send a request until it is answered, and say what is waited for.
+        Send a request, retrying transient errors and reporting the wait periodically.
 
-        :param request: changes no more when it is sent twice; called with all other arguments.
-        :raises ClientError: a refusal that time does not mend.
+        :param request: an idempotent client method, which is called with the remaining
+            arguments.
+        :raises ClientError: if the error is permanent.
         """
         send = partial(request, *args, **kwargs)
         return await self.v3.retries.until_response(send, retry_if=self._should_retry)
 
     async def call(self, method: str, **message: Any) -> dict[str, Any]:  # noqa: ANN401
-        """Call a method of the v3 API, whose fields have many types; it may be done twice."""
+        """Call an idempotent v3 method by name, retrying transient errors."""
         return await self.send(self.v3.call, method, message, reads=True)
 
     def _should_retry(self, problem: ClientError) -> bool:
@@ -76,7 +82,11 @@ class ClusterClients:
 
 
 async def create_if_absent(request: Awaitable[object]) -> bool:
-    """Await a request that creates something; False: it exists, as after a lost answer."""
+    """
+    Await a create request, and return False if the object already exists.
+
+    This also happens when a request is retried after a lost response.
+    """
     try:
         await request
     except RequestRejected as problem:
@@ -87,7 +97,9 @@ async def create_if_absent(request: Awaitable[object]) -> bool:
 
 
 async def is_supported(importing: Awaitable[object]) -> bool:
-    """Await an import; return False if the cluster has none, or not for this user."""
+    """
+    Await an import request, and return False if it is unsupported or not permitted.
+    """
     try:
         await importing
     except (PermissionDenied, Unauthorized):
@@ -102,10 +114,12 @@ async def is_supported(importing: Awaitable[object]) -> bool:
 async def for_each(
     items: Iterable[T], work: Callable[[T], Coroutine[Any, Any, object]]
 ) -> None:
-    """Do something for each item, some at a time; the first error is raised at the end."""
+    """
+    Run ``work`` on all items with bounded concurrency, then raise the first error.
+    """
     semaphore = DeferredSemaphore(_REQUESTS_MAX)
     pending = [semaphore.run(work, item) for item in items]
-    # Failures among results: Twisted's annotations know only these.
+    # Results may be Failures, which Twisted's annotations do not express.
     outcomes: list[tuple[bool, Any]] = await DeferredList(pending, consumeErrors=True)
     for succeeded, result in outcomes:
         if not succeeded:

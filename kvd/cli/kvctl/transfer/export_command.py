@@ -1,4 +1,4 @@
-"""``kvctl export``: exports a tree to a file, whole or not at all."""
+"""``kvctl export``: writes the keys under a prefix to a file, atomically."""
 
 from __future__ import annotations
 
@@ -39,17 +39,14 @@ if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
 
 LEASES_MAX: Final = 100_000
-"""Maximum number of leases whose time an export remembers; that of others is asked for again."""
-_PROGRESS_EVERY_RECORDS: Final = 1000  # records
+"""Maximum number of lease TTLs that an export caches. Others are queried again."""
+_PROGRESS_EVERY_RECORDS: Final = 1000
 
 Write = Callable[[bytes], object]
 
 
 def run(context: Context) -> None:
-    """
-    Read the tree, and then write it; values that could not be read exactly are
-    reported.
-    """
+    """Export the keys, and warn about values that could not be read exactly."""
     (path,) = context.arguments(
         1, "export: expected one file, or - for standard output"
     )
@@ -77,10 +74,10 @@ def run(context: Context) -> None:
 
 def _read_export(context: Context) -> tuple[Header, Iterator[Record]]:
     """
-    The keys that are asked for, read while they are taken.
+    Return the export's header and a lazy iterator over the selected keys.
 
-    :raises ClusterError: no endpoint answers; so does the iterator.
-    :raises ClientError: a refusal.
+    :raises ClusterError: if no endpoint responds. The iterator may raise it too.
+    :raises ClientError: if the cluster rejects a request.
     """
     api, prefix, piecewise = context.text("api"), context.text("prefix"), False
     cluster, auth = connect_cluster(context)
@@ -89,7 +86,7 @@ def _read_export(context: Context) -> tuple[Header, Iterator[Record]]:
             make_blocking_clients(cluster, auth),
             prefix.encode("utf-8", "surrogateescape"),
         )
-        # A user may have no right to other keys.
+        # Read within the prefix, since the user may lack permission for other keys.
         index = run_blocking(side.send(side.v3.range, keys_of(first), limit=1)).revision
         store = V3Store(side, LeaseMirror(side, side), first, index)
         records = with_lease_ttls(side, iterate_blocking(store.records()))
@@ -108,11 +105,13 @@ def _read_export(context: Context) -> tuple[Header, Iterator[Record]]:
 def with_lease_ttls(
     side: ClusterClients, records: Iterator[Record]
 ) -> Iterator[Record]:
-    """Add the time to live that keys have by their leases."""
+    """
+    Set each leased record's TTL from its lease, and drop those whose lease has expired.
+    """
 
     @lru_cache(LEASES_MAX)
     def remaining_ttl(lease_id: int) -> int:
-        """The seconds that a lease has left; 0 or less: it has ended, and its keys with it."""
+        """Return a lease's remaining seconds, or 0 or less if it has expired."""
         request = side.call("lease/timetolive", ID=lease_id)
         return int(run_blocking(request).get("TTL", 0))
 
@@ -125,9 +124,9 @@ def with_lease_ttls(
 
 def normalize_prefix(text: str) -> str:
     """
-    Normalize a prefix: with a slash at its start and none at its end.
+    Normalize a v2 prefix to have a leading slash and no trailing slash.
 
-    :raises Failed: no key is written so.
+    :raises CommandError: if the prefix is not a valid key.
     """
     names = text.strip("/").split("/")
     if names != [""] and any(name in {"", ".", ".."} for name in names):
@@ -144,7 +143,7 @@ def normalize_prefix(text: str) -> str:
 def _write_records(
     context: Context, write: Write, header: Header, records: Iterator[Record]
 ) -> tuple[int, int]:
-    """Write the records; returns how many there are, and how many of them are lossy."""
+    """Write the export, and return the number of records and of lossy records."""
     count = lossy = 0
     with progress_bar(context, "export", None) as advance:
         write(encode(header))
@@ -161,16 +160,16 @@ def _write_records(
 @contextmanager
 def _open_output(context: Context, path: str) -> Iterator[Write]:
     """
-    Open the output; a file appears once it is complete and durable.
+    Open the output. A regular file appears only once it is complete and fsynced.
 
-    :raises Failed: it cannot be written.
+    :raises CommandError: if the output cannot be written.
     """
     if path == "-":
         yield lambda data: context.streams.out.write(data.decode("utf-8"))
         return
     try:
         if os.path.exists(path) and not os.path.isfile(path):
-            with open(path, "wb") as special:  # a pipe, a device: it stays what it is
+            with open(path, "wb") as special:  # never replace a pipe or device
                 yield special.write
             return
         with _atomic_file(os.path.realpath(path)) as file:
@@ -182,11 +181,11 @@ def _open_output(context: Context, path: str) -> Iterator[Write]:
 @contextmanager
 def _atomic_file(path: str) -> Iterator[BinaryIO]:
     """
-    Write a temporary file that replaces the old one at the end.
+    Yield a temporary file that atomically replaces ``path`` on success.
 
-    :raises OSError: it cannot be written; nothing has changed then.
+    :raises OSError: if writing fails. ``path`` is then unchanged.
     """
-    # Values may be secret: a new file, for its owner alone.
+    # Values may be secret, so create a new file that only its owner can read.
     opened, unfinished = tempfile.mkstemp(".tmp", ".export-", os.path.dirname(path))
     try:
         with open(opened, "wb") as file:

@@ -1,4 +1,4 @@
-"""``kvctl import``: imports a file of an export into a cluster."""
+"""``kvctl import``: writes the keys in an export file to a cluster."""
 
 from __future__ import annotations
 
@@ -39,7 +39,9 @@ EXIT_INCOMPLETE: Final = 1
 
 
 def run(context: Context) -> int:
-    """Import the file: 0, or 1 if a record is not in the cluster as the file has it."""
+    """
+    Import the file, and return exit status 0, or 1 for conflicts or omitted records.
+    """
     on_conflict = _conflict_outcome(context)
     with _open_input(context) as file:
         try:
@@ -89,14 +91,14 @@ def _make_writer(
     context: Context, header: Header, on_conflict: Outcome
 ) -> RecordWriter:
     """
-    The writer of records for the API that is chosen.
+    Create the record writer for the selected API version.
 
-    :raises Failed: the cluster cannot be reached, or the prefix is no key.
+    :raises CommandError: if the cluster is unreachable or the prefix is invalid.
     """
     cluster, auth = connect_cluster(context)
 
     def connect() -> Store:
-        """Begin with another member in each thread."""
+        """Create one thread's store, with its own random endpoint order."""
         own = copy(cluster)
         own.reshuffle()
         side = make_blocking_clients(own, auth)
@@ -126,10 +128,10 @@ def _print_report(
     stopped: BaseException | None,
 ) -> int:
     """
-    Print what was done, and how far the import came.
+    Print the outcome counts and how far the import got, and return the exit status.
 
-    :raises Failed: it did not come to its end because of the cluster.
-    :raises KeyboardInterrupt: or because it was interrupted.
+    :raises CommandError: if an error or conflict stopped the import.
+    :raises KeyboardInterrupt: if the import was interrupted.
     """
     would, counts = "would be " if context.is_set("dry-run") else "", import_run.counts
     summary = ", ".join(
@@ -156,9 +158,9 @@ def _print_report(
 
 def _conflict_outcome(context: Context) -> Outcome:
     """
-    The outcome for keys that exist with other content, after all flags were checked.
+    Validate the flags, and return the outcome for keys that exist with other content.
 
-    :raises Failed: they cannot be meant.
+    :raises CommandError: if the flags are invalid.
     """
     context.arguments(1, "import: expected one file, or - for standard input")
     if not JOBS_RANGE[0] <= context.number("jobs") <= JOBS_RANGE[1]:
@@ -175,10 +177,11 @@ def _conflict_outcome(context: Context) -> Outcome:
 @contextmanager
 def _open_input(context: Context) -> Iterator[BinaryIO]:
     """
-    Open the file, which is read twice; a stream is copied into a temporary file for
-    that.
+    Open the input as a seekable file, because it is read twice.
 
-    :raises Failed: it cannot be opened.
+    A pipe is first copied to a temporary file.
+
+    :raises CommandError: if the input cannot be opened.
     """
     path = context.args[0]
     try:
@@ -196,7 +199,7 @@ def _open_input(context: Context) -> Iterator[BinaryIO]:
 
 
 def _spool_to_temporary_file(source: BinaryIO) -> BinaryIO:
-    """Copy a stream that can be read but once into a file without a name."""
+    """Copy an unseekable stream to an anonymous temporary file."""
     file = cast(BinaryIO, tempfile.TemporaryFile())  # noqa: SIM115 -- by who uses it
     shutil.copyfileobj(source, file)
     file.seek(0)

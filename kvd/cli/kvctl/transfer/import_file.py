@@ -1,4 +1,4 @@
-"""The file of an import, read once to check it and once to use it."""
+"""Validates an export file in a first pass, and reads its records in a second."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class InvalidExportFile(Exception):
     """
     The file cannot be imported.
 
-    :ivar problems: a line for each, with its number; at most ``PROBLEMS_MAX``.
+    :ivar problems: up to ``PROBLEMS_MAX`` error messages, with line numbers.
     """
 
     def __init__(self, problems: Sequence[str]) -> None:
@@ -31,11 +31,10 @@ class InvalidExportFile(Exception):
 
 def validate_file(file: BinaryIO, api: str = "2") -> tuple[Header, int]:
     """
-    Check the whole file, and then go back to where it began; returns its header and the number
-    of its records.
+    Validate the whole file and rewind it. Return its header and record count.
 
-    :param api: the API that its keys have to be of.
-    :raises InvalidExportFile: the problems of all its lines.
+    :param api: the API version that the file must be for.
+    :raises InvalidExportFile: with the errors of all lines.
     """
     start = file.report()
     validator = _FileValidator(api)
@@ -59,9 +58,9 @@ def validate_file(file: BinaryIO, api: str = "2") -> tuple[Header, int]:
 
 def records(file: BinaryIO, api: str = "2") -> Iterator[tuple[int, Record]]:
     """
-    Read the records of a file that was checked, with their line numbers.
+    Yield the line number and record of each key in a validated file.
 
-    :raises InvalidExportFile: it is not what it was at that time.
+    :raises InvalidExportFile: if the file has changed since it was validated.
     """
     for number, data in _numbered_lines(file):
         record = _decode_record(number, data, api)
@@ -105,7 +104,7 @@ def _numbered_lines(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
 
 
 class _FileValidator:
-    """The state of a check: problems, header and keys so far."""
+    """Validates an export file line by line, and collects the errors."""
 
     def __init__(self, api: str) -> None:
         self.api = api
@@ -113,11 +112,12 @@ class _FileValidator:
         self.count = 0
         self.problems: list[str] = []
         self._end: EndMarker | None = None
-        # Of keys that are certain; two that are shown alike may differ.
+        # Key hashes for duplicate detection. Lossy keys are excluded, because distinct
+        # ones can look identical.
         self._seen: set[int] = set()
 
     def finish(self) -> None:
-        """Check what can only be known at the end."""
+        """Check that the file had a header and a matching end marker."""
         if self.header is None and not self.problems:
             self.problems.append("line 1: expected the header of an export")
         elif self._end is None:
@@ -132,7 +132,11 @@ class _FileValidator:
             )
 
     def check_line(self, data: bytes) -> None:
-        """:raises Malformed: the line is not what has to come."""
+        """
+        Validate the next line.
+
+        :raises MalformedLine: if the line is invalid or out of place.
+        """
         if len(data) > LINE_BYTES_MAX:
             raise MalformedLine(f"the line is longer than {LINE_BYTES_MAX} bytes")
         if self._end is not None:
@@ -151,7 +155,7 @@ class _FileValidator:
             self.header = line
             return
         if self.header is None:
-            # Said once; the others are looked at all the same.
+            # Report the missing header once, and keep validating the remaining lines.
             self.header = Header(prefix="/", index=0)
             raise MalformedLine("expected the header of an export on the first line")
         if isinstance(line, EndMarker):

@@ -1,4 +1,4 @@
-"""One run of an import: writes a limited number of records at a time, and counts them."""
+"""Imports records with bounded concurrency, and counts their outcomes."""
 
 from __future__ import annotations
 
@@ -14,25 +14,28 @@ from kvd.cli.kvctl.transfer.records import Record
 from kvd.client import ClientError
 
 NOTES_MAX: Final = 20
-_QUEUED_PER_JOB: Final = 4  # records handed over for each job that can run
+_QUEUED_PER_JOB: Final = 4  # records submitted per worker thread
 
 
 class ImportStopped(Exception):
-    """A record ends the import; the text says which, and why."""
+    """
+    A rejected or conflicting record stopped the import. The message identifies it.
+    """
 
 
 @attrs.define
 class ImportRun:
     """
-    Hands records to an executor, a group at a time, and counts their outcomes.
+    Submits records to an executor in groups, and counts their outcomes.
 
-    :param writer: called by the executor's threads.
-    :param jobs: number of threads of the executor.
-    :param stop_at_conflict: the first one ends it.
-    :param done: called with the number of records that are done, by the thread that calls ``run``.
-    :param ordered: True if a key is written only after all older keys before it.
-    :ivar line: the last line that is done, along with all that were given before it.
-    :ivar notes: notes on records that are not as they should be; the first ``NOTES_MAX``.
+    :param writer: called from the executor's threads.
+    :param jobs: number of threads in the executor.
+    :param stop_at_conflict: True to stop at the first conflict.
+    :param done: called with the number of completed records, in the thread that calls
+        ``run``.
+    :param ordered: True to write a key only after all older keys that precede it.
+    :ivar line: the last completed line that has no incomplete record before it.
+    :ivar notes: messages about the first ``NOTES_MAX`` conflicting or omitted records.
     """
 
     _writer: RecordWriter
@@ -47,11 +50,12 @@ class ImportRun:
 
     def run(self, records: Iterable[tuple[int, Record]]) -> None:
         """
-        Import all records. What was begun is waited for, whatever happens.
+        Import all records. Writes in flight are always awaited, even after an error.
 
-        :param records: records with their line numbers.
-        :raises Stopped: the cluster refused one, or one is in conflict.
-        :raises ClusterError: no endpoint answered.
+        :param records: pairs of line number and record.
+        :raises ImportStopped: if a record is rejected or conflicts with an existing
+            key.
+        :raises ClusterError: if no endpoint responds.
         """
         group: list[tuple[int, Record]] = []
         for number, record in records:
@@ -63,7 +67,7 @@ class ImportRun:
                 self._write_group(group)
                 group = []
             group.append((number, record))
-            # What a directory with a time to live holds must not come before it.
+            # A directory with a TTL must be created before the keys inside it.
             is_expiring_directory = record.key.endswith(b"/") and record.ttl is not None
             if is_expiring_directory or len(group) == self._jobs * _QUEUED_PER_JOB:
                 self._write_group(group)
@@ -88,7 +92,9 @@ class ImportRun:
     def _count_outcomes(
         self, group: Sequence[tuple[int, Record]], futures: Sequence[Future[Outcome]]
     ) -> BaseException | None:
-        """Count the outcomes of a group; return why the import ends, None: it goes on."""
+        """
+        Count a group's outcomes, and return the error that stops the import, if any.
+        """
         end: BaseException | None = None
         for (number, record), future in zip(group, futures, strict=False):
             key = self._writer.target_key(record).decode(errors="surrogateescape")

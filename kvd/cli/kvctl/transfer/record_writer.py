@@ -1,4 +1,4 @@
-"""Writes one record into a cluster; a repetition changes nothing."""
+"""Writes single records to a cluster idempotently."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Store: TypeAlias = V2Store | V3Store
 
 
 class Outcome(Enum):
-    """The outcome of one record."""
+    """The result of importing one record."""
 
     CREATED = "created"
     REPLACED = "replaced"
@@ -33,14 +33,14 @@ class Outcome(Enum):
 @attrs.frozen
 class RecordWriter:
     """
-    Writes the records of a file into a cluster, from any thread.
+    Writes an export file's records to a cluster. It is thread-safe.
 
-    :param connect: makes the store for a thread.
-    :param prefix: the one that keys get for the exported one.
-    :param otherwise: outcome for a key that exists with other content: ``REPLACED``,
-        ``SKIPPED`` or ``CONFLICT``.
-    :param lossy: write also records whose bytes are not certain.
-    :param dry: only find out what would be done.
+    :param connect: creates the store for one thread.
+    :param prefix: replaces the exported prefix in each key.
+    :param otherwise: the outcome for a key that exists with other content:
+        ``REPLACED``, ``SKIPPED`` or ``CONFLICT``.
+    :param lossy: True to also write records that are marked as lossy.
+    :param dry: True to determine the outcomes without writing.
     """
 
     _connect: Callable[[], Store]
@@ -65,8 +65,9 @@ class RecordWriter:
         """
         Write one record.
 
-        :raises ClientError: the cluster refuses it, for another reason than existing content.
-        :raises ClusterError: no endpoint answers.
+        :raises ClientError: if the cluster rejects it for a reason other than a
+            conflict.
+        :raises ClusterError: if no endpoint responds.
         """
         if record.lossy and not self._lossy:
             return Outcome.LEFT_OUT
@@ -86,13 +87,13 @@ class RecordWriter:
                 return Outcome.CREATED
             if await self._is_same(store, record, existing):
                 return Outcome.UNCHANGED
-            # A directory is never removed for a key.
+            # Never delete a directory in order to write a key in its place.
             may_replace = existing.key != record.key + b"/"
             if self._otherwise is Outcome.REPLACED and may_replace:
                 if not self._dry:
                     await store.replace(record, existing)
                 return Outcome.REPLACED
-        except (NotAFile, NotADirectory):  # another one has just come, or is above it
+        except (NotAFile, NotADirectory):  # a concurrent create, or a parent is a key
             pass
         is_skipped = self._otherwise is Outcome.SKIPPED
         return Outcome.SKIPPED if is_skipped else Outcome.CONFLICT
@@ -105,14 +106,15 @@ class RecordWriter:
         value = record.value or b""
         if encode_lossy(value.decode(errors="surrogateescape")) != existing.value:
             return False
-        # Only the server can compare what it cannot show.
+        # The v2 API cannot return invalid UTF-8, so let the server compare the value.
         return self._dry or not value or await store.has_value(record)
 
     def _target_lease_id(self, record: Record) -> int:
         """
-        The id of the new lease for all keys that shared one; 0: the record has none.
+        Return the target's lease ID for a record, or 0 if it has no lease.
 
-        It follows from the export and the prefix, so that an import that is begun again finds it.
+        The ID is derived from the export and the prefix. Keys that shared a lease still
+        share one, and a resumed import reuses it.
         """
         if not record.lease:
             return 0

@@ -1,8 +1,8 @@
 """
-A key with its content, and its form in an export file: one JSON object a line, described in
-``docs/kvctl.rst``.
+Key records, and their encoding in an export file as one JSON object per line.
 
-Version 1 has the keys of the v2 API, version 2 those of the v3 API::
+``docs/kvctl.rst`` describes the format. Version 1 holds v2 keys, and version 2 holds v3
+keys::
 
     {"format":"kvd-export","version":1,"prefix":"/","index":9,"consistency":"index"}
     {"key":"/empty","dir":true}
@@ -29,30 +29,32 @@ import attrs
 
 FORMAT: Final = "kvd-export"
 VERSIONS: Final = {"2": 1, "3": 2}
-"""Version of a file by the API that its keys are of."""
+"""The export format version for each API version."""
 REPLACEMENT: Final = "\N{REPLACEMENT CHARACTER}"
-# A value of the largest request, each byte of it written as an escape of six.
+# Fits the largest possible value, even if every byte needs a six-byte JSON escape.
 LINE_BYTES_MAX: Final = 64 << 20
 TTL_TOLERANCE_SECONDS: Final = 2
-"""Difference between remaining times to live that counts as none: answers take their time."""
+"""Remaining TTLs within this many seconds count as equal, to allow for latency."""
 _TTL_MAX: Final = 2**63 - 1
 _INDEX = "index"
 _DIRECTORIES = "directory"
 
 
 class MalformedLine(ValueError):
-    """A line is not valid; the text says what was expected."""
+    """A line of an export file is invalid. The message says what was expected."""
 
 
 @attrs.frozen(kw_only=True)
 class Header:
     """
-    The first line: the format and its version, and the exported prefix.
+    The first line of an export file.
 
-    :ivar prefix: the key that was exported, with all below it.
-    :ivar index: the etcd index when it was read; with ``piecewise`` the first one.
-    :ivar piecewise: each directory was read for itself, and not all at one index.
-    :ivar api: the API of the keys, ``2`` or ``3``.
+    :ivar prefix: the exported key prefix.
+    :ivar index: the etcd index or revision of the export. With ``piecewise``, it is
+        that of the first read.
+    :ivar piecewise: True if directories were read separately, so the export is not a
+        consistent snapshot.
+    :ivar api: the API version of the keys, ``2`` or ``3``.
     """
 
     prefix: str
@@ -72,14 +74,15 @@ class Revisions(NamedTuple):
 @attrs.frozen
 class Record:
     """
-    A key with its content.
+    A key with its value and metadata.
 
-    :ivar key: a directory's key ends with a slash.
-    :ivar value: None: there is no such key.
-    :ivar lease: the id of its v3 lease; 0: none.
-    :ivar ttl: seconds that a key has left; None: it stays, or as long as its lease.
-    :ivar lossy: True if the v2 API shows U+FFFD in key or value, which may stand for bytes
-        that are no UTF-8: what is written here need not be what was stored.
+    :ivar key: the key. A v2 directory's key ends with a slash.
+    :ivar value: None if the key was deleted.
+    :ivar lease: the v3 lease ID, or 0.
+    :ivar ttl: the remaining seconds, or None if the key is permanent or expires with
+        its lease.
+    :ivar lossy: True if the v2 API returned U+FFFD in the key or value. That character
+        may replace invalid UTF-8, so the record may differ from the stored bytes.
     """
 
     key: bytes
@@ -90,12 +93,15 @@ class Record:
     revisions: Revisions = attrs.field(factory=Revisions, eq=False)
 
     def matches(self, other: Record) -> bool:
-        """True if nothing needs to be written to make one of the other."""
+        """
+        Return whether both records have the same value and lease, and about the same
+        TTL.
+        """
         if (self.value, self.lease) != (other.value, other.lease):
             return False
         if self.ttl is None or other.ttl is None:
             return self.ttl is other.ttl
-        # Times are whole seconds, rounded where they are read, aged and written.
+        # TTLs are rounded to whole seconds each time they are read, aged and written.
         return abs(self.ttl - other.ttl) <= TTL_TOLERANCE_SECONDS + min(
             self.ttl // 10, 3
         )
@@ -107,21 +113,23 @@ class Record:
 
     @property
     def is_permanent(self) -> bool:
-        """True if the key has no time to live, neither its own nor a lease's."""
+        """True if the key has neither a TTL nor a lease."""
         return self.ttl is None and not self.lease
 
     @property
     def is_about_to_expire(self) -> bool:
-        """True if its time is about to end, so that one side may not have it any more."""
+        """
+        True if the key expires so soon that one cluster may already have deleted it.
+        """
         return self.ttl is not None and self.ttl <= TTL_TOLERANCE_SECONDS
 
 
 @attrs.frozen
 class EndMarker:
     """
-    The last line, without which a file is not complete.
+    The last line of an export file, which shows that the file is complete.
 
-    :ivar count: number of records before it.
+    :ivar count: the number of records in the file.
     """
 
     count: int
@@ -132,9 +140,9 @@ Line = Header | Record | EndMarker
 
 def encode(line: Line, api: str = "2") -> bytes:
     """
-    Encode a line, with its end.
+    Encode one line of an export file, including the newline.
 
-    :param api: the API of the keys, for a record.
+    :param api: the API version of the keys.
     """
     match line:
         case Header():
@@ -170,15 +178,15 @@ def encode(line: Line, api: str = "2") -> bytes:
 
 def decode(data: bytes, api: str = "2") -> Line:
     """
-    Decode one line, without or with its end.
+    Decode one line of an export file, with or without its newline.
 
-    Unknown fields are ignored, so that a later version may add some.
+    Unknown fields are ignored, so that later versions can add fields.
 
-    :param api: the API of the keys, for a record.
-    :raises Malformed:
+    :param api: the API version of the keys.
+    :raises MalformedLine: if the line is invalid.
     """
     try:
-        # Any: whatever is there, looked at piece by piece.
+        # The document is typed as Any because each field is validated separately.
         document: Any = json.loads(data.decode("utf-8"))
     except UnicodeDecodeError:
         raise MalformedLine("expected UTF-8") from None
@@ -194,7 +202,7 @@ def decode(data: bytes, api: str = "2") -> Line:
 
 
 def _encode_bytes_field(name: str, data: bytes) -> dict[str, object]:
-    """The field of some bytes: text, or base64 under another name."""
+    """Encode bytes as a UTF-8 field ``name``, or else as a base64 field ``name64``."""
     try:
         return {name: data.decode("utf-8")}
     except UnicodeDecodeError:
@@ -211,7 +219,7 @@ def _parse_header(document: Mapping[str, object]) -> Header:
             'unsupported export format version; expected "version":1 or 2'
         )
     consistency = document.get("consistency")
-    if consistency not in (_INDEX, _DIRECTORIES):  # it may be anything, also a list
+    if consistency not in (_INDEX, _DIRECTORIES):  # no set: the value may be unhashable
         raise MalformedLine(f'expected "consistency":"{_INDEX}" or "{_DIRECTORIES}"')
     return Header(
         api=api,
@@ -260,7 +268,7 @@ def _parse_value(document: Mapping[str, object]) -> bytes | None:
 
 
 def _parse_bytes_field(document: Mapping[str, object], name: str) -> bytes:
-    """Parse a field of :func:`_encode_bytes_field`."""
+    """Decode a UTF-8 or base64 field written by :func:`_encode_bytes_field`."""
     content = document.get(name)
     if not isinstance(content, str):
         raise MalformedLine(f'the "{name}" field must be a string')

@@ -1,4 +1,4 @@
-"""The tree of the v2 API, read and written; or read as keys of the v3 API."""
+"""Reads and writes a v2 key tree for export, import and migration."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from kvd.client import (
 )
 from kvd.client.keys import Text
 
-_MARKER = f"/_{MARKER}"  # no listing shows a hidden key
+_MARKER = f"/_{MARKER}"  # hidden keys do not appear in listings
 _REPLACED: Final = REPLACEMENT.encode()
 _Write: TypeAlias = Callable[..., Awaitable[Response]]
 
@@ -41,15 +41,15 @@ _Write: TypeAlias = Callable[..., Awaitable[Response]]
 @attrs.define(eq=False)
 class V2Store:
     """
-    A key of the v2 API, with everything below it that is not hidden.
+    A v2 key or directory, with all of its descendants except hidden keys.
 
     :cvar history_length: number of events that a server keeps by default.
-    :param top: the root, or another key without a slash at its end.
-    :param in_pieces: True: no answer has more than one directory.
-    :param implied: True to read also directories that are there because of what is in them.
-    :param ages: True: a time to live is as of the moment at which its key is taken; False: as of
-        the answer that had it.
-    :ivar size: number of keys that the present reading has found so far.
+    :param top: the root, or another key without a trailing slash.
+    :param piecewise: True to read one directory per request.
+    :param implied: True to also yield directories that exist only because they contain
+        keys.
+    :param ages: True to reduce each TTL by the time since it was read from the server.
+    :ivar size: number of keys that the current scan has found so far.
     """
 
     supports_partial_reads = False
@@ -68,13 +68,16 @@ class V2Store:
 
     @property
     def is_subtree(self) -> bool:
-        """True if it is not the whole tree: its index counts changes of other keys, too."""
+        """True for a subtree, whose index also counts changes to keys outside it."""
         return self._top != "/"
 
     async def cluster_id(self) -> str:
         return (await self._side.send(self._side.v2.get, "/")).cluster_id
 
     async def read_marker(self) -> tuple[int, str]:
+        """
+        Return the current index, and the migration marker's value or "" if absent.
+        """
         try:
             found = await self._side.send(self._side.v2.get, _MARKER, quorum=True)
         except KeyNotFound as absent:
@@ -82,13 +85,17 @@ class V2Store:
         return found.etcd_index, found.node.value or ""
 
     async def write_marker(self, cluster_id: str) -> None:
+        """Set the migration marker, or delete it if ``cluster_id`` is empty."""
         if cluster_id:
             await self._side.send(self._side.v2.set, _MARKER, cluster_id)
         else:
             await self._remove(_MARKER)
 
     async def import_marker(self, cluster_id: str, index: int) -> bool:
-        """Import the marker at an index; return False if the cluster cannot."""
+        """
+        Import the migration marker at an index. Return False if imports are
+        unsupported.
+        """
         revisions = Revisions(index, index)
         marker = Record(_MARKER.encode(), cluster_id.encode(), revisions=revisions)
         return await is_supported(self._import(marker))
@@ -106,17 +113,18 @@ class V2Store:
         self, _: KeyFilter = None, top: Node | None = None
     ) -> AsyncIterator[Record]:
         """
-        Read the tree in as few answers as the client's limit allows.
+        Yield the tree's records, using as few requests as the response size limit
+        allows.
 
-        Children are in the order of their keys with the slash at a directory's end: that
-        order is also the one of all keys' bytes, which both sides and the v3 API have. What is
-        overdue, and will be gone in a moment, is left out with all below it.
+        Children are sorted by key, with a trailing slash for directories. This yields
+        all keys in byte order, the same order as the v3 API. Expired nodes that the
+        server has not deleted yet are skipped, with their descendants.
 
-        :param top: the store's key, if it was read with all that is below it.
+        :param top: the store's top node, if it has already been read recursively.
         """
         self.size = 0
         now = self._side.v3.clock.seconds if self._ages else float
-        # Nodes in reversed order, whether what is in each is known, and when it was read.
+        # A stack of (node, whether its descendants are loaded, time when it was read).
         stack = [(top or Node(self._top, dir=True), top is not None, now())]
         while stack:
             node, is_recursive, read = stack.pop()
@@ -126,7 +134,7 @@ class V2Store:
                 if found is not None:
                     node, is_recursive = found
                     self.size += sum(1 for _ in node.walk())
-                elif REPLACEMENT not in node.key:  # such a name cannot be asked for
+                elif REPLACEMENT not in node.key:  # a lossy name cannot be looked up
                     continue
             ttl = (node.ttl or 0) - int(now() - read) if node.expiration else None
             if ttl is not None and ttl <= 0:
@@ -139,27 +147,31 @@ class V2Store:
 
     async def _read(self, key: Text, *, is_recursive: bool) -> tuple[Node, bool] | None:
         """
-        Read a directory with all that is below it, or else with its children; None: it is
-        gone.
+        Read a node, recursively if requested and if the response is not too large.
+
+        Return the node and whether the read was recursive, or None if the key does not
+        exist.
         """
         get = self._side.v2.get
         try:
             found = await self._side.send(get, key, quorum=True, recursive=is_recursive)
         except KeyNotFound:
             return None
-        except BadResponse:  # longer than the client takes
+        except BadResponse:  # the response exceeds the client's size limit
             if not is_recursive:
                 raise
             return await self._read(key, is_recursive=False)
         return found.node, is_recursive
 
     async def find(self, key: bytes) -> Record | None:
-        """Read one key, or a directory without what is in it; None: it does not exist."""
+        """
+        Read one key, or a directory without its contents. Return None if it is missing.
+        """
         found = await self._read(key, is_recursive=False)
         return None if found is None else _node_to_record(found[0])
 
     async def find_all(self, keys: Sequence[bytes]) -> list[Record]:
-        """Read those of some keys that exist and are not directories."""
+        """Read the given keys, skipping missing keys and directories."""
         found: list[Record] = []
 
         async def find(key: bytes) -> None:
@@ -186,7 +198,8 @@ class V2Store:
         return event.index, (Record(record.key, None) if event.removed else record,)
 
     async def write(self, records: tuple[Record, ...]) -> None:
-        # A directory with a time to live comes before its keys: they would make one without.
+        # Write directories with a TTL first, or their keys would create them without
+        # one.
         expiring_directories = [
             record for record in records if record.key.endswith(b"/") and record.ttl
         ]
@@ -230,12 +243,15 @@ class V2Store:
                 raise
             existing = await self.find(record.key)
             if existing is not None and not existing.matches(record):
-                # etcd cannot change its time: the next comparison makes it anew.
+                # etcd cannot change this TTL, so let the next comparison recreate it.
                 await self._remove(record.key)
 
     async def _send(self, record: Record, to_key: _Write, to_directory: _Write) -> None:
-        """Write a key by one of these methods, by the second one if it is a directory."""
-        ttl = None if record.ttl is None else max(1, record.ttl)  # 0 would be for ever
+        """
+        Write a record with ``to_key``, or with ``to_directory`` if it is a directory.
+        """
+        # 0 would mean no expiry
+        ttl = None if record.ttl is None else max(1, record.ttl)
         if record.key.endswith(b"/"):
             await self._side.send(to_directory, record.key, ttl=ttl)
         else:
@@ -248,19 +264,21 @@ class V2Store:
             return
 
     async def create(self, record: Record) -> Record | None:
-        """Write a key that does not exist; return the one that does, None: it is written."""
+        """
+        Create a key and return None, or return the existing record if there is one.
+        """
         client = self._side.v2
         try:
             await self._send(record, client.create, client.mkdir)
-        except KeyExists:  # unless it has gone meanwhile
+        except KeyExists:  # retry if the key has been deleted since
             return await self.find(record.key) or await self.create(record)
         return None
 
     async def replace(self, record: Record, existing: Record) -> None:
         """
-        Write a key in place of another one; a directory keeps what is in it.
+        Overwrite an existing key. An existing directory keeps its contents.
 
-        :raises NotAFile: a directory has come there.
+        :raises NotAFile: if a directory was created at that key in the meantime.
         """
         client = self._side.v2
         is_kept = existing.key == record.key
@@ -268,7 +286,10 @@ class V2Store:
         await self._send(record, client.set, to_directory)
 
     async def has_value(self, record: Record) -> bool:
-        """True if the key has this value; only the server can tell if it cannot show it."""
+        """
+        Check a key's exact value with a compare-and-swap, which works for invalid
+        UTF-8.
+        """
         swap = partial(self._side.v2.compare_and_swap, prev_value=record.value)
         try:
             await self._send(record, swap, swap)
@@ -279,8 +300,10 @@ class V2Store:
 
 class MigratedStore(V2Store):
     """
-    A tree as the keys of the v3 API that ``etcdctl migrate`` makes of it: the same names and
-    values, no directories, no times to live. A key goes when the v2 API removes it.
+    A v2 tree presented as v3 keys, as ``etcdctl migrate`` would convert it.
+
+    Names and values are unchanged, and directories and TTLs are dropped. A v3 key is
+    deleted when its v2 key is deleted.
     """
 
     async def records(
@@ -296,7 +319,7 @@ class MigratedStore(V2Store):
 
     def decode_event(self, event: Event) -> tuple[int, tuple[Record, ...]]:
         if event.removed and event.node.dir:
-            # Only a comparison tells which keys have gone with it.
+            # Force a comparison, since the event does not list the deleted keys.
             raise EventIndexCleared(
                 EventIndexCleared.CODE, "a directory was removed", event.node.key, 0
             )
@@ -310,14 +333,13 @@ class MigratedStore(V2Store):
 
 def encode_lossy(text: str) -> bytes:
     """
-    Encode a text of the v2 API, or one made of bytes: a surrogate, which is no character,
-    becomes U+FFFD.
+    Encode text as the v2 API would return it, replacing lone surrogates with U+FFFD.
     """
     return re.sub("[\ud800-\udfff]", REPLACEMENT, text).encode()
 
 
 def _key_bytes(node: Node) -> bytes:
-    """The key in bytes, with a slash at the end of a directory's."""
+    """Return a node's key as bytes, with a trailing slash for a directory."""
     return encode_lossy(node.key) + (b"/" if node.dir else b"")
 
 

@@ -1,4 +1,4 @@
-"""The keys of the v3 API with their leases, read and written."""
+"""Reads and writes v3 keys and their leases for export, import and migration."""
 
 from __future__ import annotations
 
@@ -39,25 +39,27 @@ T = TypeVar("T")
 _PAGE_MAX: Final = 2000
 _PAGE_BYTES: Final = 1 << 20
 _KEYS_PER_TXN: Final = 20
-"""Number of single keys that one request reads; each may have more than a megabyte."""
+"""Number of individual keys to read per request. Each value may exceed a megabyte."""
 _ATTEMPTS_MAX: Final = 3
 
 
 class LeaseMirror:
     """
-    The leases of the source, in the target under their own ids.
+    Mirrors the source's leases on the target, with the same IDs.
 
-    A client that renews its lease finds it in the target, too. Until then it is renewed there
-    as long as it lives in the source. It has some bytes here for each lease, and none for keys.
+    After the switchover, clients can renew their leases on the target. Until then, each
+    mirrored lease is renewed for as long as it is alive on the source. Memory use is a
+    few bytes per lease, regardless of the number of keys.
 
-    :ivar has_lost: True once a lease that lives in the source has ended in the target, with its keys.
+    :ivar has_lost: True once a lease that is alive on the source has expired on the
+        target, deleting its keys.
     """
 
     def __init__(self, source: ClusterClients, target: ClusterClients) -> None:
         self._source = source
         self._target = target
         self.has_lost = False
-        # The seconds at which each has to be renewed next.
+        # The next renewal time of each lease, by ID.
         self._due: dict[int, float] = {}
 
     @property
@@ -66,16 +68,19 @@ class LeaseMirror:
         return len(self._due)
 
     async def copy(self) -> None:
-        """Grant all leases of the source: also those without keys, or whose keys are copied."""
+        """
+        Grant all of the source's leases on the target, including those without keys.
+        """
         found = await self._source.call("lease/leases")
         ids = (int(item["ID"]) for item in found.get("leases", ()))
         await for_each([item for item in ids if not self.has(item)], self.grant)
 
     async def grant(self, lease_id: int, ttl: int | None = None) -> None:
         """
-        Grant a lease in the target, if it is not there yet.
+        Grant a lease on the target, unless it is already mirrored.
 
-        :param ttl: None: all the time that it has in the source, if it lives there.
+        :param ttl: defaults to the granted TTL on the source. Nothing is granted if the
+            lease has expired there.
         """
         if self.has(lease_id):
             return
@@ -84,19 +89,21 @@ class LeaseMirror:
         is_new = await create_if_absent(
             self._target.call("lease/grant", ID=lease_id, TTL=ttl)
         )
-        # One that was there may have hardly any time left: it is renewed at once.
+        # An existing lease may be about to expire, so renew it immediately.
         self._schedule_renewal(lease_id, ttl if is_new else 0)
 
     def has(self, lease_id: int) -> bool:
-        """True if keys can be written with it, or with none."""
+        """
+        Return whether keys can be written with this lease ID. ID 0 is always valid.
+        """
         return not lease_id or lease_id in self._due
 
     def forget(self, lease_id: int) -> None:
-        """Take a lease for one that the target does not have."""
+        """Stop tracking a lease that no longer exists on the target."""
         self._due.pop(lease_id, None)
 
     async def renew(self) -> None:
-        """Renew the leases that are due: those with two thirds of their time left."""
+        """Renew the leases for which a third of the TTL has elapsed."""
         now = self._target.v3.clock.seconds()
         due = [item for item, seconds in self._due.items() if seconds <= now]
         await for_each(due, self._renew)
@@ -110,7 +117,7 @@ class LeaseMirror:
             self.forget(lease_id)
 
     async def source_ttl(self, lease_id: int) -> int:
-        """The whole time to live of a lease in the source; 0: it has ended."""
+        """Return a lease's granted TTL on the source, or 0 if it has expired."""
         found = await self._source.call("lease/timetolive", ID=lease_id)
         return int(found["grantedTTL"]) if int(found.get("TTL", 0)) > 0 else 0
 
@@ -121,14 +128,15 @@ class LeaseMirror:
 @attrs.define(eq=False)
 class V3Store:
     """
-    The keys of the v3 API that begin with some bytes.
+    The v3 keys with a given prefix.
 
-    :cvar supports_partial_reads: True: some keys can be read alone, and all be counted.
+    :cvar supports_partial_reads: True because keys can be read individually and
+        counted.
     :cvar history_length: number of revisions that :meth:`compact` cannot discard.
-    :param leases: the leases of its keys, used when it is a target.
-    :param revision: the one at which keys are read; 0: each page as it is then, since a
-        compaction would end the reading of an older one.
-    :ivar size: number of keys that the present reading has to read.
+    :param leases: mirrors the keys' leases when this store is a target.
+    :param revision: the revision to read at. With 0, each page is read at the latest
+        revision, so that a compaction cannot abort the scan.
+    :ivar size: total number of keys in the current scan.
     """
 
     supports_partial_reads = True
@@ -154,22 +162,29 @@ class V3Store:
         return f"{int(found['header']['cluster_id']):x}"
 
     async def read_marker(self) -> tuple[int, str]:
+        """
+        Return the current revision, and the migration marker's value or "" if absent.
+        """
         found = await self._side.send(self._side.v3.range, self._marker)
         return found.revision, found.kvs[0].text if found.kvs else ""
 
     async def write_marker(self, cluster_id: str) -> None:
+        """Set the migration marker, or delete it if ``cluster_id`` is empty."""
         key, client = self._marker, self._side.v3
         then = [Put(key, cluster_id) if cluster_id else Delete(key)]
         await self._side.send(client.txn, then=then, idempotent=True)
 
     async def import_marker(self, cluster_id: str, revision: int) -> bool:
-        """Import the marker at a revision; return False if the cluster cannot."""
+        """
+        Import the migration marker at a revision. Return False if imports are
+        unsupported.
+        """
         revisions = Revisions(revision, revision, 1)
         marker = Record(self._marker, cluster_id.encode(), revisions=revisions)
         return await is_supported(self._import([marker]))
 
     async def compact(self) -> None:
-        """Discard the history."""
+        """Compact the history up to the current revision."""
         revision, _ = await self.read_marker()
         with suppress(Compacted):
             await self._side.send(self._side.v3.compact, revision)
@@ -185,7 +200,10 @@ class V3Store:
 
     async def records(self, only: KeyFilter = None) -> AsyncIterator[Record]:
         """
-        Read the keys in pages. A move's watch begins at the revision before the first one.
+        Yield all records page by page, or only those for the keys in ``only``.
+
+        Pages may have different revisions, so a migration's watch starts from a
+        revision read before the first page.
         """
         self.size = len(only or ())
         if only is not None:
@@ -200,7 +218,7 @@ class V3Store:
         while True:
             page = await reading
             self.size = self.size or page.count
-            if page.more:  # both clusters and this process are at work at the same time
+            if page.more:  # prefetch the next page while this one is processed
                 keys = Interval(page.kvs[-1].key + b"\0", keys.end)
                 size = sum(len(kv.key) + len(kv.value) for kv in page.kvs)
                 limit = max(1, min(_PAGE_MAX, len(page.kvs) * _PAGE_BYTES // size))
@@ -212,7 +230,7 @@ class V3Store:
                 return
 
     async def _read_page(self, keys: Interval, limit: int) -> Listing:
-        """Read some keys; fewer, if so many are more than the client takes."""
+        """Read one page of keys, reducing the limit if the response is too large."""
         while True:
             try:
                 return await self._side.send(
@@ -224,23 +242,23 @@ class V3Store:
                 limit = max(1, limit // 8)
 
     async def find(self, key: bytes) -> Record | None:
-        """Read one key; None: it does not exist."""
+        """Read one key, or return None if it does not exist."""
         return await anext(self.records([key]), None)
 
     async def find_all(self, keys: Sequence[bytes]) -> list[Record]:
-        """Read those of some keys that exist."""
+        """Read the given keys, skipping those that do not exist."""
         return [record async for record in self.records(keys)]
 
     def watch(self, after: int) -> Watch:
         return self._side.v3.watch(prefix(self._first), after=after, relist=False)
 
     def watch_expiries(self, after: int) -> Watch:
-        """Watch with the keys before their changes, which :meth:`is_expiry` needs."""
+        """Watch with previous key-values included, which :meth:`is_expiry` needs."""
         keys = prefix(self._first)
         return self._side.v3.watch(keys, after=after, previous=True, relist=False)
 
     async def is_expiry(self, change: Changes) -> bool:
-        """True if a change only removes the keys of a lease that has ended."""
+        """Return whether a change only deletes the keys of one expired lease."""
         lease, *others = {
             item.previous.lease if item.removed and item.previous else 0
             for item in change.events
@@ -254,7 +272,7 @@ class V3Store:
         )
 
     async def write(self, records: tuple[Record, ...]) -> None:
-        """Write keys in one transaction; those of a lease that has ended are gone, too."""
+        """Write records in one transaction, skipping those whose lease has expired."""
         await self._write(records)
 
     async def import_all(self, records: tuple[Record, ...]) -> None:
@@ -281,19 +299,25 @@ class V3Store:
             await self._side.call("kvd/import", kvs=kvs)
 
     async def create(self, record: Record) -> Record | None:
-        """Write a key that does not exist; return the one that does, None: it is written."""
+        """
+        Create a key and return None, or return the existing record if there is one.
+        """
         when, otherwise = [absent(record.key)], [Get(record.key)]
         done = await self._write((record,), when=when, otherwise=otherwise)
         return None if done.succeeded else _kv_to_record(done.results[0].kvs[0])
 
     async def replace(self, record: Record, _: Record) -> None:
-        """Write a key in place of another one."""
+        """Overwrite an existing key."""
         await self._write((record,))
 
     async def _write(
         self, records: tuple[Record, ...], **condition: Sequence[Any]
     ) -> TxnResult:
-        """:param condition: further arguments of the transaction."""
+        """
+        Put or delete the records in one transaction.
+
+        :param condition: additional arguments for the transaction.
+        """
 
         async def send(writable: Sequence[Record]) -> TxnResult:
             operations = [
@@ -321,7 +345,7 @@ class V3Store:
             writable = [item for item in records if self._leases.has(item.lease)]
             try:
                 return await send(writable)
-            except LeaseNotFound:  # it was held up for longer than one lasts
+            except LeaseNotFound:  # the request was delayed beyond a lease's TTL
                 tries += 1
                 if tries == _ATTEMPTS_MAX:
                     raise

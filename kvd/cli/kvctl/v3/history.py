@@ -1,4 +1,4 @@
-"""``kvctl --api 3 history``: shows what a key was, when it was changed, and by whom."""
+"""``kvctl --api 3 history``: shows a key's past values, and who changed it and when."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def run(context: Context) -> None:
     """
     Show the revisions of a key, newest first.
 
-    Each member knows who its own clients were, so all endpoints are asked.
+    All endpoints are queried, because each member can identify only its own clients.
     """
     if len(context.args) != 1:
         raise usage_error("history command needs 1 argument, the key")
@@ -60,7 +60,7 @@ def run(context: Context) -> None:
             "\n".join(["Error: no member returned the key's history", *problems]),
             hint=hint,
         )
-    if are_endpoints_given(context):  # one of the defaults seldom answers
+    if are_endpoints_given(context):  # one of the default endpoints is usually closed
         for problem in problems:
             context.warn(f"kvctl: {problem}")
     newest = [changes[revision] for revision in sorted(changes, reverse=True)]

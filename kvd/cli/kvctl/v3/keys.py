@@ -1,4 +1,4 @@
-"""The commands ``put``, ``get`` and ``del`` of the v3 API, and what others share with them."""
+"""The v3 ``put``, ``get`` and ``del`` commands, and helpers for other v3 commands."""
 
 from __future__ import annotations
 
@@ -40,7 +40,9 @@ def put(context: Context) -> None:
 
 
 def _put_from_revision(context: Context, revision: int) -> None:
-    """Write the value that a key had at a revision, unless the key changes meanwhile."""
+    """
+    Restore a key's value from an earlier revision, unless it is modified concurrently.
+    """
     if len(context.args) > 1:
         raise usage_error("put command does not accept a value with `--from-revision`")
     key = {"key": as_bytes(context.args[0])}
@@ -95,9 +97,9 @@ def delete(context: Context) -> None:
 
 def key_range_fields(context: Context) -> Message:
     """
-    The fields of a request for the keys that arguments and flags name.
+    Build a request's ``key`` and ``range_end`` from the arguments and flags.
 
-    :raises Failed: they cannot be meant.
+    :raises CommandError: if the arguments and flags are inconsistent.
     """
     is_prefix, is_open = context.is_set("prefix"), context.is_set("from-key")
     if is_prefix and is_open:
@@ -125,11 +127,11 @@ def key_range_fields(context: Context) -> Message:
 
 def parse_int64(text: str, problem: str, base: int = 16) -> int:
     """
-    Parse a number of 64 bits.
+    Parse a signed 64-bit integer.
 
-    :param problem: the message for what is none, with braces for Go's reason.
-    :param base: 16, as leases are written, or 10.
-    :raises Failed:
+    :param problem: format string for the error, with ``{}`` for Go's error message.
+    :param base: 16 for lease IDs, or 10.
+    :raises CommandError: if the text is not a valid integer.
     """
     digits = "[0-9]" if base == 10 else "[0-9a-fA-F]"
     is_number = re.fullmatch(f"[+-]?{digits}{{1,99}}", text)
@@ -142,7 +144,10 @@ def parse_int64(text: str, problem: str, base: int = 16) -> int:
 
 
 def print_response(context: Context, response: Message, lines: Iterable[str]) -> None:
-    """Print a response at once: as JSON if ``--output`` says so, or else these lines."""
+    """
+    Print and flush the response as JSON with ``--output json``, or else print
+    ``lines``.
+    """
     if context.output == "json":
         lines = [json.dumps(response, separators=(",", ":"))]
     for line in lines:
@@ -151,10 +156,10 @@ def print_response(context: Context, response: Message, lines: Iterable[str]) ->
 
 
 def usage_error(text: str) -> CommandError:
-    """Make the error for arguments that cannot be meant."""
+    """Return the error for invalid arguments, with etcdctl 3's exit status."""
     return CommandError(f"Error: {text}", BAD_ARGUMENTS)
 
 
 def decode_base64_text(field: str) -> str:
-    """The text of a key or a value in a message, where it is in base64."""
+    """Decode a base64 key or value from a gateway message to text."""
     return b64decode(field).decode("utf-8", "surrogateescape")

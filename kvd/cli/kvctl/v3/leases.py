@@ -1,4 +1,4 @@
-"""The commands of ``lease``: leases of the v3 API."""
+"""The ``kvctl --api 3 lease`` commands."""
 
 from __future__ import annotations
 
@@ -20,7 +20,11 @@ _BAD_ID: Final = "bad lease ID arg ({}), expecting ID in Hex"
 
 
 def _single_argument(context: Context, missing: str = "lease ID as argument") -> str:
-    """:raises Failed: there is not one argument."""
+    """
+    Return the command's only argument.
+
+    :raises CommandError: if there is not exactly one argument.
+    """
     if len(context.args) != 1:
         raise usage_error(f"lease {context.path[-1].name} command needs {missing}")
     return context.args[0]
@@ -98,7 +102,9 @@ def _keep_alive(
 def _print_lease_response(
     context: Context, response: Message, lines: list[str], **fields: object
 ) -> None:
-    """Print a response, in whose JSON the fields of the header are beside the others."""
+    """
+    Print a lease response. As in etcdctl, JSON output inlines the header's fields.
+    """
     print_response(context, {**response["header"], **fields}, lines)
 
 

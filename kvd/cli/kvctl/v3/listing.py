@@ -1,4 +1,4 @@
-"""``kvctl --api 3 ls``: keys by their slashes, read in pages."""
+"""``kvctl --api 3 ls``: lists v3 keys, treating slashes as directory separators."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from kvd.cli.kvctl.node import Node
 from kvd.cli.kvctl.v3.keys import decode_base64_text
 
 DEPTH_MAX: Final = 100
-"""Maximum number of folders in each other in a tree; further slashes are part of a name."""
+"""Maximum directory depth of a tree. Deeper slashes are treated as part of the name."""
 _KEYS_PER_PAGE: Final = 1000
-_VALUES_PER_PAGE: Final = 100  # each may have more than a megabyte
+_VALUES_PER_PAGE: Final = 100  # each value may exceed a megabyte
 
 
 def scan(
@@ -56,7 +56,7 @@ def scan(
 
 
 def run(context: Context) -> None:
-    """List the keys and folders below a key, or draw all that is below it."""
+    """List the keys and directories under a prefix, or print them as a tree."""
     directory = context.args[0].rstrip("/") + "/" if context.args else ""
     gateway = connect_gateway(context, "simple")
     if context.is_set("tree") or context.is_set("values"):
@@ -81,23 +81,21 @@ def run(context: Context) -> None:
 
 
 def _direct_child(key: str, directory: str) -> str:
-    """The key, or the folder with it that is directly below another one."""
-    slash = key.find(
-        "/", max(len(directory), 1)
-    )  # one at the beginning belongs to a name
+    """Return the direct child of ``directory`` that is, or contains, ``key``."""
+    slash = key.find("/", max(len(directory), 1))  # a leading slash is part of the name
     return key if slash < 0 else key[: slash + 1]
 
 
 def build_tree(directory: str, kvs: Iterable[Message], bytes_max: int) -> Node:
     """
-    Make a tree of all keys below a folder.
+    Build a tree from all keys under a directory prefix.
 
-    :param kvs: the keys in their order.
-    :param bytes_max: maximum size of keys and values together, as they are sent.
-    :raises Failed: they have more.
+    :param kvs: the key-value messages, sorted by key.
+    :param bytes_max: maximum total size of the encoded keys and values.
+    :raises CommandError: if ``bytes_max`` is exceeded.
     """
     top: list[Node] = []
-    path = [(directory, top)]  # folders in each other, with what they hold
+    path = [(directory, top)]  # stack of (directory, children)
     for kv in kvs:
         value = kv.get("value", "")
         bytes_max -= len(kv["key"]) + len(value)

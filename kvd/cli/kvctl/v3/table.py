@@ -50,7 +50,7 @@ export <file>|-               export keys with their leases to a file
 _SHARED_COMMANDS: Final = (
     "backup certificates check cluster-health completion help import member move top"
 )
-"""Commands that are the same whatever API is chosen."""
+"""Commands that are the same for both API versions."""
 
 PROGRAM: Final = table.PROGRAM._replace(
     help="command-line client for kvd and etcd (v3 API)",

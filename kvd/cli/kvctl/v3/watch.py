@@ -1,4 +1,4 @@
-"""``kvctl --api 3 watch``: shows changes of keys, across failures of members."""
+"""``kvctl --api 3 watch``: prints key changes, and resumes after member failures."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ _COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
 
 def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None:
     """
-    Show changes until it is interrupted, or the cluster ends it.
+    Print changes until interrupted, or until the cluster cancels the watch.
 
-    :param pause: lets these seconds go by before a lost stream is opened again.
+    :param pause: sleeps for the given seconds before a lost stream is reopened.
     """
     if not 1 <= len(context.args) <= 2:
         raise usage_error("bad number of arguments")
@@ -55,9 +55,9 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
 
 def _print_events(context: Context, response: Message) -> None:
     """
-    Print a response, unless it only says that the watch was created.
+    Print a watch response, unless it only confirms that the watch was created.
 
-    :raises Failed: it says that the watch has ended.
+    :raises CommandError: if the server canceled the watch.
     """
     events = response.get("events", [])
     canceled, compacted = response.get("canceled"), response.get("compact_revision", 0)
