@@ -52,7 +52,7 @@ class ChecksumReports:
     :ivar request_index: log index of the newest question; 0: there was none.
     :ivar checking: the computation of our own checksum, until the node takes it.
     :ivar by_member: checksums by member id.
-    :ivar doubted: true if our state was found wrong at the question before.
+    :ivar mismatch_seen: true if our state was found wrong at the question before.
     """
 
     def __init__(self) -> None:
@@ -64,7 +64,7 @@ class ChecksumReports:
         self.request_index = 0
         self.checking: ChecksumSteps | None = None
         self.by_member: dict[int, bytes] = {}
-        self.doubted = False
+        self.mismatch_seen = False
 
     def apply(
         self,

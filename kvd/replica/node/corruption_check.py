@@ -157,14 +157,14 @@ class CorruptionCheck:
 
     def _verify_own_checksum(self, why: str) -> None:
         if self._own_checksum == self._majority:
-            self._checksums.doubted = False
+            self._checksums.mismatch_seen = False
             self._log_differing()
             return
         why = f"this member's data at Raft index {self.index} is corrupt: {why}"
-        if self._checksums.doubted:
+        if self._checksums.mismatch_seen:
             self._on_corrupt(why)
             return
-        self._checksums.doubted = True
+        self._checksums.mismatch_seen = True
         _log.error("{why}; repeating the corruption check to confirm", why=why)
         self._requested_at = self._clock.seconds()
         self._submit(NAME, CHECK_REQUEST)

@@ -321,7 +321,7 @@ class Driver:
         persist, self._saving = self._saving, None
         finished, self._save_finished = self._save_finished, None
         if failure is not None:
-            self.failed(failure)
+            self.on_failure(failure)
         elif persist is not None:
             self.run_guarded(partial(self._after_save, persist))
         if finished is not None:
@@ -333,7 +333,7 @@ class Driver:
         self.raft.persisted(persist)
         self._run_iteration()
 
-    def failed(self, failure: Failure) -> None:
+    def on_failure(self, failure: Failure) -> None:
         """The errback form of :meth:`fail`."""
         self.fail(failure.value or KvdError("unknown failure"))
 
@@ -495,7 +495,7 @@ class Driver:
         self._compact_batch()
         # The log on disk reaches back to the snapshot before, in case the newest is damaged.
         if before is not None:
-            self._persistence.compact(before.index).addErrback(self.failed)
+            self._persistence.compact(before.index).addErrback(self.on_failure)
 
     def _compact_batch(self) -> None:
         """Free some entries in memory; the next turns, a tick apart at most, free the others."""
@@ -516,7 +516,7 @@ class Driver:
         self._snapshots.installed(meta)
         self._unfinished = None  # the snapshot replaces what the entry has changed
         self._restoring = Deferred.fromCoroutine(self._restore(meta))
-        self._restoring.addErrback(self.failed)
+        self._restoring.addErrback(self.on_failure)
 
     async def _restore(self, meta: SnapshotMeta) -> None:
         _log.info("restoring state from the snapshot at index {i}", i=meta.index)

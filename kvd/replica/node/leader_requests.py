@@ -23,18 +23,18 @@ class _PendingRequest:
     """
     A request without an answer.
 
-    :ivar began: clock time at which the request came; ``asked``: that of the last attempt.
+    :ivar started_at: clock time at which the request came; ``last_attempt_at``: that of the last attempt.
     :ivar attempt: the attempt under way; None if the last one failed or no leader is known.
     """
 
-    __slots__ = ("answer", "asked", "attempt", "began", "body", "kind")
+    __slots__ = ("answer", "last_attempt_at", "attempt", "started_at", "body", "kind")
 
-    def __init__(self, kind: str, body: bytes, began: float) -> None:
+    def __init__(self, kind: str, body: bytes, started_at: float) -> None:
         self.kind: Final = kind
         self.body: Final = body
-        self.began: Final = began
+        self.started_at: Final = started_at
         self.answer: Deferred[bytes] = Deferred()
-        self.asked = began
+        self.last_attempt_at = started_at
         self.attempt: Deferred[bytes] | None = None
 
 
@@ -99,7 +99,7 @@ class LeaderRequests:
 
     # -- asking ---------------------------------------------------------------------
 
-    def ask(self, kind: str, body: bytes) -> Deferred[bytes]:
+    def call_leader(self, kind: str, body: bytes) -> Deferred[bytes]:
         """See ``Node.call_leader``."""
         if self._stopped:
             return fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
@@ -130,9 +130,9 @@ class LeaderRequests:
         """
         retry_before = self._now() - self._retry_seconds
         for pending in list(self._pending):
-            if pending.began <= before:
-                self._fail_request(pending, reason(pending.began))
-            elif pending.attempt is None and pending.asked <= retry_before:
+            if pending.started_at <= before:
+                self._fail_request(pending, reason(pending.started_at))
+            elif pending.attempt is None and pending.last_attempt_at <= retry_before:
                 self._send_attempt(pending)
 
     def stop(self) -> None:
@@ -145,11 +145,13 @@ class LeaderRequests:
         leader = self._raft.leader
         if not leader or pending not in self._pending:
             return
-        pending.asked = self._now()
+        pending.last_attempt_at = self._now()
         if leader == self._member_id:
             attempt = self.answer(pending.kind, pending.body)
         else:
-            attempt = self._transport.ask(leader, pending.kind.encode(), pending.body)
+            attempt = self._transport.call_leader(
+                leader, pending.kind.encode(), pending.body
+            )
         pending.attempt = attempt
         attempt.addCallbacks(
             partial(self._on_response, pending, attempt),

@@ -78,7 +78,9 @@ class MembershipTracker:
         ids = frozenset(record.member_id for record in members)
         self._was_member |= me in ids
         removed = self._cluster.removed
-        remotes = [each for each in self._remotes if each.member_id not in removed]
+        remotes = [
+            remote for remote in self._remotes if remote.member_id not in removed
+        ]
         others = members if self._was_member else (*remotes, *members)
         excluded = {me, *self._departing()}
         before, self._peers = (
@@ -179,7 +181,7 @@ class MembershipTracker:
         """
         known = self._raft.configuration.voters
         if self._remotes and not self._was_member:
-            known = frozenset(each.member_id for each in self._remotes)
+            known = frozenset(remote.member_id for remote in self._remotes)
         return known and known | {self._member_id}
 
     def _log_unconfirmed_removal(

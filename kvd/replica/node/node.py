@@ -495,8 +495,8 @@ class Node:
     def _propose_change(self, change: ConfigChange, request_id: RequestId) -> None:
         reason = self._raft.propose_change(tag_change(change, request_id))
         if reason is not None:
-            refused = ReconfigurationRejected(reason.value)
-            self.proposals.reject(request_id, refused)
+            rejection = ReconfigurationRejected(reason.value)
+            self.proposals.reject(request_id, rejection)
 
     def transfer_leadership(self, target: int) -> Deferred[bool]:
         """
@@ -643,8 +643,8 @@ class Node:
                 "the leader rejected a membership change that cannot be decoded: "
                 f"{error}"
             ) from error
-        refused = ReconfigurationRejected(message.refusal.value)
-        self.proposals.reject(request_id, refused)
+        rejection = ReconfigurationRejected(message.refusal.value)
+        self.proposals.reject(request_id, rejection)
 
     def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         """Answer another member's question, to the leader or to any member."""

@@ -97,7 +97,7 @@ class Snapshotter:
         """Size of the log entries before the newest snapshot that stay in memory."""
         return max(self._settings.catchup_bytes, self.newest_bytes // 8)
 
-    def due(self) -> bool:
+    def is_due(self) -> bool:
         """True if enough was applied since the newest snapshot, and none is being written."""
         since = self.newest.index if self.newest is not None else 0
         if self._running is not None:

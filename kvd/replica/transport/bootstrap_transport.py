@@ -89,7 +89,7 @@ class BootstrapTransport:
         )
         self.factory = self._listener.factory
 
-    def tell(self, founders: InitialMembers) -> None:
+    def announce(self, founders: InitialMembers) -> None:
         """Tell the others these founders from now on, this member's folder among them."""
         identity = self._listener.identity
         folder_id = founders.directory_ids[identity.member_id]
@@ -104,7 +104,7 @@ class BootstrapTransport:
         """Accept no more connections; fires when all have ended."""
         return completion_of(DeferredList(self._listener.stop()))
 
-    def ask(self, member_id: int) -> Deferred[BootstrapState]:
+    def query_state(self, member_id: int) -> Deferred[BootstrapState]:
         """
         Fetch the state of another founder; see
         :class:`kvd.server.bootstrap.agreement.BootstrapAgreement`.
@@ -135,5 +135,5 @@ class BootstrapTransport:
                 problems.append(str(problem))
             else:
                 connection.drop("the request completed")
-                return connection.founder_state
+                return connection.bootstrap_state
         raise PeerError("; ".join(problems))

@@ -262,7 +262,7 @@ class InboundConnection(MessageConnection):
         """
         bootstrap_fields: dict[str, object] = {}
         if problem is None and self.purpose is ConnectionPurpose.FOUNDING:
-            state = self._listener.founder_state()
+            state = self._listener.bootstrap_state()
             ids = encode_initial_members(state.founders.directory_ids)
             # An older release takes each answer with ``founders`` for "it has begun".
             bootstrap_fields = {"founders": ids} if state.begun else {"known": ids}
@@ -303,7 +303,7 @@ class InboundConnection(MessageConnection):
 
     # -- messages ------------------------------------------------------------------
 
-    def other_member(self) -> int:
+    def peer_id(self) -> int:
         return self.member_id
 
     def message_received(self, message: Message) -> None:

@@ -271,7 +271,7 @@ class PeerListener:
             ):
                 connection.drop(DIRECTORY_CHANGED_REASON)
 
-    def founder_state(self) -> BootstrapState:
+    def bootstrap_state(self) -> BootstrapState:
         """The founders as we know them, for one that asks whether it may begin."""
         return BootstrapState(self._folders.founders, self._folders.begun)
 

@@ -78,7 +78,7 @@ class MessageConnection(BoxConnection):
 
     # -- for the subclasses ------------------------------------------------
 
-    def other_member(self) -> int:
+    def peer_id(self) -> int:
         """The id of the member on the other side; 0 before the Hellos were accepted."""
         raise NotImplementedError
 
@@ -137,7 +137,7 @@ class MessageConnection(BoxConnection):
         :raises PeerError: not a message from them to us.
         """
         message = decode_message(encoded)
-        other = self.other_member()
+        other = self.peer_id()
         if message.to != self._identity.member_id or message.sender != other:
             raise PeerError(
                 f"misaddressed Raft message from {message.sender:x} to {message.to:x} "
@@ -147,7 +147,7 @@ class MessageConnection(BoxConnection):
 
     # -- questions -----------------------------------------------------------------
 
-    def ask(self, kind: bytes, body: bytes) -> Deferred[bytes]:
+    def call_member(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         """
         Ask the other member something; fires with its answer.
 

@@ -66,7 +66,7 @@ class OutboundConnection(MessageConnection):
     :ivar handshake: fires with this connection when both Hellos were accepted; fails
         with :class:`HelloRejected` or :class:`PeerError`.
     :ivar directory_id: id of the data folder that the other side has answered.
-    :ivar founder_state: the other side's state as a founder, if the purpose is ``founding``.
+    :ivar bootstrap_state: the other side's state as a founder, if the purpose is ``founding``.
     :ivar on_message: takes the other side's messages; without it, they break the protocol.
     :ivar on_rpc: answers its questions; without it, they break the protocol, too.
     """
@@ -85,7 +85,7 @@ class OutboundConnection(MessageConnection):
         self._expected = expected
         self._expected_directory_id = expected_folder
         self.directory_id = 0
-        self.founder_state = BootstrapState(InitialMembers({}), begun=False)
+        self.bootstrap_state = BootstrapState(InitialMembers({}), begun=False)
         self.purpose = purpose
         self._ping_outstanding = False
         self.handshake: Deferred[OutboundConnection] = Deferred(
@@ -161,7 +161,7 @@ class OutboundConnection(MessageConnection):
         founders = InitialMembers(
             ids or {self._expected: values["folder"] or 0}, values["level"] or FIRST
         )
-        self.founder_state = BootstrapState(founders, begun=bool(values["founders"]))
+        self.bootstrap_state = BootstrapState(founders, begun=bool(values["founders"]))
         return None
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:
@@ -176,7 +176,7 @@ class OutboundConnection(MessageConnection):
                 "the peer sent a command that is not valid on an outgoing connection"
             )
 
-    def other_member(self) -> int:
+    def peer_id(self) -> int:
         return self._expected
 
     def message_received(self, message: Message) -> None:

@@ -360,7 +360,7 @@ class Bootstrap:
 
         async def persist(initial_member_records: InitialMembers) -> None:
             await persistence.save_initial_members(initial_member_records)
-            port.tell(initial_member_records)
+            port.announce(initial_member_records)
 
         agreement = BootstrapAgreement(
             bootstrap_list=own_list,
@@ -372,7 +372,7 @@ class Bootstrap:
                 )
                 if record.member_id != own
             },
-            query=port.ask,
+            query=port.query_state,
             persist=persist,
             on_waiting=self._on_waiting,
             clock=self._reactor,

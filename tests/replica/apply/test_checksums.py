@@ -223,9 +223,9 @@ def test_a_state_that_is_replaced_was_never_asked_about():
     machines = filled()
     machines.request(NAME, CHECK_REQUEST)
     sums = machines.applier.checksums
-    sums.doubted = True
+    sums.mismatch_seen = True
     run_to_completion(machines.applier.restoring(list(filled().applier.snapshot())))()
-    assert (sums.request_index, sums.checking, sums.doubted) == (0, None, False)
+    assert (sums.request_index, sums.checking, sums.mismatch_seen) == (0, None, False)
 
 
 def test_these_checksums_are_the_format():

@@ -105,7 +105,7 @@ def test_a_checksum_that_was_wrong_once_stops_no_member():
     one.applier.checksums.checking = miscounted()
     world.run(5.0)
     assert one.fatal == []
-    assert not one.applier.checksums.doubted
+    assert not one.applier.checksums.mismatch_seen
     assert not any(differing(one).values())
 
 
@@ -227,7 +227,7 @@ def test_it_stops_also_when_the_disk_cannot_take_a_note_of_it():
     odd = world.followers[0]
     flip(odd)
     ask(odd)
-    world.run_until(lambda: odd.applier.checksums.doubted)
+    world.run_until(lambda: odd.applier.checksums.mismatch_seen)
     odd.disk.quarantine = lambda why: odd.disk.later(None).addCallback(_fail)
     world.run(2.0)
     assert isinstance(odd.fatal[0], StateDiverged)

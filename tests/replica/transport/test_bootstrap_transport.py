@@ -66,25 +66,25 @@ def begun(**changes):
 def test_two_founders_without_data_tell_each_other_what_they_know():
     world = World(0)
     one, two = founder(world, 1), founder(world, 2)
-    assert said(world, one.ask(2)) == alone(2)
-    assert said(world, two.ask(1)) == alone(1)
+    assert said(world, one.query_state(2)) == alone(2)
+    assert said(world, two.query_state(1)) == alone(1)
     known = InitialMembers({1: 0xF7, 2: UNKNOWN}, 3)
-    one.tell(known)
-    assert said(world, two.ask(1)) == BootstrapState(known, begun=False)
+    one.announce(known)
+    assert said(world, two.query_state(1)) == BootstrapState(known, begun=False)
 
 
 def test_a_founder_is_asked_with_the_folder_that_it_told_last():
     world, _ = begun(founders={1: 0xF7})
     one = founder(world, 1)
-    assert isinstance(said(world, one.ask(2)), DataLost)
-    one.tell(InitialMembers({1: 0xF7, 2: folder_of(2)}, 4))
-    assert said(world, one.ask(2)).begun
+    assert isinstance(said(world, one.query_state(2)), DataLost)
+    one.announce(InitialMembers({1: 0xF7, 2: folder_of(2)}, 4))
+    assert said(world, one.query_state(2)).begun
 
 
 def test_a_founder_that_has_begun_tells_the_founders():
     world, _ = begun()
     state = BootstrapState(InitialMembers(FOUNDERS, FEATURE_LEVEL), begun=True)
-    assert said(world, founder(world, 1).ask(2)) == state
+    assert said(world, founder(world, 1).query_state(2)) == state
 
 
 def older(monkeypatch):
@@ -101,15 +101,15 @@ def test_a_founder_of_an_older_release_says_its_folder_alone(monkeypatch):
     older(monkeypatch)
     world = World(0)
     founder(world, 2)
-    assert said(world, founder(world, 1).ask(2)) == alone(2, level=1)
+    assert said(world, founder(world, 1).query_state(2)) == alone(2, level=1)
     world, _ = begun()
     state = BootstrapState(InitialMembers(FOUNDERS, 1), begun=True)
-    assert said(world, founder(world, 1).ask(2)) == state
+    assert said(world, founder(world, 1).query_state(2)) == state
 
 
 def test_a_member_with_another_folder_than_at_the_founding_has_lost_its_data(log_lines):
     world, _ = begun()
-    answer = said(world, founder(world, 1, folder_id=7).ask(2))
+    answer = said(world, founder(world, 1, folder_id=7).query_state(2))
     assert isinstance(answer, DataLost)
     assert "member 1 has already been bootstrapped" in str(answer)
     assert any(
@@ -127,13 +127,13 @@ def test_a_founder_that_answers_every_process_would_be_noticed(monkeypatch):
 def test_a_member_that_has_published_itself_took_part_whatever_its_folder():
     world, second = begun()
     second.publishes(1, folder_of(1))
-    assert isinstance(said(world, founder(world, 1).ask(2)), DataLost)
+    assert isinstance(said(world, founder(world, 1).query_state(2)), DataLost)
 
 
 def test_a_removed_member_does_not_begin_again():
     world, second = begun()
     second.removed_ids.add(1)
-    answer = said(world, founder(world, 1).ask(2))
+    answer = said(world, founder(world, 1).query_state(2))
     assert isinstance(answer, DataLost)
     assert "was removed from the cluster; add the member again" in str(answer)
     assert "initial-cluster-state: existing" in str(answer)
@@ -142,7 +142,7 @@ def test_a_removed_member_does_not_begin_again():
 def test_an_answer_of_another_cluster_is_ignored():
     world, second = begun()
     second.removed_ids.add(1)
-    answer = said(world, founder(world, 1, cluster_id=0xC2).ask(2))
+    answer = said(world, founder(world, 1, cluster_id=0xC2).query_state(2))
     assert isinstance(answer, PeerError)
     assert "tried to connect to cluster c1" in str(answer)
 
@@ -151,14 +151,14 @@ def test_silence_has_a_reason_for_each_url():
     world = World(0)
     world.network.unreachable.add("http://silent:2380")
     urls = ("http://nowhere:2380", "no url", "http://silent:2380")
-    answer = said(world, founder(world, 1, urls=urls).ask(2), seconds=5)
+    answer = said(world, founder(world, 1, urls=urls).query_state(2), seconds=5)
     assert isinstance(answer, PeerError)
     assert "refused" in str(answer)
     assert "not a URL" in str(answer)
     assert "no response within 3 seconds" in str(answer)
     founder(world, 2)
     two = founder(world, 1, urls=(*urls, url_of(2)))
-    assert said(world, two.ask(2), seconds=5) == alone(2)
+    assert said(world, two.query_state(2), seconds=5) == alone(2)
 
 
 def test_founders_that_cannot_be_read_are_no_answer(monkeypatch):
@@ -167,7 +167,7 @@ def test_founders_that_cannot_be_read_are_no_answer(monkeypatch):
         lambda _: b"x" * 17,
     )
     world, _ = begun()
-    answer = said(world, founder(world, 1).ask(2))
+    answer = said(world, founder(world, 1).query_state(2))
     assert isinstance(answer, PeerError)
     assert "invalid length: 17 bytes" in str(answer)
 
@@ -176,7 +176,7 @@ def test_a_stopped_founder_asks_no_more():
     world = World(0)
     world.network.unreachable.add(url_of(2))
     one = founder(world, 1)
-    question = one.ask(2)
+    question = one.query_state(2)
     question.cancel()
     assert isinstance(said(world, question), CancelledError)
     one.stop()
