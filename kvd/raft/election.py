@@ -33,7 +33,7 @@ def tick(state: State) -> None:
 
 
 def _tick_non_leader(state: State) -> None:
-    if state.role is Role.FOLLOWER and state.alone and state.may_campaign:
+    if state.role is Role.FOLLOWER and state.is_sole_voter and state.may_campaign:
         campaign(state)  # no other voter to wait for
     elif state.election_elapsed >= state.election_timeout:
         if not state.may_campaign:

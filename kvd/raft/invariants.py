@@ -104,16 +104,16 @@ def check_match_advance(progress: Progress, index: int, last: int) -> None:
 def check_index_order(state: State) -> None:
     """Check the order of the indexes; cheap enough for every Ready."""
     log = state.log
-    if not state.applied_index <= state.handed_out <= state.commit <= log.last:
+    if not state.applied_index <= state.delivered_index <= state.commit <= log.last:
         raise InvariantViolated(
             f"Raft indexes are out of order: expected applied ({state.applied_index}) "
-            f"<= applying ({state.handed_out}) <= committed ({state.commit}) <= last "
+            f"<= applying ({state.delivered_index}) <= committed ({state.commit}) <= last "
             f"({log.last})"
         )
-    if not log.stable <= log.handed <= log.last:
+    if not log.stable <= log.submitted <= log.last:
         raise InvariantViolated(
             f"Raft indexes are out of order: expected persisted ({log.stable}) <= "
-            f"persisting ({log.handed}) <= last ({log.last})"
+            f"persisting ({log.submitted}) <= last ({log.last})"
         )
 
 

@@ -47,7 +47,7 @@ class Log:
     :ivar changes: indexes of the membership changes among the entries, ascending.
     :ivar stable: last index that is durable; 0 while a snapshot that has replaced the log
         is not.
-    :ivar handed: last index that was given to the disk.
+    :ivar submitted: last index that was given to the disk.
     """
 
     __slots__ = (
@@ -56,7 +56,7 @@ class Log:
         "_cached_slice",
         "changes",
         "entries",
-        "handed",
+        "submitted",
         "last",
         "offset",
         "offset_term",
@@ -79,7 +79,7 @@ class Log:
         self.offset = offset
         self.offset_term = offset_term
         self.last = offset
-        self.handed = offset
+        self.submitted = offset
         self.stable = 0
 
     # -- asking -----------------------------------------------------------------------
@@ -115,7 +115,7 @@ class Log:
         """Size of the entries after ``after`` up to ``last``, overhead included."""
         return self._bytes_to(last) - self._bytes_to(after)
 
-    def fit(self, first: int, last: int, bytes_max: int) -> int:
+    def last_index_within(self, first: int, last: int, bytes_max: int) -> int:
         """
         The last index, at most ``last``, so that the slice fits; at least one entry.
         """
@@ -176,7 +176,7 @@ class Log:
             self.changes.pop()
         self._cached_slice = (0, 0, ())
         self.last = index - 1
-        self.handed = min(self.handed, index - 1)
+        self.submitted = min(self.submitted, index - 1)
         self.stable = min(self.stable, index - 1)
 
     def compact(self, index: int) -> None:
@@ -196,11 +196,11 @@ class Log:
         self.changes = [change for change in self.changes if change > index]
         self._cached_slice = (0, 0, ())
 
-    def saved(self, entries: Iterable[Entry]) -> None:
+    def load_durable(self, entries: Iterable[Entry]) -> None:
         """Append entries that were read back from the disk, and are durable."""
         found = list(entries)
         for before, entry in pairwise(found):
             invariants.check_entries_are_consecutive(before, entry)
         if found:
             self.append(found)
-        self.handed = self.stable = self.last
+        self.submitted = self.stable = self.last

@@ -178,7 +178,7 @@ def _is_healthy(state: State, change: ConfigChange, after: Configuration) -> boo
     A new voter is not connected yet, so that all others must be, as in etcd. A single
     member is exempt, or it could never get a second one.
     """
-    if state.alone:
+    if state.is_sole_voter:
         return True
     needed = majority(len(after.voters))
     if change.kind is ChangeKind.ADD_VOTER and change.member_id not in state.progress:
@@ -199,7 +199,7 @@ def apply(state: State, change: ConfigChange) -> Configuration:
     """Put a committed change into force."""
     before = state.configuration
     state.configuration = configuration_after(before, change)
-    state.undecided -= 1
+    state.pending_changes -= 1
     if state.configuration != before:
         state.notice(
             "configuration_changed",
@@ -282,6 +282,6 @@ def _step_down(state: State) -> None:
 
 def skip(state: State) -> None:
     """Skip a committed change that the cluster machine refused."""
-    state.undecided -= 1
+    state.pending_changes -= 1
     if state.is_voter:
         state.leaving_at = 0

@@ -136,7 +136,7 @@ class Progress:
         )
         self.tick_match = self.match
 
-    def sent(self, index: int, size: int) -> None:
+    def record_sent(self, index: int, size: int) -> None:
         """
         Count a message with entries up to ``index`` that has gone out in REPLICATE.
         """
@@ -144,7 +144,7 @@ class Progress:
         self.inflight.append((index, size))
         self.inflight_bytes += size
 
-    def accepted(self, index: int, last: int) -> bool:
+    def record_ack(self, index: int, last: int) -> bool:
         """
         Note that the member has everything up to ``index``; false if that was known.
         """
@@ -158,7 +158,7 @@ class Progress:
         self.next = max(self.next, index + 1)
         return True
 
-    def refused(self, index: int, hint: int) -> bool:
+    def record_rejection(self, index: int, hint: int) -> bool:
         """
         Note that the member lacks the entry at ``index``; false if that is outdated.
 

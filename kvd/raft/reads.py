@@ -59,7 +59,7 @@ def handle_read_index_response(state: State, message: ReadIndexResponse) -> None
 
 
 def _enqueue_read(state: State, requester: int, context: int) -> None:
-    if state.alone and state.has_committed_in_term:
+    if state.is_sole_voter and state.has_committed_in_term:
         _deliver_read_index(state, requester, context, state.commit)
     else:
         state.reads.waiting.append((requester, context))

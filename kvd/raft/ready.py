@@ -21,7 +21,7 @@ def has_ready(state: State) -> bool:
     return bool(
         state.send_wanted
         or state.messages
-        or _last_to_apply(state) > state.handed_out
+        or _last_to_apply(state) > state.delivered_index
         or (state.persisting is None and (state.after or _must_persist(state)))
         or state.confirmed
         or state.dropped
@@ -62,7 +62,7 @@ def ready(state: State) -> Ready:
 def _must_persist(state: State) -> bool:
     handed = state.submitted_state
     return (
-        state.log.handed < state.log.last
+        state.log.submitted < state.log.last
         or state.term != handed.term
         or state.vote != handed.vote
         or state.incoming is not None
@@ -88,13 +88,13 @@ def _next_persist(state: State) -> Persist | None:
         state.after = []
         return None
     log = state.log
-    entries = log.slice(log.handed + 1, log.last) if log.handed < log.last else ()
+    entries = log.slice(log.submitted + 1, log.last) if log.submitted < log.last else ()
     handed, hard_state = state.submitted_state, None
     term, vote, commit = state.term, state.vote, state.commit
     if (handed.term, handed.vote, handed.commit) != (term, vote, commit):
         hard_state = state.submitted_state = HardState(term, vote, commit)
     persist = Persist(hard_state, entries, state.incoming, tuple(state.after))
-    log.handed = log.last
+    log.submitted = log.last
     state.incoming = None
     state.after = []
     state.persisting = persist
@@ -106,19 +106,19 @@ def _last_to_apply(state: State) -> int:
     The last index that is committed and durable here; nothing while the machines are
     being replaced.
     """
-    if state.log.offset > state.handed_out:
-        return state.handed_out
+    if state.log.offset > state.delivered_index:
+        return state.delivered_index
     return min(state.settled_commit, state.log.stable)
 
 
 def _next_committed(state: State) -> tuple[Entry, ...]:
     last = _last_to_apply(state)
-    first = state.handed_out + 1
+    first = state.delivered_index + 1
     if last < first:
         return ()
-    last = state.log.fit(first, last, state.config.committed_bytes_max)
-    state.undecided += sum(first <= index <= last for index in state.log.changes)
-    state.handed_out = last
+    last = state.log.last_index_within(first, last, state.config.committed_bytes_max)
+    state.pending_changes += sum(first <= index <= last for index in state.log.changes)
+    state.delivered_index = last
     return state.log.slice(first, last)
 
 
@@ -140,7 +140,7 @@ def persisted(state: State, persist: Persist) -> None:
     if persist.snapshot is not None:
         snapshots.on_snapshot_persisted(state, persist.snapshot)
     if state.incoming is None:
-        state.log.stable = state.log.handed
+        state.log.stable = state.log.submitted
     if state.role is Role.LEADER:
         replication.on_own_entries_durable(state)
     elif state.role is Role.CANDIDATE:
@@ -154,19 +154,19 @@ def applied(state: State, index: int) -> None:
     Entries after ``index`` that were handed out are handed out again.
     """
     invariant(
-        state.applied_index <= index <= state.handed_out,
+        state.applied_index <= index <= state.delivered_index,
         "the applied index decreased or passed the last entry handed out",
     )
     left = [
         change_index
         for change_index in state.log.changes
-        if index < change_index <= state.handed_out
+        if index < change_index <= state.delivered_index
     ]
     invariant(
-        state.undecided == len(left),
+        state.pending_changes == len(left),
         "a membership change was neither applied nor skipped",
     )
-    state.applied_index = state.handed_out = index
-    state.undecided = 0
+    state.applied_index = state.delivered_index = index
+    state.pending_changes = 0
     if state.role is Role.LEADER:
         membership.advance_established(state)

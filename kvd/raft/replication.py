@@ -104,10 +104,10 @@ def _send_entries(state: State, progress: Progress) -> bool:
     last = first - 1
     if first <= log.last:
         last = min(log.last, first + ENTRIES_MAX - 1)
-        last = log.fit(first, last, state.config.append_bytes_max)
+        last = log.last_index_within(first, last, state.config.append_bytes_max)
     _append(state, progress, log.slice(first, last) if last >= first else ())
     if progress.state is ProgressState.REPLICATE:
-        progress.sent(last, log.bytes_between(first - 1, last))
+        progress.record_sent(last, log.bytes_between(first - 1, last))
     else:
         progress.paused = True
     return True
@@ -166,7 +166,7 @@ def handle_append_response(state: State, message: AppendResponse) -> None:
         hint = message.hint_index
         if message.hint_term > 0:
             hint = state.log.last_at_or_before(hint, message.hint_term)
-        if progress.refused(message.index, hint):
+        if progress.record_rejection(message.index, hint):
             state.send_wanted = True
         return
     index = message.index
@@ -177,7 +177,7 @@ def handle_append_response(state: State, message: AppendResponse) -> None:
         )
         return
     probing = progress.state is ProgressState.PROBE
-    if progress.accepted(index, last):
+    if progress.record_ack(index, last):
         if probing or (
             progress.state is ProgressState.SNAPSHOT
             and progress.match >= max(state.log.offset, progress.snapshot_index)
@@ -240,7 +240,7 @@ def may_commit_by_counting(state: State, index: int) -> bool:
 
 def on_own_entries_durable(state: State) -> None:
     """Count the leader's own copy of the entries that its disk has (thesis 10.2.1)."""
-    state.progress[state.me].accepted(state.log.stable, state.log.last)
+    state.progress[state.me].record_ack(state.log.stable, state.log.last)
     maybe_commit(state)
 
 

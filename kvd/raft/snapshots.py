@@ -47,7 +47,7 @@ def on_snapshot_restored(state: State, meta: SnapshotMeta) -> None:
         f"no restore is in progress for the snapshot at index {meta.index}",
     )
     state.restoring = None
-    state.applied_index = state.handed_out = meta.index
+    state.applied_index = state.delivered_index = meta.index
     state.configuration = meta.configuration
 
 

@@ -61,8 +61,8 @@ class State:
     :ivar leaving_at: index of the change that takes this leader's own vote away, or 0.
     :ivar established: the disks of a majority know which membership changes up to this
         index are committed; a leader finds out, and tells the others.
-    :ivar handed_out: last index of the committed entries that were given to the driver.
-    :ivar undecided: number of membership changes given to the driver that were neither
+    :ivar delivered_index: last index of the committed entries that were given to the driver.
+    :ivar pending_changes: number of membership changes given to the driver that were neither
         applied nor skipped.
     :ivar snapshot: the newest durable snapshot.
     :ivar incoming: a snapshot accepted from a leader and not yet given to the disk.
@@ -99,7 +99,7 @@ class State:
         self.snapshot = snapshot
         at = snapshot.index if snapshot is not None else 0
         self.log = Log(at, snapshot.term if snapshot is not None else 0)
-        self.log.saved(entries)
+        self.log.load_durable(entries)
         self.commit = max(hard_state.commit, at)
         self._infer_commit_from_changes()
         invariant(
@@ -133,8 +133,8 @@ class State:
         self.reads = PendingReads(randbelow(1 << 62))
 
         self.applied_index = at
-        self.handed_out = at
-        self.undecided = 0
+        self.delivered_index = at
+        self.pending_changes = 0
         self.incoming: SnapshotMeta | None = None
         self.restore: SnapshotMeta | None = None
         self.restoring: SnapshotMeta | None = None
@@ -211,7 +211,7 @@ class State:
         return self.me in self.configuration.voters
 
     @property
-    def alone(self) -> bool:
+    def is_sole_voter(self) -> bool:
         """True if this is the only voter."""
         return self.is_voter and len(self.configuration.voters) == 1
 
@@ -244,7 +244,7 @@ class State:
         """
         if self.leader != NOBODY:
             return self.leader == member_id
-        return self.applied_index == self.commit and not self.alone
+        return self.applied_index == self.commit and not self.is_sole_voter
 
     @property
     def may_campaign(self) -> bool:

@@ -131,7 +131,7 @@ class ChunkReader:
         self.at = at + size
         return self.data[at : at + size]
 
-    def rest(self) -> bool:
+    def has_remaining(self) -> bool:
         """True if there are bytes left."""
         return self.at < len(self.data) or any(self._chunks)
 
@@ -228,7 +228,7 @@ class FeatureLevelAware(Protocol):
     def needs_feature_level(self, body: bytes) -> int:
         """Find the feature level below which requests like this one are refused."""
 
-    def raised(self, feature_level: int) -> None:
+    def set_feature_level(self, feature_level: int) -> None:
         """Note the cluster's new level: all members of that level must read our snapshots."""
 
 

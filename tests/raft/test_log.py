@@ -44,7 +44,7 @@ def test_gaps_and_falling_terms_are_refused():
         with pytest.raises(InvariantViolated):
             log.append([wrong])
     with pytest.raises(InvariantViolated):
-        Log(0, 0).saved([normal(1, 1), normal(3, 1)])
+        Log(0, 0).load_durable([normal(1, 1), normal(3, 1)])
     with pytest.raises(InvariantViolated):
         log.slice(0, 2)
     log.stable = 1
@@ -54,9 +54,9 @@ def test_gaps_and_falling_terms_are_refused():
 
 def test_truncation_takes_back_what_was_durable():
     log = filled([1, 1, 2, 2])
-    log.handed = log.stable = 4
+    log.submitted = log.stable = 4
     log.truncate(3)
-    assert (log.last, log.handed, log.stable) == (2, 2, 2)
+    assert (log.last, log.submitted, log.stable) == (2, 2, 2)
 
 
 def test_changes_are_found_by_position():
@@ -110,7 +110,7 @@ def test_a_slice_fits_the_bytes_it_may_have(datas, limit, data):
     log.compact(compacted)
     first = data.draw(st.integers(compacted + 1, len(datas)))
     last = data.draw(st.integers(first, len(datas)))
-    fitting = log.fit(first, last, limit)
+    fitting = log.last_index_within(first, last, limit)
     assert first <= fitting <= last
     size = sum(sizes[first - 1 : fitting])
     assert size == log.bytes_between(first - 1, fitting)
@@ -139,8 +139,8 @@ def test_a_tail_is_as_long_as_its_bytes_allow(datas, limit, data):
 
 def test_saved_entries_are_durable():
     log = Log(0, 0)
-    log.saved(log_of([1, 1, 2]))
-    assert (log.stable, log.handed, log.last, log.last_term) == (3, 3, 3, 2)
+    log.load_durable(log_of([1, 1, 2]))
+    assert (log.stable, log.submitted, log.last, log.last_term) == (3, 3, 3, 2)
     log = Log(7, 3)
-    log.saved([])
+    log.load_durable([])
     assert (log.stable, log.last, log.last_term) == (7, 7, 3)

@@ -104,7 +104,7 @@ def durable_is_whatever_was_saved_last(patch):
     def naive(state, persist):
         original(state, persist)
         if persist.entries and persist.entries[-1].index >= state.log.last:
-            state.log.stable = state.log.handed = state.log.last
+            state.log.stable = state.log.submitted = state.log.last
 
     patch.setattr(ready, "persisted", naive)
 
@@ -422,7 +422,7 @@ def changes_are_not_replayed(patch):
 
     def forgetful(state, *args, **kwargs):
         original(state, *args, **kwargs)
-        state.applied_index = state.handed_out = min(state.commit, state.log.last)
+        state.applied_index = state.delivered_index = min(state.commit, state.log.last)
 
     patch.setattr(State, "__init__", forgetful)
 

@@ -54,7 +54,7 @@ class Mixed(World):
         self.until(lambda: answers)
         return answers[0]
 
-    def raised(self):
+    def set_feature_level(self):
         """The leader, at the new level, with a line that only the new release can read."""
         self.until(lambda: self.level() == {NEW})
         leader = self.lead()
@@ -136,7 +136,7 @@ def test_a_straggler_of_the_old_release_stops_and_loses_nothing(way):
     )
     away = next(run.member_id for run in runs() if not run.node.is_leader)
     world.stop(away)
-    leader = world.raised()
+    leader = world.set_feature_level()
     for number in range(20):
         world.put(leader, f"/k{number}", "v")
         world.write(leader, str(number))
@@ -157,7 +157,7 @@ def test_a_straggler_of_the_old_release_stops_and_loses_nothing(way):
 def test_a_member_at_the_new_level_does_not_start_with_the_old_release(count):
     """Its own snapshot or log says so, without a word of the others."""
     world = Mixed(NEW, NEW, NEW, snapshot_count=count)
-    leader = world.raised()
+    leader = world.set_feature_level()
     for number in range(20):
         world.write(leader, str(number))
     world.settle()
@@ -200,7 +200,7 @@ def an_old_leader_finds_the_raise(seed):
     world.stop(old)
     for member_id in {1, 2, 3} - {other}:
         world.start(member_id, NEW)
-    world.raised()
+    world.set_feature_level()
     world.settle()
     return old in leaders
 
@@ -220,7 +220,7 @@ def add_learner(world, member_id):
 
 def test_an_old_release_does_not_join_a_cluster_at_the_new_level():
     world = Mixed(NEW, NEW, NEW)
-    world.raised()
+    world.set_feature_level()
     add_learner(world, 4)
     world.cluster.failed = lambda run, error: world.cluster.problems.append(error)
     world.start(4, OLD)
@@ -247,7 +247,7 @@ def test_a_new_member_that_has_not_started_holds_the_level_up():
 @pytest.mark.parametrize("count", [5, 10_000])
 def test_a_cluster_by_force_keeps_its_level(count):
     world = Mixed(NEW, NEW, NEW, snapshot_count=count)
-    leader = world.raised()
+    leader = world.set_feature_level()
     for number in range(20):
         world.write(leader, str(number))
     world.settle()

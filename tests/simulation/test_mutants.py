@@ -438,7 +438,7 @@ def test_r06_a_commit_index_that_goes_back(monkeypatch):
     def handle_append(state, message):
         true(state, message)
         known = replication.verified_commit_index(message, state.log.last)
-        if known >= state.handed_out:
+        if known >= state.delivered_index:
             state.commit = known
 
     monkeypatch.setattr(State, "commit_to", commit_to)

@@ -224,7 +224,7 @@ class Keys:
     def _evaluate_with_permit(
         self, caller: Caller, request: pb.RangeRequest
     ) -> Deferred[tuple[_RangeWithHeader, Permit]]:
-        items = self._store.size_of(request)
+        items = self._store.estimate_range_size(request)
         begin = partial(self._evaluate_range, caller, request)
         return self._responses.find(
             caller, items, begin, partial(self._track_pin, request)
@@ -295,7 +295,7 @@ class Keys:
         done = partial(self._txn_response, caller)
         cost = partial(txn_cost, request, self._store)
         propose = partial(self._propose, _TXN, caller, request, done)
-        if self._store.weigh(request) > CONCURRENT_TXN_KEYS_MAX or any(
+        if self._store.txn_cost(request) > CONCURRENT_TXN_KEYS_MAX or any(
             put.ignore_value for put in puts_in(request)
         ):
             return self._propose_exclusively(caller, cost, propose)
@@ -335,7 +335,7 @@ class Keys:
         # All ranges hold their revisions from now on, however long the first range takes.
         store, selected = self._store, _range_results(txn)
         range_steps = [store.find(item.request, item.view) for item in selected]
-        size = sum([store.size_of(item.request) for item in selected])
+        size = sum([store.estimate_range_size(item.request) for item in selected])
         steps = self._encode_txn(result.revision, txn, iter(range_steps))
         encoded_response = self._responses.make(caller, size, lambda: steps)
         if not (selected and isinstance(encoded_response, Deferred)):
@@ -364,13 +364,15 @@ class Keys:
     def _range(self, caller: Caller, request: pb.RangeRequest) -> _ResponseResult:
         self._authorization.check(caller, request)
         store = self._store
-        found = store.find_now(request)
+        found = store.evaluate_short_range(request)
         if found is not None and is_short(found.records):
             header = self._headers.field(store.revision)
             return short_range_response(header, request, found)
         begin = partial(self._range_steps, caller, request)
         track = partial(self._track_pin, request)
-        return self._responses.make(caller, store.size_of(request), begin, track)
+        return self._responses.make(
+            caller, store.estimate_range_size(request), begin, track
+        )
 
     def _range_steps(
         self, caller: Caller, request: pb.RangeRequest

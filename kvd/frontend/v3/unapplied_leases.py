@@ -105,7 +105,8 @@ class UnappliedLeases:
         for change in self._changes.get(lease_id, ()):
             request = change.request
             if request.HasField("lease_revoke") and (
-                self._machine.unauthorized(request, request.lease_revoke) is None
+                self._machine.check_entry_permission(request, request.lease_revoke)
+                is None
             ):
                 return True
         return False

@@ -127,7 +127,7 @@ class Watches:
         self._interval_bytes.give_back(address, _interval_size(watcher.within))
         self._last_sent.pop(watcher, None)
 
-    def tell_late(self) -> None:
+    def notify_unsynced(self) -> None:
         """Let the watchers that are behind go through the history, in slices."""
         if not self._is_catching_up:
             self._is_catching_up = True
@@ -136,7 +136,7 @@ class Watches:
     def _catch_up(self) -> None:
         self._is_catching_up = False
         try:
-            has_more = self.store.tell_late()
+            has_more = self.store.notify_unsynced()
         except WatchersFailed:
             _log.failure(
                 "internal error while sending events to watchers; their watches were "
@@ -145,7 +145,7 @@ class Watches:
             )
             has_more = True  # the other watchers may still be behind
         if has_more:
-            self.tell_late()
+            self.notify_unsynced()
 
     def encode_events(self, changes: list[bytes], *, previous: bool) -> bytes | None:
         """
@@ -346,7 +346,7 @@ class WatchCall:
 
     def _rejection_reason(self, request: WatchCreateRequest, within: Interval) -> str:
         """Find the reason why a watcher cannot be; empty: there is none."""
-        refusal = self.service.authorization.refusal_of(self.caller, request)
+        refusal = self.service.authorization.check_permission(self.caller, request)
         if refusal is not None:
             return _format_go_error(refusal)
         start, end = within
@@ -467,7 +467,7 @@ class _OpenWatcher:
         )
         if self._wants_progress:
             service.enable_progress_notify(self)
-        service.tell_late()
+        service.notify_unsynced()
 
     def resume(self) -> None:
         """Hear on, after the client took something."""
@@ -477,7 +477,7 @@ class _OpenWatcher:
             self._call.waiting[self] = None
             return
         self._service.store.resume(self._watcher)
-        self._service.tell_late()
+        self._service.notify_unsynced()
 
     def end(self) -> None:
         """Hear nothing more."""

@@ -131,7 +131,7 @@ class Applier:
                 if machine.since_feature_level <= level
             }
             for growing in self._growing.values():
-                growing.raised(level)
+                growing.set_feature_level(level)
 
     def _apply_request(self, index: int, data: bytes) -> ApplyResult:
         try:

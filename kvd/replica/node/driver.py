@@ -502,7 +502,9 @@ class Driver:
         log, last = self.raft.log, self._compact_to
         before = log.offset
         if before < last:
-            self.raft.compact(log.fit(before + 1, last, COMPACTED_BYTES_MAX))
+            self.raft.compact(
+                log.last_index_within(before + 1, last, COMPACTED_BYTES_MAX)
+            )
         if log.offset >= last:
             self._compact_to = 0
         if log.offset > before:

@@ -56,7 +56,10 @@ class LeaderContact:
 
         Must be called at least once a tick, because a longer gap counts as a pause.
         """
-        if now - self._checked_at > self._pause_seconds and not self._raft.alone:
+        if (
+            now - self._checked_at > self._pause_seconds
+            and not self._raft.is_sole_voter
+        ):
             self._in_doubt = True
         self._checked_at = now
         if self._in_doubt and self._probe is None:

@@ -218,7 +218,7 @@ class PeerListener:
         return self._has_other_directory_id(hello.member_id, hello.directory_id)
 
     def _has_other_directory_id(self, member_id: int, folder_id: int) -> bool:
-        return self._folders.of(member_id) not in {UNKNOWN, folder_id}
+        return self._folders.id_of(member_id) not in {UNKNOWN, folder_id}
 
     def _is_recognized(self, hello: HelloFields) -> bool:
         """
@@ -230,7 +230,7 @@ class PeerListener:
         """
         ours = self.identity
         return (
-            self._folders.of(hello.member_id) != UNKNOWN
+            self._folders.id_of(hello.member_id) != UNKNOWN
             or hello.expected_directory_id == ours.directory_id
             or self._folders.published(ours.member_id) == UNKNOWN
         )

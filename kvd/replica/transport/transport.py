@@ -77,7 +77,7 @@ class AmpTransport:
             clock=clock,
             settings=self._settings,
             identity=self._identity,
-            folder_of=folders.of,
+            folder_of=folders.id_of,
         )
         self._snapshot_receiver = SnapshotReceiver(
             persistence=persistence,
@@ -186,7 +186,7 @@ class AmpTransport:
             peer = self._peers.get(member_id)
             if peer is not None:
                 peer.set_urls(urls)
-                if folder_id := self._directory_ids.of(member_id):
+                if folder_id := self._directory_ids.id_of(member_id):
                     peer.check_directory_id(folder_id)
                 continue
             peer = self._peers[member_id] = Peer(

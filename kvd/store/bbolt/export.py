@@ -59,7 +59,7 @@ def export_database(
             b"authRoles": partial(_encode_in_batches, _encode_role, roles),
             b"authUsers": partial(_encode_in_batches, _encode_user, users),
             b"cluster": _single_batch({b"clusterVersion": cluster.version.encode()}),
-            b"key": machine.stored(),
+            b"key": machine.backend_items(),
             b"lease": partial(_encode_leases, leases),
             b"members": _single_batch(members),
             b"members_removed": _single_batch(dict.fromkeys(removed, b"removed")),

@@ -67,14 +67,14 @@ class DirectoryIds:
         self._own_id = own_id
         self._cluster = cluster
 
-    def of(self, member_id: int) -> int:
+    def id_of(self, member_id: int) -> int:
         """The id of a member's data folder, or ``UNKNOWN``."""
         initial_id = self.founders.directory_ids.get(member_id, UNKNOWN)
         return self.published(member_id) or initial_id
 
     def published(self, member_id: int) -> int:
         """
-        The id as :meth:`of` gives it, but only from the log: all members that have
+        The id as :meth:`id_of` gives it, but only from the log: all members that have
         applied as much know it.
 
         ``UNKNOWN`` while this member has applied only what is older than itself: a member that

@@ -165,7 +165,7 @@ class Accounts:
 
     # -- permissions --
 
-    def refusal_of(
+    def check_permission(
         self,
         principal: Principal | None,
         request: pb.Message,

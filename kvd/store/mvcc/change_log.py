@@ -193,7 +193,7 @@ class ChangeLog:
         )
         return self._changes[revision - self.first + self._discarded]
 
-    def of(self, revision: int, key: bytes) -> bytes:
+    def change_at(self, revision: int, key: bytes) -> bytes:
         """The change of a key in a revision that changed it."""
         changes = self.at(revision)
         return changes if isinstance(changes, bytes) else changes[key]

@@ -195,7 +195,7 @@ class V3:
         is_older = body[:1] <= _LAST_BEFORE_USERS
         return self.since_feature_level if is_older else _USERS_LEVEL
 
-    def raised(self, feature_level: int) -> None:
+    def set_feature_level(self, feature_level: int) -> None:
         """See ``Growing``: without users a snapshot is as it was before there were any."""
         self._feature_level = feature_level
 
@@ -215,7 +215,7 @@ class V3:
         if kind is None:
             return _UNREADABLE
         if self.accounts.enabled:
-            rejection = self.unauthorized(request, getattr(request, kind))
+            rejection = self.check_entry_permission(request, getattr(request, kind))
             if rejection is not None:
                 return rejection
         if self._alarms:
@@ -418,15 +418,17 @@ class V3:
 
     # -- users --
 
-    def unauthorized(self, request: Request, operation: Message) -> Rejection | None:
+    def check_entry_permission(
+        self, request: Request, operation: Message
+    ) -> Rejection | None:
         """Find what forbids a client's request in the log; members' own are allowed."""
         by = request.requester
         if by.is_member:
             return None
         principal = Principal(by.user, by.revision) if by.user else None
-        return self.refusal_of(principal, operation)
+        return self.check_permission(principal, operation)
 
-    def refusal_of(
+    def check_permission(
         self, principal: Principal | None, request: Message
     ) -> Rejection | None:
         """
@@ -434,7 +436,7 @@ class V3:
 
         :param principal: the user who asks; None: unknown.
         """
-        return self.accounts.refusal_of(principal, request, self.leases)
+        return self.accounts.check_permission(principal, request, self.leases)
 
     def check_leases(self, principal: Principal) -> Generator[None, None, None]:
         """
@@ -444,7 +446,7 @@ class V3:
         """
         for at, lease_id in enumerate(list(self.leases), 1):
             operation = LeaseTimeToLiveRequest(ID=lease_id, keys=True)
-            rejection = self.refusal_of(principal, operation)
+            rejection = self.check_permission(principal, operation)
             if rejection is not None:
                 raise RequestRejected(rejection)
             if not at % STEP_KEYS:
@@ -537,7 +539,7 @@ class V3:
         for backlog in self._backlogs:
             if backlog.group is not None:
                 backlog.group.detach_from_store()
-        seen, note = self._store.revision, self._store.note
+        seen, note = self._store.revision, self._store.observer
         self._replaced.append(self._store)
         self._store = state.store
         self.leases = state.leases
@@ -545,7 +547,7 @@ class V3:
         self._alarms = state.alarms
         self.accounts = state.accounts
         if note is not None:
-            state.store.note = note
+            state.store.observer = note
             self._report_restored_changes(note, seen)
 
     def history(self, key: bytes, limit: int) -> list[tuple[int, bytes | None]]:
@@ -569,17 +571,17 @@ class V3:
         self, note: Callable[[RevisionSummary | MissedChanges], object]
     ) -> None:
         """
-        Call ``note`` with each revision from now on, and with the last ones of a snapshot.
+        Call ``observer`` with each revision from now on, and with the last ones of a snapshot.
 
-        :param note: called while requests are applied, so that it must be as quick as
+        :param observer: called while requests are applied, so that it must be as quick as
             ``append`` of a list.
         """
-        self._store.note = note
+        self._store.observer = note
 
     def _report_restored_changes(
         self, note: Callable[[RevisionSummary | MissedChanges], object], seen: int
     ) -> None:
-        """Call ``note`` with a restored snapshot's last changes after revision ``seen``."""
+        """Call ``observer`` with a restored snapshot's last changes after revision ``seen``."""
         store = self._store
         revision, budget = store.revision, OBSERVED_CHANGES_MAX
         first = max(seen + 1, store.log.first, revision + 1 - OBSERVED_CHANGES_MAX)
@@ -665,11 +667,11 @@ class V3:
         """The first ``limit`` keys of an interval as they are now, and their records."""
         return self._store.live.some(*within, limit)
 
-    def size_of(self, request: RangeRequest) -> int:
+    def estimate_range_size(self, request: RangeRequest) -> int:
         """Count the records that a range may find, about, without a look at them."""
         return estimate_range_size(self._store, request)
 
-    def find_now(self, request: RangeRequest) -> RangeResult | None:
+    def evaluate_short_range(self, request: RangeRequest) -> RangeResult | None:
         """Evaluate a short range of the newest state; None: it takes :meth:`evaluate_range`."""
         return evaluate_short_range(self._store, request)
 
@@ -700,7 +702,7 @@ class V3:
         ]
         return stores[0] if stores else self._store
 
-    def weigh(self, txn: TxnRequest) -> int:
+    def txn_cost(self, txn: TxnRequest) -> int:
         """Count the operations of a transaction, and the keys that they look at."""
         return _txn_cost(self._store, txn)
 
@@ -732,7 +734,7 @@ class V3:
         hold = self._pin_log()
         return checksums.hash_kv(self._store, revision or self._store.revision, hold)
 
-    def stored(self) -> Callable[[], Iterator[list[Item]]]:
+    def backend_items(self) -> Callable[[], Iterator[list[Item]]]:
         """
         Hold the changes of this moment, as etcd has them on its disk.
 
@@ -804,7 +806,7 @@ class V3:
             and live.has(watcher)
         )
 
-    def tell_late(self) -> bool:
+    def notify_unsynced(self) -> bool:
         """
         Tell some of the watchers that are behind what they have missed.
 

@@ -320,7 +320,7 @@ def _read_state(source: _ItemReader) -> Generator[None, None, SnapshotState]:
         if left < 0:
             left = _STEP_BYTES
             yield
-    if changes or store.revision != revision or source.rest():
+    if changes or store.revision != revision or source.has_remaining():
         raise StorageError(
             "corrupt v3 snapshot: the data is incomplete or has trailing bytes"
         )

@@ -95,7 +95,7 @@ class Store:
     :ivar size: bytes of all records that are kept, with what each costs beside them.
     :ivar live_size: the part of ``size`` that a compaction would leave.
     :ivar time_ns: time of the request that is being applied, out of its log entry.
-    :ivar note: called with each new revision; must be very quick.
+    :ivar observer: called with each new revision; must be very quick.
     """
 
     def __init__(
@@ -112,7 +112,7 @@ class Store:
         self.size = 0
         self.live_size = 0
         self.time_ns = 0
-        self.note: Callable[[RevisionSummary | MissedChanges], object] | None = None
+        self.observer: Callable[[RevisionSummary | MissedChanges], object] | None = None
         self._pins = RevisionPins()
         # The changes that are left of the log's first revision, once some are forgotten.
         self._left: Iterator[tuple[int, tuple[bytes, bytes]]] | None = None
@@ -140,7 +140,7 @@ class Store:
             known = memoryview(revisions).cast("q")
             at = bisect_right(known, revision)
             if at:
-                change = self.log.of(known[at - 1], key)
+                change = self.log.change_at(known[at - 1], key)
                 return None if is_deletion(change) else change
         return base
 
@@ -160,7 +160,9 @@ class Store:
         base, revisions = self.past.get(key) or (None, bytearray())
         # Take one revision more: the last may belong to a change that is not visible yet.
         last = memoryview(revisions).cast("q")[-limit - 1 :]
-        found = {rev: self.log.of(rev, key) for rev in last if rev <= self.revision}
+        found = {
+            rev: self.log.change_at(rev, key) for rev in last if rev <= self.revision
+        }
         for record in (self.live.get(key), base):
             if record is not None:
                 found[mod_revision_of(record)] = record

@@ -308,8 +308,8 @@ class Transaction:
         store, changes = self._store, self._changes
         if not changes:
             return
-        if store.note is not None:
-            store.note(self._summarize_revision())
+        if store.observer is not None:
+            store.observer(self._summarize_revision())
         if self._left is not None:
             store.live = self._left
         for least, end in self._deleted:

@@ -339,10 +339,10 @@ class Auth(InternalWriterMachine):
             self.size = size
             accounts = captured.accounts
             self._users = {
-                each.name: each for each in accounts if isinstance(each, User)
+                entry.name: entry for entry in accounts if isinstance(entry, User)
             }
             self._roles = {
-                each.name: each for each in accounts if isinstance(each, Role)
+                entry.name: entry for entry in accounts if isinstance(entry, Role)
             }
             self._writes.clear()
 

@@ -98,7 +98,7 @@ class V2:
         """See ``Growing``: imports were added later."""
         return _IMPORT_LEVEL if is_import(body) else self.since_feature_level
 
-    def raised(self, feature_level: int) -> None:
+    def set_feature_level(self, feature_level: int) -> None:
         """See ``Growing``: the snapshot format is the same at every level."""
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
@@ -207,26 +207,26 @@ class V2:
             store.hub.drop_before(first)
         since = max(seen + 1, first)
         store.hub.catch_up(store.history.since(since, last=store.index))
-        if store.note is not None:
+        if store.observer is not None:
             if since > seen + 1:
-                store.note(MissedChanges(self.name, seen + 1, since - 1))
+                store.observer(MissedChanges(self.name, seen + 1, since - 1))
             for past in store.history.since(since, last=store.index):
                 if past is not None:
-                    store.note(past)
+                    store.observer(past)
 
     def observe_changes(
         self, note: Callable[[HistoryEvent | MissedChanges], object]
     ) -> None:
         """
-        Call ``note`` with each event from now on, also with those that a snapshot brings.
+        Call ``observer`` with each event from now on, also with those that a snapshot brings.
 
-        :param note: called while entries are applied, so that it must be as quick as
+        :param observer: called while entries are applied, so that it must be as quick as
             ``append`` of a list.
         """
-        self._store.note = note
+        self._store.observer = note
 
     def on_expired(self, note: Callable[[Event], object]) -> None:
-        """Call ``note`` with each event of a node whose time was over, as it is removed."""
+        """Call ``observer`` with each event of a node whose time was over, as it is removed."""
         self._store.on_expired = note
 
     # -- local reads --

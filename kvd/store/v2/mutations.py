@@ -359,8 +359,8 @@ def _record_event(
         weight,
     )
     store.history.append(past)
-    if store.note is not None:
-        store.note(past)
+    if store.observer is not None:
+        store.observer(past)
     if not event.refresh:
         store.hub.notify(event)
     return event

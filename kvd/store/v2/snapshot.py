@@ -224,7 +224,7 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
         root, expiries = yield from _read_tree(source, shared, store.epoch + 1)
     except struct.error:
         raise StorageError("corrupt v2 snapshot: a node has an invalid size") from None
-    if source.take(1) != _END or source.rest():
+    if source.take(1) != _END or source.has_remaining():
         raise StorageError(
             "corrupt v2 snapshot: the end marker is missing or misplaced"
         )

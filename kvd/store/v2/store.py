@@ -44,7 +44,7 @@ class Store:
         before they are changed.
     :ivar expiries: the expiry times of nodes that are not permanent.
     :ivar disposal: removed directories that are still to be freed.
-    :ivar note: called with each event that enters the history; must be very quick.
+    :ivar observer: called with each event that enters the history; must be very quick.
     :ivar on_expired: called with each event of a node whose time was over.
     """
 
@@ -57,7 +57,7 @@ class Store:
         self.stats = StoreStats()
         self.history = EventHistory(history_max)
         self.hub = WatcherHub(self.stats)
-        self.note: Callable[[HistoryEvent | MissedChanges], object] | None = None
+        self.observer: Callable[[HistoryEvent | MissedChanges], object] | None = None
         self.on_expired: Callable[[Event], object] | None = None
 
     def get(self, path: str, *, recursive: bool, ordered: bool) -> Event:
@@ -90,8 +90,8 @@ class Store:
         first, self.index = self.index + 1, index
         self.history = EventHistory(self.history.events_max)
         self.hub.drop_before(index + 1)
-        if self.note is not None:
-            self.note(MissedChanges("v2", first, index))
+        if self.observer is not None:
+            self.observer(MissedChanges("v2", first, index))
 
     def freeze(self) -> None:
         """

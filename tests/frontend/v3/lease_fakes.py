@@ -23,9 +23,9 @@ class FakeMachine:
         request = Request.FromString(body)
         kind = request.WhichOneof("request")
         asked = getattr(request, kind)
-        return self.unauthorized(request, asked) or getattr(self, kind)(asked)
+        return self.check_entry_permission(request, asked) or getattr(self, kind)(asked)
 
-    def unauthorized(self, request, _asked):
+    def check_entry_permission(self, request, _asked):
         return PERMISSION_DENIED if request.requester.user == "intruder" else None
 
     def _changed(self, lease_id):

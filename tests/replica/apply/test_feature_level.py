@@ -31,7 +31,7 @@ class Later:
     def needs_feature_level(self, body):
         return 3 if len(body) > 1 else 2
 
-    def raised(self, feature_level):
+    def set_feature_level(self, feature_level):
         self.level = feature_level
 
     def apply(self, *, index, time_ns, body):

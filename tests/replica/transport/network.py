@@ -386,7 +386,7 @@ class Member:
 
     def folder_of(self, member_id):
         """The id that a member knows for another one's folder."""
-        return self.transport._directory_ids.of(member_id)
+        return self.transport._directory_ids.id_of(member_id)
 
     def knows(self, *members):
         self.transport.set_peers({each.member_id: (each.url,) for each in members})

@@ -33,24 +33,29 @@ def folders(machine, *, founders=FOUNDERS, begun=True, own_id=1):
 
 def test_a_folder_is_known_from_the_founding_and_from_what_the_member_says(cluster):
     known = folders(cluster)
-    assert [known.of(each) for each in (1, 2, 3, 9)] == [0xF1, 0xF2, UNKNOWN, UNKNOWN]
+    assert [known.id_of(each) for each in (1, 2, 3, 9)] == [
+        0xF1,
+        0xF2,
+        UNKNOWN,
+        UNKNOWN,
+    ]
     assert known.published(1) == UNKNOWN
     tell(cluster, encode_publish(3, "three", ("http://c3:2379",), 0xF3))
-    assert known.of(3) == known.published(3) == 0xF3
+    assert known.id_of(3) == known.published(3) == 0xF3
 
 
 def test_what_is_older_than_this_member_says_nothing_of_folders(cluster):
     """By force-new-cluster a member gets another folder, and its log has the old one."""
     tell(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
-    assert folders(cluster, founders={}, own_id=9).of(2) == UNKNOWN
-    assert folders(cluster, founders={}, own_id=3).of(2) == 0xF2
+    assert folders(cluster, founders={}, own_id=9).id_of(2) == UNKNOWN
+    assert folders(cluster, founders={}, own_id=3).id_of(2) == 0xF2
 
 
 def test_a_member_that_has_joined_and_is_removed_still_knows_the_folders(cluster):
     """If it leads, it must not count the answers of one that came back without its data."""
     tell(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
     cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
-    assert folders(cluster, founders={}, own_id=3).of(2) == 0xF2
+    assert folders(cluster, founders={}, own_id=3).id_of(2) == 0xF2
 
 
 @pytest.mark.parametrize(

@@ -298,7 +298,7 @@ def test_who_is_nobody_may_do_nothing(guarded):
 
 def test_while_it_is_off_everybody_may_do_everything(guarded):
     guarded.ask(auth_disable=pb.AuthDisableRequest())
-    assert guarded.v3.refusal_of(None, pb.DefragmentRequest()) is None
+    assert guarded.v3.check_permission(None, pb.DefragmentRequest()) is None
     guarded.become(None)
     assert guarded.put(b"/x").revision
 
@@ -384,10 +384,10 @@ def test_rights_of_a_user_and_of_root(guarded, request_, allowed):
             guarded.grant(lease)
         guarded.put(key + b"%d" % lease, lease=lease)
     guarded.become("ann")
-    refusal = guarded.v3.refusal_of(guarded.by, request_)
+    refusal = guarded.v3.check_permission(guarded.by, request_)
     assert refusal is (None if allowed else rpc_errors.PERMISSION_DENIED)
     guarded.become("root")
-    assert guarded.v3.refusal_of(guarded.by, request_) is None
+    assert guarded.v3.check_permission(guarded.by, request_) is None
 
 
 def test_a_lease_is_looked_at_once_for_each_request(guarded, monkeypatch):
@@ -462,7 +462,7 @@ def test_rights_of_many_users_are_not_remembered_for_ever(guarded, monkeypatch):
     monkeypatch.setattr(accounts, "_CACHED_PERMISSIONS_MAX", 1)
     for name in ("ann", "bob", "ann"):
         guarded.become(name)
-        found = guarded.v3.refusal_of(guarded.by, put(key=b"/w/1"))
+        found = guarded.v3.check_permission(guarded.by, put(key=b"/w/1"))
         assert (found is None) == (name == "ann")
 
 
@@ -545,7 +545,7 @@ def test_only_requests_for_users_need_the_newer_feature_level(subject):
 
 def test_a_raise_of_the_feature_level_changes_nothing(subject):
     before = b"".join(subject.v3.snapshot().chunks)
-    subject.v3.raised(4)
+    subject.v3.set_feature_level(4)
     assert b"".join(subject.v3.snapshot().chunks) == before
 
 

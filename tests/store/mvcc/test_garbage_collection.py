@@ -174,7 +174,7 @@ def test_no_change_is_taken_for_the_record_before_itself(subject):
     subject.v3.watch(
         (b"a", b"b"), position=3, callback=lambda *told: heard.append(told) or True
     )
-    while subject.v3.tell_late():
+    while subject.v3.notify_unsynced():
         pass
     subject.compact(subject.v3.revision)
     publish(subject)
@@ -214,7 +214,7 @@ def test_who_deletes_everything_and_compacts_has_made_room(subject):
         position=revision,
         callback=lambda changes, _: heard.extend(changes) or True,
     )
-    while subject.v3.tell_late() or subject.v3.publish():
+    while subject.v3.notify_unsynced() or subject.v3.publish():
         pass
     assert len(heard) == 9, "a watcher may still begin with the deletions"
     subject.tidy()
@@ -258,7 +258,7 @@ class Reader:
             self.v3.forget(1)
         self.takes = True
         self.v3.resume(self.watcher)
-        while self.v3.tell_late():
+        while self.v3.notify_unsynced():
             pass
         return self.heard
 

@@ -45,7 +45,7 @@ def watch(subject, position):
 
 
 def publish(subject):
-    while subject.v3.publish() or subject.v3.tell_late():
+    while subject.v3.publish() or subject.v3.notify_unsynced():
         pass
 
 
@@ -166,7 +166,7 @@ def test_a_transaction_in_the_same_batch_reads_the_state_before_an_import(subjec
 def test_keys_of_one_revision_have_distinct_names_in_etcds_format(subject):
     import_keys(subject, kv(b"a"), kv(b"c"))
     import_keys(subject, kv(b"b"), kv(b"d", modified=8))
-    names = [name for items in subject.v3.stored()() for name, _ in items]
+    names = [name for items in subject.v3.backend_items()() for name, _ in items]
     assert len(names) == 4
     assert names == sorted(set(names))
 

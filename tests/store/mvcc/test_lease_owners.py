@@ -28,7 +28,7 @@ USES = [
 def cluster(feature_level=LEASE_OWNERS, owner="ann"):
     """Ann and Bob write under their own prefixes, and one user was granted a lease."""
     subject = Guarded()
-    subject.v3.raised(feature_level)
+    subject.v3.set_feature_level(feature_level)
     subject.add_role("ann", (b"/ann/", b"/ann0", READWRITE))
     subject.add_role("bob", (b"/bob/", b"/bob0", READWRITE), (b"\0", b"\0", READ))
     for name in ("ann", "bob"):
@@ -55,8 +55,8 @@ def snapshot_of(subject):
 @pytest.mark.parametrize("request_", USES)
 def test_the_owner_uses_a_lease_with_another_users_key(request_):
     subject = hijacked()
-    assert subject.v3.refusal_of(subject.by, request_) is None
-    assert subject.restored().v3.refusal_of(subject.by, request_) is None
+    assert subject.v3.check_permission(subject.by, request_) is None
+    assert subject.restored().v3.check_permission(subject.by, request_) is None
 
 
 def test_the_owners_put_and_revocation_are_applied():
@@ -76,7 +76,10 @@ def test_the_owners_put_and_revocation_are_applied():
 )
 def test_the_owner_gains_no_access_to_another_users_key(request_):
     subject = hijacked()
-    assert subject.v3.refusal_of(subject.by, request_) == rpc_errors.PERMISSION_DENIED
+    assert (
+        subject.v3.check_permission(subject.by, request_)
+        == rpc_errors.PERMISSION_DENIED
+    )
 
 
 def test_a_user_with_other_permissions_cannot_revoke_the_lease():
@@ -119,8 +122,11 @@ def test_a_lease_granted_without_authentication_has_no_owner():
 @pytest.mark.parametrize("request_", USES)
 def test_a_lease_granted_in_a_mixed_cluster_never_has_an_owner(request_):
     subject = hijacked(LEASE_OWNERS - 1)
-    subject.v3.raised(LEASE_OWNERS)
-    assert subject.v3.refusal_of(subject.by, request_) == rpc_errors.PERMISSION_DENIED
+    subject.v3.set_feature_level(LEASE_OWNERS)
+    assert (
+        subject.v3.check_permission(subject.by, request_)
+        == rpc_errors.PERMISSION_DENIED
+    )
 
 
 def test_a_mixed_cluster_has_the_snapshots_and_checksums_of_release_1_0():

@@ -199,7 +199,7 @@ def test_a_revision_is_told_whole_although_its_store_is_replaced(late):
             callback=lambda changes, _: heard.append(len(changes)) or True,
         )
 
-    tell = subject.v3.tell_late if late else subject.v3.publish
+    tell = subject.v3.notify_unsynced if late else subject.v3.publish
     if not late:
         watch()
     subject.delete(b"0", b"a")
@@ -318,7 +318,7 @@ def test_keys_are_counted_and_listed_as_they_are_now(subject):
 def test_changes_are_listed_by_the_names_that_etcd_stores_them_by(subject):
     subject.put(b"a")
     subject.delete(b"a")
-    items = [item for step in subject.v3.stored()() for item in step]
+    items = [item for step in subject.v3.backend_items()() for item in step]
     names = [
         (2).to_bytes(8) + b"_" + bytes(8),
         (3).to_bytes(8) + b"_" + bytes(8) + b"t",
@@ -337,7 +337,7 @@ def test_a_snapshot_keeps_the_places_of_changes_in_their_revision(subject, monke
     """With the bug planted, etcd's names for the changes differ."""
 
     def names(v3):
-        return [item for items in v3.stored()() for item in items]
+        return [item for items in v3.backend_items()() for item in items]
 
     puts = [pb.PutRequest(key=key) for key in (b"b", b"a", b"c")]
     subject.txn(success=[pb.RequestOp(request_put=put) for put in puts])

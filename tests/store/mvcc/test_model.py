@@ -130,7 +130,7 @@ def run(subject, model, step, heard):
         case ("publish",):
             subject.v3.publish()
         case ("late",):
-            subject.v3.tell_late()
+            subject.v3.notify_unsynced()
         case ("restore",):
             section = subject.v3.snapshot()
             chunks = list(section.chunks)
@@ -164,7 +164,7 @@ def test_every_revision_reads_as_in_the_model(taken):
         for each in heard:
             each.check(model, complete=False)
     check(subject, model)
-    while subject.v3.publish() or subject.v3.tell_late():
+    while subject.v3.publish() or subject.v3.notify_unsynced():
         pass
     for each in heard:
         each.check(model, complete=True)
@@ -216,7 +216,7 @@ def test_the_size_is_that_of_the_records_that_are_kept(taken):
         run(subject, model, step, [])
     other = subject.restored()
     for each in (subject, other):
-        while each.v3.publish() or each.v3.tell_late():
+        while each.v3.publish() or each.v3.notify_unsynced():
             pass
         each.tidy()
     again = other.v3

@@ -44,10 +44,10 @@ def test_a_range_sorted_by_value_counts_the_copies_of_its_values(subject):
     """Otherwise as many as clients ask for would be made at one time."""
     for number in range(3):
         subject.put(b"%d" % number, bytes(1 << 20))
-    by_key = subject.v3.size_of(pb.RangeRequest(**EVERYTHING))
+    by_key = subject.v3.estimate_range_size(pb.RangeRequest(**EVERYTHING))
     by_value = pb.RangeRequest(**EVERYTHING, sort_target="VALUE", limit=1)
     assert by_key == 3
-    assert subject.v3.size_of(by_value) * 16 >= 3 << 20
+    assert subject.v3.estimate_range_size(by_value) * 16 >= 3 << 20
 
 
 @pytest.fixture(scope="module")
@@ -129,11 +129,11 @@ def test_a_long_range_of_now_is_not_evaluated_at_once(subject, monkeypatch):
     for key in (b"a", b"b", b"c", b"d"):
         subject.put(key)
     request = pb.RangeRequest(**EVERYTHING)
-    assert subject.v3.find_now(request) is None
+    assert subject.v3.evaluate_short_range(request) is None
     request.limit = 3
-    assert subject.v3.find_now(request).more
+    assert subject.v3.evaluate_short_range(request).more
     request.count_only = True
-    assert subject.v3.find_now(request).count == 4
+    assert subject.v3.evaluate_short_range(request).count == 4
 
 
 def test_a_revision_must_be_there(subject):
@@ -213,7 +213,7 @@ def test_the_size_of_a_range_is_known_before_it_is_evaluated(subject):
     subject.put(b"0")
 
     def size(**request):
-        return subject.v3.size_of(pb.RangeRequest(**request))
+        return subject.v3.estimate_range_size(pb.RangeRequest(**request))
 
     everything = {"key": b"\0", "range_end": b"\0"}
     assert size(key=b"0") == 1
@@ -229,7 +229,7 @@ def test_a_transaction_is_weighed_by_the_keys_that_it_looks_at(subject):
     subject.put(b"b")
     compare = pb.Compare(key=b"\0", range_end=b"\0", target="VERSION", version=1)
     few, many = (pb.TxnRequest(compare=[compare] * number) for number in (1, 2))
-    assert subject.v3.weigh(few) < subject.v3.weigh(many)
+    assert subject.v3.txn_cost(few) < subject.v3.txn_cost(many)
 
 
 def test_filters_apply_to_a_single_key_but_not_to_its_count(subject):

@@ -129,7 +129,7 @@ def test_a_transaction_is_one_revision_with_its_changes_in_order(subject):
         position=3,
         callback=lambda *told: bool(heard.append(told)) or True,
     )
-    while subject.v3.tell_late():
+    while subject.v3.notify_unsynced():
         pass
     ((changes, revision),) = heard
     assert revision == 3

@@ -45,7 +45,7 @@ def put(subject, *keys):
 
 
 def tell(subject):
-    while subject.v3.publish() or subject.v3.tell_late():
+    while subject.v3.publish() or subject.v3.notify_unsynced():
         pass
 
 
@@ -175,7 +175,7 @@ def test_a_watcher_can_be_cancelled_amid_its_history():
         subject.put(b"a")
     tell(subject)
     heard = Heard(subject, b"a", position=2)
-    assert subject.v3.tell_late()
+    assert subject.v3.notify_unsynced()
     subject.v3.cancel(heard.watcher)
     tell(subject)
     assert heard.told == ["+a2"]
@@ -277,10 +277,10 @@ def test_who_missed_little_does_not_wait_for_who_reads_a_long_history(monkeypatc
     while subject.v3.publish():
         pass
     far = [Heard(subject, b"a", position=2) for _ in range(10)]
-    subject.v3.tell_late()
+    subject.v3.notify_unsynced()
     near = Heard(subject, b"a", position=299)
     for _ in range(4):
-        assert subject.v3.tell_late()
+        assert subject.v3.notify_unsynced()
     assert near.told == ["+a299", "+a300", "+a301"]
     assert len(far[0].told) < 10
     subject.v3.cancel(far.pop().watcher)
@@ -380,7 +380,7 @@ def test_very_many_watchers_behind_a_compaction_end_in_several_turns(subject):
         each.takes = True
         subject.v3.resume(each.watcher)
     turns = 0
-    while subject.v3.tell_late():
+    while subject.v3.notify_unsynced():
         turns += 1
         told = sum(len(each.told) for each in heard)
         assert told <= turns * watchers.CALLBACKS_MAX

@@ -108,7 +108,7 @@ def test_only_root_may_import():
 @pytest.mark.parametrize("by", [None, Principal("root", 9)])
 @pytest.mark.parametrize("op", Op)
 def test_only_imports_need_a_higher_feature_level(subject, op, by):
-    subject.v2.raised(IMPORTS)
+    subject.v2.set_feature_level(IMPORTS)
     level = subject.v2.needs_feature_level(encode_command(Command(op, "/a", by=by)))
     assert level == (IMPORTS if op is Op.IMPORT else 1)
 
