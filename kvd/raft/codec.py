@@ -1,16 +1,16 @@
 """
-Encodes and decodes Raft messages, and those of their values that are stored on disk, too.
-Numbers are big-endian.
+Binary encoding of Raft messages, and of the Raft values that are stored on disk.
 
-A value::
+Integers are big-endian, and ``name:n`` is a field of n bytes. Values::
 
     ConfigChange   version:1 kind:1 member:8 context
-    Configuration  version:1 voters:2 learners:2, then the ids, 8 bytes each
+    Configuration  version:1 voters:2 learners:2, then the IDs, 8 bytes each
     SnapshotMeta   version:1 index:8 term:8 configuration
 
-A message, then by type what follows (``docs/design/peer-protocol.rst``)::
+A message is a header and a body (``docs/design/peer-protocol.rst``)::
 
     version:1 type:1 to:8 sender:8 term:8
+
     RequestVote        last_index:8 last_term:8 commit:8 commit_term:8
                        flags:1 (1 pre, 2 transfer)
     VoteResponse       commit:8 commit_term:8 flags:1 (1 granted, 2 pre)
@@ -25,10 +25,9 @@ A message, then by type what follows (``docs/design/peer-protocol.rst``)::
     ReadIndexRequest   context:8
     ReadIndexResponse  index:8 context:8
     TransferRequest    target:8
-    ChangeRejected      refusal:1 (its place in ChangeRejection, from 0), the change
+    ChangeRejected     reason:1 (zero-based position in ChangeRejection), the change
 
-Every decoder raises :class:`PeerError`, and nothing else, for bytes that no encoder
-here makes.
+The decoders raise :class:`PeerError`, and no other exception, for malformed input.
 """
 
 from __future__ import annotations
@@ -75,7 +74,7 @@ _append: Final = cast("partial[Message]", partial(tuple.__new__, m.AppendEntries
 _kind: Final = _KINDS.__getitem__
 
 
-# -- values ------------------------------------------------------------------------------
+# -- Configurations and snapshot metadata ----------------------------------------------
 
 
 def _unpack(layout: struct.Struct, data: Data, offset: int) -> tuple[int, ...]:
@@ -88,20 +87,20 @@ def _unpack(layout: struct.Struct, data: Data, offset: int) -> tuple[int, ...]:
 
 
 def _check(condition: object, problem: str) -> None:
-    """Refuse data that no encoder makes."""
+    """Raise PeerError with the message ``problem`` unless ``condition`` is true."""
     if not condition:
         raise PeerError(problem)
 
 
 def _check_int63(value: int) -> int:
-    """Check an index or a term, 0..2^63-1."""
+    """Return a Raft index or term, raising PeerError if it exceeds 2^63-1."""
     if value >> 63:
         raise PeerError(f"Raft index or term is out of range: {value}")
     return value
 
 
 def encode_change(change: ConfigChange) -> bytes:
-    """Encode the data of a CHANGE entry."""
+    """Encode a membership change as the payload of a CHANGE log entry."""
     return _CHANGE.pack(_VERSION, change.kind, change.member_id) + change.context
 
 
@@ -109,7 +108,7 @@ def decode_change(data: bytes) -> ConfigChange:
     """
     Decode a membership change.
 
-    :raises PeerError: not a membership change.
+    :raises PeerError: if the data is malformed.
     """
     version, kind, member_id = _unpack(_CHANGE, data, 0)
     _check(
@@ -121,7 +120,7 @@ def decode_change(data: bytes) -> ConfigChange:
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """Encode voters, then learners, each ascending."""
+    """Encode the voter IDs and then the learner IDs, each in ascending order."""
     voters = sorted(configuration.voters)
     learners = sorted(configuration.learners)
     return _CONFIGURATION.pack(_VERSION, len(voters), len(learners)) + struct.pack(
@@ -131,9 +130,9 @@ def encode_configuration(configuration: Configuration) -> bytes:
 
 def decode_configuration(data: Data) -> Configuration:
     """
-    Decode a configuration.
+    Decode a Raft configuration (the voter and learner IDs).
 
-    :raises PeerError: not a configuration.
+    :raises PeerError: if the data is malformed.
     """
     version, voters, learners = _unpack(_CONFIGURATION, data, 0)
     _check(version == _VERSION, "unknown version of the Raft configuration format")
@@ -156,7 +155,7 @@ def decode_configuration(data: Data) -> Configuration:
 
 
 def encode_snapshot_meta(meta: SnapshotMeta) -> bytes:
-    """Encode index, term and configuration."""
+    """Encode a snapshot's last index, last term and configuration."""
     return _META.pack(_VERSION, meta.index, meta.term) + encode_configuration(
         meta.configuration
     )
@@ -164,9 +163,9 @@ def encode_snapshot_meta(meta: SnapshotMeta) -> bytes:
 
 def decode_snapshot_meta(data: Data) -> SnapshotMeta:
     """
-    Decode the description of a snapshot.
+    Decode snapshot metadata.
 
-    :raises PeerError: not a description of a snapshot.
+    :raises PeerError: if the data is malformed.
     """
     version, index, term = _unpack(_META, data, 0)
     _check(version == _VERSION, "unknown version of the snapshot metadata format")
@@ -174,11 +173,11 @@ def decode_snapshot_meta(data: Data) -> SnapshotMeta:
     return SnapshotMeta(_check_int63(index), _check_int63(term), configuration)
 
 
-# -- messages -----------------------------------------------------------------------------
+# -- Messages --------------------------------------------------------------------------
 
 
 def encode_message(message: Message) -> bytes:
-    """Encode one message; any machine's data inside it stays as it is."""
+    """Encode a Raft message. Entry payloads are copied unchanged."""
     number, body = _ENCODERS[type(message)]
     header = _HEADER.pack(_VERSION, number, message[0], message[1], message[2])
     return header + body(message)
@@ -186,10 +185,10 @@ def encode_message(message: Message) -> bytes:
 
 def decode_message(data: Data) -> Message:
     """
-    Decode one message.
+    Decode a Raft message.
 
-    :param data: may be a view, of which only the data of entries is copied.
-    :raises PeerError: not a message.
+    :param data: may be a memoryview, in which case only entry payloads are copied.
+    :raises PeerError: if the data is malformed.
     """
     version, number, to, sender, term = _unpack(_HEADER, data, 0)
     if version != _VERSION:
@@ -212,7 +211,8 @@ def _encode_append(message: m.AppendEntries) -> bytes:
     header = _APPEND.pack(prev_index, prev_term, commit, count)
     if not count:
         return header
-    if count == 1:  # a write that is alone; columns take several times as long
+    # Fast path for a single entry: the columnar encoder is several times slower.
+    if count == 1:
         _, term, kind, body = entries[0]
         return b"".join(
             (header, _SINGLE_ENTRY_HEADER.pack(term, len(body), kind), body)
@@ -233,7 +233,7 @@ def _decode_append(
         prev_term <= term, "the previous entry's term is higher than the leader's term"
     )
     entries: tuple[Entry, ...] = ()
-    if count == 1:  # as in the encoder
+    if count == 1:  # Fast path for a single entry, as in the encoder.
         entry_term, length, kind = _unpack(_SINGLE_ENTRY_HEADER, data, offset)
         _check(prev_term <= entry_term <= term, "the term of the entry is out of order")
         _check(kind < len(_KINDS), "unknown Raft entry type")
@@ -269,7 +269,7 @@ def _decode_append(
 def _decode_payloads(
     data: Data, offset: int, lengths: tuple[int, ...]
 ) -> tuple[list[EntryKind], list[bytes], int]:
-    """Decode kinds and data of entries; the third result is the offset behind them."""
+    """Decode entry kinds and payloads, and return them with the next offset."""
     numbers = data[offset : offset + len(lengths)]
     _check(max(numbers) < len(_KINDS), "unknown Raft entry type")
     ends = list(accumulate(lengths, initial=offset + len(lengths)))
@@ -343,10 +343,11 @@ def _make_fixed_size_codec(
     kind: type[Message], *flags: str, limited: bool = True
 ) -> tuple[type[Message], Callable[..., bytes], Callable[..., tuple[Message, int]]]:
     """
-    Make encoder and decoder of a message whose body is plain numbers.
+    Build the encoder and decoder for a message of only integers and booleans.
 
-    :param flags: names of its truth values, which share a byte at the end, the first in the
-        lowest bit.
+    :param flags: names of the boolean fields. They are packed into the last byte,
+        starting at the lowest bit.
+    :param limited: whether to reject integers above 2^63-1.
     """
     make = cast("Callable[[list[object]], Message]", partial(tuple.__new__, kind))
     fields = kind._fields

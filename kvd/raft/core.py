@@ -1,9 +1,9 @@
 """
-The Raft core: the interface of the algorithm for its driver (Ongaro's thesis; shaped
-like etcd's).
+The Raft core's interface for its driver, modeled on etcd's Raft library.
 
-Nothing here waits, reads a clock or touches a disk: calls change the state, and
-:meth:`Raft.ready` says what is to be done. ``docs/design/raft.rst`` has the map.
+The core never blocks, reads a clock or touches a disk. Its methods update the state,
+and :meth:`Raft.ready` returns the I/O for the driver to perform. See
+``docs/design/raft.rst``.
 """
 
 from __future__ import annotations
@@ -39,18 +39,18 @@ from kvd.raft.status import ProgressStatus, RaftStatus
 
 class Raft(State):
     """
-    One member's Raft core: its state, and all that a driver may do with it.
+    One member's Raft state machine.
 
-    A driver reads the state, and changes it by these methods alone.
+    The driver may read the attributes, but must change them only through these methods.
 
-    :param entries: all durable entries after the snapshot. :meth:`ready` hands out the
-        committed ones again; the configuration starts as the snapshot's.
-    :param randbelow: returns a random number in [0, n).
-    :raises InvariantViolated: the recovered state contradicts itself. Any method may
-        raise it later, too, and then the member must stop.
+    :param entries: all durable entries after the snapshot. :meth:`ready` delivers the
+        committed ones again. The initial configuration is that of the snapshot.
+    :param randbelow: returns a random integer in [0, n).
+    :raises InvariantViolated: if the recovered state is inconsistent. Any method may
+        also raise it later, and the member must then stop.
     """
 
-    # -- state --------------------------------------------------------------------------
+    # -- State -------------------------------------------------------------------------
 
     @property
     def member_id(self) -> int:
@@ -58,27 +58,25 @@ class Raft(State):
 
     @property
     def is_transferring(self) -> bool:
-        """True while this leader hands over: no proposals are taken."""
+        """True during a leadership transfer, when the leader rejects proposals."""
         return self.transferring_to != NOBODY
 
     @property
     def is_leaving(self) -> bool:
         """
-        True while this leader is about to lose its vote: no proposals are taken, and it
-        steps down by itself as soon as the others can do without it.
+        True while this leader's own removal or demotion is in progress.
+
+        The leader rejects proposals, and steps down once the remaining members can
+        elect a leader without its vote.
         """
         return self.leaving_at != 0
 
     def applied_bytes(self, after: int) -> int:
-        """
-        The size of the applied entries after index ``after`` that are still in memory.
-        """
+        """Return the total size of the applied in-memory entries after ``after``."""
         return self.log.bytes_between(after, self.applied_index)
 
     def status(self) -> RaftStatus:
-        """
-        A copy of the core's state; the leader's includes the progress of the others.
-        """
+        """Return a copy of the Raft state, with follower progress on a leader."""
         return RaftStatus(
             member_id=self.me,
             role=self.role,
@@ -105,28 +103,27 @@ class Raft(State):
             ),
         )
 
-    # -- events ---------------------------------------------------------------------------
+    # -- Inputs ------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Count one unit of time, by which all timeouts are measured."""
+        """Advance the logical clock for elections and heartbeats by one tick."""
         election.tick(self)
 
     def step(self, message: Message) -> None:
-        """Handle a message; no content can do harm that Raft excludes."""
+        """Process a Raft message from a peer."""
         dispatch.step(self, message)
 
     def report_disk(self, *, writable: bool) -> None:
-        """
-        Note whether our disk has room and works; the leader learns it with each answer.
-        """
+        """Set whether the local disk is writable, which heartbeat responses report."""
         self.writable = writable
 
-    # -- requests ---------------------------------------------------------------------------
+    # -- Requests ----------------------------------------------------------------------
 
     def propose(self, proposals: Sequence[bytes]) -> bool:
         """
-        Put proposals into the log, or send them to the leader once; false if neither is
-        possible now.
+        Append proposals to the Raft log, or forward them once to the leader.
+
+        :returns: False if the proposals cannot be accepted now.
         """
         if not proposals:
             return True
@@ -144,76 +141,78 @@ class Raft(State):
 
     def propose_change(self, change: ConfigChange) -> ChangeRejection | None:
         """
-        Put a membership change into the log, or send it to the leader; None if that was
-        possible.
+        Append a membership change to the Raft log, or forward it to the leader.
+
+        :returns: the reason if the change was rejected, otherwise None.
         """
         return membership.propose(self, change)
 
     def promotable(self, among: Mapping[int, int]) -> int:
         """
-        Choose, at a leader, a learner that is fit to vote from now on; 0 if none is.
+        Return the ID of a learner that is ready for promotion, or 0 if none is.
 
-        :param among: learners, each with the log index that it must have stored at least.
+        :param among: maps each candidate learner to the minimum log index that it must
+            have stored.
         """
         return membership.promotable(self, among)
 
     def read_index(self, context: int) -> bool:
         """
-        Ask for a read index; false: not now.
+        Request a read index, returning False if that is currently impossible.
 
-        :param context: comes back in ``Ready.reads`` or ``Ready.dropped_reads``; no two
-            reads have the same.
+        :param context: a unique ID for the read. It is returned in ``Ready.reads`` or
+            ``Ready.dropped_reads``.
         """
         return reads.request_read_index(self, context)
 
     def transfer(self, target: int) -> bool:
-        """Hand leadership to ``target``, or ask the leader to; false: impossible."""
+        """Start a leadership transfer to ``target``; return False if impossible."""
         return transfer.start(self, target)
 
-    # -- work for the driver ----------------------------------------------------------------
+    # -- Work for the driver -----------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """True if :meth:`ready` has anything for the driver."""
+        """True if :meth:`ready` would return work for the driver."""
         return ready.has_ready(self)
 
     def ready(self) -> Ready:
-        """Take the work for the driver; the core forgets what it hands out."""
+        """Return the pending work for the driver, and clear it from the core."""
         return ready.ready(self)
 
-    # -- results of that work ---------------------------------------------------------------
+    # -- Completion reports from the driver --------------------------------------------
 
     def persisted(self, persist: Persist) -> None:
-        """Note that ``persist`` is durable, and release the messages in its ``after``."""
+        """Record that ``persist`` is durable. The driver then sends its messages."""
         ready.persisted(self, persist)
 
     def applied(self, index: int) -> None:
-        """Note that the machines have applied everything up to ``index``."""
+        """Record that the state machines have applied all entries up to ``index``."""
         ready.applied(self, index)
 
     def apply_change(self, change: ConfigChange) -> Configuration:
-        """Put a committed membership change into force; call before :meth:`applied`."""
+        """Apply a committed membership change. Call this before :meth:`applied`."""
         return membership.apply(self, change)
 
     def skip_change(self) -> None:
-        """Skip a committed change that the cluster machine has refused."""
+        """Skip a committed membership change that the state machine rejected."""
         membership.skip(self)
 
     def restored(self, meta: SnapshotMeta) -> None:
-        """Note that the machines hold the snapshot that was in ``Ready.restore``."""
+        """Record that the state machines loaded the snapshot from ``Ready.restore``."""
         snapshots.on_snapshot_restored(self, meta)
 
     def snapshot_made(self, meta: SnapshotMeta) -> None:
-        """Note that a snapshot of our own is durable."""
+        """Record that a locally created snapshot is durable."""
         snapshots.on_snapshot_created(self, meta)
 
     def compact(self, index: int) -> None:
-        """Drop entries up to ``index`` from memory, as far as a snapshot has them."""
+        """Discard in-memory entries up to ``index``, if a snapshot covers them."""
         snapshots.compact(self, index)
 
     def report_unreachable(self, member_id: int) -> None:
-        """Note that messages to a member were lost."""
+        """Record that messages to a member may have been lost."""
         replication.handle_unreachable(self, member_id)
 
     def report_snapshot(self, member_id: int, ok: bool) -> None:
-        """Note the end of the stream that followed an InstallSnapshot."""
+        """Record the outcome of a snapshot transfer to a member."""
         snapshots.on_transfer_finished(self, member_id, ok)

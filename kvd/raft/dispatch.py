@@ -1,11 +1,12 @@
 """
-Checks the term and sender of each message and passes it to the part that handles it.
+Checks the term and sender of each Raft message, and routes it to its handler.
 
-The rules about terms are here, in one place (raft paper figure 2, all servers; 6.2 and
-9.6 of the thesis): a later term makes a follower of any member, unless it only
-announces one (pre-vote) or a live leader protects us from it; a message of an earlier
-one is answered, so that its sender learns the present term. A term that no election can
-have reached is refused.
+All rules about terms are in this module (Raft paper figure 2, thesis 6.2 and 9.6):
+
+* A higher term makes the receiver a follower, except for a pre-vote, or a vote request
+  that arrives while the receiver has an active leader.
+* A request with a stale term gets a response that carries the current term.
+* A term too high to have resulted from elections is rejected.
 """
 
 from __future__ import annotations
@@ -44,14 +45,14 @@ from kvd.raft.messages import (
 from kvd.raft.state import State
 
 TERM_STEP_MAX: Final = 1 << 32
-"""Largest lead of a message's term over ours: an election a second for over a century."""
+"""How far a message's term may exceed ours: one election per second for a century."""
 
 TERM_FIRST_MAX: Final = 1 << 62
-"""Highest term that a member of term 0 accepts; as many terms are left above it."""
+"""The highest term that a member at term 0 accepts: half of the valid range."""
 
 
 def step(state: State, message: Message) -> None:
-    """Handle a message; no content can do harm that Raft excludes."""
+    """Process a Raft message from a peer."""
     if message.to != state.me or message.sender == state.me:
         state.notice("misaddressed_message", sender=f"{message.sender:x}")
         return
@@ -96,16 +97,18 @@ def step(state: State, message: Message) -> None:
         case TransferRequest():
             transfer.handle_transfer_request(state, message)
         case ChangeRejected():
-            pass  # for the driver, which knows the waiting request
+            # The driver handles this message, because it tracks the waiting request.
+            pass
         case _:
             assert_never(message)
 
 
 def _reject_term(state: State, message: Message) -> None:
     """
-    Refuse a term that is too high: terms are kept for ever and only counted up.
+    Log that a message was dropped because its term is implausibly high.
 
-    Logged once, not again until another sender is refused.
+    Terms are persistent and only increase, so adopting such a term could not be undone.
+    Consecutive rejections of the same sender are logged once.
     """
     if message.sender != state.last_rejected_sender:
         state.last_rejected_sender = message.sender
@@ -121,10 +124,10 @@ def _is_current_response(
     state: State, message: AppendResponse | HeartbeatResponse
 ) -> bool:
     """
-    True for an answer to what we sent as leader of this term.
+    True if a response is addressed to this member as the current term's leader.
 
-    A member that is not in our configuration has nothing to answer, and its term
-    must not disturb us.
+    A higher term makes this member step down, unless the sender is not in the
+    configuration.
     """
     if message.term > state.term and state.is_member(message.sender):
         roles.become_follower(state, message.term, NOBODY)
@@ -135,10 +138,10 @@ def _is_from_leader(
     state: State, message: AppendEntries | Heartbeat | InstallSnapshot
 ) -> bool:
     """
-    True for the leader of this term or a later one, which we follow from now on.
+    True if the sender leads the current or a later term. If so, follow it.
 
-    An old leader is told the term; without that a member that has run ahead of the
-    others could never come back among them.
+    A stale leader is sent the current term. Otherwise a member whose term has run ahead
+    could never rejoin the cluster.
     """
     if message.term < state.term:
         state.after.append(
@@ -159,8 +162,9 @@ def _accept_election_term(
     state: State, message: RequestVote | VoteResponse | TimeoutNow
 ) -> bool:
     """
-    True if the message is to be handled. A later term becomes ours, unless a pre-vote only
-    announces it.
+    Apply the term rules to an election message; return whether to process it.
+
+    This member adopts a higher term, unless the term belongs to a pre-vote.
     """
     if message.term < state.term:
         if isinstance(message, RequestVote):
@@ -189,8 +193,9 @@ def _accept_election_term(
 
 def _handle_propose(state: State, message: Propose) -> None:
     """
-    Take a follower's proposals; if they are not taken, their client learns it by
-    time-out.
+    Append proposals that a follower forwarded.
+
+    Dropped proposals get no response, so the client's request times out.
     """
     normal = [data for kind, data in message.proposals if kind is EntryKind.NORMAL]
     if normal and (

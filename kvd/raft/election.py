@@ -1,9 +1,9 @@
 """
-Elections (raft paper 5.2, 5.4.1; pre-vote: thesis 9.6; check-quorum: thesis 6.2).
+Leader election (Raft paper 5.2, 5.4.1), pre-vote and check-quorum (thesis 9.6, 6.2).
 
-Requests for a real vote leave only when our new term and our own vote are durable, and
-only then does our own vote count: a candidate that forgot its vote in a crash would
-give it to another one.
+A candidate sends vote requests and counts its own vote only after its term and vote are
+durable. Otherwise it could crash, forget the vote, and vote for another candidate in
+the same term.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from kvd.raft.messages import (
 from kvd.raft.quorum import VoteResult, majority, vote_result
 from kvd.raft.state import State
 
-# -- time -------------------------------------------------------------------------------
+# -- Timers ----------------------------------------------------------------------------
 
 
 def tick(state: State) -> None:
-    """Count one tick of the driver's clock."""
+    """Advance the election and heartbeat timers by one tick."""
     state.election_elapsed += 1
     reads.tick(state)
     if state.role is Role.LEADER:
@@ -34,7 +34,7 @@ def tick(state: State) -> None:
 
 def _tick_non_leader(state: State) -> None:
     if state.role is Role.FOLLOWER and state.is_sole_voter and state.may_campaign:
-        campaign(state)  # no other voter to wait for
+        campaign(state)  # The only voter need not wait for a timeout.
     elif state.election_elapsed >= state.election_timeout:
         if not state.may_campaign:
             if state.leader != NOBODY:
@@ -66,7 +66,7 @@ def _tick_leader(state: State) -> None:
 
 
 def is_quorum_active(state: State) -> bool:
-    """True if a majority, ourselves included, was heard from since the last check."""
+    """True if a majority, including this leader, responded since the last check."""
     voters = state.configuration.voters
     active = sum(
         1 for voter in voters if voter == state.me or state.progress[voter].active
@@ -74,15 +74,15 @@ def is_quorum_active(state: State) -> bool:
     return active >= majority(len(voters))
 
 
-# -- standing for election ----------------------------------------------------------------
+# -- Campaigning -----------------------------------------------------------------------
 
 
 def campaign(state: State, *, transfer: bool = False) -> None:
     """
-    Ask for votes.
+    Start an election, beginning with a pre-vote if that is enabled.
 
-    :param transfer: the leader told us to campaign: there is no pre-vote, and voters do
-        not refuse because they have heard from the leader.
+    :param transfer: True for a leadership transfer. The pre-vote is skipped, and voters
+        grant their votes even though they have an active leader.
     """
     if state.config.pre_vote and not transfer:
         roles.become_pre_candidate(state)
@@ -119,23 +119,20 @@ def _request_votes(state: State, term: int, *, pre: bool, transfer: bool) -> Non
 
 
 def is_own_vote_durable(state: State) -> bool:
-    """True if our term and our vote for ourselves are on the disk."""
+    """True if this member's current term and its vote for itself are on disk."""
     durable = state.durable_state
     return durable.term == state.term and durable.vote == state.me
 
 
 def on_own_vote_durable(state: State) -> None:
-    """Count our own vote, if it is what has become durable."""
+    """Count the candidate's own vote, if the completed disk write contained it."""
     if is_own_vote_durable(state):
         state.votes[state.me] = True
         _tally_votes(state)
 
 
 def handle_vote_response(state: State, message: VoteResponse) -> None:
-    """
-    Count a vote, or a refusal, in the present election; the first one of a member
-    counts.
-    """
+    """Count a vote response. Only each member's first response is counted."""
     adopt_commit_index(state, message)
     if message.pre:
         expected = state.term + 1 if message.granted else state.term
@@ -160,16 +157,16 @@ def _tally_votes(state: State) -> None:
 
 
 def handle_timeout_now(state: State, message: TimeoutNow) -> None:
-    """Campaign at once, because the leader hands over to us (thesis 3.10)."""
+    """Campaign immediately, as the target of a leadership transfer (thesis 3.10)."""
     if message.sender == state.leader and state.may_campaign:
         campaign(state, transfer=True)
 
 
-# -- voting -----------------------------------------------------------------------------
+# -- Voting ----------------------------------------------------------------------------
 
 
 def handle_request_vote(state: State, message: RequestVote) -> None:
-    """Grant at most one real vote in a term, to a log that is up to date."""
+    """Grant at most one vote per term, and only to an up-to-date candidate."""
     adopt_commit_index(state, message)
     granted = may_vote_for(state, message) and is_up_to_date(state, message)
     if granted and not message.pre:
@@ -188,7 +185,7 @@ def handle_request_vote(state: State, message: RequestVote) -> None:
 
 
 def may_vote_for(state: State, message: RequestVote) -> bool:
-    """True if our vote is free, or already this candidate's, or nothing is promised."""
+    """True if granting the request cannot conflict with a vote already cast."""
     return (
         state.vote == message.sender
         or (state.vote == NOBODY and state.leader == NOBODY)
@@ -197,28 +194,25 @@ def may_vote_for(state: State, message: RequestVote) -> bool:
 
 
 def is_up_to_date(state: State, message: RequestVote) -> bool:
-    """
-    True for a log with a later last term, or the same and at least as long (raft paper
-    5.4.1).
-    """
+    """True if the candidate's log is at least as up to date as ours (paper 5.4.1)."""
     log = state.log
     return (message.last_term, message.last_index) >= (log.last_term, log.last)
 
 
 def _commit_index_and_term(state: State) -> tuple[int, int]:
-    """Our commit index and its entry's term, sent with each RequestVote and answer."""
+    """Return the commit index and its term, to include in vote messages."""
     commit = state.settled_commit
     return commit, max(state.log.term(commit), 0)
 
 
 def adopt_commit_index(state: State, message: RequestVote | VoteResponse) -> None:
     """
-    Take over the other side's commit index, if we have the same entry.
+    Adopt the commit index in a vote message, if our log has the same entry.
 
-    A member that has not heard that a membership change is committed counts votes by the
-    old configuration. It may need the vote of a removed member, and refuses its own to
-    members that know of the commit but have a shorter log. A candidate by the old
-    configuration stands again by the new one.
+    A member that missed the commit of a membership change counts votes by the old
+    configuration. It may need a removed member's vote, while denying its own vote to
+    members with shorter logs. A candidate that learns of such a commit abandons its
+    campaign, and later campaigns in the new configuration.
     """
     commit = message.commit
     if (
@@ -235,8 +229,9 @@ def adopt_commit_index(state: State, message: RequestVote | VoteResponse) -> Non
 
 def is_transfer(state: State, message: RequestVote) -> bool:
     """
-    True if our leader may have told this voter to campaign, which it does in the next
-    term.
+    True if a vote request plausibly results from a leadership transfer.
+
+    The target of a transfer is a voter, and campaigns in the very next term.
     """
     return (
         message.transfer
@@ -247,7 +242,9 @@ def is_transfer(state: State, message: RequestVote) -> bool:
 
 def has_live_leader(state: State) -> bool:
     """
-    True if a leader was heard from within the least election timeout (thesis 4.2.3).
+    True if a leader made contact within the minimum election timeout.
+
+    Such a member ignores vote requests (Raft thesis 4.2.3).
     """
     return (
         state.config.check_quorum

@@ -1,8 +1,8 @@
 """
-Invariants of Raft, checked where they could be violated (raft paper figure 3).
+Runtime checks of Raft's safety properties (Raft paper figure 3).
 
-Each check costs a comparison or two. One that fails stops the member, which could no
-longer keep a promise that it has given. Only then is the message formatted.
+A failed check stops the member. Each check costs only a comparison or two, because the
+error message is formatted only on failure.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def check_commit_advance(state: State, index: int) -> None:
 
 
 def check_truncation(state: State, index: int) -> None:
-    """Check that nothing committed is replaced, and nothing at all by a leader."""
+    """Check that no committed entry is truncated, and that leaders never truncate."""
     if index <= state.commit:
         raise InvariantViolated(
             f"cannot truncate the Raft log at index {index}: entries up to "
@@ -48,7 +48,7 @@ def check_truncation(state: State, index: int) -> None:
 
 
 def check_append_is_contiguous(log: Log, first: Entry) -> None:
-    """Check that entries leave no gap, and that terms never fall."""
+    """Check that appended entries leave no gap, and that terms do not decrease."""
     if first[0] != log.last + 1:
         raise InvariantViolated(
             f"Raft entry {first[0]} does not directly follow the last entry, {log.last}"
@@ -61,7 +61,7 @@ def check_append_is_contiguous(log: Log, first: Entry) -> None:
 
 
 def check_entries_are_consecutive(entry: Entry, after: Entry) -> None:
-    """Check that ``after`` may follow ``entry`` in a log read back from the disk."""
+    """Check that ``after`` may follow ``entry`` in a log recovered from disk."""
     if after[0] != entry[0] + 1 or after[1] < entry[1]:
         raise InvariantViolated(
             f"the Raft log is out of order: entry {after[0]} (term {after[1]}) "
@@ -70,13 +70,13 @@ def check_entries_are_consecutive(entry: Entry, after: Entry) -> None:
 
 
 def check_term_advance(state: State, term: int) -> None:
-    """Check that terms only grow, so that a vote is given once in each."""
+    """Check that the term never decreases, which would allow voting twice."""
     if term < state.term:
         raise InvariantViolated(f"the Raft term decreased from {state.term} to {term}")
 
 
 def check_single_vote(state: State, candidate: int) -> None:
-    """Check that there is one vote in a term (raft paper 5.2)."""
+    """Check that a member votes for only one candidate per term (paper 5.2)."""
     if state.vote not in {NOBODY, candidate}:
         raise InvariantViolated(
             f"tried to vote twice in term {state.term}: for {state.vote:x}, then for "
@@ -93,7 +93,7 @@ def check_single_leader(state: State, leader: int) -> None:
 
 
 def check_match_advance(progress: Progress, index: int, last: int) -> None:
-    """Check that a member keeps what it has stored, and has no more than the leader."""
+    """Check that a match index never decreases or exceeds the leader's last index."""
     if index < progress.match or index > last:
         raise InvariantViolated(
             f"the match index of follower {progress.member_id:x} cannot move from "
@@ -102,7 +102,7 @@ def check_match_advance(progress: Progress, index: int, last: int) -> None:
 
 
 def check_index_order(state: State) -> None:
-    """Check the order of the indexes; cheap enough for every Ready."""
+    """Check that the applied, committed, persisted and last indexes are in order."""
     log = state.log
     if not state.applied_index <= state.delivered_index <= state.commit <= log.last:
         raise InvariantViolated(
@@ -118,7 +118,7 @@ def check_index_order(state: State) -> None:
 
 
 def require_covering_snapshot(state: State) -> SnapshotMeta:
-    """The snapshot that holds what was compacted away, ready to be sent."""
+    """Return the latest snapshot, checking that it covers all compacted entries."""
     snapshot = state.snapshot
     if snapshot is None or snapshot.index < state.log.offset:
         raise InvariantViolated(

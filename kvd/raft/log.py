@@ -1,12 +1,12 @@
 """
-The Raft log in memory: a list with an offset, and how much of it is durable.
+The in-memory Raft log, which tracks how much of itself is durable.
 
 ::
 
-    compacted        durable here           on its way    not yet
-    (snapshot)                              to the disk   handed out
+    compacted        durable                being         not yet sent
+    (snapshot)                              written       to the disk
     ---------- | ------------------------ | ----------- | ---------- |
-            offset                      stable        handed       last
+            offset                      stable      submitted      last
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from kvd.errors import invariant
 from kvd.raft import invariants
 from kvd.raft.messages import Entry, EntryKind, new_entry
 
-UNKNOWN_TERM: Final = -1  # equal to no entry's term
+UNKNOWN_TERM: Final = -1  # Never equal to a real term.
 ENTRY_OVERHEAD_BYTES: Final = 24
 """Added to the length of each entry's data to get its size."""
 
@@ -29,8 +29,8 @@ ENTRY_OVERHEAD_BYTES: Final = 24
 def make_entries(
     first: int, term: int, kind: EntryKind, payloads: Sequence[bytes]
 ) -> list[Entry]:
-    """Make entries of one kind from ``first`` on."""
-    if len(payloads) == 1:  # a sixth of the instructions
+    """Build consecutive entries of one kind, starting at index ``first``."""
+    if len(payloads) == 1:  # Fast path: takes a sixth of the instructions.
         return [new_entry((first, term, kind, payloads[0]))]
     indexes = range(first, first + len(payloads))
     return list(map(new_entry, zip(indexes, repeat(term), repeat(kind), payloads)))
@@ -68,11 +68,13 @@ class Log:
         self.stable = offset
 
     def reset(self, offset: int, offset_term: int) -> None:
-        """Forget everything in favour of a snapshot, which is not yet durable."""
+        """
+        Discard all entries, because a snapshot that is not yet durable replaces them.
+        """
         self.entries: list[Entry] = []
         self.changes: list[int] = []
-        # Size of the log from its very first entry to each one here. In a list each number
-        # would take 40 bytes.
+        # Cumulative log size up to each entry. An array needs 8 bytes per item, and a
+        # list would need 40.
         self._ends = array("Q")
         self._base = 0
         self._cached_slice: tuple[int, int, tuple[Entry, ...]] = (0, 0, ())
@@ -82,25 +84,25 @@ class Log:
         self.submitted = offset
         self.stable = 0
 
-    # -- asking -----------------------------------------------------------------------
+    # -- Queries -----------------------------------------------------------------------
 
     @property
     def last_term(self) -> int:
-        """Term of the last entry, or of the snapshot."""
+        """The term of the last entry, or of the snapshot if the log is empty."""
         return self.entries[-1][1] if self.entries else self.offset_term
 
     def term(self, index: int) -> int:
-        """The entry's term, ``UNKNOWN_TERM`` if it is compacted or not there."""
+        """Return an entry's term, or ``UNKNOWN_TERM`` if it is compacted or missing."""
         position = index - self.offset - 1
         if position >= 0:
             return self.entries[position][1] if index <= self.last else UNKNOWN_TERM
         return self.offset_term if position == -1 else UNKNOWN_TERM
 
     def slice(self, first: int, last: int) -> tuple[Entry, ...]:
-        """Entries ``first`` to ``last``, both included and both in the log."""
+        """Return the entries from ``first`` to ``last`` inclusive, which must exist."""
         sliced = self._cached_slice
         if sliced[0] == first and sliced[1] == last:
-            return sliced[2]  # two followers at the same place share one tuple
+            return sliced[2]  # Followers at the same position share one tuple.
         start = first - self.offset - 1
         invariant(start >= 0, "requested a Raft entry that has been compacted")
         entries = tuple(self.entries[start : last - self.offset])
@@ -112,12 +114,14 @@ class Log:
         return self._ends[position] if position >= 0 else self._base
 
     def bytes_between(self, after: int, last: int) -> int:
-        """Size of the entries after ``after`` up to ``last``, overhead included."""
+        """Return the size of the entries in (``after``, ``last``], with overhead."""
         return self._bytes_to(last) - self._bytes_to(after)
 
     def last_index_within(self, first: int, last: int, bytes_max: int) -> int:
         """
-        The last index, at most ``last``, so that the slice fits; at least one entry.
+        Return the last index of a slice from ``first`` that fits in ``bytes_max``.
+
+        The result is at most ``last``. The slice always has at least one entry.
         """
         start = first - self.offset - 1
         limit = self._bytes_to(first - 1) + bytes_max
@@ -126,8 +130,7 @@ class Log:
 
     def tail(self, last: int, bytes_max: int) -> int:
         """
-        Find the lowest index after which the entries up to ``last`` have at most
-        ``bytes_max`` bytes.
+        Return the lowest index i such that entries (i, last] fit in ``bytes_max``.
         """
         least = self._bytes_to(last) - bytes_max
         if self._base >= least:
@@ -136,10 +139,9 @@ class Log:
 
     def last_at_or_before(self, index: int, term: int) -> int:
         """
-        The highest index up to ``index`` whose term is at most ``term``.
+        Return the highest index up to ``index`` whose term is at most ``term``.
 
-        If every entry in memory is of a later term, the index before ``offset``: what
-        is sought there has been compacted.
+        If that entry has been compacted, the result is ``offset - 1``.
         """
         end = min(index, self.last) - self.offset
         if end < 0:
@@ -150,13 +152,13 @@ class Log:
         return self.offset + position
 
     def has_change_between(self, after: int, last: int) -> bool:
-        """True if a membership change stands at an index in (after, last]."""
+        """True if there is a membership change entry in (``after``, ``last``]."""
         return any(after < index <= last for index in self.changes)
 
-    # -- changing ---------------------------------------------------------------------
+    # -- Mutations ---------------------------------------------------------------------
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Append entries that follow the last one."""
+        """Append entries, which must directly follow the last entry."""
         invariants.check_append_is_contiguous(self, entries[0])
         end, change = self._bytes_to(self.last), EntryKind.CHANGE
         for entry in entries:
@@ -168,7 +170,7 @@ class Log:
         self.last += len(entries)
 
     def truncate(self, index: int) -> None:
-        """Drop ``index`` and everything after it."""
+        """Delete the entry at ``index`` and all later entries."""
         position = index - self.offset - 1
         del self.entries[position:]
         del self._ends[position:]
@@ -180,7 +182,7 @@ class Log:
         self.stable = min(self.stable, index - 1)
 
     def compact(self, index: int) -> None:
-        """Drop everything up to ``index``, which a snapshot holds."""
+        """Discard the entries up to ``index``, which a snapshot must cover."""
         if index <= self.offset:
             return
         invariant(
@@ -197,7 +199,7 @@ class Log:
         self._cached_slice = (0, 0, ())
 
     def load_durable(self, entries: Iterable[Entry]) -> None:
-        """Append entries that were read back from the disk, and are durable."""
+        """Append entries that were recovered from disk, and mark them as durable."""
         found = list(entries)
         for before, entry in pairwise(found):
             invariants.check_entries_are_consecutive(before, entry)

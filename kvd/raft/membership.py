@@ -1,9 +1,9 @@
 """
-Membership changes: one member at a time, in force when applied (thesis 4.1).
+Single-member configuration changes, which take effect when they are applied.
 
-Why this is safe although thesis 4.1 lets a configuration take effect when it is
-appended is argued in ``docs/design/raft.rst``; the rules that carry the argument are
-each a line here or in :class:`kvd.raft.state.State`.
+In Raft thesis 4.1, a configuration takes effect when it is appended.
+``docs/design/raft.rst`` explains why the later point is safe. This module and
+:class:`kvd.raft.state.State` enforce the rules on which that argument depends.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from kvd.raft.quorum import majority, quorum_value
 from kvd.raft.state import State
 
 LAG_MAX = 1000
-"""Most entries that a promoted learner may lack: a busy second brings more of them."""
+"""Maximum lag in entries for promoting a learner: under a second of heavy load."""
 
 
 def configuration_after(
     configuration: Configuration, change: ConfigChange
 ) -> Configuration:
-    """Compute the configuration after a change."""
+    """Return the configuration that results from a membership change."""
     voters, learners = configuration.voters, configuration.learners
     who = frozenset((change.member_id,))
     match change.kind:
@@ -53,7 +53,11 @@ def configuration_after(
 
 
 def propose(state: State, change: ConfigChange) -> ChangeRejection | None:
-    """Take a change into the log, or pass it to the leader; None: on its way."""
+    """
+    Append a membership change, or forward it to the leader.
+
+    :returns: the reason if the change was rejected, otherwise None.
+    """
     if state.leader == NOBODY:
         return ChangeRejection.NO_LEADER
     if state.has_unapplied_change:
@@ -72,10 +76,10 @@ def propose(state: State, change: ConfigChange) -> ChangeRejection | None:
 
 def handle_forwarded_change(state: State, sender: int, data: bytes) -> None:
     """
-    Handle a change that a follower passed on: taken, or refused with an answer.
+    Append a membership change from a follower, or send back a rejection.
 
-    It is not passed on again, and a repetition is not taken for a new one (see
-    ``docs/design/raft.rst``), so that a refusal is final.
+    The change is never forwarded again and duplicates are ignored, so a rejection is
+    final (``docs/design/raft.rst``).
     """
     rejection: ChangeRejection | None = ChangeRejection.NO_LEADER
     if state.role is Role.LEADER:
@@ -87,17 +91,17 @@ def handle_forwarded_change(state: State, sender: int, data: bytes) -> None:
 
 def _detect_own_removal(state: State) -> None:
     """
-    Set ``leaving_at`` if the newest change in the log takes our own vote away.
+    Set ``leaving_at`` if the pending change removes or demotes this leader.
 
-    We then take no proposals any more: another member can win our vote only with a log
-    that is as long as ours.
+    The leader then stops accepting proposals, because another member can win its vote
+    only with an equally long log.
     """
     if state.me not in _pending_configuration(state).voters:
         state.leaving_at = state.log.changes[-1]
 
 
 def _pending_configuration(state: State) -> Configuration:
-    """The configuration once the newest change in the log is applied."""
+    """Return the configuration that will result from the pending change, if any."""
     if not state.has_unapplied_change:
         return state.configuration
     index = state.log.changes[-1]
@@ -107,21 +111,21 @@ def _pending_configuration(state: State) -> Configuration:
 
 def is_leader_leaving(state: State) -> bool:
     """
-    True if our leader loses its vote, and so takes no proposals.
+    True if the leader is being removed or demoted, and so rejects proposals.
 
-    What is forwarded to it would be lost; its successor takes it.
+    A follower should keep its proposals for the next leader.
     """
     return state.leader not in _pending_configuration(state).voters
 
 
 def on_elected(state: State) -> None:
-    """Find out, as a new leader, if a predecessor's unapplied change takes our vote."""
+    """Check whether a previous leader's pending change removes this new leader."""
     if state.has_unapplied_change:
         _detect_own_removal(state)
 
 
 def validate_change(state: State, change: ConfigChange) -> ChangeRejection | None:
-    """The reason why the leader does not take this change now, None if it does."""
+    """Return the leader's reason to reject a membership change, or None."""
     if state.transferring_to != NOBODY or state.leaving_at:
         return ChangeRejection.TRANSFERRING
     if not state.has_committed_in_term:
@@ -146,16 +150,16 @@ def validate_change(state: State, change: ConfigChange) -> ChangeRejection | Non
 
 
 def _is_caught_up(state: State, progress: Progress) -> bool:
-    """True if a learner has nine tenths of what is committed, as in etcd."""
+    """True if an active learner has 90% of the committed log, as etcd requires."""
     return progress.recently_active and progress.match * 10 >= state.commit * 9
 
 
 def promotable(state: State, among: Mapping[int, int]) -> int:
     """
-    Choose a learner that could vote without any delay for the others; 0: none now.
+    Return the ID of a learner that is ready for promotion, or 0 if none is.
 
-    It stores what it is sent, and lacks little: as soon as it votes a majority may
-    need it.
+    The learner must be accepting appends and lag very little, because a quorum may
+    depend on it as soon as it becomes a voter.
     """
     if state.role is Role.LEADER and not state.has_unapplied_change:
         for learner in sorted(state.configuration.learners.intersection(among)):
@@ -173,10 +177,11 @@ def promotable(state: State, among: Mapping[int, int]) -> int:
 
 def _is_healthy(state: State, change: ConfigChange, after: Configuration) -> bool:
     """
-    True if a majority of the voters after the change is connected.
+    True if enough voters are reachable for the configuration after a change.
 
-    A new voter is not connected yet, so that all others must be, as in etcd. A single
-    member is exempt, or it could never get a second one.
+    Normally a majority is enough. A new voter is not running yet, so adding one
+    requires all existing voters to be reachable, as in etcd. A single-member cluster is
+    exempt, or it could never grow.
     """
     if state.is_sole_voter:
         return True
@@ -196,7 +201,7 @@ def _is_healthy(state: State, change: ConfigChange, after: Configuration) -> boo
 
 
 def apply(state: State, change: ConfigChange) -> Configuration:
-    """Put a committed change into force."""
+    """Make a committed membership change take effect."""
     before = state.configuration
     state.configuration = configuration_after(before, change)
     state.pending_changes -= 1
@@ -214,34 +219,34 @@ def apply(state: State, change: ConfigChange) -> Configuration:
 
 
 def _update_progress(state: State, member_id: int) -> None:
-    """Adjust a leader's progress to a change."""
+    """Add or remove the leader's progress record for a changed member."""
     progress = state.progress.get(member_id)
     if not state.is_member(member_id):
         if progress is not None and member_id != state.me:
-            # Its last message: it learns that its removal is committed.
+            # A final append tells the member that its removal is committed.
             progress.paused = False
             replication.send(state, progress)
             del state.progress[member_id]
     elif progress is None:
         added = Progress(member_id, match=0, next_index=state.log.last)
-        added.active = True  # so that it is given an election timeout to answer
+        added.active = True  # Give the member an election timeout to respond.
         state.progress[member_id] = added
     if state.transferring_to not in {NOBODY, *state.configuration.voters}:
         transfer.abort(state, "the target is no longer a voting member")
     state.send_wanted = True
-    # The majority may be smaller now.
+    # The quorum may have shrunk, which can commit entries and confirm reads.
     replication.maybe_commit(state)
     reads.confirm_reads(state)
 
 
 def advance_established(state: State) -> None:
     """
-    Advance ``established``, as leader: the disks of a majority know which membership
-    changes up to this index are committed.
+    Advance the leader's ``established`` index.
 
-    The majority is that of the configuration in force, so a change counts only once it is
-    applied. The index passes all entries, not only changes: members that have compacted
-    their logs no longer know which entries were changes, and wait for an index behind them.
+    A membership change is established once a majority of the resulting configuration
+    has recorded on disk that it is committed. A change therefore counts only after it
+    is applied. The index advances over all entries, because a member that compacted its
+    log no longer knows which entries were changes, and waits for an index beyond them.
     """
     settled = quorum_value(
         [
@@ -252,19 +257,18 @@ def advance_established(state: State) -> None:
     before = state.established
     state.established = max(before, min(settled, state.applied_index))
     if state.log.has_change_between(before, state.established):
-        reads.start_round(state)  # its heartbeats tell the members that wait for it
+        reads.start_round(state)  # Heartbeats announce the new established index.
     if not state.is_voter and state.is_established:
         _step_down(state)
 
 
 def _step_down(state: State) -> None:
     """
-    Step down as a leader without a vote, once its removal is established (thesis
-    4.2.2).
+    Step down once this leader's removal or demotion is established (thesis 4.2.2).
 
-    Until then it has no vote in the new configuration, but members that still go by the
-    old one might need it. With its last message it asks the member with the most
-    complete log to campaign; of several, one whose disk has room.
+    Until then, members that still use the old configuration may need its vote. The
+    leader sends TimeoutNow to the voter with the longest log, preferring one whose disk
+    is writable.
     """
     voters = [state.progress[voter] for voter in state.configuration.voters]
     best = max(
@@ -281,7 +285,7 @@ def _step_down(state: State) -> None:
 
 
 def skip(state: State) -> None:
-    """Skip a committed change that the cluster machine refused."""
+    """Skip a committed membership change that the state machine rejected."""
     state.pending_changes -= 1
     if state.is_voter:
         state.leaving_at = 0

@@ -1,9 +1,9 @@
 """
-Raft's values: entries, messages between members, and Ready.
+Raft's immutable value types: log entries, peer messages and Ready.
 
-Everything here is a plain value. Member ids are 1..2^64-1 (0 is none); indexes and
-terms are 0..2^63-1. A ``NamedTuple`` stands where a value is made once for each entry
-or message, a ``ValueClass`` where once for each commit; frozen attrs classes elsewhere.
+Member IDs are 1..2^64-1, and 0 means none. Indexes and terms are 0..2^63-1. For speed,
+values created per entry or per message are a ``NamedTuple``, and values created per
+commit are a ``ValueClass``. The rest are frozen attrs classes.
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ from kvd.base.value_class import ValueClass
 
 NOBODY: Final = 0
 ENTRIES_MAX: Final = 20_000
-"""Maximum in one message. Only empty entries are so small that a MiB of them has more."""
+"""Maximum entries per message. Only near-empty entries reach it within 1 MiB."""
 
 
 class EntryKind(IntEnum):
-    """The kind of an entry's data."""
+    """The type of a Raft log entry's payload."""
 
     NORMAL = 0
     CHANGE = 1  # an encoded ConfigChange
-    NOOP = 2  # the empty entry at the start of a term, raft paper 8
+    NOOP = 2  # A new leader's empty entry (Raft paper 8).
 
 
 class Entry(NamedTuple):
-    """One position of the log."""
+    """A Raft log entry."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, unused
     term: int
@@ -39,13 +39,14 @@ class Entry(NamedTuple):
 
 
 new_entry: Final = cast("partial[Entry]", partial(tuple.__new__, Entry))
-"""Makes an entry of a tuple of its fields, at a third of the cost of ``Entry(...)``."""
+"""Builds an Entry from a tuple of fields, at a third of the cost of ``Entry(...)``."""
 
 
 class HardState(ValueClass):
     """
-    The state that must be on disk before any answer that rests on it (raft paper fig.
-    2).
+    The term, vote and commit index that Raft persists (Raft paper figure 2).
+
+    They must be durable before the member sends a response that depends on them.
     """
 
     __slots__ = ("term", "vote", "commit")
@@ -58,19 +59,19 @@ class HardState(ValueClass):
 
 @attrs.frozen
 class Configuration:
-    """The voters and learners after the changes applied so far."""
+    """The IDs of the cluster's voters and learners, as of the applied changes."""
 
     voters: frozenset[int] = frozenset()
     learners: frozenset[int] = frozenset()
 
 
 class ChangeKind(IntEnum):
-    """The kinds of membership changes, each of one member (thesis 4.1)."""
+    """The kinds of single-member configuration change (Raft thesis 4.1)."""
 
     ADD_VOTER = 0  # also promotes a learner
     ADD_LEARNER = 1
     REMOVE = 2
-    UPDATE = 3  # context only, for example new peer URLs; the configuration stays
+    UPDATE = 3  # Changes only the context, such as peer URLs.
 
 
 @attrs.frozen
@@ -78,7 +79,7 @@ class ConfigChange:
     """
     A membership change.
 
-    :ivar context: opaque to Raft; the cluster machine's record of the member.
+    :ivar context: the encoded member record, which is opaque to Raft.
     """
 
     kind: ChangeKind
@@ -88,24 +89,24 @@ class ConfigChange:
 
 @attrs.frozen
 class SnapshotMeta:
-    """
-    The description of a snapshot: its last index and term, and the configuration there.
-    """
+    """A snapshot's last index and term, and the configuration at that index."""
 
     index: int
     term: int
     configuration: Configuration
 
 
-# -- messages: sender and receiver first, then the sender's term (0 for forwarding) --
+# Peer messages. Each starts with the receiver, the sender and the sender's term. The
+# term is 0 in forwarded requests and their responses.
 
 
 class RequestVote(NamedTuple):
     """
     A candidate's request for a vote.
 
-    :ivar commit: the sender's commit index; ``commit_term``: the term of the entry there. A
-        member with the same entry takes over the commit index.
+    :ivar commit: the sender's commit index, which a receiver with the same entry
+        adopts.
+    :ivar commit_term: the term of the entry at ``commit``.
     """
 
     to: int
@@ -113,14 +114,15 @@ class RequestVote(NamedTuple):
     term: int
     last_index: int
     last_term: int
-    pre: bool  # pre-vote, thesis 9.6: term is the one it *would* campaign in
-    transfer: bool  # told to campaign by the leader: a lease does not refuse it
+    # A pre-vote (thesis 9.6): term is the one that the sender would campaign in.
+    pre: bool
+    transfer: bool  # A leadership transfer, which overrides an active leader.
     commit: int = 0
     commit_term: int = 0
 
 
 class VoteResponse(NamedTuple):
-    """The answer to a :class:`RequestVote`; ``commit`` and ``commit_term`` as there."""
+    """The response to a :class:`RequestVote`, with the voter's commit index."""
 
     to: int
     sender: int
@@ -143,11 +145,11 @@ class AppendEntries(NamedTuple):
 
 class AppendResponse(NamedTuple):
     """
-    A follower's answer to :class:`AppendEntries`.
+    A follower's response to :class:`AppendEntries`.
 
-    :ivar index: last index now known to match; when rejected, the refused prev_index.
-    :ivar hint_index: when rejected, the index at which the leader should look next.
-    :ivar hint_term: the responder's term at ``hint_index``.
+    :ivar index: the last index known to match, or the rejected ``prev_index``.
+    :ivar hint_index: on rejection, the index that the leader should probe next.
+    :ivar hint_term: the follower's term at ``hint_index``.
     """
 
     to: int
@@ -161,11 +163,11 @@ class AppendResponse(NamedTuple):
 
 class Heartbeat(NamedTuple):
     """
-    A leader's sign of life, with its commit index.
+    A leader's heartbeat, which carries its commit index.
 
-    :ivar round: numbers the leader's heartbeat rounds; reads wait for one (6.4).
-    :ivar established: membership changes up to here are known to be committed on the
-        disks of a majority.
+    :ivar round: the sequence number of the heartbeat, used by ReadIndex (thesis 6.4).
+    :ivar established: the index up to which a majority has recorded on disk that
+        membership changes are committed.
     """
 
     to: int
@@ -178,13 +180,13 @@ class Heartbeat(NamedTuple):
 
 class HeartbeatResponse(NamedTuple):
     """
-    A follower's answer to a :class:`Heartbeat`.
+    A follower's response to a :class:`Heartbeat`.
 
-    :ivar round: the heartbeat round that is answered; 0 if the follower reports a new
-        ``settled`` unasked.
-    :ivar settled: the sender's disk knows which membership changes up to this index are
-        committed.
-    :ivar writable: the sender's disk has room, and works.
+    :ivar round: the heartbeat's sequence number, or 0 for an unsolicited report of a
+        new ``settled`` index.
+    :ivar settled: the index up to which the sender has recorded on disk that membership
+        changes are committed.
+    :ivar writable: True if the sender's disk works and has free space.
     """
 
     to: int
@@ -197,10 +199,10 @@ class HeartbeatResponse(NamedTuple):
 
 class InstallSnapshot(NamedTuple):
     """
-    Announces a snapshot; the transport carries the bytes and delivers this last.
+    Tells a follower to install a snapshot, whose data the transport streams.
 
-    The receiver's core is given it once the bytes are complete, checked and durable in a
-    file of their own.
+    The receiver's Raft core gets this message only after the data is complete, verified
+    and durable.
     """
 
     to: int
@@ -218,7 +220,7 @@ class TimeoutNow(NamedTuple):
 
 
 class Propose(NamedTuple):
-    """Entries forwarded to the leader, never forwarded again if it is not leader."""
+    """Proposals that a follower forwards to the leader. They travel only one hop."""
 
     to: int
     sender: int
@@ -227,10 +229,7 @@ class Propose(NamedTuple):
 
 
 class ReadIndexRequest(NamedTuple):
-    """
-    Asks the leader for a read index; ``context`` is the sender's own number for the
-    read.
-    """
+    """A follower's request for a read index. ``context`` identifies the read."""
 
     to: int
     sender: int
@@ -247,9 +246,7 @@ class ReadIndexResponse(NamedTuple):
 
 
 class ChangeRejection(Enum):
-    """
-    The reasons why a membership change is not taken into the log; nothing has happened.
-    """
+    """The reasons for rejecting a membership change before it is appended."""
 
     NO_LEADER = "no leader"
     TRANSFERRING = "leadership is being transferred"
@@ -264,9 +261,9 @@ class ChangeRejection(Enum):
 
 class ChangeRejected(NamedTuple):
     """
-    Reports that a forwarded change was not taken, and never will be by the sender.
+    Tells a follower that its forwarded membership change was rejected for good.
 
-    :ivar change: encoded, as it was forwarded.
+    :ivar change: the encoded change, exactly as it was forwarded.
     """
 
     to: int
@@ -277,7 +274,7 @@ class ChangeRejected(NamedTuple):
 
 
 class TransferRequest(NamedTuple):
-    """Asks the leader to hand leadership to ``target``."""
+    """Asks the leader to transfer leadership to ``target``."""
 
     to: int
     sender: int
@@ -303,7 +300,7 @@ Message: TypeAlias = (
 
 
 class Role(Enum):
-    """The roles of a member."""
+    """A member's role in Raft."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -313,7 +310,7 @@ class Role(Enum):
 
 @attrs.frozen
 class Read:
-    """A confirmed read, to be answered once the applied index has reached ``index``."""
+    """A confirmed read, which may be served once ``index`` has been applied."""
 
     context: int
     index: int
@@ -324,7 +321,7 @@ class Notice:
     """
     An event for the driver to log or react to.
 
-    :ivar kind: a past participle, for example ``leader_changed``, ``stepped_down``.
+    :ivar kind: the event name, such as ``leader_changed`` or ``stepped_down``.
     :ivar fields: named values for the log line.
     """
 
@@ -334,10 +331,9 @@ class Notice:
 
 class Persist(ValueClass):
     """
-    The data to make durable, in one atomic order: snapshot, then entries, then hard
-    state.
+    A request to write a snapshot, entries and hard state to disk, in that order.
 
-    :ivar after: messages (votes, append answers) that leave only once it is durable.
+    :ivar after: votes and append responses to send only once the write is durable.
     """
 
     __slots__ = ("hard_state", "entries", "snapshot", "after")
@@ -357,17 +353,15 @@ class Persist(ValueClass):
 
 class Ready(ValueClass):
     """
-    The work that the core has for its driver now.
+    A batch of work that the Raft core hands to its driver.
 
-    :ivar persist: None while an earlier one has not been reported ``persisted()``:
-        one is outstanding at a time, and the core gathers meanwhile.
-    :ivar messages: messages that may leave at once, whatever the disk does.
-    :ivar restore: a durable snapshot, to be loaded into the state machines before
-        ``committed`` is applied.
-    :ivar committed: entries that are committed *and durable here*, to be applied in order.
-    :ivar reads: reads to be answered, each once its index has been applied.
-    :ivar dropped_reads: contexts that will never be confirmed (leader or term changed);
-        the owner asks again with a new context.
+    :ivar persist: the next disk write. It is None while the previous one is in flight.
+    :ivar messages: messages to send immediately, without waiting for the disk.
+    :ivar restore: a durable snapshot to load before applying ``committed``.
+    :ivar committed: entries to apply in order. They are committed and locally durable.
+    :ivar reads: confirmed reads, each to be served once its index has been applied.
+    :ivar dropped_reads: contexts of reads that will never be confirmed, for example
+        because the leader changed. The driver retries them with new contexts.
     """
 
     __slots__ = (
@@ -402,18 +396,19 @@ class Ready(ValueClass):
 @attrs.frozen
 class RaftConfig:
     """
-    The configuration of a Raft core.
+    The settings of a Raft core.
 
-    :ivar election_ticks: shortest election timeout n; each one is drawn from [n, 2n).
-    :ivar inflight_messages_max: append messages in flight to one follower.
-    :ivar append_bytes_max: data bytes in one append message (at least one entry).
-    :ivar committed_bytes_max: data bytes in one ``Ready.committed``.
-    :ivar uncommitted_bytes_max: size of uncommitted entries beyond which a leader refuses
-        proposals.
-    :ivar inflight_bytes_max: bytes of entries in flight to one follower.
-    :ivar snapshot_retry_ticks: time after which a sent snapshot whose end was not reported
-        is taken for lost.
-    :ivar strict_reconfig: refuse a change after which too few voters would be in touch.
+    :ivar election_ticks: the minimum election timeout n. Timeouts are drawn from [n,
+        2n).
+    :ivar inflight_messages_max: limit on unacknowledged appends per follower.
+    :ivar append_bytes_max: payload limit per append. One entry is always allowed.
+    :ivar committed_bytes_max: payload limit for one ``Ready.committed``.
+    :ivar uncommitted_bytes_max: the size of uncommitted entries above which a leader
+        rejects proposals.
+    :ivar inflight_bytes_max: limit on unacknowledged bytes per follower.
+    :ivar snapshot_retry_ticks: timeout after which a snapshot transfer with no reported
+        outcome counts as failed.
+    :ivar strict_reconfig: reject a change that would leave too few reachable voters.
     """
 
     member_id: int

@@ -1,16 +1,16 @@
 """
-A leader's knowledge of one member, and the pace at which it may send (thesis 10.2.1).
+The leader's replication state and flow control for each member (thesis 10.2.1).
 
 ::
 
                        accepted
-        +--> PROBE ---------------> REPLICATE   many messages in flight
-        |      |  one message until   |    |
-        |      |  it is answered      |    |
+        +--> PROBE ---------------> REPLICATE   many appends in flight
+        |      |  one append          |    |
+        |      |  in flight           |    |
         |      |                      |    |
         |      +----------+-----------+    |
-        |                 | needs entries  | refused, or
-        |                 v that are gone  | unreachable
+        |                 | needed entries | rejected, or
+        |                 v are compacted  | unreachable
         |             SNAPSHOT             |
         |                 | sent or failed |
         +-----------------+----------------+
@@ -25,7 +25,7 @@ from kvd.raft import invariants
 
 
 class ProgressState(Enum):
-    """The ways of sending entries to a member."""
+    """How the leader currently replicates its log to a member."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -34,21 +34,21 @@ class ProgressState(Enum):
 
 class Progress:
     """
-    The progress of one member, the leader itself included.
+    The leader's view of one member's log. The leader also tracks itself.
 
-    :ivar match: highest index that is known to be durable at the member.
+    :ivar match: the highest index known to be durable at the member.
     :ivar next: the next index to send.
-    :ivar paused: true if PROBE has sent its one message, and waits for the answer.
-    :ivar inflight: last index and bytes of each unanswered message, oldest first.
-    :ivar sent_commit: the commit index that it was last told.
-    :ivar stalled: true if the member has stored nothing new between the last two heartbeat
-        ticks; its next heartbeat answer makes us send again.
-    :ivar active: true if it was heard from in this election timeout; ``was_active``: in the
-        one before.
-    :ivar round: the latest heartbeat round that it has answered.
-    :ivar settled: the member's disk knows which membership changes up to this index are
-        committed.
-    :ivar writable: the member has reported that its disk has room, and works.
+    :ivar paused: True in the PROBE state while the leader waits for a response.
+    :ivar inflight: (last index, size) of each unacknowledged append, oldest first.
+    :ivar sent_commit: the commit index last sent to the member.
+    :ivar stalled: True if the member acknowledged nothing new between the last two
+        heartbeat ticks. Its next heartbeat response triggers a retransmission.
+    :ivar active: True if the member responded during the current election timeout.
+    :ivar was_active: True if it responded during the previous election timeout.
+    :ivar round: the latest heartbeat round that the member acknowledged.
+    :ivar settled: the index up to which the member has recorded on disk that membership
+        changes are committed.
+    :ivar writable: True if the member reports that its disk works and has free space.
     """
 
     __slots__ = (
@@ -92,9 +92,7 @@ class Progress:
 
     @property
     def recently_active(self) -> bool:
-        """
-        True if the member was heard from within the last one to two election timeouts.
-        """
+        """True if the member responded within the last one to two election timeouts."""
         return self.active or self.was_active
 
     def _reset_state(self, state: ProgressState) -> None:
@@ -105,7 +103,9 @@ class Progress:
         self.snapshot_ticks = 0
 
     def become_probe(self, *, paused: bool = False) -> None:
-        """Find out where the member stands; ``paused``: not before it is heard from."""
+        """
+        Enter the PROBE state. If ``paused``, wait for the member to respond first.
+        """
         if self.state is ProgressState.SNAPSHOT:
             self.next = max(self.match, self.snapshot_index) + 1
         else:
@@ -116,20 +116,22 @@ class Progress:
 
     def become_replicate(self) -> None:
         """
-        Send ahead of the answers, since the member is known to agree up to ``match``.
+        Start pipelining appends, since the logs are known to agree up to ``match``.
         """
         self._reset_state(ProgressState.REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: int) -> None:
-        """Send nothing more until the member has the snapshot that it needs."""
+        """Stop sending appends until the member has received a snapshot."""
         self._reset_state(ProgressState.SNAPSHOT)
         self.snapshot_index = index
 
     def on_heartbeat_tick(self) -> None:
         """
-        Find out if the member has stalled; called at heartbeat ticks, not for the rounds
-        that reads start.
+        Detect whether replication to the member has stalled.
+
+        This runs on heartbeat ticks only, not for the extra heartbeats that reads
+        cause.
         """
         self.stalled = (
             self.match == self.tick_match or self.state is ProgressState.PROBE
@@ -137,16 +139,14 @@ class Progress:
         self.tick_match = self.match
 
     def record_sent(self, index: int, size: int) -> None:
-        """
-        Count a message with entries up to ``index`` that has gone out in REPLICATE.
-        """
+        """Track a pipelined append that ends at ``index`` as being in flight."""
         self.next = index + 1
         self.inflight.append((index, size))
         self.inflight_bytes += size
 
     def record_ack(self, index: int, last: int) -> bool:
         """
-        Note that the member has everything up to ``index``; false if that was known.
+        Record an acknowledgment up to ``index``; return whether ``match`` advanced.
         """
         inflight = self.inflight
         while inflight and inflight[0][0] <= index:
@@ -160,9 +160,10 @@ class Progress:
 
     def record_rejection(self, index: int, hint: int) -> bool:
         """
-        Note that the member lacks the entry at ``index``; false if that is outdated.
+        Back off after the member rejected the append at ``index``.
 
-        :param hint: the highest index at which it may agree.
+        :param hint: the highest index at which the logs may agree.
+        :returns: False if the rejection is stale and was ignored.
         """
         if self.state is ProgressState.REPLICATE:
             if index <= self.match:

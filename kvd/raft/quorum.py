@@ -1,4 +1,4 @@
-"""Majorities: of votes, of durable indexes, of acknowledged rounds."""
+"""Quorum calculations for votes, match indexes and heartbeat rounds."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from enum import Enum
 
 
 class VoteResult(Enum):
-    """The state of an election."""
+    """The outcome of an election so far."""
 
     PENDING = "pending"
     WON = "won"
@@ -15,15 +15,15 @@ class VoteResult(Enum):
 
 
 def majority(count: int) -> int:
-    """The number of voters out of ``count`` that decide; 0 voters never do."""
+    """Return the quorum size for ``count`` voters. Zero voters never form a quorum."""
     return count // 2 + 1
 
 
 def quorum_value(values: list[int]) -> int:
     """
-    The highest number that a majority has reached, one number for each voter.
+    Return the highest value that a majority has reached, given one per voter.
 
-    Raft paper 5.3: with match indexes this is what is stored on a majority.
+    For match indexes, this is the last entry stored on a majority (Raft paper 5.3).
     """
     ordered = sorted(values) if len(values) > 1 else values
     if not ordered:
@@ -32,7 +32,7 @@ def quorum_value(values: list[int]) -> int:
 
 
 def vote_result(votes: Mapping[int, bool], voters: Collection[int]) -> VoteResult:
-    """Count the votes of voters, each one once (raft paper 5.2)."""
+    """Tally an election, ignoring votes from non-voters (Raft paper 5.2)."""
     needed = majority(len(voters))
     responses = [votes[voter] for voter in voters if voter in votes]
     granted = sum(responses)

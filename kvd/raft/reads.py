@@ -1,11 +1,11 @@
 """
-ReadIndex: linearizable reads without a log entry (thesis 6.4).
+ReadIndex: linearizable reads without a log entry (Raft thesis 6.4).
 
-A read index is the commit index when its round starts. The round is a round of
-heartbeats, numbered, *started after the read arrived*; when a majority has answered it,
-no member can have led a later term before the read arrived, so that everything that was
-reported as committed is at or below the read index. Reads that arrive while a round is on
-its way share the next one.
+The leader confirms each read with a numbered round of heartbeats that starts *after*
+the read arrived. The read index is the commit index at the start of that round. Once a
+majority has responded, no later leader can have existed when the read arrived, so the
+read index covers every acknowledged write. Reads that arrive while a round is in flight
+share the next round.
 """
 
 from __future__ import annotations
@@ -25,7 +25,9 @@ from kvd.raft.state import State
 
 def request_read_index(state: State, context: int) -> bool:
     """
-    Request a read index for a read of our own; false if no leader could confirm it now.
+    Request a read index for a local read.
+
+    :returns: False if there is no leader, or too many reads are pending.
     """
     reads = state.reads
     if state.leader == NOBODY or len(reads) >= state.config.reads_pending_max:
@@ -41,15 +43,13 @@ def request_read_index(state: State, context: int) -> bool:
 
 
 def handle_read_index_request(state: State, message: ReadIndexRequest) -> None:
-    """
-    Handle a follower's read; one that cannot be confirmed is left to time out there.
-    """
+    """Queue a follower's read. If that is impossible, it times out at the follower."""
     if state.role is Role.LEADER and len(state.reads) < state.config.reads_pending_max:
         _enqueue_read(state, message.sender, message.context)
 
 
 def handle_read_index_response(state: State, message: ReadIndexResponse) -> None:
-    """Hand out a read that the leader has confirmed, unless it was given up since."""
+    """Deliver a read that the leader confirmed, unless it was already dropped."""
     reads = state.reads
     context = reads.forwarded.pop(message.context, None)
     if context is None:
@@ -74,22 +74,25 @@ def _deliver_read_index(state: State, requester: int, context: int, index: int) 
 
 def may_start_round(state: State) -> bool:
     """
-    True if reads wait, a read index may be given, and no round of reads is on its way.
+    True if waiting reads can start a heartbeat round now.
+
+    The leader must have committed an entry in its term, and no round for reads may be
+    in flight.
     """
     reads = state.reads
     return bool(reads.waiting) and not reads.rounds and state.has_committed_in_term
 
 
 def start_round(state: State) -> None:
-    """Send heartbeats to all members for the reads that have arrived."""
+    """Send a round of heartbeats, which also confirms the waiting reads."""
     state.round += 1
     me, term, commit, number = state.me, state.term, state.commit, state.round
     safe_commit = state.settled_commit
     reads, learners = state.reads, state.configuration.learners
     for member_id, progress in state.progress.items():
         if member_id != me:
-            # A learner may have begun anew with an empty disk: only appends, which check its log,
-            # tell it what is committed.
+            # A learner may have restarted with an empty disk. It therefore gets the
+            # commit index only from appends, which verify its log.
             known = 0 if member_id in learners else min(progress.match, safe_commit)
             state.messages.append(
                 Heartbeat(member_id, me, term, known, number, state.established)
@@ -102,10 +105,10 @@ def start_round(state: State) -> None:
 
 def record_heartbeat_ack(state: State, message: HeartbeatResponse) -> None:
     """
-    Note that a member still knew us as leader when it answered this round.
+    Record that a member acknowledged this leader in a heartbeat round.
 
-    An answer to a round that has not begun is ignored: it would confirm reads that arrive
-    later.
+    A response for a round that has not started is ignored, because it would wrongly
+    confirm future reads.
     """
     progress = state.progress[message.sender]
     if progress.round < message.round <= state.round:
@@ -115,7 +118,7 @@ def record_heartbeat_ack(state: State, message: HeartbeatResponse) -> None:
 
 
 def confirm_reads(state: State) -> None:
-    """Answer the reads whose round a majority has answered."""
+    """Complete the reads whose heartbeat round a majority has acknowledged."""
     voters = state.configuration.voters
     rounds = state.reads.rounds
     acknowledged_round = quorum_value(
@@ -131,7 +134,7 @@ def confirm_reads(state: State) -> None:
 
 
 def tick(state: State) -> None:
-    """Drop forwarded reads that had no answer for one to two election timeouts."""
+    """Drop forwarded reads that got no response for one to two election timeouts."""
     reads = state.reads
     reads.ticks += 1
     if reads.ticks >= state.config.election_ticks:
@@ -142,7 +145,7 @@ def tick(state: State) -> None:
 
 
 def drop_all(state: State) -> None:
-    """Drop all reads, because the leader or the term has changed."""
+    """Drop all pending reads, because the leader or the term has changed."""
     reads = state.reads
     dropped = state.dropped
     dropped.extend(reads.older.values())

@@ -1,11 +1,11 @@
 """
-Collects the core's work for its driver, and takes in the results.
+Builds the Ready batches for the driver, and processes its completion reports.
 
 ::
 
-    Ready.messages   at once              appends, heartbeats, requests, pre-votes asked
-    Persist          one outstanding      snapshot, entries, hard state
-    Persist.after    when it is durable   votes asked and given, answers to appends
+    Ready.messages   sent immediately    appends, heartbeats, forwards, pre-votes
+    Persist          one in flight       snapshot, entries, hard state
+    Persist.after    sent once durable   vote requests, votes, append responses
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from kvd.raft.state import State
 
 
 def has_ready(state: State) -> bool:
-    """True if :meth:`ready` has anything for the driver."""
+    """True if :func:`ready` would return work for the driver."""
     return bool(
         state.send_wanted
         or state.messages
@@ -32,7 +32,7 @@ def has_ready(state: State) -> bool:
 
 
 def ready(state: State) -> Ready:
-    """Take the work for the driver; the core forgets what it hands out."""
+    """Return the pending work for the driver, and clear it from the state."""
     if state.role is Role.LEADER:
         if state.send_wanted:
             replication.send_all(state)
@@ -72,18 +72,17 @@ def _must_persist(state: State) -> bool:
 
 def _next_persist(state: State) -> Persist | None:
     """
-    Make the next Persist: everything new since the last one, and the messages that may
-    leave once it is durable.
+    Build the next disk write, with the messages that must wait for it.
 
-    The commit index alone is no reason to write: it goes along with the next entry
-    or vote, and a member that restarts without it learns it from a leader. A committed
-    membership change is a reason: the members left after a removal may be too few to
-    find out again that it was committed.
+    A new commit index alone causes no write. It is stored with the next entry or vote,
+    and a restarted member learns it from the leader. The commit of a membership change
+    does cause a write, because the members that remain after a removal may be too few
+    to rediscover that it was committed.
     """
     if state.persisting is not None:
         return None
     if not _must_persist(state):
-        # What `after` rests on is durable already.
+        # Everything that the delayed messages depend on is already durable.
         state.messages += state.after
         state.after = []
         return None
@@ -103,8 +102,9 @@ def _next_persist(state: State) -> Persist | None:
 
 def _last_to_apply(state: State) -> int:
     """
-    The last index that is committed and durable here; nothing while the machines are
-    being replaced.
+    Return the last index that is both committed and locally durable.
+
+    The result does not advance while a snapshot is being installed.
     """
     if state.log.offset > state.delivered_index:
         return state.delivered_index
@@ -123,7 +123,7 @@ def _next_committed(state: State) -> tuple[Entry, ...]:
 
 
 def persisted(state: State, persist: Persist) -> None:
-    """Note that ``persist`` is durable, and release the messages in its ``after``."""
+    """Record that ``persist`` is durable, and act on the newly durable state."""
     invariant(
         persist is state.persisting, "the completed Persist is not the one in progress"
     )
@@ -132,7 +132,7 @@ def persisted(state: State, persist: Persist) -> None:
         settled = state.settled_commit
         state.durable_state = persist.hard_state
         if state.settled_commit > settled:
-            # There is a membership change that others may now be told is committed.
+            # A membership change's commit is now on disk, and may be announced.
             if state.role is Role.LEADER:
                 state.send_wanted = True
             elif state.leader != NOBODY:
@@ -149,9 +149,9 @@ def persisted(state: State, persist: Persist) -> None:
 
 def applied(state: State, index: int) -> None:
     """
-    Note that the machines have applied everything up to ``index``.
+    Record that the state machines have applied all entries up to ``index``.
 
-    Entries after ``index`` that were handed out are handed out again.
+    Any later entries that were already delivered will be delivered again.
     """
     invariant(
         state.applied_index <= index <= state.delivered_index,

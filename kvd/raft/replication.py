@@ -1,8 +1,8 @@
 """
-Log replication (raft paper 5.3, 5.4.2; pipelining: thesis 10.2.1).
+Log replication (Raft paper 5.3, 5.4.2) with pipelining (thesis 10.2.1).
 
-Nothing is sent when an entry arrives: :func:`send_all` runs once for each Ready, so
-that everything proposed meanwhile goes out in one message to each member.
+Proposing an entry sends nothing. :func:`send_all` runs once per Ready, so the
+accumulated entries reach each follower in a single message.
 """
 
 from __future__ import annotations
@@ -26,28 +26,29 @@ from kvd.raft.progress import Progress, ProgressState
 from kvd.raft.quorum import quorum_value
 from kvd.raft.state import State
 
-# -- leader: its own log ----------------------------------------------------------------
+# -- Leader: appending -----------------------------------------------------------------
 
 
 def has_uncommitted_capacity(state: State, size: int) -> bool:
     """
-    True if ``size`` more bytes may be uncommitted; any size may where nothing else is.
+    True if ``size`` more bytes fit within the limit on uncommitted entries.
 
-    A leader that is cut off must not gather proposals without end.
+    The limit stops a partitioned leader from accumulating proposals indefinitely. Any
+    size is allowed if nothing is uncommitted.
     """
     uncommitted = state.log.bytes_between(state.commit, state.log.last)
     return uncommitted == 0 or uncommitted + size <= state.config.uncommitted_bytes_max
 
 
 def append_as_leader(state: State, kind: EntryKind, payloads: Sequence[bytes]) -> None:
-    """Append new entries of the leader's term; they go out with the next Ready."""
+    """Append entries in the leader's term. They are sent with the next Ready."""
     log = state.log
     log.append(make_entries(log.last + 1, state.term, kind, payloads))
     state.send_wanted = True
 
 
 def propose(state: State, proposals: Sequence[bytes]) -> bool:
-    """Append as many entries as there are proposals, all or none."""
+    """Append one entry per proposal, or return False and append none."""
     size = sum(len(data) + ENTRY_OVERHEAD_BYTES for data in proposals)
     if state.transferring_to != NOBODY or state.leaving_at:
         return False
@@ -57,11 +58,11 @@ def propose(state: State, proposals: Sequence[bytes]) -> bool:
     return True
 
 
-# -- leader: sending ------------------------------------------------------------------
+# -- Leader: sending -------------------------------------------------------------------
 
 
 def send_all(state: State) -> None:
-    """Send each member what it lacks, as far as its window allows."""
+    """Send each follower its missing entries, as far as flow control allows."""
     state.send_wanted = False
     me = state.me
     for member_id, progress in state.progress.items():
@@ -70,7 +71,7 @@ def send_all(state: State) -> None:
 
 
 def send(state: State, progress: Progress) -> None:
-    """Send a member entries, a probe, a snapshot or a new commit index."""
+    """Send a follower entries, a probe, a snapshot or a new commit index."""
     last = state.log.last
     if progress.state is ProgressState.REPLICATE:
         while progress.next <= last and not _is_window_full(state, progress):
@@ -95,7 +96,7 @@ def _is_window_full(state: State, progress: Progress) -> bool:
 
 
 def _send_entries(state: State, progress: Progress) -> bool:
-    """Send one message from ``next`` on; false if a snapshot is needed first."""
+    """Send one append from ``progress.next``; return False if a snapshot is needed."""
     log = state.log
     first = progress.next
     if first - 1 < log.offset:
@@ -115,10 +116,9 @@ def _send_entries(state: State, progress: Progress) -> bool:
 
 def send_empty(state: State, progress: Progress) -> None:
     """
-    Send the commit index without entries, to find out whether earlier ones have
-    arrived.
+    Send an empty append that carries the commit index.
 
-    It is refused if anything before it was lost on the way.
+    The follower rejects it if an earlier append was lost.
     """
     if progress.next - 1 < state.log.offset:
         _send_snapshot(state, progress)
@@ -127,7 +127,7 @@ def send_empty(state: State, progress: Progress) -> None:
 
 
 def _append(state: State, progress: Progress, entries: tuple[Entry, ...]) -> None:
-    """Send the entries from ``next`` on, with the commit index."""
+    """Queue an AppendEntries message that starts at ``progress.next``."""
     prev, commit = progress.next - 1, state.settled_commit
     to, term = progress.member_id, state.log.term(prev)
     state.messages.append(
@@ -137,7 +137,7 @@ def _append(state: State, progress: Progress, entries: tuple[Entry, ...]) -> Non
 
 
 def _send_and_probe(state: State, progress: Progress) -> None:
-    """Send entries, and an empty append that is refused if earlier ones were lost."""
+    """Send pending entries, then an empty append that detects lost appends."""
     send(state, progress)
     if progress.state is ProgressState.REPLICATE:
         send_empty(state, progress)
@@ -145,7 +145,7 @@ def _send_and_probe(state: State, progress: Progress) -> None:
 
 def _send_snapshot(state: State, progress: Progress) -> None:
     if not progress.recently_active:
-        progress.paused = True  # it does not answer; a heartbeat answer wakes us
+        progress.paused = True  # Wait for the next heartbeat response.
         return
     meta = invariants.require_covering_snapshot(state)
     state.messages.append(
@@ -155,11 +155,11 @@ def _send_snapshot(state: State, progress: Progress) -> None:
     state.notice("snapshot_sent", to=f"{progress.member_id:x}", index=meta.index)
 
 
-# -- leader: answers --------------------------------------------------------------------
+# -- Leader: responses -----------------------------------------------------------------
 
 
 def handle_append_response(state: State, message: AppendResponse) -> None:
-    """Take a follower's answer: it has stored entries, or says where its log ends."""
+    """Update a follower's progress after it accepted or rejected an append."""
     progress = state.progress[message.sender]
     progress.active = True
     if message.rejected:
@@ -191,20 +191,20 @@ def handle_append_response(state: State, message: AppendResponse) -> None:
 
 
 def handle_heartbeat_response(state: State, message: HeartbeatResponse) -> None:
-    """
-    Handle a heartbeat's answer, and send again what may have been lost on the way.
-    """
+    """Process a heartbeat response, and retransmit if replication has stalled."""
     progress = state.progress[message.sender]
     progress.active = True
     progress.settled = max(progress.settled, message.settled)
     progress.writable = message.writable
     if message.sender in state.configuration.learners:
-        if progress.match and not message.settled:  # it may have an empty disk
+        # The learner may have lost its disk.
+        if progress.match and not message.settled:
             handle_unreachable(state, message.sender)
         elif progress.stalled and message.settled < state.settled_commit:
-            progress.sent_commit = 0  # no heartbeat repeats it
+            # Heartbeats to learners carry no commit index, so resend it in an append.
+            progress.sent_commit = 0
             if progress.state is ProgressState.PROBE:
-                # Else a former voter that has all entries is sent nothing.
+                # Otherwise a demoted voter that has every entry would get no append.
                 progress.match = 0
     if not progress.stalled:
         return
@@ -220,9 +220,10 @@ def handle_heartbeat_response(state: State, message: HeartbeatResponse) -> None:
 
 def maybe_commit(state: State) -> None:
     """
-    Commit what a majority has, if it is of our own term (raft paper 5.4.2).
+    Advance the commit index to the last entry stored on a majority.
 
-    Older entries become committed with it, never by counting.
+    Only entries of the current term are committed by counting replicas. Older entries
+    are committed along with them (Raft paper 5.4.2).
     """
     progress = state.progress
     index = quorum_value(
@@ -234,21 +235,22 @@ def maybe_commit(state: State) -> None:
 
 
 def may_commit_by_counting(state: State, index: int) -> bool:
-    """True for entries of the leader's own term only."""
+    """True if the entry at ``index`` is from the leader's current term."""
     return state.log.term(index) == state.term
 
 
 def on_own_entries_durable(state: State) -> None:
-    """Count the leader's own copy of the entries that its disk has (thesis 10.2.1)."""
+    """Count the leader's own durable entries toward the quorum (thesis 10.2.1)."""
     state.progress[state.me].record_ack(state.log.stable, state.log.last)
     maybe_commit(state)
 
 
 def handle_unreachable(state: State, member_id: int) -> None:
     """
-    Treat what was in flight as lost, and wait until the member is heard from.
+    Treat in-flight appends as lost, and pause until the member responds again.
 
-    A learner may come back with an empty disk: a new member whose first start failed.
+    A learner's match index is also reset, because a new member whose first start failed
+    may return with an empty disk.
     """
     progress = state.progress.get(member_id)
     if progress is not None:
@@ -258,13 +260,11 @@ def handle_unreachable(state: State, member_id: int) -> None:
             progress.match = 0
 
 
-# -- follower -----------------------------------------------------------------------------
+# -- Follower --------------------------------------------------------------------------
 
 
 def handle_append(state: State, message: AppendEntries) -> None:
-    """
-    Store what follows from an entry that we have, or tell the leader where to look.
-    """
+    """Append the leader's entries if the previous entry matches, or reject them."""
     log = state.log
     prev_index = message.prev_index
     if prev_index < state.commit:
@@ -285,26 +285,28 @@ def handle_append(state: State, message: AppendEntries) -> None:
     if commit > state.commit:
         state.commit_to(commit)
         if not message.entries:
-            # The leader told a commit index, and asked for nothing. If it lacks an earlier
-            # answer, it asks after the next heartbeat, with an index that is known by then.
+            # The append only announced a commit index, so it needs no response. If an
+            # earlier response was lost, the leader probes after the next heartbeat.
+            # That probe carries a known commit index and gets a response.
             return
     acknowledge_append(state, message.sender, last_new)
 
 
 def verified_commit_index(message: AppendEntries, last_new: int) -> int:
     """
-    The commit index, not beyond what this message has verified (raft paper figure 2,
-    rule 5).
+    Return the leader's commit index, capped at the last verified entry.
+
+    See Raft paper figure 2, AppendEntries rule 5.
     """
     return min(message.commit, last_new)
 
 
 def _skip_existing_entries(state: State, message: AppendEntries) -> tuple[Entry, ...]:
     """
-    Drop entries that we have; our log is cut where the first term differs, and only
-    there.
+    Return the entries that our log lacks, truncating it at the first conflict.
 
-    An old message that says less than we know takes nothing away.
+    The log is truncated only on a term mismatch, so a delayed append never removes
+    newer entries.
     """
     log = state.log
     for position, entry in enumerate(message.entries):
@@ -318,15 +320,12 @@ def _skip_existing_entries(state: State, message: AppendEntries) -> tuple[Entry,
 
 
 def acknowledge_append(state: State, leader: int, index: int) -> None:
-    """Report that everything up to ``index`` matches; leaves when it is durable."""
+    """Acknowledge entries up to ``index``. The response waits for the disk write."""
     state.after.append(AppendResponse(leader, state.me, state.term, index, False, 0, 0))
 
 
 def _reject_append(state: State, message: AppendEntries) -> None:
-    """
-    Refuse entries with a hint that skips whole terms, in both directions (raft paper
-    5.3, end).
-    """
+    """Reject an append, with a hint that skips whole terms (end of Raft paper 5.3)."""
     log = state.log
     hint = log.last_at_or_before(min(message.prev_index, log.last), message.prev_term)
     hint_term = max(log.term(hint), 0)
@@ -344,7 +343,7 @@ def _reject_append(state: State, message: AppendEntries) -> None:
 
 
 def handle_heartbeat(state: State, message: Heartbeat) -> None:
-    """Follow the living leader, and commit as far as it says."""
+    """Adopt the commit index in a leader's heartbeat, and respond."""
     if message.commit > state.commit:
         state.commit_to(message.commit)
     state.established = max(state.established, message.established)
@@ -353,11 +352,13 @@ def handle_heartbeat(state: State, message: Heartbeat) -> None:
 
 def send_heartbeat_response(state: State, number: int) -> None:
     """
-    Tell the leader our settled commit index, in answer to heartbeat round ``number`` or
-    unasked (0).
+    Report the settled commit index to the leader.
 
-    The answer does not wait for the disk: a slow one shall neither depose the leader nor
-    delay reads.
+    The response does not wait for the disk, so a slow disk neither deposes the leader
+    nor delays reads.
+
+    :param number: the heartbeat round being acknowledged, or 0 for an unsolicited
+        report.
     """
     state.messages.append(
         HeartbeatResponse(

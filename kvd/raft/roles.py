@@ -1,6 +1,5 @@
 """
-The changes of a member's role and everything that follows from them (raft paper figure
-4).
+Transitions between follower, candidate and leader (Raft paper figure 4).
 
 ::
 
@@ -8,8 +7,8 @@ The changes of a member's role and everything that follows from them (raft paper
     FOLLOWER ----------> PRE_CANDIDATE ----------> CANDIDATE ----------> LEADER
        ^                      |                        |                   |
        +----------------------+------------------------+-------------------+
-         a leader of the term, a higher term, a majority refuses; for a leader:
-         no majority heard from, removed
+         a higher term, another leader, or a lost election;
+         a leader also steps down if it loses its quorum or is removed
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ def _transition(state: State, role: Role, term: int, leader: int) -> None:
     if term != state.term:
         state.term = term
         state.vote = NOBODY
-        state.after.clear()  # answers in a term that is over
+        state.after.clear()  # Drop unsent responses from the old term.
     if leader != state.leader:
         state.leader = leader
         state.notice("leader_changed", leader=f"{leader:x}", term=term)
@@ -41,9 +40,10 @@ def _transition(state: State, role: Role, term: int, leader: int) -> None:
 
 def become_follower(state: State, term: int, leader: int) -> None:
     """
-    Follow ``leader``, which is ``NOBODY`` until one is known.
+    Become a follower of ``leader``, which is ``NOBODY`` if none is known.
 
-    The election timer runs on: only a valid leader or a vote that we give resets it.
+    The election timer keeps running, unless this member was the leader. Only a message
+    from the leader or granting a vote resets it.
     """
     was_leader = state.role is Role.LEADER
     _transition(state, Role.FOLLOWER, term, leader)
@@ -53,7 +53,7 @@ def become_follower(state: State, term: int, leader: int) -> None:
 
 
 def become_pre_candidate(state: State) -> None:
-    """Ask whether we could win, in a term that no member enters yet (thesis 9.6)."""
+    """Start a pre-vote, which does not increment the term (thesis 9.6)."""
     _transition(state, Role.PRE_CANDIDATE, state.term, NOBODY)
     state.votes[state.me] = True
     state.election_elapsed = 0
@@ -61,21 +61,21 @@ def become_pre_candidate(state: State) -> None:
 
 
 def become_candidate(state: State) -> None:
-    """Begin a new term with our own vote, which counts once it is durable."""
+    """Start a new term and vote for ourselves. The vote counts once it is durable."""
     _transition(state, Role.CANDIDATE, state.term + 1, NOBODY)
     cast_vote(state, state.me)
     state.randomize_election_timeout()
 
 
 def cast_vote(state: State, candidate: int) -> None:
-    """Give our one vote in this term."""
+    """Cast this member's single vote for the current term."""
     invariants.check_single_vote(state, candidate)
     state.vote = candidate
     state.election_elapsed = 0
 
 
 def become_leader(state: State) -> None:
-    """Begin the term with an empty entry (raft paper 8)."""
+    """Become the leader, and append a no-op entry for the new term (Raft paper 8)."""
     _transition(state, Role.LEADER, state.term, state.me)
     state.election_elapsed = 0
     state.heartbeat_elapsed = 0

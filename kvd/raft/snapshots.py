@@ -1,10 +1,12 @@
 """
-Snapshots in the core: made here, sent by a leader, received from one (raft paper 7).
+Creating, sending and installing snapshots in the Raft core (Raft paper 7).
 
-A snapshot that arrives takes this way; the core answers the leader once it is durable,
-and campaigns, applies and takes another one only when the machines are filled::
+A received snapshot passes through these stages::
 
     InstallSnapshot -> Persist.snapshot -> persisted() -> Ready.restore -> restored()
+
+The follower acknowledges the snapshot once it is durable. It does not campaign, apply
+entries or accept another snapshot until the state machines are restored.
 """
 
 from __future__ import annotations
@@ -17,13 +19,13 @@ from kvd.raft.state import State
 
 
 def handle_install(state: State, message: InstallSnapshot) -> None:
-    """Take a leader's snapshot if it is ahead of our commit index."""
+    """Accept the leader's snapshot if it is ahead of the local commit index."""
     meta = message.meta
     log = state.log
     if meta.index <= state.commit:
         acknowledge_append(state, message.sender, state.commit)
     elif log.term(meta.index) == meta.term:
-        # Everything up to there is in our log, and now known to be committed.
+        # The log already has these entries, and the snapshot proves them committed.
         state.commit_to(meta.index)
         acknowledge_append(state, message.sender, meta.index)
     elif not state.is_installing:
@@ -35,13 +37,13 @@ def handle_install(state: State, message: InstallSnapshot) -> None:
 
 
 def on_snapshot_persisted(state: State, meta: SnapshotMeta) -> None:
-    """Note that an accepted snapshot is on the disk."""
+    """Schedule a received snapshot for restore, now that it is on disk."""
     state.snapshot = meta
     state.restore = meta
 
 
 def on_snapshot_restored(state: State, meta: SnapshotMeta) -> None:
-    """Put the configuration of a restored snapshot into force."""
+    """Adopt the index and configuration of a snapshot that has been restored."""
     invariant(
         state.restoring == meta,
         f"no restore is in progress for the snapshot at index {meta.index}",
@@ -52,7 +54,7 @@ def on_snapshot_restored(state: State, meta: SnapshotMeta) -> None:
 
 
 def on_snapshot_created(state: State, meta: SnapshotMeta) -> None:
-    """Note that a snapshot of our own is durable and may be sent."""
+    """Record that a locally created snapshot is durable and may be sent."""
     invariant(
         meta.index <= state.commit,
         f"snapshot index {meta.index} is beyond the commit index {state.commit}",
@@ -62,16 +64,17 @@ def on_snapshot_created(state: State, meta: SnapshotMeta) -> None:
 
 
 def compact(state: State, index: int) -> None:
-    """Drop entries that are applied and in a durable snapshot."""
+    """Discard log entries that are applied and covered by a durable snapshot."""
     if state.snapshot is not None and not state.is_installing:
         state.log.compact(min(index, state.applied_index, state.snapshot.index))
 
 
 def on_transfer_finished(state: State, member_id: int, ok: bool) -> None:
     """
-    Note the end of a sent snapshot; probe when the member is heard from.
+    Return a follower to the PROBE state after a snapshot transfer.
 
-    After a failure that is the pause before the next attempt.
+    Probing waits for the follower's next response, which delays a retry after a
+    failure.
     """
     progress = state.progress.get(member_id)
     if progress is None or progress.state is not ProgressState.SNAPSHOT:
@@ -83,7 +86,7 @@ def on_transfer_finished(state: State, member_id: int, ok: bool) -> None:
 
 
 def tick(state: State) -> None:
-    """Treat a sent snapshot as lost when its end was not reported in time."""
+    """Fail any snapshot transfer whose outcome was not reported in time."""
     for member_id, progress in state.progress.items():
         if progress.state is ProgressState.SNAPSHOT:
             progress.snapshot_ticks += 1

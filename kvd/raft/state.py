@@ -1,4 +1,4 @@
-"""The state of a member's core, shared by the other modules of the package."""
+"""One member's Raft state, shared by the other modules of this package."""
 
 from __future__ import annotations
 
@@ -26,17 +26,16 @@ from kvd.raft.progress import Progress
 
 class PendingReads:
     """
-    Reads that wait for a confirmation (thesis 6.4).
+    ReadIndex requests that are waiting for confirmation (Raft thesis 6.4).
 
-    :ivar waiting: (asker, context) without a round yet: the leader has not committed
-        in its term, or a round is on its way and they share the next one.
-    :ivar rounds: (round, read index, askers), oldest first; a round was started after
-        everything in it had arrived.
-    :ivar forwarded: reads that a follower has sent to the leader: number on the wire ->
-        context. They move to ``older`` with the next election timeout, and are dropped
-        with the one after.
-    :ivar next_number: starts at random, so that an answer to an earlier life of this
-        member answers nothing now.
+    :ivar waiting: (requester, context) of reads that wait for the next heartbeat round.
+    :ivar rounds: (round, read index, requesters) of the rounds in flight, oldest first.
+        Each round started after all of its reads had arrived.
+    :ivar forwarded: maps the sequence numbers of reads sent to the leader to their
+        contexts. They move to ``older`` after one election timeout, and are dropped
+        after the next.
+    :ivar next_number: the next sequence number. It starts at a random value, so that a
+        response from before a restart matches no read.
     """
 
     __slots__ = ("forwarded", "next_number", "older", "rounds", "ticks", "waiting")
@@ -151,19 +150,19 @@ class State:
 
     def _infer_commit_from_changes(self) -> None:
         """
-        Commit up to the last membership change but one in the log.
+        Advance the commit index to the second-to-last membership change in the log.
 
-        The last one proves that it is committed: a leader takes a change only when it has
-        applied the one before. A torn write can separate an entry from the commit index
-        that came with it, and a member that did not know this would campaign in a
-        configuration two steps old.
+        A leader accepts a change only after applying the previous one, so the last
+        change proves that its predecessor is committed. A torn write can keep an entry
+        but lose the commit index that came with it. Without this rule, the member could
+        then campaign in a configuration that is two changes old.
         """
         changes = self.log.changes
         if len(changes) >= 2:
             self.commit = max(self.commit, changes[-2])
 
     def randomize_election_timeout(self) -> None:
-        """Draw a new random election timeout, from [n, 2n) (raft paper 5.2)."""
+        """Pick a new random election timeout in [n, 2n) (Raft paper 5.2)."""
         ticks = self.config.election_ticks
         self.election_timeout = ticks + self.randbelow(ticks)
 
@@ -172,23 +171,23 @@ class State:
         self.notices.append(Notice(kind, tuple(fields.items())))
 
     def commit_to(self, index: int) -> None:
-        """Commit everything up to ``index``."""
+        """Advance the commit index to ``index``."""
         invariants.check_commit_advance(self, index)
         self.commit = index
 
     @property
     def settled_commit(self) -> int:
         """
-        The commit index that may be acted on: it stops before a membership change until
-        our own disk knows that the change is committed.
+        The commit index, held back before any membership change that is not settled.
 
-        Until then the change is neither applied nor announced as committed, so that a
-        power cut takes back nothing that has had consequences.
+        A change is settled once the local disk records that it is committed. Until then
+        it is neither applied nor announced, so a power failure cannot undo a change
+        that has already had effects.
         """
         changes = self.log.changes
         durable = self.durable_state.commit
         if self.incoming is not None or self._is_saving_snapshot:
-            return durable  # what the snapshot holds is not on the disk yet
+            return durable  # The received snapshot is not on disk yet.
         if not changes or changes[-1] <= durable:
             return self.commit
         first = next(index for index in changes if index > durable)
@@ -197,13 +196,12 @@ class State:
     @property
     def is_established(self) -> bool:
         """
-        True if the disks of a majority know of every change that is in force here.
+        True if a majority has recorded on disk the commit of every applied change.
 
-        Until then the vote of a member that such a change has removed may still be
-        needed.
+        Until then, the vote of a removed member may still be needed.
         """
         in_force = (index for index in self.log.changes if index <= self.applied_index)
-        # Below the log's beginning it is unknown which entries were changes.
+        # Any compacted entry might have been a membership change.
         return max(in_force, default=self.log.offset) <= self.established
 
     @property
@@ -212,21 +210,20 @@ class State:
 
     @property
     def is_sole_voter(self) -> bool:
-        """True if this is the only voter."""
+        """True if this member is the only voter."""
         return self.is_voter and len(self.configuration.voters) == 1
 
     def is_member(self, member_id: int) -> bool:
-        """True for members of the configuration in force here, which may lag."""
+        """True if a member is in the local configuration, which may be out of date."""
         configuration = self.configuration
         return member_id in configuration.voters or member_id in configuration.learners
 
     @property
     def has_unapplied_change(self) -> bool:
         """
-        True while a membership change is on its way.
+        True if the log contains a membership change that has not been applied.
 
-        It is read off the log, so that a new leader knows what its predecessors
-        proposed.
+        This is derived from the log, so a new leader sees its predecessor's change.
         """
         changes = self.log.changes
         return bool(changes) and changes[-1] > self.applied_index
@@ -237,10 +234,11 @@ class State:
 
     def may_be_led_by(self, member_id: int) -> bool:
         """
-        True if a member that our configuration does not know could be our leader.
+        True if a member outside the local configuration could be the leader.
 
-        That is so if we follow it already, or if we follow none and have applied all that we
-        know to be committed: a later change may have added it. A single voter leads itself.
+        That is the case if this member already follows it. It is also the case if there
+        is no leader and all committed entries are applied, because a later change may
+        have added the member. A sole voter always leads itself.
         """
         if self.leader != NOBODY:
             return self.leader == member_id
@@ -249,10 +247,10 @@ class State:
     @property
     def may_campaign(self) -> bool:
         """
-        True for a voter whose configuration is not known to be out of date.
+        True if this member is a voter whose configuration is not known to be stale.
 
-        Changes take effect when applied: with a committed one unapplied, two
-        majorities of different configurations could elect two leaders.
+        Changes take effect when they are applied. Campaigning with a committed but
+        unapplied change could let two configurations elect two leaders.
         """
         return (
             self.is_voter
@@ -265,15 +263,12 @@ class State:
 
     @property
     def _is_saving_snapshot(self) -> bool:
-        """True while a snapshot that was accepted from a leader is on its way to the disk."""
+        """True while a snapshot received from the leader is being written to disk."""
         return self.persisting is not None and self.persisting.snapshot is not None
 
     @property
     def is_installing(self) -> bool:
-        """
-        True while a snapshot is on its way into the machines, and is no longer to be
-        replaced.
-        """
+        """True while a received snapshot is being persisted or restored."""
         return (
             self._is_saving_snapshot
             or self.restore is not None

@@ -1,4 +1,4 @@
-"""A copy of a core's state for statistics and tests."""
+"""Read-only copies of the Raft state, for metrics and tests."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kvd.raft.messages import Configuration, Role
 
 @attrs.frozen
 class ProgressStatus:
-    """The leader's view of one other member."""
+    """The leader's view of one follower's replication progress."""
 
     member_id: int
     match: int
@@ -21,7 +21,7 @@ class ProgressStatus:
 
 @attrs.frozen
 class RaftStatus:
-    """The state of a core at one moment."""
+    """A point-in-time copy of one member's Raft state."""
 
     member_id: int
     role: Role

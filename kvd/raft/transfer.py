@@ -1,8 +1,9 @@
 """
-Leadership transfer (thesis 3.10).
+Leadership transfer (Raft thesis 3.10).
 
-The leader takes no proposals until the target has all of its log, and then tells it to
-campaign at once. After an election timeout it gives up and takes proposals again.
+The leader stops accepting proposals, waits until the target has its whole log, and then
+sends TimeoutNow. After one election timeout, it aborts the transfer and accepts
+proposals again.
 """
 
 from __future__ import annotations
@@ -14,10 +15,11 @@ from kvd.raft.state import State
 
 def start(state: State, target: int) -> bool:
     """
-    Begin a transfer; false if the target cannot lead or there is no leader to ask.
+    Start a leadership transfer, or forward the request to the leader.
 
-    Also false while our own vote is being taken away: we hand over by ourselves as soon as
-    the other members can do without us (:func:`kvd.raft.membership.advance_established`).
+    :returns: False if there is no leader or the target is not another voter. It is also
+        False while this leader is being removed, because it then transfers leadership
+        by itself (:func:`kvd.raft.membership.advance_established`).
     """
     if state.role is not Role.LEADER:
         if state.leader == NOBODY:
@@ -36,25 +38,25 @@ def start(state: State, target: int) -> bool:
 
 
 def handle_transfer_request(state: State, message: TransferRequest) -> None:
-    """Handle a request that a follower passed on; it is never passed any further."""
+    """Handle a transfer request from a follower. It is never forwarded again."""
     if state.role is Role.LEADER:
         start(state, message.target)
 
 
 def abort(state: State, reason: str) -> None:
-    """End the transfer and go on leading."""
+    """Abort the leadership transfer and remain the leader."""
     state.notice("transfer_aborted", target=f"{state.transferring_to:x}", reason=reason)
     state.transferring_to = NOBODY
 
 
 def maybe_send_timeout_now(state: State, progress: Progress) -> None:
-    """Tell the target to campaign if it is complete; called when it was heard from."""
+    """Send TimeoutNow if this follower is the transfer target and has caught up."""
     if progress.member_id == state.transferring_to and progress.match == state.log.last:
         state.messages.append(TimeoutNow(progress.member_id, state.me, state.term))
 
 
 def tick(state: State) -> None:
-    """Give up after an election timeout."""
+    """Abort a leadership transfer that takes longer than an election timeout."""
     if state.transferring_to != NOBODY:
         state.transfer_elapsed += 1
         if state.transfer_elapsed >= state.config.election_ticks:
