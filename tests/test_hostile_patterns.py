@@ -69,7 +69,7 @@ WORST = {
         fill("YTph", "="),
     ],
     "kvd.base.gocompat.json_struct._BRACKETS": [fill("a")],
-    "kvd.base.gocompat.json_struct._NO_CHARACTER": [fill("\u00e9")],
+    "kvd.base.gocompat.json_struct._SURROGATE": [fill("\u00e9")],
     "kvd.base.gocompat.json_struct._STRING": [
         fill("a", begin='"'),
         fill("\\", begin='"'),
@@ -123,9 +123,13 @@ WORST = {
     "kvd.frontend.grpc.metadata._ESCAPED": [fill("\n")[: 4 << 10]],  # of refusals only
     "kvd.net.http2.request_headers._NAME": [fill("a"), fill("a", "A")],
     "kvd.net.http2.request_headers._NOT_IN_VALUE": [fill("a")],
-    "kvd.net.http2.request_headers._USUAL_TIMEOUT": [fill("1")],
+    "kvd.net.http2.request_headers._VALID_TIMEOUT": [fill("1")],
     # Of durations only.
-    "kvd.base.gocompat.flags._PIECE": [option("1m"), option("1", "m"), option("1.1m")],
+    "kvd.base.gocompat.flags._DURATION_PART": [
+        option("1m"),
+        option("1", "m"),
+        option("1.1m"),
+    ],
     "kvd.net.tls.material._PEM_LINE": [
         fill("-"),
         fill("-----BEGIN "),

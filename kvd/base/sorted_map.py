@@ -166,7 +166,9 @@ class SortedMap(Generic[K, V]):
         """Return all keys as ascending runs, which the caller must not modify."""
         return self._keys
 
-    def some(self, start: K, end: K | None, limit: int) -> tuple[list[K], list[V]]:
+    def range_items(
+        self, start: K, end: K | None, limit: int
+    ) -> tuple[list[K], list[V]]:
         """
         The first keys from ``start`` on that are below ``end``, and their values.
 

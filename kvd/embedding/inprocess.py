@@ -153,7 +153,7 @@ class InProcessResponse:
         self._reason = Failure(ResponseDone())
         self._deliver()
 
-    def refuse(self, why: str) -> None:
+    def reject(self, why: str) -> None:
         """Fail a request that the member has not started to process."""
         self._set_outcome(Failure(RequestNotSentError(why)))
 
@@ -218,9 +218,9 @@ class InProcessResponse:
             self.outcome.callback(cast(Any, self._result))  # may be a Failure
 
     def _on_cancel(self, outcome: Deferred[IResponse]) -> None:
-        has_begun = self.call.has_begun
+        has_started = self.call.has_started
         self.call.cancel()
-        if not has_begun:
+        if not has_started:
             outcome.errback(RequestNotSentError(_NOT_SERVING))
 
     def _deliver(self) -> None:

@@ -119,7 +119,7 @@ class MountedCall:
         self._request.unregisterProducer()
         self._request.finish()
 
-    def refuse(self, why: str) -> None:
+    def reject(self, why: str) -> None:
         """Respond with status 503, because the member is not serving requests."""
         self.write_response(plain_error(503, why), b"")
 

@@ -78,7 +78,7 @@ def compare(changes, least, end, most):
         found = between(model, least, end)
         assert subject.count(least, end) == len(found)
         assert len(subject) == len(model)
-        keys, values = subject.some(least, end, most)
+        keys, values = subject.range_items(least, end, most)
         assert keys == found[:most]
         assert values == [model[key] for key in keys]
         assert subject.first() == min(model, default=None)
@@ -100,7 +100,9 @@ def test_a_key_that_was_found_is_put_at_its_place_wherever_that_is_now(gone):
         keys.pop(key)
     keys.put(7, "new")
     wanted = {key: "old" for key in range(9) if key not in gone} | {7: "new"}
-    assert list(zip(*keys.some(0, None, 99), strict=True)) == sorted(wanted.items())
+    assert list(zip(*keys.range_items(0, None, 99), strict=True)) == sorted(
+        wanted.items()
+    )
 
 
 def test_free_run_releases_one_run_per_call():

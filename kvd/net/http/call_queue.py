@@ -43,16 +43,16 @@ class CallQueue:
         self._closed = reason
         waiting, self._waiting = self._waiting, {}
         for call in waiting:
-            call.refuse(self._closed)
+            call.reject(self._closed)
 
     def submit(self, call: Call) -> None:
         """Pass the call to the port, queue it, or reject it if closed or full."""
         if self._closed:
-            call.refuse(self._closed)
+            call.reject(self._closed)
         elif self._port is not None:
             self._port.submit(call)
         elif len(self._waiting) >= self._waiting_max:
-            call.refuse(f"too many requests: {self._waiting_max} are already queued")
+            call.reject(f"too many requests: {self._waiting_max} are already queued")
         else:
             self._waiting[call] = None
             call.wait(self)

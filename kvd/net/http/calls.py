@@ -90,7 +90,7 @@ class ResponseSink(Protocol):
     def finish(self) -> None:
         """Complete a streamed response."""
 
-    def refuse(self, reason: str) -> None:
+    def reject(self, reason: str) -> None:
         """Report that the request was rejected before it reached any handler."""
 
     def abort(self) -> None:
@@ -193,11 +193,11 @@ class Call:
         except Exception:  # noqa: BLE001 -- others wait to begin after this one
             self._on_write_failure(Failure())
 
-    def refuse(self, reason: str) -> None:
+    def reject(self, reason: str) -> None:
         """Reject a call that has not started."""
         if not self._finished:
             self._end()
-            self._sink.refuse(reason)
+            self._sink.reject(reason)
 
     def drain(self) -> None:
         """
@@ -207,7 +207,7 @@ class Call:
         ended, and other requests may complete.
         """
         if self._server is None:
-            self.refuse(STOPPING)
+            self.reject(STOPPING)
         elif self._stream is not None:
             self._stream.finish()
         elif self._parsed_request is not None and self._parsed_request.is_open_ended:

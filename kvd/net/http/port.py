@@ -206,9 +206,9 @@ class HttpPort(Factory):
         free for others.
         """
         if self.is_draining:
-            call.refuse(STOPPING)
+            call.reject(STOPPING)
         elif not self._call_quota.take(call.address, 1):
-            call.refuse(f"too many requests: {len(self.calls)} are already in flight")
+            call.reject(f"too many requests: {len(self.calls)} are already in flight")
         else:
             self.calls[call] = None
             call.wait(self)

@@ -304,7 +304,7 @@ class FrameLayer(FrameSender):
         if stream_id >= self._first_rejected_id or not self._has_stream_slot(head):
             self._reject_stream(stream_id, frames.REFUSED_STREAM)
             return
-        self._places_taken += head.places
+        self._slots_taken += head.places
         stream = Stream(self, stream_id, head, self._stream_window, WINDOW_BYTES)
         stream.timeout = self._heads.timeout
         self.streams[stream_id] = stream
@@ -323,7 +323,7 @@ class FrameLayer(FrameSender):
             stream.receiver.opened(stream)
 
     def _has_stream_slot(self, head: RequestHeaders) -> bool:
-        if self._places_taken + head.places <= self._places.count:
+        if self._slots_taken + head.places <= self._places.count:
             return True
         return not self.streams or self._places.grow()
 

@@ -159,7 +159,7 @@ class _HttpRequest(StreamReceiver):
         """End the stream after its queued data."""
         self._stream.layer.end(self._stream)
 
-    def refuse(self, reason: str) -> None:
+    def reject(self, reason: str) -> None:
         """Respond with status 503 to a request that the port rejected."""
         self.write_response(plain_error(503, reason), b"")
 

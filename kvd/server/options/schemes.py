@@ -66,7 +66,7 @@ def scheme_warnings(config: Config) -> Iterator[str]:
     ):
         for url in urls:
             prefix = f"the scheme of {port} url {url} is HTTP while "
-            if url.startswith("http:") and tls.is_set and not tls.folder:
+            if url.startswith("http:") and tls.is_set and not tls.auto_tls_dir:
                 yield (
                     f"{prefix}{tls.prefix}key/cert files are set; this URL does not "
                     "use TLS"

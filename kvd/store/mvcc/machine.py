@@ -665,7 +665,7 @@ class V3:
 
     def some(self, within: Interval, limit: int) -> tuple[list[bytes], list[bytes]]:
         """The first ``limit`` keys of an interval as they are now, and their records."""
-        return self._store.live.some(*within, limit)
+        return self._store.live.range_items(*within, limit)
 
     def estimate_range_size(self, request: RangeRequest) -> int:
         """Count the records that a range may find, about, without a look at them."""

@@ -103,7 +103,9 @@ def evaluate_short_range(store: Store, request: RangeRequest) -> RangeResult | N
     limit = request.limit if 0 < request.limit < count else count
     if limit > SHORT_KEYS:
         return None
-    return RangeResult(store.live.some(least, end, limit)[1], count, limit < count)
+    return RangeResult(
+        store.live.range_items(least, end, limit)[1], count, limit < count
+    )
 
 
 def evaluate_range(
@@ -236,14 +238,14 @@ def record_batches(
     """
     least, end = within
     while True:
-        keys, records = store.live.some(least, end, STEP_KEYS)
+        keys, records = store.live.range_items(least, end, STEP_KEYS)
         if revision == store.revision and not overlay:
             yield records
             if len(keys) < STEP_KEYS:
                 return
             least = keys[-1] + b"\0"
             continue
-        others, _ = store.past.some(least, end, STEP_KEYS)
+        others, _ = store.past.range_items(least, end, STEP_KEYS)
         # Both lists count only up to the end of the one that was cut off first.
         last = min(
             [batch[-1] for batch in (keys, others) if len(batch) == STEP_KEYS],

@@ -134,7 +134,7 @@ class Transaction:
             return _compare_holds(compare, [live.get(least)])
         # Fewer keys in a step for a long value: each key costs a comparison of that many bytes.
         count = max(min(STEP_KEYS, STEP_BYTES // (len(compare.value) + 1)), 1)
-        keys, records = live.some(least, end, count)
+        keys, records = live.range_items(least, end, count)
         if not keys:
             return _compare_holds(compare, [None])
         while keys:
@@ -143,7 +143,7 @@ class Transaction:
                 yield
             if not holds or len(keys) < count:
                 return holds
-            keys, records = live.some(keys[-1] + b"\0", end, count)
+            keys, records = live.range_items(keys[-1] + b"\0", end, count)
         return True
 
     # -- check --------------------------------------------------------------------------
@@ -239,7 +239,7 @@ class Transaction:
         least, end = interval(request.key, request.range_end)
         count = 0
         removed: list[bytes] = []
-        keys, records = self._store.live.some(least, end, STEP_KEYS)
+        keys, records = self._store.live.range_items(least, end, STEP_KEYS)
         while keys:
             for key, record in zip(keys, records, strict=True):
                 if self.delete_key(key, record):
@@ -250,7 +250,9 @@ class Transaction:
                 yield
             if len(keys) < STEP_KEYS:
                 break
-            keys, records = self._store.live.some(keys[-1] + b"\0", end, STEP_KEYS)
+            keys, records = self._store.live.range_items(
+                keys[-1] + b"\0", end, STEP_KEYS
+            )
         if count:
             self._deleted.append((least, end))
         return DeleteResult(count, removed)

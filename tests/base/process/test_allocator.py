@@ -10,7 +10,7 @@ import pytest
 
 BEGINNING = """
 import os, sys
-from kvd.base.process.allocator import HeapGaps, give_large_pieces_back
+from kvd.base.process.allocator import HeapTrimmer, configure_malloc
 
 def resident():
     with open("/proc/self/statm") as statm:
@@ -18,7 +18,7 @@ def resident():
 """
 LARGE = """
 if sys.argv[1] == "set":
-    give_large_pieces_back()
+    configure_malloc()
 bytearray(20 << 20)  # made and freed: a sign for glibc that more such come
 before = resident()
 large = bytearray(20 << 20)
@@ -28,13 +28,13 @@ print(resident() - before)
 """
 GAPS = """
 small_mib, seconds, calls = map(float, sys.argv[1].split())
-gaps = HeapGaps(iter([0, seconds, 0, 0]).__next__, small_mib * (1 << 20))
-gaps.give_back()
+trimmer = HeapTrimmer(iter([0, seconds, 0, 0]).__next__, small_mib * (1 << 20))
+trimmer.trim_heap()
 before = resident()
 pieces = [b"x" * size for _ in range(400) for size in (50_000, 600)]
 del pieces[::2]
 for _ in range(int(calls)):
-    gaps.give_back()
+    trimmer.trim_heap()
 print(resident() - before)
 """
 

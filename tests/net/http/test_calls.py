@@ -32,7 +32,7 @@ class Client:
     def finish(self):
         self._note("end")
 
-    def refuse(self, why):
+    def reject(self, why):
         self._note("refusal", why)
 
     def abort(self):
@@ -103,7 +103,7 @@ def test_nothing_is_written_for_a_cancelled_call(port):
     port.site.submit(client.call)
     client.call.cancel()
     client.call.cancel()
-    client.call.refuse("no")
+    client.call.reject("no")
     client.call.abort()
     client.call.send(b"piece")
     client.call.end(b"piece")

@@ -129,7 +129,9 @@ def test_a_dialled_member_needs_a_trusted_certificate(certificates):
 def test_self_signed_certificates_are_accepted_where_none_is_required(
     certificates,
 ):
-    own = attrs.evolve(certificates.settings("server"), folder="/data/fixtures/peer")
+    own = attrs.evolve(
+        certificates.settings("server"), auto_tls_dir="/data/fixtures/peer"
+    )
     meeting = Meeting(
         server(certificates), certificates.port(own, Clock()), host="any.where"
     )

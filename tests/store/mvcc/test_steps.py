@@ -141,7 +141,7 @@ def test_a_map_without_some_keys_is_made_in_steps():
     gone = [*range(1000, 3500), 4999]
     left = finished(numbers.without(gone))
     kept = sorted({*range(5000)} - {*gone})
-    assert left.some(0, None, 5000) == (kept, [-each for each in kept])
+    assert left.range_items(0, None, 5000) == (kept, [-each for each in kept])
     assert (len(left), left.count(999, 4000)) == (len(kept), 501)
     assert len(numbers) == 5000
     assert 3 <= steps_of(numbers.without(gone)) <= 5
