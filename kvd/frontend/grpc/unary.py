@@ -117,7 +117,9 @@ class UnaryMethod(StreamReceiver):
         if isinstance(response, bytes):
             size = len(response)
             self.counts.sent_bytes += size
-            layer.answer(stream, RESPONSE_HEADERS, prefix(size) + response, OK_TRAILERS)
+            layer.send_response(
+                stream, RESPONSE_HEADERS, prefix(size) + response, OK_TRAILERS
+            )
             return
         self.counts.sent_bytes += response.size
         layer.send_headers(stream, RESPONSE_HEADERS, more=True)

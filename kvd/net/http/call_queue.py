@@ -22,7 +22,7 @@ class CallQueue:
         self._waiting_max = waiting_max
         self._waiting: dict[Call, None] = {}  # used as an ordered set
         self._port: HttpPort | None = None
-        self._closed = ""
+        self._close_reason = ""
 
     def connect(self, port: HttpPort) -> None:
         """Submit the queued calls, and all future ones, to this port."""
@@ -40,15 +40,15 @@ class CallQueue:
 
         :param reason: the reason that their clients get.
         """
-        self._closed = reason
+        self._close_reason = reason
         waiting, self._waiting = self._waiting, {}
         for call in waiting:
-            call.reject(self._closed)
+            call.reject(self._close_reason)
 
     def submit(self, call: Call) -> None:
         """Pass the call to the port, queue it, or reject it if closed or full."""
-        if self._closed:
-            call.reject(self._closed)
+        if self._close_reason:
+            call.reject(self._close_reason)
         elif self._port is not None:
             self._port.submit(call)
         elif len(self._waiting) >= self._waiting_max:

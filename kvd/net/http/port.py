@@ -235,16 +235,16 @@ class HttpPort(Factory):
         """
         if len(self.connections) >= self.connections_max:
             is_crowded = len(self._rejected) >= self._rejections_max
-            spare = self._shares.spare(connection.address)
-            self._rejected.add(spare or connection)
-            if spare is None:
+            evicted = self._shares.spare(connection.address)
+            self._rejected.add(evicted or connection)
+            if evicted is None:
                 return False
-            self.connections.discard(spare)
-            self._shares.remove(spare, spare.address)
+            self.connections.discard(evicted)
+            self._shares.remove(evicted, evicted.address)
             if is_crowded:
-                spare.abort()
+                evicted.abort()
             else:
-                spare.drain()
+                evicted.drain()
         self.connections.add(connection)
         self._shares.add(connection, connection.address)
         self.start_idle_timeout(connection)
@@ -352,11 +352,7 @@ class HttpPort(Factory):
     def _sweep(self) -> None:
         self._sweep_call = None
         now = self.clock.seconds()
-        late = [
-            connection_
-            for connection_, deadline in self.deadlines.items()
-            if deadline <= now
-        ]
+        late = [conn for conn, deadline in self.deadlines.items() if deadline <= now]
         idle = self._idle.intersection(late)
         for connection in late:
             self.clear_timeout(connection)

@@ -99,7 +99,7 @@ class FrameSender:
         if not (more or self._is_busy):
             self._flush()
 
-    def answer(
+    def send_response(
         self, stream: Stream, head: HeaderFrame, data: bytes, trailers: HeaderFrame
     ) -> None:
         """Send headers, data and trailers, in one write if flow control allows."""

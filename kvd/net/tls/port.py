@@ -91,7 +91,7 @@ class TlsPort:
     _current: _LoadedContexts | None = attrs.field(default=None, init=False)
     _rejections_logged: dict[str, float] = attrs.field(factory=dict, init=False)
     _factories: list[HandshakeFactory] = attrs.field(factory=list, init=False)
-    refused: int = attrs.field(default=0, init=False)  # failed inbound handshakes
+    rejected: int = attrs.field(default=0, init=False)  # failed inbound handshakes
     accepted: int = attrs.field(default=0, init=False)
 
     # -- TLS files ---------------------------------------------------------------------
@@ -227,7 +227,7 @@ class TlsPort:
         """
         Count a failed handshake, and log each distinct reason at most once a minute.
         """
-        self.refused += 1
+        self.rejected += 1
         now = self._clock.seconds()
         logged = self._rejections_logged  # ordered from oldest to newest
         while logged and now - logged[next(iter(logged))] >= REJECTION_LOG_SECONDS:

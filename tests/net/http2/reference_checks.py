@@ -78,7 +78,7 @@ class OurJudge:
         self.layer.receive(data)
         return _verdict(self.layer.take_output())
 
-    def answer(self, stream_id: int) -> None:
+    def send_response(self, stream_id: int) -> None:
         self.layer.send_headers(self.layer.streams[stream_id], EMPTY)
         self.layer.take_output()
 
@@ -102,7 +102,7 @@ class H2Judge:
                 self.h2.increment_flow_control_window(size)
         return _verdict(self.h2.data_to_send())
 
-    def answer(self, stream_id: int) -> None:
+    def send_response(self, stream_id: int) -> None:
         self.h2.send_headers(stream_id, [(":status", "200")], end_stream=True)
         self.h2.data_to_send()
 

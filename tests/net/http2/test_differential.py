@@ -113,5 +113,5 @@ def test_our_layer_and_h2_judge_alike(sent, answers):
         if answers[number : number + 1] == [True]:
             for stream in list(ours.listener.ended):
                 if stream in ours.layer.streams:
-                    ours.answer(stream)
-                    theirs.answer(stream)
+                    ours.send_response(stream)
+                    theirs.send_response(stream)

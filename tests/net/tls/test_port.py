@@ -203,7 +203,7 @@ def test_only_certain_names_may_dial(certificates, rule, why):
     meeting = Meeting(accepting, dialling)
     meeting.end()
     assert bool(meeting.heard) is not bool(why)
-    assert (accepting.accepted, accepting.refused) == ((0, 1) if why else (1, 0))
+    assert (accepting.accepted, accepting.rejected) == ((0, 1) if why else (1, 0))
     if why:
         assert list(accepting._rejections_logged) == [why]
 
@@ -482,7 +482,7 @@ def test_connections_before_the_member_serves_are_closed_silently(certificates):
     meeting = Meeting(accepting, dialling, served=False)
     assert meeting.wire.expiry_dates[0][1].disconnecting
     meeting.end()
-    assert (accepting.accepted, accepting.refused) == (0, 0)
+    assert (accepting.accepted, accepting.rejected) == (0, 0)
     assert meeting.heard == []
 
 
@@ -496,7 +496,7 @@ def test_handshakes_that_are_under_way_end_with_their_port(certificates):
     assert wire.expiry_dates[0][1].disconnecting
     wire.end()
     assert not clock.getDelayedCalls()
-    assert port.refused == 0
+    assert port.rejected == 0
 
 
 def test_a_dialled_member_need_not_answer_a_close(certificates):
@@ -524,7 +524,7 @@ def test_names_without_end_fill_no_log(certificates):
                 "192.0.2.7:1", f"certificate of {name}: it is new"
             )
         assert len(lines) == REJECTIONS_LOGGED_MAX
-        assert port.refused == 2 * REJECTIONS_LOGGED_MAX
+        assert port.rejected == 2 * REJECTIONS_LOGGED_MAX
         clock.advance(REJECTION_LOG_SECONDS)
         port._on_handshake_failed("192.0.2.7:1", "certificate of 0: it is new")
         assert len(lines) == REJECTIONS_LOGGED_MAX + 1

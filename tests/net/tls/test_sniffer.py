@@ -74,7 +74,7 @@ def test_a_silent_connection_has_the_time_of_a_handshake(certificates, clock):
     clock.advance(0.1)
     assert not client.connected
     assert site.heard == []
-    assert site.tls.refused == 0
+    assert site.tls.rejected == 0
 
 
 def test_the_oldest_silent_connection_makes_room(certificates, clock):
