@@ -1,4 +1,4 @@
-"""The order of work within one turn of the reactor: first read, then do."""
+"""Defers work until the end of a batch of reads, within the same reactor iteration."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ _log: Final = Logger(__name__)
 
 class AfterReading:
     """
-    Calls functions once one source has been read, a port's connections or the log, in the
-    order given.
+    Runs queued callbacks, in order, as soon as the current input source has been read.
 
-    So requests that arrived together are handled together: one write to the log, one message
-    to each other member. ``callLater(0)`` of a reactor would wait for all sources, but each
-    call takes a thirtieth of the instructions of a single write.
+    A source is a port's connections or the Raft log. Requests that arrive together are
+    thus processed as a batch, with one WAL write and one message to each peer.
+    ``callLater(0)`` would batch across all sources, but each such call costs a
+    thirtieth of the instructions of a single write.
 
-    Work that does not fit into one turn goes on with ``callLater``, so that other work has
-    its turn.
+    Work that does not fit into one reactor iteration should continue with
+    ``callLater``, so that it does not starve other work.
     """
 
     def __init__(self, clock: IReactorTime) -> None:
@@ -32,14 +32,16 @@ class AfterReading:
         self._is_scheduled = False
 
     def call(self, function: Callable[[], None]) -> None:
-        """Call a function after the reading, or in the next turn if there is none now."""
+        """
+        Run a function after the current read, or else in the next reactor iteration.
+        """
         self._waiting.append(function)
         if not (self._is_reading or self._is_scheduled):
             self._is_scheduled = True
             self._clock.callLater(0, self._on_next_iteration)
 
     def read(self, read: Callable[[], None]) -> None:
-        """Call ``read``, and then the functions that it has given to :meth:`call`."""
+        """Call ``read``, and then the functions that it queued with :meth:`call`."""
         self._waiting.appendleft(read)
         self._call_all()
 
@@ -48,7 +50,8 @@ class AfterReading:
         self._call_all()
 
     def _call_all(self) -> None:
-        # Calls that these calls add run in this same loop, and need no turn of their own.
+        # Callbacks queued by other callbacks run in this loop too, without waiting for
+        # another reactor iteration.
         self._is_reading = True
         waiting = self._waiting
         try:

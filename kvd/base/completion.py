@@ -1,4 +1,4 @@
-"""Waits for a Deferred that belongs to other code."""
+"""Observes the completion of a Deferred that other code owns."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from twisted.internet.defer import Deferred
 
 def completion_of(
     deferred: Deferred[Any],
-) -> Deferred[None]:  # Any: whatever it fires with
-    """Fires when another Deferred has fired, and leaves its result to its owner."""
+) -> Deferred[None]:  # The result type is irrelevant, hence Any.
+    """
+    Return a Deferred that fires with None after another, without taking its result.
+    """
     done: Deferred[None] = Deferred()
 
     def pass_on(result: object) -> object:

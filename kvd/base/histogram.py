@@ -1,4 +1,4 @@
-"""Histograms: counts of values in a few ranges; cheap enough for every request."""
+"""Histograms and peak trackers that are cheap enough to update on every request."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from bisect import bisect_left
 
 class Histogram:
     """
-    Counts of observed values, by the lowest bound that is not below them.
+    Counts observations in buckets with inclusive upper bounds.
 
-    One thread writes; another may read meanwhile, and misses the newest at most.
+    One thread may write while another reads. At worst, the reader misses the latest
+    value.
 
-    :ivar counts: number of values for each bound, and at the end of those above all bounds.
+    :ivar counts: the non-cumulative count for each bound, followed by the count of
+        larger values.
     """
 
     __slots__ = ("bounds", "counts", "total")
@@ -22,18 +24,20 @@ class Histogram:
         self.total = 0.0
 
     def observe(self, value: float) -> None:
-        """Count a value."""
+        """Add a value to its bucket and to the total."""
         bounds, counts = self.bounds, self.counts
         at = 0 if value <= bounds[0] else bisect_left(bounds, value)
-        counts[at] = counts[at] + 1  # native code adds to an item by a generic call
+        # mypyc compiles += on a list item to a slower generic call.
+        counts[at] = counts[at] + 1
         self.total += value
 
 
 class Peak:
     """
-    The highest value since it was last read.
+    Tracks the maximum value observed since it was last read.
 
-    One thread writes; another may read meanwhile, and misses the newest at most.
+    One thread may write while another reads. At worst, the reader misses the latest
+    value.
     """
 
     __slots__ = ("_highest",)
@@ -42,16 +46,16 @@ class Peak:
         self._highest: float | None = None
 
     def observe(self, value: float) -> None:
-        """Note a value."""
+        """Update the maximum with a new value."""
         if self._highest is None or value > self._highest:
             self._highest = value
 
     def take(self) -> float | None:
-        """Return the highest value, and begin anew; None if there was no value."""
+        """Return the maximum, or None if nothing was observed, and reset it."""
         highest, self._highest = self._highest, None
         return highest
 
 
 def exponential_bounds(first: float, count: int) -> tuple[float, ...]:
-    """Make ``count`` bounds, each twice the one before."""
+    """Return ``count`` bucket bounds that start at ``first`` and double each time."""
     return tuple(first * (1 << step) for step in range(count))

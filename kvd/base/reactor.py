@@ -1,6 +1,6 @@
-"""The type of a reactor that has to do everything that Twisted's own ones do."""
+"""A type alias for a full-featured Twisted reactor."""
 
 from typing import Any, TypeAlias
 
-# Each of Twisted's reactors provides many interfaces, and no interface names them all.
+# Twisted's reactors provide many interfaces, and no single interface covers them all.
 Reactor: TypeAlias = Any

@@ -7,7 +7,7 @@ from collections.abc import Generator, Iterator
 from itertools import accumulate
 from typing import Any, Generic, TypeVar
 
-K = TypeVar("K", bound=Any)  # anything with an order; typing has no name for it
+K = TypeVar("K", bound=Any)  # any ordered type, for which typing has no protocol
 V = TypeVar("V")
 
 _RUN_MAX = 1024
@@ -15,14 +15,14 @@ _RUN_MAX = 1024
 
 class SortedMap(Generic[K, V]):
     """
-    Keys in ascending order with their values, as lists of short runs::
+    A sorted map, stored as a list of short sorted runs::
 
         keys    [a b c] [d e] [f g h i]     every run has 1..1024 keys
         values  [1 2 3] [4 5] [6 7 8 9]
         lasts    c       e     i            the last key of each run
 
-    A change moves at most one run and the lists of runs: nothing is ever rebuilt or copied
-    whole, as a growing dict is.
+    An update shifts at most one run and the lists of runs. Unlike a growing dict, the
+    map is never rebuilt or copied as a whole.
 
     For a sorted set, use a ``SortedMap[K, None]``.
     """
@@ -44,14 +44,15 @@ class SortedMap(Generic[K, V]):
         self._size = 0
         # The number of keys before each run, or None until a count needs it.
         self._before: list[int] | None = None
-        # Where get has found a key last, which is often put next; it may have moved since.
+        # The position that get() last found, because the same key is often put next. It
+        # is only a hint, since the key may have moved.
         self._found_at = self._found_offset = 0
 
     def __len__(self) -> int:
         return self._size
 
     def get(self, key: K) -> V | None:
-        """The value of a key, None if it has none."""
+        """Return a key's value, or None if the key is absent."""
         at = bisect_left(self._lasts, key)
         if at == len(self._lasts):
             return None
@@ -63,7 +64,7 @@ class SortedMap(Generic[K, V]):
         return self._values[at][offset]
 
     def put(self, key: K, value: V) -> None:
-        """Set the value of a key that may be there already."""
+        """Insert a key, or replace its value if it is already present."""
         lasts = self._lasts
         at, offset = self._found_at, self._found_offset
         if (
@@ -73,7 +74,8 @@ class SortedMap(Generic[K, V]):
         ):
             self._values[at][offset] = value
             return
-        # Keys often come in order, above all from a snapshot.
+        # Check for an append first: keys often arrive in order, especially from a
+        # snapshot.
         at = bisect_left(lasts, key) if lasts and key <= lasts[-1] else len(lasts)
         if at == len(lasts):
             if not lasts:
@@ -99,7 +101,8 @@ class SortedMap(Generic[K, V]):
         self._size += 1
         self._before = None
         if len(keys) > _RUN_MAX:
-            # Keys often come in order: a run that only grew at its end stays nearly full.
+            # Keys often arrive in order, so a run that grew at its end is kept full
+            # rather than split in half.
             cut = _RUN_MAX if keys[-1] is key else _RUN_MAX // 2
             values = self._values[at]
             self._keys.insert(at + 1, keys[cut:])
@@ -109,7 +112,7 @@ class SortedMap(Generic[K, V]):
             lasts.insert(at, keys[-1])
 
     def pop(self, key: K) -> V | None:
-        """Remove a key; returns its value, None if it has none."""
+        """Remove a key and return its value, or return None if the key is absent."""
         lasts = self._lasts
         at = bisect_left(lasts, key)
         if at == len(lasts):
@@ -218,11 +221,11 @@ class SortedMap(Generic[K, V]):
 
     def without(self, keys: list[K]) -> Generator[None, None, SortedMap[K, V]]:
         """
-        Make a map without some keys, a run in each step.
+        Build a copy of the map without the given keys, yielding after each changed run.
 
-        The runs that stay as they are belong to both: only the new one may be changed then.
+        Unchanged runs are shared, so only the new map may be modified afterward.
 
-        :param keys: ascending; this map has all of them.
+        :param keys: the keys to remove, in ascending order. All must be present.
         """
         left: SortedMap[K, V] = SortedMap()
         at = 0
@@ -251,7 +254,7 @@ class SortedMap(Generic[K, V]):
         return copied
 
     def add_run(self, keys: list[K], values: list[V]) -> None:
-        """Add a run behind all others."""
+        """Append a run whose keys are greater than all existing keys."""
         self._keys.append(keys)
         self._values.append(values)
         self._lasts.append(keys[-1])
@@ -260,9 +263,9 @@ class SortedMap(Generic[K, V]):
 
     def _remove_from_run(self, at: int, offset: int, end: K | None) -> int:
         """
-        Remove a part of a run that does not become empty by it.
+        Remove the keys from ``offset`` up to ``end`` in a run that stays non-empty.
 
-        :returns: where the removed part ended, or -1 if the run goes on behind it.
+        :returns: the end offset of the removed part, or -1 if keys remain after it.
         """
         keys = self._keys[at]
         stop = len(keys) if end is None else bisect_left(keys, end, offset)
@@ -276,9 +279,9 @@ class SortedMap(Generic[K, V]):
 
     def free_run(self) -> bool:
         """
-        Free the memory of one run of a map that is not used any more.
+        Free one run of a discarded map, so that deallocation can be spread over time.
 
-        :returns: whether there are others.
+        :returns: whether any runs remain.
         """
         if self._keys:
             self._size -= len(self._keys.pop())

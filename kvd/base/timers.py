@@ -1,4 +1,4 @@
-"""Work that is repeated at intervals."""
+"""Runs periodic tasks, and aligns them so that an idle process wakes up less often."""
 
 from __future__ import annotations
 
@@ -10,25 +10,26 @@ from twisted.internet.task import LoopingCall
 from twisted.python.failure import Failure
 
 _Work: TypeAlias = Callable[[], object]
-_ORIGIN: Final = "kvd_timers_origin"  # an attribute of a clock
-_GRID_SECONDS: Final = 0.1  # most intervals are multiples of it
+_ORIGIN: Final = "kvd_timers_origin"  # the attribute that align_timers sets on a clock
+_GRID_SECONDS: Final = 0.1  # most timer intervals are multiples of this
 
 
 def align_timers(clock: IReactorTime) -> None:
     """
-    Let all periodic work that begins on a clock from now on fall into the same turns.
+    Make periodic tasks started on this clock fire in the same reactor iterations.
 
-    To wake an idle process takes longer than most of this work. The turns count from now,
-    not from the clock's zero: members on one machine would else ask for votes at the same moments.
+    Waking an idle process costs more than most of these tasks. The schedule is aligned
+    to the current time rather than to the clock's zero. Otherwise, members on one
+    machine would start elections at the same instant.
     """
     setattr(clock, _ORIGIN, clock.seconds())
 
 
 class Timers:
     """
-    The periodic work of one part, which is stopped together.
+    The periodic tasks of one component, which are stopped together.
 
-    :param failed: called with the failure of a function, which is not repeated after that.
+    :param failed: called with the failure if a task raises. That task is not run again.
     """
 
     def __init__(
@@ -40,17 +41,18 @@ class Timers:
 
     @property
     def running(self) -> bool:
-        """True while any function is repeated."""
+        """Whether any periodic task is still scheduled."""
         return any(loop.running for loop in self._loops)
 
     def every(self, seconds: float, work: _Work, *, now: bool = False) -> None:
         """
-        Repeat a function; if it returns a Deferred, not before that has fired.
+        Call a function periodically. If it returns a Deferred, wait for that first.
 
-        On a clock of :func:`align_timers` the second call comes up to 0.1 s early.
+        On a clock passed to :func:`align_timers`, the second call may be up to 0.1 s
+        early.
 
-        :param now: true to call it at once, too.
-        :raises ValueError: ``seconds`` is not above 0.
+        :param now: true to also call the function immediately.
+        :raises ValueError: ``seconds`` is not positive.
         """
         if seconds <= 0:
             raise ValueError(f"a timer interval must be positive, got {seconds} s")
@@ -65,7 +67,7 @@ class Timers:
             loop.starttime = started - (started - origin) % _GRID_SECONDS
 
     def stop(self) -> None:
-        """Repeat nothing any more; :meth:`every` may begin anew."""
+        """Stop all periodic tasks. New ones can still be added with :meth:`every`."""
         loops, self._loops = self._loops, []
         for loop in loops:
             if loop.running:

@@ -238,7 +238,7 @@ def _guarded_factory(header_bytes_max: int) -> Callable[..., object]:
             super()._finishResponse(rest)
 
     class Factory(factory):  # type: ignore[misc]  # private
-        noisy = False  # a client that retries makes many
+        noisy = False  # a retrying client creates many factories
 
         def buildProtocol(self, _: object) -> Connection:
             return Connection(self._quiescentCallback)

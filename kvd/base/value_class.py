@@ -1,4 +1,4 @@
-"""The base of value classes that stand on the hot path."""
+"""A base class for immutable value types in performance-critical code."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from typing import ClassVar, Self
 
 class ValueClass:
     """
-    Gives a class with ``__slots__`` equality, a hash, a ``repr`` and changed copies.
+    Adds equality, hashing, ``repr`` and ``_replace`` to a class with ``__slots__``.
 
-    A subclass has an ``__init__`` that takes the slots in their order. So written, it is a
-    native class where kvd is compiled (``docs/design/compiled.rst``), and costs a fifth of
-    a named tuple or an attrs class there; in the interpreter they cost about the same.
+    A subclass's ``__init__`` must take the slots in order. mypyc compiles such a class
+    to a native class (``docs/design/compiled.rst``), which costs a fifth as much as a
+    named tuple or an attrs class. In pure Python, all three cost about the same.
     """
 
     __slots__: ClassVar[tuple[str, ...]] = ()
@@ -33,12 +33,13 @@ class ValueClass:
         return f"{type(self).__name__}({shown})"
 
     def __reduce__(self) -> tuple[type[Self], tuple[object, ...]]:
-        # How copies are made; the attributes of a native class cannot be set from outside.
+        # Copy by calling the constructor, because a native class's attributes cannot be
+        # set from outside.
         return type(self), tuple([getattr(self, name) for name in self.__slots__])
 
     def _replace(self, **changed: object) -> Self:
         """
-        Copy the value with some of its fields changed.
+        Return a copy with some fields replaced.
 
         :raises TypeError: a field does not exist.
         """

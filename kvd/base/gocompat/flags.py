@@ -1,6 +1,8 @@
 """
-The flags of a command line, by the rules of Go's ``flag`` package: one dash or two,
-``-name=text`` or the next word, and a switch takes no word of its own.
+Parses command-line flags by the rules of Go's ``flag`` package.
+
+A flag starts with one or two dashes. Its value is given as ``-name=value`` or as the
+next argument, but a boolean flag never consumes the next argument.
 """
 
 from __future__ import annotations
@@ -27,15 +29,15 @@ _DURATION_SECONDS_MAX: Final = float(2**63) / 1e9
 
 
 class FlagError(ValueError):
-    """Raised for a flag that cannot be read; in Go's words."""
+    """Raised for an invalid flag, with the same message as in Go."""
 
 
 class NotAFlag(FlagError):
-    """Raised for a word that belongs to no flag."""
+    """Raised for an argument that is neither a flag nor a flag's value."""
 
 
 def undefined_flag_error(name: str, hint: str = "") -> FlagError:
-    """The error for a flag that a command does not have."""
+    """Return Go's error for an unknown flag."""
     return FlagError(f"flag provided but not defined: -{name}{hint}")
 
 
@@ -43,11 +45,11 @@ def pop_flag(
     words: list[str], needs_text: Callable[[str], bool]
 ) -> tuple[str, str | None]:
     """
-    Take the first flag off the words: its name, and its text if it has one.
+    Remove the first flag from the arguments, and return its name and value.
 
-    :param needs_text: tells of a name whether a word follows it; raises
-        :func:`undefined_flag_error` for one that is not known.
-    :raises FlagError: it cannot be read.
+    :param needs_text: returns whether the named flag takes a value. It raises
+        :func:`undefined_flag_error` for an unknown flag.
+    :raises FlagError: the flag is invalid.
     """
     word = words.pop(0)
     flag = word.removeprefix("-").removeprefix("-")
@@ -65,9 +67,9 @@ def pop_flag(
 
 def duration_seconds(text: str) -> float:
     """
-    Parse a duration such as ``1m30s`` or ``250ms``; without a unit only 0.
+    Parse a Go duration such as ``1m30s`` or ``250ms``. Only 0 may omit the unit.
 
-    :raises ValueError: it is none, or one of more than 292 years.
+    :raises ValueError: the duration is malformed or exceeds Go's limit of 292 years.
     """
     if text.lstrip("+-") == "0" and len(text) <= 2:
         return 0.0

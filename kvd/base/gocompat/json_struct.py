@@ -1,8 +1,9 @@
 """
-JSON that clients send, read as Go reads it into a struct.
+Parses JSON request bodies the way Go unmarshals JSON into a struct.
 
-Names match in any case, unknown ones are ignored, and ``null`` leaves a field as it is. Where
-Python's reader takes more than Go's it is refused, and nothing may be deep.
+Field names are case-insensitive, unknown fields are ignored, and ``null`` leaves a
+string field unchanged. Input that Python accepts but Go does not is rejected, and
+nesting depth is limited.
 """
 
 from __future__ import annotations
@@ -16,33 +17,34 @@ _STRING = re.compile(rb'"[^"\\]*+(?:\\.?+[^"\\]*+)*+"?', re.DOTALL)
 _BRACKETS = re.compile(rb"[\[\]{}]")
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _BLANKS = " \t\r\n"
-# What takes time in a document is the number of its values, names and escapes; each has
-# one of these at least.
+# Parsing time depends on the number of values, names and escapes. Each contains at
+# least one of these characters, so counting them bounds the time.
 _MARKS = (b'"', b",", b":", b"[", b"{", b"\\")
 _MARKS_MAX = 32_000
 
 
 class BadDocumentError(ValueError):
-    """Raised for what is no JSON document that we read; the text says why."""
+    """Raised for JSON that is malformed, too complex, or of the wrong type."""
 
 
 class Object(list[tuple[str, object]]):
-    """The names and values of a JSON object as they came; a name may come twice."""
+    """A JSON object as a list of (name, value) pairs, which keeps duplicate names."""
 
 
 Struct: TypeAlias = "Mapping[str, type[str | list[str]] | Struct]"
-"""The fields that a JSON object is read into, by their names: text, lists of texts, objects."""
+"""Describes a Go struct. Each field is a string, a string list or a nested struct."""
 Fields: TypeAlias = dict[str, Any]
-"""The fields that were given, by the names of the struct, and of its types."""
+"""The decoded values of the fields that were present, keyed by struct field name."""
 
 
 def read(data: bytes, *, depth_max: int) -> object:
     """
-    The one document that the data is, as Go's ``json.Unmarshal`` wants it.
+    Parse exactly one JSON document, like Go's ``json.Unmarshal``.
 
-    :param depth_max: lists and objects inside each other.
-    :returns: None, bool, str, list, :class:`Object`, or 0 for any number.
-    :raises BadDocumentError: or it is too deep, or has more than about ten thousand values.
+    :param depth_max: the maximum nesting depth of arrays and objects.
+    :returns: None, a bool, a str, a list, an :class:`Object`, or 0 for any number.
+    :raises BadDocumentError: the document is malformed, is nested too deeply, or has
+        more than about ten thousand values.
     """
     document, rest = _read(data, depth_max)
     if rest.strip(_BLANKS):
@@ -52,18 +54,18 @@ def read(data: bytes, *, depth_max: int) -> object:
 
 def read_first(data: bytes, *, depth_max: int) -> object:
     """
-    Read one document, and leave alone what follows, as Go's ``json.Decoder`` does.
+    Parse the first JSON document and ignore the rest, like Go's ``json.Decoder``.
 
-    :raises BadDocumentError:
+    :raises BadDocumentError: the first document is invalid.
     """
     return _read(data, depth_max)[0]
 
 
 def unmarshal_struct(document: object, struct: Struct) -> Fields:
     """
-    Read a document into a struct.
+    Extract a struct's fields from a parsed JSON document.
 
-    :raises BadDocumentError: the first value of a wrong type.
+    :raises BadDocumentError: a value has the wrong type.
     """
     fields: Fields = {}
     if document is not None:
@@ -72,7 +74,7 @@ def unmarshal_struct(document: object, struct: Struct) -> Fields:
 
 
 def _read(data: bytes, depth_max: int) -> tuple[object, str]:
-    """The first document, and what follows it."""
+    """Parse the first JSON document, and return it with the remaining text."""
     if sum(map(data.count, _MARKS)) > _MARKS_MAX:
         raise BadDocumentError("the JSON document has too many values")
     depth = 0
@@ -94,7 +96,8 @@ def _reject_constant(name: str) -> None:
 
 _READER = json.JSONDecoder(
     object_pairs_hook=Object,
-    parse_int=lambda _: 0,  # no struct has numbers, and long ones take their time
+    # No struct has numeric fields, and long numbers are slow to parse.
+    parse_int=lambda _: 0,
     parse_float=lambda _: 0,
     parse_constant=_reject_constant,
 )
@@ -120,7 +123,7 @@ def _fill(fields: Fields, document: object, struct: Struct, path: str) -> None:
 
 
 def _match_field_name(given: str, struct: Struct) -> str:
-    """The field of this name, else the one of the same letters; empty for none."""
+    """Find a struct field by exact name, then case-insensitively. Return "" if none."""
     if given in struct:
         return given
     folded = given.casefold()
@@ -137,7 +140,11 @@ def _decode_string(value: object, path: str) -> str:
 
 
 def _decode_string_list(value: object, before: list[str], path: str) -> list[str]:
-    """A ``null`` in a list is what was there before, when the name comes twice."""
+    """
+    Decode a list of strings. As in Go, ``null`` keeps the earlier item there.
+
+    An earlier item exists only if the field name appears twice in the document.
+    """
     if not isinstance(value, list) or isinstance(value, Object):
         raise BadDocumentError(f"{path}: expected a list of strings")
     kept = dict(enumerate(before))

@@ -1,4 +1,4 @@
-"""Rules of Go's standard library that clients of etcd can see."""
+"""Go-compatible escaping, quoting, path cleaning and media type parsing."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ _BAD_ESCAPE = re.compile(rb"%(?![0-9a-fA-F]{2})")
 _TOKEN = re.compile(rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _MEDIA_TYPE = re.compile(rb"%b(?:/%b)?" % (_TOKEN.pattern, _TOKEN.pattern))
 _SPACE = b" \t\n\v\f\r"
-# One parameter of a Content-Type: its name, its value, a token or a quoted string, and the
-# space behind it. In a quoted string a backslash quotes only what would mean something
-# without it. Each byte matches in one way, and is read once. (A possessive group must fail at
-# its first byte: after more, Python before 3.11.5 goes on at the wrong place.)
+# Matches one Content-Type parameter: its name, its value as a token or a quoted string,
+# and trailing whitespace. In a quoted string, a backslash escapes only special
+# characters. Each byte can match in only one way, so there is no backtracking. A
+# possessive group must fail on its first byte, because Python before 3.11.5 otherwise
+# resumes at the wrong position.
 _MEDIA_PARAMETER = re.compile(
     rb";[ \t\n\v\f\r]*+([!#$%&'*+\-.^_`|~0-9A-Za-z]++)[ \t\n\v\f\r]*+=[ \t\n\v\f\r]*+"
     rb"(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]++"
@@ -27,10 +28,11 @@ _MEDIA_PARAMETERS_MAX = 1000
 
 class _Escapes(NamedTuple):
     """
-    Tables that turn bytes into percent escapes, except those left as they are.
+    Translation tables for percent-encoding all bytes except those in ``as_is``.
 
-    Each gives one of the three characters of all escapes. A byte that stays has itself in the
-    last of them, and in the others a NUL, which is never in the result otherwise.
+    Each table produces one of the three characters of an escape. A byte that needs no
+    escape maps to itself in the last table and to NUL in the others. The NULs are then
+    deleted, which is safe because a real NUL is always escaped.
     """
 
     as_is: bytes
@@ -48,7 +50,7 @@ class _Escapes(NamedTuple):
         return cls(as_is, signs, high, low)
 
     def escape(self, data: bytes) -> str:
-        """Escape bytes, in the same time whatever they are."""
+        """Percent-encode bytes, in a time that depends only on their length."""
         if not data.translate(None, self.as_is):
             return data.decode("ascii")
         escaped = bytearray(3 * len(data))
@@ -63,16 +65,16 @@ _IN_PATH: Final = _Escapes.except_for(
 )
 _IN_QUERY: Final = _Escapes.except_for(bytes(set(range(0x21, 0x7F)) - set(b"#")))
 _UNCLEAN = (b"//", b"/./", b"/../")
-# Each character that has a letter behind its backslash, and that letter.
+# Maps each character that has a short backslash escape to its escape letter.
 _LETTERS: Final = dict(zip('\a\b\f\n\r\t\v\\"', 'abfnrtv\\"', strict=True))
 
 
 class BadEscapeError(ValueError):
-    """A percent sign without two hexadecimal digits; worded as Go does."""
+    """Raised for a percent sign without two hexadecimal digits, with Go's message."""
 
 
 class MediaTypeError(ValueError):
-    """A Content-Type that is none."""
+    """Raised for a malformed ``Content-Type`` value."""
 
 
 def unescape(data: bytes, original: bytes = b"") -> bytes:
@@ -84,8 +86,9 @@ def unescape(data: bytes, original: bytes = b"") -> bytes:
     """
     if _PERCENT not in data:
         return data
-    # Quoted-printable has "=41" for "%41". Its reader leaves a bad escape as it is,
-    # which shows in the length, except before a line end, where it is a soft break.
+    # Use the fast quoted-printable decoder, which reads "=41" where URLs have "%41". It
+    # leaves a bad escape unchanged, which the output length reveals. The exception is a
+    # percent sign before a line ending, which it treats as a soft line break.
     escaped = data.replace(b"=", b"%3D")
     decoded = a2b_qp(escaped.translate(_QUOTED_PRINTABLE))
     if (
@@ -101,22 +104,22 @@ def unescape(data: bytes, original: bytes = b"") -> bytes:
 
 
 def unescape_query(data: bytes, original: bytes = b"") -> bytes:
-    """Unescape a query or form, in which a plus sign is a blank; see :func:`unescape`."""
+    """Percent-decode a query or form value, in which a plus sign means a space."""
     return unescape(data.replace(b"+", b" "), original or data)
 
 
 def escape_path(path: bytes) -> str:
-    """A path as Go's ``url.URL`` prints it."""
+    """Percent-encode a path as Go's ``url.URL`` does."""
     return _IN_PATH.escape(path)
 
 
 def escape_query(query: bytes) -> str:
-    """A query in visible characters; what is escaped in it stays so."""
+    """Percent-encode a query's unsafe bytes, leaving existing escapes unchanged."""
     return _IN_QUERY.escape(query)
 
 
 def quote(data: bytes) -> str:
-    """A string in double quotes, as ``strconv.Quote`` writes it."""
+    """Quote a string like Go's ``strconv.Quote``."""
     out = []
     for char in data.decode("utf-8", "surrogateescape"):
         point = ord(char)
@@ -136,7 +139,7 @@ def quote(data: bytes) -> str:
 
 
 def is_clean(path: bytes) -> bool:
-    """Tell whether :func:`clean_path` leaves a path as it is."""
+    """Return whether :func:`clean_path` would leave a path unchanged."""
     return (
         path.startswith(b"/")
         and not path.endswith((b"/.", b"/.."))
@@ -145,7 +148,7 @@ def is_clean(path: bytes) -> bool:
 
 
 def clean_path(path: bytes) -> bytes:
-    """The path without empty, ``.`` and ``..`` segments; a trailing slash stays."""
+    """Remove empty, ``.`` and ``..`` segments from a path, keeping a trailing slash."""
     kept: list[bytes] = []
     for segment in path.split(b"/"):
         if segment in {b"", b"."}:
@@ -183,17 +186,17 @@ def _decimal(number: int, size: int) -> str:
 
 
 def is_token(data: bytes) -> bool:
-    """Tell whether the text can be a method or a header's name."""
+    """Return whether the bytes are an HTTP token, as methods and header names are."""
     return _TOKEN.fullmatch(data) is not None
 
 
 def media_type(value: bytes) -> tuple[bytes, str]:
     """
-    Parse a Content-Type as Go's ``mime.ParseMediaType`` does.
+    Parse a ``Content-Type`` value like Go's ``mime.ParseMediaType``.
 
-    :returns: the type in lower case, without parameters, and what is wrong with a bad
-        parameter, empty when all are well. More than 1,000 parameters are bad ones.
-    :raises MediaTypeError: no type, or two parameters of one name.
+    :returns: the lowercase media type, and an error message if a parameter is invalid
+        or there are more than 1,000. The message is "" otherwise.
+    :raises MediaTypeError: the type is malformed, or a parameter name is repeated.
     """
     base, _, _ = value.partition(b";")
     kind = base.strip(_SPACE).lower()

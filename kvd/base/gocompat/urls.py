@@ -1,9 +1,8 @@
 """
-URLs as Go's ``net/url`` and etcd see them: where one leads, and whether one of a request
-may be a member's.
+Compares and validates URLs as etcd and Go's ``net/url`` do.
 
-Of a request's only what can become of a URL with host and port is kept: one with a path
-is refused.
+Peer URL validation implements only the part of Go's parser that applies to URLs with a
+host and a port. URLs with a path are rejected.
 """
 
 from __future__ import annotations
@@ -14,9 +13,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
-# Maximum length of one member's peer URLs together; every list of members repeats them all.
+# Maximum total length of one member's peer URLs, which every member list repeats.
 _CHARACTERS_MAX = 4096
-# What Go's TrimSpace takes for blanks.
+# The characters that Go's strings.TrimSpace removes.
 _BLANKS = (
     "\t\n\v\f\r \u0085\u00a0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007"
     "\u2008\u2009\u200a\u2028\u2029\u202f\u205f\u3000"
@@ -42,9 +41,9 @@ _PEER_URL = re.compile(
 
 class UrlAddress(NamedTuple):
     """
-    The place to which a URL leads: two URLs with equal ones reach the same port.
+    A URL's scheme, host and port. URLs that agree on these reach the same listener.
 
-    :ivar host: an address in its usual form, or a name, which may have any addresses.
+    :ivar host: a normalized IP address, or an unresolved host name.
     """
 
     scheme: str
@@ -54,20 +53,21 @@ class UrlAddress(NamedTuple):
 
 def parse_address(url: str) -> UrlAddress:
     """
-    Find where a URL leads; a name is not looked up.
+    Extract a URL's scheme, normalized host and port, without a DNS lookup.
 
-    :raises ValueError: its port is no number, or its host cannot be one.
+    :raises ValueError: the port is not a number, or the host is malformed.
     """
     parts = urlsplit(url)
-    # A zone, as in [fe80::5%25eth0], begins with an escaped percent sign (RFC 6874).
+    # An IPv6 zone, as in [fe80::5%25eth0], starts with an escaped "%" (RFC 6874).
     host = (parts.hostname or "").replace("%25", "%", 1)
     return UrlAddress(parts.scheme, normalize_ip(host) or host, parts.port)
 
 
 def normalize_ip(host: str) -> str:
     """
-    The address that a host is, in its usual form; empty for a name that has to be looked
-    up, as all names have but localhost.
+    Return a host's normalized IP address, or "" if it needs a DNS lookup.
+
+    ``localhost`` is treated as 127.0.0.1.
     """
     if host == "localhost":
         return "127.0.0.1"
@@ -78,14 +78,14 @@ def normalize_ip(host: str) -> str:
 
 
 class BadUrlError(ValueError):
-    """Raised for what cannot be a member's peer URL; the text tells the client why."""
+    """Raised for an invalid peer URL. The message is meant for the client."""
 
 
 def peer_urls(given: Sequence[str]) -> tuple[str, ...]:
     """
-    Check and sort peer URLs; each is returned as Go prints it.
+    Validate and sort peer URLs, and format each one as Go does.
 
-    :raises BadUrlError: for the first bad one, or because there is none.
+    :raises BadUrlError: a URL is invalid, or the list is empty.
     """
     if not given:
         raise BadUrlError("no valid URLs given")
@@ -117,5 +117,5 @@ def _peer_url(text: str) -> str:
 
 
 def _normalize_escapes(part: str, as_is: str) -> str:
-    """A part of a URL with the escapes that it needs, and no others."""
+    """Re-encode a URL component so that it has only the escapes that it needs."""
     return quote(unquote_to_bytes(part), safe=as_is)

@@ -1,4 +1,4 @@
-"""Limits the free memory that the C library keeps after large values and log entries."""
+"""Tunes glibc's malloc so that freed memory is returned to the operating system."""
 
 from __future__ import annotations
 
@@ -10,33 +10,36 @@ from collections.abc import Callable
 from typing import Final
 
 LARGE_BYTES: Final = 1 << 20
-"""Size from which a piece of memory goes back to the system as soon as it is freed."""
+"""Allocations of at least this size use mmap, so freeing them releases the memory."""
 
 KEPT_BYTES: Final = 8 << 20
-"""Maximum size of the free memory that is kept at the end of the heap."""
+"""Maximum amount of free memory that malloc keeps at the top of the heap."""
 
 TRIM_SECONDS_MAX: Final = 0.025
-"""Duration of a search for gaps above which a large process leaves out the next ones."""
+"""If ``malloc_trim`` takes longer than this, a large process skips the next calls."""
 
 SKIPPED_TRIMS: Final = 100
-"""Number of searches that are left out then; new entries may have filled the gaps afterwards."""
+"""
+How many ``malloc_trim`` calls to skip after a slow one.
+
+By then, new log entries may have reused the free pages.
+"""
 
 SMALL_BYTES: Final = 256 << 20
-"""Resident size of a process up to which the gaps in its heap are always searched."""
+"""A process with at most this resident size never skips ``malloc_trim``."""
 
-# Constants of <malloc.h>.
+# The mallopt() parameter numbers from <malloc.h>.
 _TRIM_THRESHOLD = -1
 _MMAP_THRESHOLD = -3
 
 
 def configure_malloc() -> None:
     """
-    Set glibc's limits for the whole process, where the C library is glibc.
+    Set fixed mmap and trim thresholds for malloc, if the C library is glibc.
 
-    By default, once a large piece is freed, it allocates later pieces of that size, up
-    to 32 MiB each, in its heap. There a small allocation behind a large piece keeps
-    that piece from being returned to the system: a dozen writes of 10 MiB left 200 MiB
-    unused.
+    By default, freeing a large block makes glibc put later blocks of that size, up to
+    32 MiB, on the heap. A small allocation above such a block then keeps it from being
+    returned to the system. A dozen writes of 10 MiB left 200 MiB unused that way.
     """
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
@@ -46,13 +49,14 @@ def configure_malloc() -> None:
 
 class HeapTrimmer:
     """
-    Returns free pages amid the heap to the system, where the C library is glibc.
+    Returns free pages inside the heap to the system with glibc's ``malloc_trim``.
 
-    Log entries lie between the keys that they have made, and leave such gaps when they go.
-    protobuf's library calls ``malloc_trim`` once in some thousand messages, and would take 100 ms
-    for the pages of a large store's whole log; so it is called here after each part of the log.
+    Raft log entries are allocated between the keys that they create, so discarding
+    entries leaves free pages. The protobuf library calls ``malloc_trim`` every few
+    thousand messages, and that would take 100 ms for the whole log of a large store.
+    kvd therefore calls it after discarding each part of the log.
 
-    :param seconds: returns the processor time of the event loop's thread.
+    :param seconds: returns the CPU time of the reactor thread.
     :param small_bytes: see :data:`SMALL_BYTES`.
     """
 
@@ -66,7 +70,9 @@ class HeapTrimmer:
         self._skips = 0
 
     def trim_heap(self) -> None:
-        """Return the pages, unless the process is large and the last search for them was slow."""
+        """
+        Call ``malloc_trim``, unless the process is large and a recent call was slow.
+        """
         trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
         if trim is None:
             return
@@ -80,9 +86,9 @@ class HeapTrimmer:
 
 
 def resident_bytes() -> int:
-    """Measure the resident memory of this process."""
+    """Return the resident set size of this process in bytes."""
     try:
         with open("/proc/self/statm", encoding="ascii") as statm:
             return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except OSError:  # not Linux: the most that it ever was
+    except OSError:  # not Linux: fall back to the peak resident size
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024

@@ -8,9 +8,10 @@ from functools import partial
 
 from kvd.base.reactor import Reactor
 
-# Linux has a clock that, unlike ``time.monotonic``, goes on while the machine sleeps.
+# Unlike time.monotonic, Linux's CLOCK_BOOTTIME keeps counting during a suspend.
 _CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-# Read some twenty times for each write: a function in Python would take longer than this.
+# The clock is read about twenty times per write, and a partial is faster than a Python
+# function.
 _SINCE_BOOT: Callable[[], float] = partial(time.clock_gettime, _CLOCK)
 
 
@@ -39,6 +40,7 @@ def use_monotonic_clock(
     reactor.seconds = monotonic
     for call, remaining in waiting:
         call.seconds = monotonic
-        # A time in the far past of either clock, so that reset moves it for certain.
+        # Set an infinite time first, so that reset() always moves the call earlier,
+        # which makes the reactor reorder it.
         call.time, call.delayed_time = float("inf"), 0.0
         call.reset(max(remaining, 0.0))

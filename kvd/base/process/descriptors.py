@@ -1,7 +1,4 @@
-"""
-Limits on file descriptors, and their division between clients, handshakes and the
-member.
-"""
+"""Raises the file descriptor limit, and divides it among the process's uses."""
 
 from __future__ import annotations
 
@@ -13,21 +10,21 @@ import attrs
 
 RESERVED_DESCRIPTORS: Final = 500
 """
-Number of descriptors for everything but clients: files, ports, other members, the reactor,
-clients that are told that there is no room, connections without a Hello on the peer port, and
-connections that were cut off but close a turn later. An idle member takes 13, and two for each
-other member; with both ports under attack it takes 200.
+The number of file descriptors reserved for everything except clients.
+
+This covers files, listening ports, peer connections, the reactor, clients being
+rejected with status 503, peer connections that have not sent Hello, and aborted
+connections that close in the next reactor iteration. An idle member uses 13, plus two
+for each other member. With both ports under attack it uses 200.
 """
 
-_CLIENTS_TO_HANDSHAKES: Final = 10  # the ratio of the defaults of both options
+# the default ratio of connections-max to tls-handshakes-max
+_CLIENTS_TO_HANDSHAKES: Final = 10
 
 
 @attrs.frozen
 class Limits:
-    """
-    Reads and sets the process's limit of descriptors: the soft one, and the hard one up
-    to which it may be raised.
-    """
+    """The functions that get and set resource limits, which tests replace."""
 
     get: Callable[[int], tuple[int, int]] = resource.getrlimit
     set: Callable[[int, tuple[int, int]], None] = resource.setrlimit
@@ -36,9 +33,9 @@ class Limits:
 @attrs.frozen(kw_only=True)
 class ConnectionLimits:
     """
-    The numbers of connections for which there are descriptors.
+    The numbers of connections that the available file descriptors allow.
 
-    :ivar handshakes: TLS handshakes under way on all ports together.
+    :ivar handshakes: concurrent TLS handshakes across all ports.
     """
 
     clients: int
@@ -47,9 +44,9 @@ class ConnectionLimits:
 
 def raise_descriptor_limit(wanted: int, limits: Limits) -> int:
     """
-    Raise the soft limit as far as it is needed and the hard one lets us.
+    Raise the soft file descriptor limit to ``wanted``, or to the hard limit.
 
-    :return: how many descriptors the process may have now, ``wanted`` for no limit.
+    :return: the number of descriptors now available, at most ``wanted``.
     """
     soft, hard = limits.get(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
@@ -58,7 +55,7 @@ def raise_descriptor_limit(wanted: int, limits: Limits) -> int:
     if raised > soft:
         try:
             limits.set(resource.RLIMIT_NOFILE, (raised, hard))
-        except (OSError, ValueError):  # a container or a sandbox may say no
+        except (OSError, ValueError):  # a container or sandbox may deny this
             return soft
     return raised
 
@@ -67,10 +64,12 @@ def divide_descriptors(
     available: int, *, clients: int, handshakes: int, sockets_per_client: int
 ) -> ConnectionLimits:
     """
-    Divide too few descriptors: half of them are the member's own, but no more than it
-    ever needs.
+    Divide an insufficient number of descriptors between clients and handshakes.
 
-    :param sockets_per_client: number of sockets that a client takes.
+    Half of them, but at most ``RESERVED_DESCRIPTORS``, are reserved for the member
+    itself.
+
+    :param sockets_per_client: the number of sockets that each client needs.
     """
     rest = available - min(RESERVED_DESCRIPTORS, available // 2)
     fitting = rest - (rest // (_CLIENTS_TO_HANDSHAKES + 1) if handshakes else 0)

@@ -1,4 +1,4 @@
-"""Measures how long Python's garbage collector stops the process, and keeps that short."""
+"""Measures the pauses of Python's garbage collector, and keeps them short."""
 
 from __future__ import annotations
 
@@ -12,30 +12,30 @@ from kvd.base.histogram import Histogram, exponential_bounds
 PAUSE_SECONDS = exponential_bounds(0.0005, 13)
 _GENERATIONS = 3
 LONG_SECONDS: Final = 0.008
-"""Duration of a collection from which on the next one comes sooner."""
+"""A collection that takes longer than this makes the next one start sooner."""
 
 YOUNG_MAX: Final = 5_000
-"""Upper bound of the collector's first threshold, the number of new containers that starts it."""
+"""Upper bound for the collector's generation 0 threshold, in new containers."""
 
 _YOUNG_MIN: Final = 300
 
 WORK_SECONDS: Final = 0.15
-"""Processor time after which new containers are looked at, although they are few."""
+"""Force a collection after this much CPU time without one."""
 
 
 class GcPauses:
     """
-    Measures each collection by the two calls that the collector makes around it, and brings the
-    next one forward where it would take long.
+    Times each garbage collection, and adapts the threshold to keep pauses short.
 
-    The collector looks at new containers whenever there are so many more of them. With small ones
-    that takes a millisecond. But while a million keys are loaded, most are lists with hundreds of
-    keys, and it looks at each key: 30 ms and more. So it has to come sooner as long as it takes
-    long. A restore or a compaction makes only 2,000 such lists, too few to start a collection; the
-    next one would take 100 ms. :meth:`collect_if_overdue` prevents that.
+    The collector runs after a fixed number of new containers, which takes a millisecond
+    if they are small. While a million keys are being loaded, however, most containers
+    are lists of hundreds of keys, and a collection takes 30 ms or more. The threshold
+    is therefore lowered while collections are slow. A restore or a compaction creates
+    only 2,000 such lists, too few to trigger a collection, so the next one would take
+    100 ms. :meth:`collect_if_overdue` prevents that.
 
-    :param work_seconds: returns the processor time of the event loop's thread.
-    :ivar seconds: durations of the collections of each generation.
+    :param work_seconds: returns the CPU time of the reactor thread.
+    :ivar seconds: a histogram of pause durations for each generation.
     """
 
     def __init__(
@@ -45,38 +45,42 @@ class GcPauses:
     ) -> None:
         self._clock = seconds
         self._work_seconds = work_seconds
-        # Processor time from which catch_up counts; None after a collection: from its next call.
+        # The CPU time from which collect_if_overdue counts. None after a collection,
+        # which restarts the count at the next call.
         self._collected_at: float | None = None
         self._started_at = 0.0
         self.seconds = tuple(Histogram(PAUSE_SECONDS) for _ in range(_GENERATIONS))
 
     def begin(self) -> None:
-        """Begin to measure, for the whole process."""
+        """Register the garbage collector callback, for the life of the process."""
         gc.callbacks.append(self._observe)
 
     def collect_if_overdue(self) -> None:
         """
-        Collect, if much was computed without a collection; to be called a few times a second.
+        Run a collection if much CPU time has passed without one.
 
-        To look at a container takes a small part of the time that it took to fill it, so that this
-        bounds a pause. Under a load of small requests the collector comes as often by itself.
+        Call this a few times per second. Scanning a container takes a fraction of the
+        time that filling it did, so this bounds the pause. Under a load of small
+        requests, the collector runs this often anyway.
         """
         now = self._work_seconds()
         if self._collected_at is None:
             self._collected_at = now
         elif now - self._collected_at >= WORK_SECONDS:
-            # Python asks this only in a collection of its own, of which there may be none now.
+            # Python checks whether a full collection is due only during automatic
+            # collections, which may not be happening.
             is_oldest_due = gc.get_count()[2] > gc.get_threshold()[2]
             gc.collect(2 if is_oldest_due else 1)
             self._collected_at = now
 
-    def _observe(self, phase: str, info: Mapping[str, Any]) -> None:  # Any: gc's own
+    # Any: gc's callback signature
+    def _observe(self, phase: str, info: Mapping[str, Any]) -> None:
         if phase == "start":
             self._started_at = self._clock()
         else:
             seconds = self._clock() - self._started_at
             self.seconds[info["generation"]].observe(seconds)
-            if info["generation"]:  # else the survivors are looked at once more
+            if info["generation"]:  # survivors of generation 0 get scanned again
                 self._collected_at = None
             young, *older = gc.get_threshold()
             if seconds > LONG_SECONDS:

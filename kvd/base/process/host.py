@@ -1,9 +1,8 @@
 """
-Prepares and ends the process of a member: clock, signals, descriptors, garbage
-collector, exit status.
+Configures the process for a member: clock, signals, limits, GC and exit status.
 
-A program that has a ``KvdService`` among others of its own gives it a process that
-leaves these alone (:class:`Embedded`).
+An application that runs a ``KvdService`` among its own services uses :class:`Embedded`,
+which leaves these settings unchanged.
 """
 
 from __future__ import annotations
@@ -44,68 +43,67 @@ from kvd.base.timers import Timers, align_timers
 from kvd.errors import ConfigError
 
 _SWITCH_SECONDS: Final = 0.0005
-# The collector's second threshold: every other collection also takes the middle generation.
+# The generation 1 threshold: every second collection includes the middle generation.
 _GC_MIDDLE: Final = 1
-# Its third: a full collection after so many of those, of which a busy member has five a second.
+# The generation 2 threshold: the number of generation 1 collections per full
+# collection. A busy member runs five per second.
 _GC_OLD: Final = 30_000
-_GC_CHECK_SECONDS: Final = 0.2  # between two calls of GcPauses.catch_up
+_GC_CHECK_SECONDS: Final = 0.2  # the interval of GcPauses.collect_if_overdue
 _LAG_SECONDS: Final = exponential_bounds(0.001, 12)
 
 
 class Process(Protocol):
-    """The process as a member's service sees it."""
+    """The interface through which a service controls the process that hosts it."""
 
     def prepare(self, *, sockets_each: int = 1) -> ConnectionLimits | None:
         """
-        Prepare the process once, at start, before anything is scheduled.
+        Configure the process at startup, before any timers are scheduled.
 
-        :param sockets_per_client: number of sockets that a client takes: two at a proxy, which
-            connects to a member for it.
-        :returns: how many connections there are descriptors for, if not for all that
-            are configured.
-        :raises ConfigError: it cannot be prepared as it should be.
+        :param sockets_each: the number of sockets per client. A proxy needs two,
+            because it also connects to a member.
+        :returns: reduced connection limits if file descriptors are scarce, otherwise
+            None.
+        :raises ConfigError: the process cannot be configured as requested.
         """
 
     def on_hangup(self, callback: Callable[[], None]) -> None:
-        """
-        Register a callback for SIGHUP, with which an operator asks to read files again.
-        """
+        """Register a callback for SIGHUP, which operators send to reload files."""
 
     def recovered(self) -> None:
-        """Note that the recovered data is in memory and will mostly stay there."""
+        """Report that recovery is complete, so most data in memory is long-lived."""
 
     def freed(self) -> None:
-        """Note that much memory was just freed."""
+        """Report that a large amount of memory has just been freed."""
 
     def waiting(self, what: str) -> None:
-        """Note what the member waits for until clients are answered, in words."""
+        """Report what the member is waiting for before it can serve clients."""
 
     def serving(self) -> None:
-        """Note that clients are answered from now on."""
+        """Report that the member is now serving clients."""
 
     def end(self, status: int) -> None:
         """
-        End the process with this status, because the member has ended.
+        Exit the process with this status, because the member has stopped.
 
-        :param status: ``EXIT_NO_RESTART`` if a supervisor must not start it again.
+        :param status: ``EXIT_NO_RESTART`` if a supervisor must not restart the member.
         """
 
     def set_log_level(self, level: str) -> bool:
         """
-        Log nothing less severe than this word of ``log-level`` from now on.
+        Set the minimum level to log, given as a ``log-level`` value.
 
-        :returns: False if the log is not the member's to change.
+        :returns: False if the member does not control the process's logging.
         """
 
     @property
     def gc_pauses(self) -> Sequence[Histogram]:
         """
-        Pauses of the garbage collector, by generation; empty if they are not measured.
+        Histograms of garbage collector pauses by generation, if they are measured.
         """
 
     @property
     def turns(self) -> Histogram | None:
-        """Processor time of the event loop's turns; None if it is not measured."""
+        """A histogram of CPU time per reactor iteration, or None if not measured."""
 
 
 @renamed(ended="on_exit", log_from="set_log_level")
@@ -217,7 +215,7 @@ class Standalone:
         self.turns: Histogram | None = None
 
     def prepare(self, *, sockets_each: int = 1) -> ConnectionLimits | None:
-        if self._prepared:  # a member that became a proxy
+        if self._prepared:  # the member has switched to proxy mode
             return self._reserve_descriptors(sockets_each)
         self._prepared = True
         problems: tuple[str, ...] = ()
@@ -229,17 +227,18 @@ class Standalone:
         use_monotonic_clock(self._reactor)
         align_timers(self._reactor)
         self._install_signal_handlers()
-        # Twisted puts its own handlers in their place when the reactor begins to run.
+        # Twisted installs its own signal handlers when the reactor starts, so repeat
+        # this.
         self._reactor.callWhenRunning(self._install_signal_handlers)
         if self._hang_seconds:
             Watchdog(self._reactor, seconds=self._hang_seconds).start()
         atexit.register(self._set_exit_status)
-        # A thread that comes back from fsync waits for the interpreter this long at
-        # most while the reactor is busy; the default is 5 ms, more than the fsync.
+        # Limit how long a thread returning from fsync waits for the GIL while the
+        # reactor is busy. The default of 5 ms is longer than the fsync itself.
         sys.setswitchinterval(_SWITCH_SECONDS)
-        # Reference counts free nearly everything of ours; the collector looks for the
-        # rest, rarely: a full collection with 300,000 keys takes a quarter of a second. What
-        # imports have made stays, and need not be looked at.
+        # Reference counting frees nearly all of kvd's objects, so full collections can
+        # be rare. One takes a quarter of a second with 300,000 keys. Objects created by
+        # imports are permanent, so exclude them from collection.
         gc.freeze()
         gc.set_threshold(YOUNG_MAX, _GC_MIDDLE, _GC_OLD)
         configure_malloc()
@@ -306,13 +305,14 @@ class Standalone:
         self._reactor.callWhenRunning(self._stop_reactor)
 
     def _stop_reactor(self) -> None:
-        with suppress(ReactorNotRunning):  # it is stopping already
+        with suppress(ReactorNotRunning):  # it is already stopping
             self._reactor.stop()
 
     def _install_signal_handlers(self) -> None:
         """
-        Handle signals in place of Twisted, whose handlers end the process *by* the
-        signal; an orderly stop is exit status 0.
+        Replace Twisted's signal handlers, so that a clean shutdown exits with 0.
+
+        With Twisted's handlers, the process would be terminated by the signal.
         """
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._signal_received)
@@ -349,10 +349,10 @@ class Standalone:
 
     def _set_exit_status(self) -> None:
         """
-        Set the exit status of a process whose main program always ends with 0.
+        Exit with the recorded status, because ``twistd`` itself always exits with 0.
 
-        twistd has no way to say it; this is the last thing before the interpreter
-        ends anyway, and what was written is flushed.
+        This runs at interpreter exit, so ``os._exit`` skips nothing important once the
+        output is flushed.
         """
         if self._status:
             sys.stdout.flush()
@@ -363,12 +363,13 @@ class Standalone:
 @attrs.define(eq=False, kw_only=True, slots=False)
 class StallWatchdog:
     """
-    Logs when the event loop stood still: a long computation, a swapped-out or suspended
-    process. A stall of an election timeout costs the leadership.
+    Logs when the reactor was blocked, such as by long computation or swapping.
 
-    :param limit_seconds: a shorter stall is not logged.
-    :ivar lag_seconds: the delay of each measurement.
-    :ivar longest_lag: the longest of these delays since this was last read.
+    A stall as long as the election timeout makes a leader lose its leadership.
+
+    :param limit_seconds: shorter stalls are not logged.
+    :ivar lag_seconds: a histogram of how late each periodic check ran.
+    :ivar longest_lag: the largest such delay since it was last read.
     """
 
     _log = Logger()
@@ -392,12 +393,12 @@ class StallWatchdog:
         self.longest_lag = Peak()
 
     def start(self) -> None:
-        """Begin to measure."""
+        """Start the periodic stall check."""
         self._last = self._clock.seconds()
         self._timers.every(self._interval_seconds, self._measure)
 
     def stop(self) -> None:
-        """Stop measuring."""
+        """Stop the periodic stall check."""
         self._timers.stop()
 
     def _measure(self) -> None:

@@ -1,4 +1,4 @@
-"""Imports the libraries that a member does without until it serves clients."""
+"""Imports slow libraries in the background, after the member starts serving."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ LATE_MODULES: Final = (
     "kvd.frontend.ui.site",
 )
 RELEASED_MAX: Final = 32
-"""Maximum number of waiting requests that go on in one turn; each connection may have one."""
+"""Maximum number of waiting requests to resume per reactor iteration."""
 
 
 def _in_thread(function: Callable[[], None]) -> None:
@@ -34,11 +34,11 @@ def _in_thread(function: Callable[[], None]) -> None:
 @attrs.define(eq=False)
 class LateImports:
     """
-    Imports modules in a thread of its own; a request that needs one of them waits for all.
+    Imports modules in a background thread. Requests that need any wait for all.
 
-    In the reactor's thread they would hold up clients and heartbeats for a fifth of a second, and
-    on a busy machine for an election timeout. From another thread the reactor gets the
-    interpreter back in less than a millisecond.
+    On the reactor thread, these imports would delay clients and heartbeats for 200 ms,
+    or for a whole election timeout on a busy machine. A background thread gives the GIL
+    back to the reactor within a millisecond.
 
     :param call_from_thread: the reactor's ``callFromThread``.
     """
@@ -49,26 +49,29 @@ class LateImports:
     _run: Callable[[Callable[[], None]], None] = _in_thread
     _is_started: bool = attrs.field(default=False, init=False)
     _is_stopped: bool = attrs.field(default=False, init=False)
-    # A dict for its order; a client that goes away cancels its Deferred.
+    # Used as an ordered set. A client that disconnects cancels its Deferred.
     _waiting: dict[Deferred[None], None] = attrs.field(factory=dict, init=False)
 
     @property
     def is_done(self) -> bool:
-        """True if no request has to wait."""
+        """Whether the imports have finished, so that no request has to wait."""
         return not self._modules
 
     def start(self) -> None:
-        """Begin to import, unless that has begun."""
+        """Start the import thread, unless it has already been started."""
         if not (self._is_started or self.is_done):
             self._is_started = True
             try:
                 self._run(self._load_all)
             except RuntimeError:
-                # No thread is to be had: each request imports what it needs.
+                # The thread could not be started, so each request imports what it
+                # needs.
                 self._release_waiters()
 
     def wait(self) -> Deferred[None]:
-        """Fires when the imports have ended, at once if they have; begins them if need be."""
+        """
+        Return a Deferred that fires once the imports finish, starting them if needed.
+        """
         if self.is_done:
             return succeed(None)
         done: Deferred[None] = Deferred(self._waiting.pop)
@@ -77,7 +80,9 @@ class LateImports:
         return done
 
     def stop(self) -> None:
-        """Import no more than the module that is on its way, unless a request waits."""
+        """
+        Skip the modules that are not being imported yet, unless a request is waiting.
+        """
         self._is_stopped = True
 
     def _load_all(self) -> None:
@@ -85,7 +90,7 @@ class LateImports:
             for module in self._modules:
                 if self._waiting or not self._is_stopped:
                     self._load(module)
-        finally:  # a request that needs a missing module fails at its own import
+        finally:  # a request that needs a missing module fails on its own import
             self._call_from_thread(self._release_waiters)
 
     def _release_waiters(self) -> None:
@@ -96,4 +101,5 @@ class LateImports:
             done = next(iter(self._waiting))
             del self._waiting[done]
             done.callback(None)
-        self._call_from_thread(self._release_waiters)  # in the next turn
+        # continue in the next reactor iteration
+        self._call_from_thread(self._release_waiters)

@@ -1,11 +1,12 @@
 """
-Writes the log lines of the process: levels, outputs and formats.
+Configures the server log: levels, outputs and formats.
 
 ::
 
-    Logger -> Twisted's publisher -> the level of its package -> each output
+    Logger -> Twisted's publisher -> per-component level filter -> each output
 
-An event is one line of text, whatever clients and members call themselves.
+Control characters are escaped, so names chosen by clients or members cannot forge log
+lines.
 """
 
 from __future__ import annotations
@@ -49,14 +50,14 @@ _LEVELS: Final = {
     "panic": LogLevel.critical,
     "fatal": LogLevel.critical,
 }
-# Our level for each of etcd's words and their short forms.
+# Maps etcd's log level names and their abbreviations to kvd's levels.
 ETCD_LEVELS: Final = {
     word: level
     for words, level in (
         (("CRITICAL", "C"), "fatal"),
         (("ERROR", "0", "E"), "error"),
         (("WARNING", "1", "W"), "warn"),
-        (("NOTICE", "2", "N"), "info"),  # there is no such level here
+        (("NOTICE", "2", "N"), "info"),  # kvd has no notice level
         (("INFO", "3", "I"), "info"),
         (("DEBUG", "4", "D"), "debug"),
         (("TRACE", "5", "T"), "debug"),
@@ -86,7 +87,7 @@ COMPONENTS: Final = {
     "kvd.frontend.ui": "web",
     "kvd.cli.when_leader": "whenleader",
 }
-# The packages here that write what etcd's packages do.
+# Maps etcd's package names to the kvd components that log the same events.
 _ETCD_PACKAGES: Final = {
     "etcdmain": ("server", "bootstrap"),
     "embed": ("ports",),
@@ -102,7 +103,7 @@ _EVERY_PACKAGE: Final = "*"
 _DEFAULT: Final = "default"
 _STRUCTURED: Final = "zap"
 
-_Level = Any  # constantly, from where log levels are, has no types
+_Level = Any  # log levels come from constantly, which has no type annotations
 
 
 @cache
@@ -126,7 +127,7 @@ def _open_to_append(path: str) -> IO[str]:
 
 
 def _reopen_file(path: str, file: IO[str]) -> None:
-    """Reopen a file in one step, so that no thread meets a closed one."""
+    """Reopen a log file atomically, so that no thread ever sees it closed."""
     with _open_to_append(path) as new:
         os.dup2(new.fileno(), file.fileno(), inheritable=False)
 
@@ -134,17 +135,19 @@ def _reopen_file(path: str, file: IO[str]) -> None:
 @attrs.frozen
 class Outputs:
     """
-    The outputs for log lines; Twisted takes ``sys.stdout`` for itself.
+    The available log destinations: standard streams, and functions to open files.
 
-    :ivar open: opens a file to append to.
-    :ivar open_again: makes an open file write to the file that has its name now.
+    The original streams are used because Twisted replaces ``sys.stdout``.
+
+    :ivar open: opens a file for appending.
+    :ivar open_again: redirects an open file to whichever file now has its path.
     """
 
     streams: Mapping[str, IO[str] | None] = attrs.field(
         factory=lambda: {
             "stdout": sys.__stdout__,
             "stderr": sys.__stderr__,
-            "systemd/journal": sys.__stderr__,  # where a service's standard error goes
+            "systemd/journal": sys.__stderr__,  # systemd forwards stderr to the journal
         }
     )
     open: Callable[[str], IO[str]] = _open_to_append
@@ -153,10 +156,10 @@ class Outputs:
 
 def standard_error() -> ILogObserver:
     """
-    Make the log of the command ``kvd``: lines on standard error, as etcd's.
+    Return the log observer of the ``kvd`` command, which writes to standard error.
 
-    What ``twistd`` and old parts of Twisted say of themselves is left out, unless it is
-    a warning: a member's own lines come first.
+    Messages from ``twistd`` and Twisted's legacy logging are dropped unless they are at
+    least warnings, so that the member's own messages come first.
     """
     # ``sys.__stderr__`` is None if the process was started without standard error.
     lines = LineObserver(sys.__stderr__ or _open_to_append(os.devnull))
@@ -178,10 +181,10 @@ _PRIORITIES: Final = {
 @implementer(ILogObserver)
 class LineObserver:
     """
-    Writes an event as a line: time, level, part of the program, and message.
+    Writes each log event as a line with its time, level, component and message.
 
-    For systemd's journal, which notes the time itself, a line begins with its priority
-    instead, so that ``journalctl -p err`` finds errors (sd-daemon(3)).
+    systemd's journal adds its own timestamp, so lines for it start with a syslog
+    priority instead. That lets ``journalctl -p err`` find errors (see sd-daemon(3)).
     """
 
     def __init__(self, file: IO[str]) -> None:
@@ -206,7 +209,7 @@ class LineObserver:
 
 
 def _is_journal(file: IO[str]) -> bool:
-    """True if this file leads to systemd's journal, as the environment says."""
+    """Return whether a file is systemd's journal, according to ``JOURNAL_STREAM``."""
     try:
         found = os.fstat(file.fileno())
     except (OSError, ValueError):
@@ -217,13 +220,14 @@ def _is_journal(file: IO[str]) -> bool:
 
 class Logs:
     """
-    Directs the log lines of the process to their outputs.
+    Filters the process's log events by level, and routes them to their outputs.
 
-    :param level: etcd's word for the least severe lines that are written.
-    :param package_levels: other levels for some packages, ``*`` for all.
-    :param form: ``zap`` for a JSON object a line, otherwise text.
-    :param outputs: each ``default`` (where ``twistd`` writes), ``stdout``, ``stderr`` or
-        a file; ``default`` is standard error for JSON, as it is for etcd.
+    :param level: etcd's name for the minimum level to log.
+    :param package_levels: level overrides for individual packages, or ``*`` for all.
+    :param form: ``zap`` for one JSON object per line. Any other value selects text.
+    :param outputs: each is ``default``, ``stdout``, ``stderr`` or a file path.
+        ``default`` is ``twistd``'s log for text, and standard error for JSON, as in
+        etcd.
     """
 
     _log = Logger()
@@ -242,7 +246,7 @@ class Logs:
         self._outputs = tuple(outputs) or (_DEFAULT,)
         self._available = available if available is not None else Outputs()
         self._publisher = publisher
-        self._files: dict[str, IO[str]] = {}  # by path
+        self._files: dict[str, IO[str]] = {}  # keyed by path
         self._levels = _ComponentLevels()
         self.set_level(level)
         for package, word in package_levels:
@@ -250,10 +254,9 @@ class Logs:
 
     def begin(self) -> None:
         """
-        Direct lines to their outputs; until then they go where ``twistd`` began to
-        write.
+        Switch from ``twistd``'s log observer to the configured outputs.
 
-        :raises ConfigError: a file cannot be written; all is as before.
+        :raises ConfigError: an output file cannot be opened. Logging is then unchanged.
         """
         before = log_observers(self._publisher)
         keep = _DEFAULT in self._outputs and not self._structured
@@ -267,7 +270,7 @@ class Logs:
             self._publisher.addObserver(FilteringLogObserver(observer, [self._levels]))
 
     def reopen(self) -> None:
-        """Open files anew after logrotate has renamed them."""
+        """Reopen the log files, for example after logrotate has renamed them."""
         for path, file in self._files.items():
             try:
                 self._available.open_again(path, file)
@@ -281,9 +284,9 @@ class Logs:
 
     def set_level(self, word: str) -> None:
         """
-        Set the least severe level that is written, except for packages with their own.
+        Set the minimum level to log, except for packages that have their own level.
 
-        Of Twisted and other libraries only warnings matter to an operator.
+        Twisted and other libraries log only warnings and above, except at level debug.
         """
         level = _LEVELS[word]
         self._levels.setLogLevelForNamespace("kvd", level)
@@ -333,7 +336,7 @@ class Logs:
 @implementer(ILogObserver)
 @attrs.frozen
 class _ControlCharacterEscaper:
-    """Passes events on, without control characters in their text."""
+    """A log observer wrapper that escapes control characters in messages."""
 
     _observer: ILogObserver
 
@@ -346,7 +349,7 @@ class _ControlCharacterEscaper:
 
 
 def format_json_event(event: LogEvent) -> str:
-    """Format an event as a JSON object on a line, with zap's names."""
+    """Format an event as one line of JSON, with the field names of Go's zap logger."""
     fields = {
         "level": event["log_level"].name,
         "ts": formatTime(event.get("log_time")),
@@ -360,16 +363,16 @@ def format_json_event(event: LogEvent) -> str:
 
 
 def is_compiled() -> bool:
-    """True if the rooms of the hot path are native code, not the source."""
+    """Return whether the performance-critical modules are compiled to native code."""
     return not str(value_class.__file__).endswith(".py")
 
 
 @cache
 def release() -> str:
     """
-    The version of kvd; in a clone with its commit, which tells two states of it apart.
+    Return kvd's version, including the commit hash when run from a Git checkout.
 
-    A wheel that a clone made has the commit in its version.
+    A wheel built from a checkout already has the commit in its version.
     """
     reflog = Path(kvd.__file__).parent.parent / ".git" / "logs" / "HEAD"
     try:
@@ -380,14 +383,15 @@ def release() -> str:
 
 
 EMBEDDING: Final = "the embedding application"
-"""The source of a configuration that the embedding program made."""
+"""How the log describes a configuration that an embedding application supplied."""
 
 
 def log_start(log: Logger, source: str, warnings: Sequence[str]) -> None:
     """
-    Write the first lines of a member's or a proxy's log.
+    Log the versions, configuration source and warnings when a service starts.
 
-    :param source: file or program that the configuration comes from; empty: neither.
+    :param source: the file or application that supplied the configuration, or "" for
+        flags and environment variables.
     :param warnings: warnings about the configuration.
     """
     log.info(

@@ -1,4 +1,4 @@
-"""Shortens the turns of a reactor's main loop, and measures their processor time."""
+"""Speeds up the reactor's event dispatch, and measures CPU time per iteration."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from kvd.base.reactor import Reactor
 from kvd.base.twisted_compat import epoll_internals
 
 _log: Final = Logger(__name__)
-_READABLE: Final = 1  # EPOLLIN alone, as nearly all events are
-ITERATION_SECONDS: Final = exponential_bounds(0.0015625, 10)  # one of the bounds is 0.1
+_READABLE: Final = 1  # EPOLLIN with no other flags, the most common event
+# chosen so that one bound is 0.1 s
+ITERATION_SECONDS: Final = exponential_bounds(0.0015625, 10)
 
 
 def dispatch_directly(reactor: Reactor) -> None:
@@ -39,7 +40,7 @@ def dispatch_directly(reactor: Reactor) -> None:
         for descriptor, event in poller.poll(timeout, len(selectables)):
             selectable = selectables.get(descriptor)
             if selectable is None:
-                continue  # an event before this one has removed it
+                continue  # The handler of an earlier event removed it.
             if event != _READABLE:
                 handle(selectable, descriptor, event)
                 continue
@@ -58,12 +59,12 @@ def measure_iterations(
     reactor: Reactor, seconds: Callable[[], float] = time.thread_time
 ) -> Histogram:
     """
-    Measure each turn from the next one on, to the end of the process.
+    Record the CPU time of every future reactor iteration in a histogram.
 
-    :param reactor: a reactor of Twisted's own; without ``doIteration`` the histogram stays
-        empty.
-    :param seconds: the processor time of this thread: waiting does not count, be it for
-        clients or for a processor that others use.
+    :param reactor: one of Twisted's own reactors. The histogram stays empty if the
+        reactor never calls ``doIteration``.
+    :param seconds: returns this thread's CPU time, which excludes waiting for I/O or
+        for a core.
     """
     iterations = Histogram(ITERATION_SECONDS)
     poll, ended = reactor.doIteration, 0.0

@@ -1,4 +1,4 @@
-"""Notifies systemd, or another supervisor with its protocol, through its socket."""
+"""Sends status notifications to systemd or a compatible supervisor (``sd_notify``)."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from typing import Final
 
 EXIT_NO_RESTART: Final = 78
 """
-Exit status of a process that only an operator can help, ``EX_CONFIG`` of ``sysexits.h``: with
-``RestartPreventExitStatus=78`` systemd does not start it again.
+The exit status for failures that need an operator (``EX_CONFIG`` in ``sysexits.h``).
+
+With ``RestartPreventExitStatus=78``, systemd does not restart the process.
 """
 
 
@@ -16,8 +17,8 @@ def notify(path: str, message: str) -> None:
     """
     Send one datagram to the supervisor's socket.
 
-    :param path: ``@name`` is a socket without a file, of Linux's.
-    :raises OSError: there is no listener.
+    :param path: the socket's path. ``@name`` denotes a Linux abstract socket.
+    :raises OSError: nothing is listening on the socket.
     """
     address = f"\0{path[1:]}" if path.startswith("@") else path
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:

@@ -1,19 +1,19 @@
 """
-A watchdog outside the event loop: ends a process that hangs, so that its supervisor
-starts it again.
+Terminates the process if the reactor hangs, so that its supervisor restarts it.
 
 ::
 
-    the loop turns       -- several times within the limit --> the timer begins anew
-    one turn never ends  -- the timer runs out --> a line, what each thread does, status 6
+    the reactor runs      --> it resets the timer several times per timeout
+    one iteration hangs   --> the timer expires: message, stack traces, exit status 6
 
-While the interpreter is inside one call, such as a search by a regular expression, it runs
-no signal handler of Python's and no other thread. So the kernel counts, and what it calls
-then is C.
+While the interpreter is inside a single call, such as a regular expression search, it
+runs neither Python signal handlers nor other threads. The watchdog therefore uses a
+kernel timer that calls a C function.
 
-Only time counts in which the event loop's own thread computes. A process that is stopped,
-debugged or swapped out, that waits for a disk or a pipe, or whose machine sleeps or is
-moved, does not compute: it goes on where it was, and to start it again would mend nothing.
+The timer counts only the CPU time of the reactor thread. It does not advance while the
+process is stopped, debugged, swapped out or waiting for I/O, or while its machine is
+suspended or migrated. Such a process resumes by itself, and restarting it would not
+help.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ from kvd.base.reactor import Reactor
 from kvd.base.timers import Timers
 
 STATUS: Final = int(signal.SIGABRT)
-"""Exit status of a process that hung; from glibc 2.41 on this signal kills it instead."""
+"""The exit status after a hang. With glibc 2.41 or later, SIGABRT kills it instead."""
 
-_RESETS_PER_TIMEOUT: Final = 10  # number of restarts of the timer within its time limit
-# The time that the calling thread spends on its own code, as Linux numbers this clock
-# (CPUCLOCK_PERTHREAD_MASK and CPUCLOCK_VIRT of thread 0). It is counted in ticks, so that
-# no clock that leaps while a machine is moved is taken for work.
+_RESETS_PER_TIMEOUT: Final = 10
+# Linux's clock ID for the calling thread's user CPU time (CPUCLOCK_PERTHREAD_MASK and
+# CPUCLOCK_VIRT for thread 0). It counts scheduler ticks, so a clock jump during a VM
+# migration is not mistaken for CPU time.
 _THREAD_CPU_CLOCK: Final = (~0 << 3) | 4 | 1
 _SIGEV_THREAD: Final = 2
 _SECOND_NS: Final = 1_000_000_000
 
 
 class _SigEvent(ctypes.Structure):
-    """``struct sigevent``: what is called when a timer runs out, and with what."""
+    """C's ``struct sigevent``: the function and argument for an expired timer."""
 
     _fields_ = (
         ("argument", ctypes.c_void_p),
@@ -55,7 +55,7 @@ class _SigEvent(ctypes.Structure):
 
 
 class _ITimerSpec(ctypes.Structure):
-    """``struct itimerspec``: seconds and nanoseconds of the interval and of the delay."""
+    """C's ``struct itimerspec``: a timer's interval and initial delay."""
 
     _fields_ = tuple(
         (name, ctypes.c_long) for name in ("again", "again_ns", "delay", "delay_ns")
@@ -64,9 +64,9 @@ class _ITimerSpec(ctypes.Structure):
 
 def exit_on_signal(number: int) -> None:
     """
-    Let a signal end the process at once, with its number as exit status.
+    Make a signal exit the process immediately, with its number as the exit status.
 
-    Most signals do so anyway, but leave a core dump, or do not touch the first process of
+    The default action of most signals would either dump core or be ignored by PID 1 in
     a container.
     """
     libc = ctypes.CDLL(None)
@@ -75,10 +75,10 @@ def exit_on_signal(number: int) -> None:
 
 class Watchdog:
     """
-    Ends the process when one turn of the event loop computes for too long.
+    Terminates the process if one reactor iteration uses too much CPU time.
 
-    :param clock: the event loop's clock; :meth:`start` must be called in its thread.
-    :param seconds: processor time after which a turn counts as hanging.
+    :param clock: the reactor. :meth:`start` must be called on its thread.
+    :param seconds: the CPU time after which an iteration is considered hung.
     """
 
     _log = Logger()
@@ -86,7 +86,7 @@ class Watchdog:
     def __init__(self, clock: Reactor, *, seconds: float) -> None:
         self._seconds = seconds
         self._timer = ctypes.c_void_p()
-        # The kernel may call at any time, so that this text must stay in memory.
+        # The timer can fire at any time, so this buffer must stay allocated.
         self._message = ctypes.create_string_buffer(
             f"kvd: the event loop has been blocked for {seconds:g} s of CPU time "
             "(hang-timeout); exiting with the following stack trace".encode()
@@ -99,18 +99,18 @@ class Watchdog:
         )
 
     def start(self) -> None:
-        """Watch from now on, to the end of the process."""
+        """Arm the watchdog for the rest of the process's life."""
         try:
             self._make_timer()
-        except (AttributeError, OSError) as error:  # another system than Linux
+        except (AttributeError, OSError) as error:  # not running on Linux
             self._log.warn(
                 "hang-timeout is disabled because its watchdog could not start: {why}",
                 why=error,
             )
             return
-        exit_on_signal(signal.SIGABRT)  # with which Py_FatalError ends
-        # Stop the timer at exit: the interpreter's shutdown is no turn of the event loop, and it
-        # frees ``_message``.
+        exit_on_signal(signal.SIGABRT)  # Py_FatalError ends by raising SIGABRT
+        # Disarm the timer at exit. Interpreter shutdown is not a reactor iteration, and
+        # it frees the message buffer.
         atexit.register(self._set_timer, 0)
         self._timers.every(
             self._seconds / _RESETS_PER_TIMEOUT, self._reset_timer, now=True
@@ -118,7 +118,7 @@ class Watchdog:
 
     def _make_timer(self) -> None:
         libc = ctypes.CDLL(None, use_errno=True)
-        self._set: Any = libc.timer_settime  # any: ctypes has no types for functions
+        self._set: Any = libc.timer_settime  # ctypes functions are untyped
         event = _SigEvent(
             argument=ctypes.addressof(self._message),
             how=_SIGEV_THREAD,
@@ -134,6 +134,6 @@ class Watchdog:
         self._set_timer(round(self._seconds * _SECOND_NS))
 
     def _set_timer(self, delay_ns: int) -> None:
-        """Let the timer run out after a delay; with 0 it never does."""
+        """Set the timer to expire after ``delay_ns``, or disarm it if that is 0."""
         times = _ITimerSpec(0, 0, *divmod(delay_ns, _SECOND_NS))
         self._set(self._timer, 0, ctypes.byref(times), None)
