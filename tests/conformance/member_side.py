@@ -29,14 +29,14 @@ class MemberSide(Side):
     """
     A server under comparison whose members change.
 
-    :ivar with_addition: the ids that this server gave, in their order.
+    :ivar added: the ids that this server gave, in their order.
     :ivar forgets: whether it may drop a change that comes while another is not yet
         applied everywhere, as etcd does, and must be asked again.
     """
 
     def __init__(self, port: int, names: dict[str, str] | None = None) -> None:
         super().__init__(port, names)
-        self.with_addition: list[str] = []
+        self.added: list[str] = []
         self.forgets = False
 
     def exchange(self, data: bytes, *, head: bool = False) -> Answer:
@@ -60,10 +60,10 @@ class MemberSide(Side):
         body = json.dumps({"peerURLs": peer_urls}).encode()
         answer = self.exchange(Json("POST", "/v2/members", body).request)
         self._remember(answer)
-        return self.with_addition[-1]
+        return self.added[-1]
 
     def _with_ids(self, target: str) -> str:
-        return _NEW.sub(lambda found: self.with_addition[int(found[1]) - 1], target)
+        return _NEW.sub(lambda found: self.added[int(found[1]) - 1], target)
 
     def _seen(self, answer: Answer, now: float, *, sorted_nodes: bool) -> NormalAnswer:
         self._remember(answer)
@@ -72,8 +72,8 @@ class MemberSide(Side):
 
     def _remember(self, answer: Answer) -> None:
         if answer.code == 201 and b'"peerURLs"' in answer.body:
-            self.with_addition.append(json.loads(answer.body)["id"])
-            self._names[self.with_addition[-1]] = f"<new-{len(self.with_addition)}>"
+            self.added.append(json.loads(answer.body)["id"])
+            self._names[self.added[-1]] = f"<new-{len(self.added)}>"
 
 
 def _in_order(found: re.Match[str]) -> str:

@@ -303,7 +303,7 @@ def unhurried(steps: list[Json | str]) -> list[Json | str]:
 @pytest.mark.parametrize("who", ["leaders", "followers"])
 def test_a_member_comes_moves_and_goes(who, request) -> None:
     pair = request.getfixturevalue(who)
-    first = len(pair.oracle.with_addition) + 1
+    first = len(pair.oracle.added) + 1
     steps = life(first)
     check(pair, row("a member's life", *unhurried(steps)))
     for side in pair.sides:
@@ -316,7 +316,7 @@ def test_ids_are_never_used_again(who, request) -> None:
     pair = request.getfixturevalue(who)
     url = fresh_url()
     for side in pair.sides:
-        known = len(side.with_addition)
+        known = len(side.added)
         while True:
             # All within one second, when ids of the same URLs are the same.
             time.sleep(1.02 - time.time() % 1)
@@ -327,8 +327,8 @@ def test_ids_are_never_used_again(who, request) -> None:
             if int(time.time()) == second:
                 break
             if "201 Created" in again:  # on a machine that was too busy for that
-                side.step(f"DELETE /v2/members/{side.with_addition[-1]}")
-            del side.with_addition[known:]
+                side.step(f"DELETE /v2/members/{side.added[-1]}")
+            del side.added[known:]
         assert "500 Internal Server Error" in again
         assert '{"message":"Internal Server Error"}' in again
         assert "410 Gone" in side.step(f"DELETE /v2/members/{added}").text
@@ -394,8 +394,8 @@ def steps_of(drawn: list[tuple[str, int]], before: int) -> list[Json | str]:
 )
 @given(drawn=changes)
 def test_random_changes_are_answered_as_etcd_answers_them(drawn, leaders) -> None:
-    assert len(leaders.oracle.with_addition) == len(leaders.subject.with_addition)
-    steps = steps_of(drawn, len(leaders.oracle.with_addition))
+    assert len(leaders.oracle.added) == len(leaders.subject.added)
+    steps = steps_of(drawn, len(leaders.oracle.added))
     leaders.align()
     difference = next(leaders.step_differences(steps), "")
     if difference:

@@ -170,7 +170,7 @@ class Host:
     def kill(self, *, loses_power: bool = False) -> None:
         """Kill the process. With ``loses_power``, unsynced data may be lost too."""
         if self.process is not None:
-            self.process.kill()
+            self.process.end()
             self.service = None
         if loses_power:
             self.disk.power_cut()
