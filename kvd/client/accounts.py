@@ -150,7 +150,12 @@ class Auth:
     async def _set_password_checked(
         self, lookup: Deferred[User], name: str, password: str, *, must_exist: bool
     ) -> User:
-        """:param must_exist: whether the user must be found, or must not."""
+        """
+        Set a user's password after checking whether the user exists.
+
+        :param must_exist: True to require that the user exists, False to require that
+            it does not.
+        """
         if await _user_exists(lookup) == must_exist:
             return await self._put_user(name, password=password)
         if must_exist:

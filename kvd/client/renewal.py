@@ -57,13 +57,13 @@ class TtlSettings:
 @attrs.define(eq=False, repr=False)
 class Renewal:
     """
-    Renews something each third of its time to live, until it is lost or withdrawn.
+    Renews a key or lease every third of its TTL, until it is lost or withdrawn.
 
-    The cluster counts that time from when it takes a renewal, the owner from when it was
-    sent.
+    The owner counts the TTL from when it sent a renewal, and the cluster from when it
+    processed it. The owner's deadline therefore comes first.
 
-    :ivar loss_reason: reason for which it can no longer be relied on; empty: it can.
-    :ivar on_lost: called once, with that reason.
+    :ivar loss_reason: why the key or lease was lost, or empty while it is held.
+    :ivar on_lost: called once with the reason for the loss.
     """
 
     _missing_reason: ClassVar[str]
@@ -168,11 +168,11 @@ async def remove_with_retries(
     request: Callable[[], Awaitable[object]],
 ) -> None:
     """
-    Remove a key or a lease; returns at the latest when it has run out by itself.
+    Remove a key or lease, retrying until its TTL would have expired anyway.
 
-    It also does if the permission is gone, or the client is closed.
+    Gives up silently if permission is denied or the client is closed.
 
-    :param request: asks the cluster to do it.
+    :param request: sends the removal request.
     """
     with suppress(ClientError):
         await retries.until_response(

@@ -8,16 +8,16 @@ import attrs
 @attrs.define(eq=False, repr=False)
 class Inode:
     """
-    The bytes of a file.
+    The contents of a simulated file.
 
     :ivar data: the bytes that were appended.
-    :ivar preallocated: number of zeros allocated behind them, which are written over as the file
-        grows.
-    :ivar synced: number of bytes from the start that survive a power cut.
-    :ivar synced_size: the file is at least so long after one.
-    :ivar unsyncable: a sync has failed, and the system takes the pages for written:
-        they are read still, and later syncs say that all is well, and keep nothing
-        ("fsyncgate").
+    :ivar preallocated: the number of zero bytes after the data, which appends
+        overwrite.
+    :ivar synced: the length of the prefix that survives a power loss.
+    :ivar synced_size: the minimum file size after a power loss.
+    :ivar unsyncable: True after a failed fsync. The kernel then treats the dirty pages
+        as clean, so they remain readable, and later fsyncs succeed without persisting
+        them ("fsyncgate").
     """
 
     data: bytearray = attrs.field(factory=bytearray)

@@ -317,9 +317,9 @@ class _BodyRelay(proxyForInterface(IProtocol)):  # type: ignore[misc]
 
 class RepeatableBody(proxyForInterface(IBodyProducer)):  # type: ignore[misc]
     """
-    A request body that may be sent again, as long as its reading has not begun.
+    A request body that can be sent to another instance until it is first read.
 
-    :ivar started: whether its reading has begun.
+    :ivar started: True once the body has started producing.
     """
 
     started = False

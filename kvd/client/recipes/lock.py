@@ -38,17 +38,18 @@ H = TypeVar("H", bound=Held)
 @attrs.define(eq=False, repr=False)
 class Ticket(RenewedKey):
     """
-    A client's place in the queue of a directory.
+    A renewed key that represents a client's position in a wait queue.
 
     ::
 
-        new -- enter --> waiting -- turn --> held -- withdraw --> over
-                            `------ lost, withdraw -----------------^
+        new -- enter --> waiting -- first in queue --> held -- withdraw --> finished
+                            `------------ lost, withdraw ---------------------^
 
-    The key has a unique value, so that a creation whose answer was lost can be found.
+    The key has a unique value, so that it can be found if the response to its creation
+    is lost.
 
-    :param directory: the directory.
-    :ivar key: the ticket's key, once it was entered.
+    :param directory: the directory that contains the queue.
+    :ivar key: the ticket's key, once it has been created.
     """
 
     _directory: str
@@ -158,12 +159,15 @@ class TicketedDirectory(RenewedDirectory):
         hold: Callable[[Ticket, T], H],
     ) -> Deferred[H]:
         """
-        Wait with a ticket, and with another one if it was lost; cancelling gives it up.
+        Wait in the queue, taking a new ticket whenever the current one is lost.
 
-        :param directory: directory of the tickets.
-        :param value: makes the unique value of a ticket.
-        :param wait: waits for the ticket's turn; raises :class:`KeyLost` if the ticket is lost.
-        :param hold: makes what is held then.
+        Canceling the Deferred withdraws the ticket.
+
+        :param directory: the directory that contains the tickets.
+        :param value: generates the unique value of a ticket.
+        :param wait: waits until the ticket may proceed. Raises :class:`KeyLost` if the
+            ticket is lost.
+        :param hold: builds the result from the ticket and the result of ``wait``.
         """
         queueing = self._client.retries.until_response(
             lambda: self._wait_with_ticket(directory, value(), wait, hold),

@@ -44,10 +44,10 @@ class TokenCache:
 
     async def get(self, rejected: str | None = None) -> str:
         """
-        Return the token; it is empty while the cluster has no authentication.
+        Return the auth token, which is empty if authentication is disabled.
 
-        :param rejected: the one that was refused: another one is needed.
-        :raises AuthenticationFailed:
+        :param rejected: a token that the server rejected, and that must be replaced.
+        :raises AuthenticationFailed: the user name or password is wrong.
         """
         async with self._lock:
             if self._token == rejected:

@@ -38,12 +38,12 @@ With the default settings, a healthy member sends a progress notification before
 
 class ResponseStream(Protocol):
     """
-    The responses of one stream: each is a line of an answer's body.
+    Parses a streaming HTTP body that contains one JSON response per line.
 
-    :param received: called with each response; a :class:`ClientError` that it raises ends
-        the stream.
-    :ivar finished: fails when the stream ends.
-    :ivar silent_probes: number of probes of its member since the last response.
+    :param received: called with each response. It can close the stream by raising a
+        :class:`ClientError`.
+    :ivar finished: fails when the stream closes.
+    :ivar silent_probes: the number of health probes since data was last received.
     """
 
     def __init__(

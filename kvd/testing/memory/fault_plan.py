@@ -23,12 +23,12 @@ class FaultKind(Enum):
 @attrs.define(eq=False)
 class PlannedFault:
     """
-    One fault, for the next ``count`` requests that it is for.
+    A fault to inject into the next ``count`` matching requests.
 
-    :ivar member: its name; empty: any member.
-    :ivar method: HTTP method; None: any.
-    :ivar path: path of the URL; None: any.
-    :ivar triggered: whether there was one already.
+    :ivar member: the member's name, or empty for any member.
+    :ivar method: the HTTP method, or None for any method.
+    :ivar path: the URL path, or None for any path.
+    :ivar triggered: True once a request has matched.
     """
 
     kind: FaultKind

@@ -29,9 +29,9 @@ from kvd.testing.pipes import Pipe
 
 class _PipeClient(Client):
     """
-    A client whose connection can be broken.
+    An HTTP client's identity, with its pipe so that a fault can break it.
 
-    :ivar start_seconds: the time of its latest request, by the member's clock.
+    :ivar start_seconds: the arrival time of its latest request, on the member's clock.
     """
 
     __slots__ = ("start_seconds", "pipe")
@@ -45,9 +45,9 @@ class _PipeClient(Client):
 @attrs.frozen(order=True)
 class PendingRequest:
     """
-    A request that a member has not answered yet.
+    A request to which a member has not responded yet.
 
-    :ivar start_seconds: virtual seconds.
+    :ivar start_seconds: the virtual time at which the request arrived.
     """
 
     start_seconds: float
