@@ -182,7 +182,9 @@ class SimulatedProcess:
     timeline: Timeline
     machine: MachineClock
     _crashed: Callable[[], object] = attrs.field(kw_only=True)
-    _turned: Callable[[], object] = attrs.field(default=lambda: None, kw_only=True)
+    _after_iteration: Callable[[], object] = attrs.field(
+        default=lambda: None, kw_only=True
+    )
     alive: bool = attrs.field(default=True, init=False)
     paused: bool = attrs.field(default=False, init=False)
     _deferred_timers: list[tuple[Timer, int]] = attrs.field(factory=list, init=False)
@@ -249,7 +251,7 @@ class SimulatedProcess:
         except SimulatedCrash:
             self._crashed()
         else:
-            self._turned()
+            self._after_iteration()
 
     def pause(self) -> None:
         self.paused = True

@@ -28,7 +28,7 @@ IN_FLIGHT_BYTES_MAX = 64 << 10
 """The number of unread bytes in flight above which a producer is paused."""
 
 
-class Line:
+class OrderedLink:
     """
     A network link between two hosts that delivers in order.
 
@@ -78,7 +78,7 @@ class Pipe:
     :ivar breaks_at_write: if True, the next write aborts the connection instead.
     """
 
-    _line: Line
+    _line: OrderedLink
     process: SimulatedProcess
     _own: IPv4Address
     _peer: IPv4Address

@@ -63,7 +63,7 @@ def free_ports(count: int) -> list[int]:
 class ServerLocation:
     """The working directory, client port and peer port of one server."""
 
-    folder: Path
+    directory: Path
     client_port: int
     peer_port: int
 
@@ -113,8 +113,8 @@ class Server:
 
     def start(self) -> None:
         """Start the process. Use :meth:`wait_ready` to wait until it is serving."""
-        self.location.folder.mkdir(parents=True, exist_ok=True)
-        file = self.location.folder / "config.json"  # JSON is YAML
+        self.location.directory.mkdir(parents=True, exist_ok=True)
+        file = self.location.directory / "config.json"  # JSON is YAML
         file.write_text(json.dumps(self._file_options()), encoding="utf-8")
         # Inherited variables such as ETCD_NAME would also configure the server.
         environment = {
@@ -127,13 +127,13 @@ class Server:
     def _new_process(
         self, file: Path, environment: dict[str, str]
     ) -> subprocess.Popen[bytes]:
-        with open(self.location.folder / "log", "ab") as log:
+        with open(self.location.directory / "log", "ab") as log:
             return subprocess.Popen(  # noqa: S603 -- our own command line
                 self._command(file),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                cwd=self.location.folder,
+                cwd=self.location.directory,
                 env=environment,
             )
 
@@ -150,7 +150,7 @@ class Server:
 
     def log_tail(self) -> str:
         """Return the last 4,000 bytes of the server log."""
-        with open(self.location.folder / "log", "rb") as log:
+        with open(self.location.directory / "log", "rb") as log:
             log.seek(max(0, os.fstat(log.fileno()).st_size - 4000))
             return log.read().decode(errors="replace")
 

@@ -25,14 +25,14 @@ from twisted.internet.protocol import Factory
 from zope.interface import implementer
 
 from kvd.testing.clock import SimulatedProcess, Timeline
-from kvd.testing.pipes import Line, Pipe
+from kvd.testing.pipes import OrderedLink, Pipe
 from tests.simulator.network import Link, Network
 
 AGAIN_SECONDS = 0.2
 """Until TCP sends again what a link has lost."""
 
 
-class Wire(Line):
+class Wire(OrderedLink):
     """The wire from one member to another; a cut link only delays what is on it."""
 
     def __init__(self, timeline: Timeline, link: Link) -> None:
@@ -157,7 +157,7 @@ class PeerPort:
         self._pipes.discard(pipe)
         pipe.drop_silently()
 
-    def pipe(self, line: Line, *, own: IPv4Address, peer: IPv4Address) -> Pipe:
+    def pipe(self, line: OrderedLink, *, own: IPv4Address, peer: IPv4Address) -> Pipe:
         """This member's end of a connection."""
 
         def lost(pipe: Pipe, _: object) -> None:
@@ -171,7 +171,7 @@ class PeerPort:
 class _Attempt:
     """A connection that one member has asked for."""
 
-    lines: tuple[Line, Line]  # there and back
+    lines: tuple[OrderedLink, OrderedLink]  # there and back
 
     def __init__(self, port: PeerPort, factory: IProtocolFactory) -> None:
         self.port = port

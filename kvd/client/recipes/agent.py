@@ -288,14 +288,14 @@ class CompletionTrackingResponse(proxyForInterface(IResponse)):  # type: ignore[
     """
 
     def __init__(
-        self, response: IResponse, url: bytes, over: Callable[[], None]
+        self, response: IResponse, url: bytes, on_complete: Callable[[], None]
     ) -> None:
         super().__init__(response)
-        self.over = weakref.finalize(self, over)
-        self.over.atexit = False
+        self.on_complete = weakref.finalize(self, on_complete)
+        self.on_complete.atexit = False
         self.headers = _with_absolute_location(response.headers, url)
         if response.length == 0:
-            self.over()
+            self.on_complete()
 
     def deliverBody(self, protocol: IProtocol) -> None:
         self.original.deliverBody(_BodyRelay(protocol, self))
@@ -311,7 +311,7 @@ class _BodyRelay(proxyForInterface(IProtocol)):  # type: ignore[misc]
         self._counted = counted
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._counted.over()
+        self._counted.on_complete()
         self.original.connectionLost(reason)
 
 

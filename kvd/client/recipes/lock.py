@@ -82,7 +82,7 @@ class Ticket(RenewedKey):
         self.token = node.created_index
         self.start_renewing(node.key, node.modified_index, start_seconds)
 
-    async def turn(self) -> None:
+    async def wait_until_first(self) -> None:
         """
         Wait until this ticket is the oldest in the queue.
 
@@ -230,7 +230,7 @@ class FairLock(TicketedDirectory):
         return self._wait_in_queue(
             self._path,
             lambda: encode_owned_value(self._client, self._unique(), text),
-            lambda ticket: ticket.turn(),
+            lambda ticket: ticket.wait_until_first(),
             lambda ticket, _: Held(ticket, ticket.token),
         )
 

@@ -73,7 +73,7 @@ class Register:
 
     _client: Tree
     _key: str
-    requested_delay_seconds: float = attrs.field(default=0.0, init=False)
+    unapplied_until_seconds: float = attrs.field(default=0.0, init=False)
 
     async def read(self, until_seconds: float = math.inf) -> KeyState:
         """
@@ -114,7 +114,7 @@ class Register:
 
         async def send() -> Response:
             if unknown_outcome is None:
-                self.requested_delay_seconds = self._client.clock.seconds()
+                self.unapplied_until_seconds = self._client.clock.seconds()
             return await self._write_once(seen, value, ttl)
 
         while True:
@@ -146,7 +146,7 @@ class Register:
                 raise AmbiguousWrite(unknown_outcome.attempts)
             if self._client.clock.seconds() >= until_seconds:
                 raise unknown_outcome
-            self.requested_delay_seconds = read_seconds
+            self.unapplied_until_seconds = read_seconds
             await self._client.retries.wait(unknown_outcome)
 
     async def _write_once(

@@ -79,7 +79,7 @@ class RenewedKey(KeyRenewal):
         except AmbiguousWrite:
             return None
         if made is not None:
-            self.start_renewing(key, made.index, register.requested_delay_seconds)
+            self.start_renewing(key, made.index, register.unapplied_until_seconds)
         return made
 
     def start_renewing(self, key: str, index: int, start_seconds: float) -> None:

@@ -32,7 +32,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from kvd.testing.clock import MachineClock, SimulatedProcess, Timeline
-from kvd.testing.pipes import Line, Pipe
+from kvd.testing.pipes import OrderedLink, Pipe
 
 LOCALHOST = "127.0.0.1"
 _EPHEMERAL_PORTS = range(49_152, 65_536)  # the IANA ephemeral range
@@ -55,16 +55,16 @@ class MemoryNetwork:
         )
         self.hosts = {"localhost": LOCALHOST, LOCALHOST: LOCALHOST}
         self.ports: dict[tuple[str, int], ListeningPort] = {}
-        self._lines: dict[frozenset[str], Line] = {}
+        self._lines: dict[frozenset[str], OrderedLink] = {}
         self.unused_ports = cycle(_EPHEMERAL_PORTS)
 
     def add_host(self, name: str, address: str) -> None:
         """Add a host that can be reached from all others."""
         self.hosts[name] = self.hosts[address] = address
 
-    def line(self, one: str, other: str) -> Line:
+    def line(self, one: str, other: str) -> OrderedLink:
         """Return the bidirectional link between two addresses."""
-        return self._lines.setdefault(frozenset((one, other)), Line())
+        return self._lines.setdefault(frozenset((one, other)), OrderedLink())
 
     def start_connection(self, connector: Connector) -> None:
         """Send a connection request to the connector's destination."""
@@ -74,11 +74,11 @@ class MemoryNetwork:
         else:
             self.kernel.after(0, self._refuse, connector, line)
 
-    def _refuse(self, connector: Connector, line: Line) -> None:
+    def _refuse(self, connector: Connector, line: OrderedLink) -> None:
         refused = error.ConnectionRefusedError(111, "Connection refused")
         line.carry(connector.process, connector.failed, refused)
 
-    def _on_connection_request(self, connector: Connector, line: Line) -> None:
+    def _on_connection_request(self, connector: Connector, line: OrderedLink) -> None:
         listening = self.ports.get((connector.host, connector.port))
         if listening is None:
             self._refuse(connector, line)

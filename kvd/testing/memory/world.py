@@ -11,7 +11,7 @@ from kvd.testing.memory.host import EPOCH_NS, Host
 from kvd.testing.memory.net import LOCALHOST, MemoryNetwork, MemoryReactor
 from kvd.testing.memory.site import MemorySite, PendingRequest
 from kvd.testing.memory.timeline_runner import TimelineRunner, describe_delayed_calls
-from kvd.testing.pipes import HOP_SECONDS, Line
+from kvd.testing.pipes import HOP_SECONDS, OrderedLink
 
 MEMBERS_MAX = 9
 _SHOWN_MAX = 8
@@ -57,11 +57,11 @@ class World:
         ]
         return max(leading, key=lambda each: each[0], default=(0, None))[1]
 
-    def clients_line(self, host: Host) -> Line:
+    def clients_line(self, host: Host) -> OrderedLink:
         """Return the link between a member and its clients."""
         return self.net.line(LOCALHOST, host.address)
 
-    def peer_lines(self, host: Host) -> dict[Host, Line]:
+    def peer_lines(self, host: Host) -> dict[Host, OrderedLink]:
         """Return the links from a member to each of its peers."""
         return {
             other: self.net.line(host.address, other.address)
