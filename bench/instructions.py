@@ -68,7 +68,7 @@ class CountedServer(Server):
 
     @property
     def _dumps(self) -> Path:
-        return self.location.folder / "instructions"
+        return self.location.directory / "instructions"
 
     def begin(self) -> None:
         os.kill(self.pid, signal.SIGUSR1)
@@ -77,9 +77,9 @@ class CountedServer(Server):
 
     def count(self) -> int:
         """Instructions since the last call."""
-        before = set(self.location.folder.glob("instructions.*"))
+        before = set(self.location.directory.glob("instructions.*"))
         self._tell("dump")
-        (dump,) = set(self.location.folder.glob("instructions.*")) - before
+        (dump,) = set(self.location.directory.glob("instructions.*")) - before
         found = TOTAL.search(dump.read_text(encoding="utf-8"))
         if found is None:
             raise ServerFailed(f"valgrind wrote no total into {dump}")

@@ -368,7 +368,7 @@ class Bench:
         finally:
             kill_all(started)
             for server in started:
-                shutil.rmtree(server.location.folder, ignore_errors=True)
+                shutil.rmtree(server.location.directory, ignore_errors=True)
 
 
 def _secure(server: Server, certificates: Path) -> None:

@@ -88,7 +88,7 @@ class Server(servers.Server):
         is_plain = type(self)._command is Server._command and self.make is Make.KVD
         if is_plain and "PYTEST_XDIST_WORKER" in os.environ:
             options = ["--config-file", str(file)]
-            return ForkedMember(self.location.folder, options, environment)
+            return ForkedMember(self.location.directory, options, environment)
         return super()._new_process(file, environment)
 
     def _file_options(self) -> dict[str, object]:

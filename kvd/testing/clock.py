@@ -173,7 +173,7 @@ class SimulatedProcess:
     (as by SIGSTOP or a long garbage collection).
 
     :param crashed: called when a call raises :class:`SimulatedCrash`.
-    :param turned: called after each reactor iteration that completes normally.
+    :param after_iteration: called after each reactor iteration that completes normally.
     :cvar late_seconds: the extra delay that is added to each ``callLater``.
     """
 

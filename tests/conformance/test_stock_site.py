@@ -83,7 +83,7 @@ def servers(oracle, tmp_path_factory) -> Iterator[tuple[Server, SiteServer]]:
         start_all([etcd])
         start_all([kvd])
         yield etcd, kvd
-        assert "Traceback" not in (kvd.location.folder / "log").read_text()
+        assert "Traceback" not in (kvd.location.directory / "log").read_text()
     finally:
         kill_all([etcd, kvd])
 

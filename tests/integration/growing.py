@@ -156,7 +156,7 @@ class Growing:
             location,
             {
                 "name": name,
-                "data-dir": str(location.folder / "data"),
+                "data-dir": str(location.directory / "data"),
                 "listen-client-urls": f"http://{HOST}:{client_port}",
                 "advertise-client-urls": f"http://{HOST}:{client_port}",
                 "listen-peer-urls": own,

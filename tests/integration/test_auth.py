@@ -144,7 +144,7 @@ def test_no_secret_is_in_what_a_member_says_or_keeps(make_cluster):
     server.stop()
     clear = {secret.encode(), b64encode(f"root:{secret}".encode())}
     looked_at = 0
-    for path in server.location.folder.rglob("*"):
+    for path in server.location.directory.rglob("*"):
         if path.is_file():
             looked_at += 1
             data = path.read_bytes()

@@ -96,7 +96,7 @@ def all_serve(members: list[Server]) -> None:
 
 
 def log_of(server: Server) -> str:
-    return (server.location.folder / "log").read_text(encoding="utf-8")
+    return (server.location.directory / "log").read_text(encoding="utf-8")
 
 
 def ends(server: Server) -> str:

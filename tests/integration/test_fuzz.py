@@ -84,7 +84,7 @@ def test_hostile_input_harms_no_other_client(member, capsys):
 
 
 def log_of(member):
-    return (member.location.folder / "log").read_text(errors="replace")
+    return (member.location.directory / "log").read_text(errors="replace")
 
 
 def test_thousands_of_idle_watchers_and_a_flood_of_connections(member):

@@ -232,7 +232,7 @@ def test_a_socket_in_the_file_system_is_an_endpoint(program, server, key):
         done = subprocess.run(
             [*program, *words, *more],
             env={**os.environ, "ETCDCTL_API": "2"},
-            cwd=server.location.folder,
+            cwd=server.location.directory,
             capture_output=True,
             timeout=COMMAND_SECONDS,
             check=False,

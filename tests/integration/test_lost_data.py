@@ -17,7 +17,7 @@ def start_that_ends(server: Server) -> tuple[int, str]:
     """Status and log of a start that is refused."""
     server.start()
     status = server._process.wait(PATIENCE_SECONDS)
-    return status, (server.location.folder / "log").read_text(encoding="utf-8")
+    return status, (server.location.directory / "log").read_text(encoding="utf-8")
 
 
 def values(servers, key):
@@ -39,7 +39,7 @@ def test_a_member_that_lost_its_data_is_kept_out(make_cluster):
     if SUBJECT is Make.KVD:
         assert f"data-dir {first.options['data-dir']}" in log
         assert "InvariantViolated" not in log
-        others = [(each.location.folder / "log").read_text() for each in servers[1:]]
+        others = [(each.location.directory / "log").read_text() for each in servers[1:]]
         assert any(BOOTSTRAPPED in other for other in others)
     until(
         lambda: second.ask("/v2/keys/kept", "PUT", "value=2")[0] == 200,
@@ -63,7 +63,7 @@ def test_a_whole_cluster_without_data_begins_anew(make_cluster):
 
 
 def log_of(server: Server) -> str:
-    return (server.location.folder / "log").read_text(encoding="utf-8")
+    return (server.location.directory / "log").read_text(encoding="utf-8")
 
 
 def with_a_write_that_second_has_not(make_cluster) -> list[Server]:

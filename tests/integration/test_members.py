@@ -64,7 +64,7 @@ def it_is_needed(growing: Growing, server: Server) -> None:
 
 
 def log_of(server: Server) -> str:
-    return (server.location.folder / "log").read_text(encoding="utf-8")
+    return (server.location.directory / "log").read_text(encoding="utf-8")
 
 
 def test_a_cluster_grows_to_five_and_shrinks_to_one_under_writes(grow) -> None:

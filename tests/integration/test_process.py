@@ -34,7 +34,7 @@ def started():
 
 
 def text_of(server):
-    return (server.location.folder / "log").read_text(encoding="utf-8")
+    return (server.location.directory / "log").read_text(encoding="utf-8")
 
 
 def put(server, key, value):

@@ -59,7 +59,7 @@ def has(server: Server, endpoints: int) -> bool:
 
 
 def log_of(server: Server) -> str:
-    return (server.location.folder / "log").read_text(encoding="utf-8")
+    return (server.location.directory / "log").read_text(encoding="utf-8")
 
 
 def get(target: str) -> bytes:

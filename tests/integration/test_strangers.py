@@ -84,7 +84,7 @@ def test_an_attacker_on_the_peer_port_leaves_nothing_behind(make_cluster):
         assert not insider.ask(Hello, **hello, folder=folder_id(second))["refusal"]
         vote = RequestVote(you, me, LAST_TERM, LAST_TERM, LAST_TERM, False, True)
         insider.socket.sendall(batch_box(frame(encode_message(vote))))
-        log = first.location.folder / "log"
+        log = first.location.directory / "log"
         until(lambda: "term rejected" in log.read_text(), first.log_tail)
     writes(servers, "1")
     kill_all(servers)

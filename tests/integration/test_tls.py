@@ -101,7 +101,7 @@ def test_rotation_and_revocation_under_load_disturb_nobody_else(files, members):
     follower.wait_ready()
     assert any(
         "certificate of bert: it has been revoked"
-        in (server.location.folder / "log").read_text()
+        in (server.location.directory / "log").read_text()
         for server in servers
     )
 

@@ -39,7 +39,7 @@ def test_members_killed_under_writers_keep_every_promise(make_cluster):
         f" leaders, {book.freezes} freezes; {again}"
     )
     for server in servers:
-        said = (server.location.folder / "log").read_text()
+        said = (server.location.directory / "log").read_text()
         for word in ("Traceback", "critical"):
             assert word not in said, f"{server.name}; {again}\n{server.log_tail()}"
     assert book.has_enough(), again

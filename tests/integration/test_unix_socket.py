@@ -51,8 +51,8 @@ def server(tmp_path):
 
 
 def test_a_socket_in_the_file_system_serves_and_leaves_nothing(server, monkeypatch):
-    monkeypatch.chdir(server.location.folder)
-    path = server.location.folder / "localhost:2379"
+    monkeypatch.chdir(server.location.directory)
+    path = server.location.directory / "localhost:2379"
     start_all([server])
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     event = ask(path.name, "PUT", "/v2/keys/a", f"value={'x' * 1_000_000}")
@@ -66,7 +66,7 @@ def test_a_socket_in_the_file_system_serves_and_leaves_nothing(server, monkeypat
     start_all([server])
     assert ask(path.name, "GET", "/v2/keys/a")["node"]["value"][0] == "x"
     # Somebody who lives is one.
-    other = lone_member(Make.KVD, server.location.folder)
+    other = lone_member(Make.KVD, server.location.directory)
     other.options["listen-client-urls"] += ",unix://localhost:2379"
     other.options["data-dir"] += "2"
     other.start()
@@ -98,7 +98,7 @@ def test_systemd_is_told_once_clients_are_answered(reader, name):
 
 
 def test_grpc_comes_over_a_unix_socket(server, monkeypatch):
-    monkeypatch.chdir(server.location.folder)
+    monkeypatch.chdir(server.location.directory)
     start_all([server])
     with grpc.insecure_channel("unix:localhost:2379") as channel:
         put = channel.unary_unary("/etcdserverpb.KV/Put")

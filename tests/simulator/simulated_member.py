@@ -178,7 +178,7 @@ class Run:
             owner.timeline,
             machine.clock,
             crashed=lambda: owner.crashed(self),
-            turned=self.turned,
+            after_iteration=self.turned,
         )
         self.after_reading = AfterReading(self.process)
 

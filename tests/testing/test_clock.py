@@ -15,10 +15,10 @@ def timeline():
     return Timeline()
 
 
-def process_on(timeline, rate=1.0, crashed=lambda: None, turned=lambda: None):
+def process_on(timeline, rate=1.0, crashed=lambda: None, after_iteration=lambda: None):
     machine = DriftingClock(timeline, epoch_ns=10**18)
     machine.set_rate(rate)
-    return SimulatedProcess(timeline, machine, crashed=crashed, turned=turned)
+    return SimulatedProcess(timeline, machine, crashed=crashed, after_iteration=turned)
 
 
 def test_calls_of_one_moment_run_in_the_order_they_were_asked_for(timeline):
@@ -126,7 +126,7 @@ def test_a_crash_in_a_call_is_told_and_a_quiet_turn_too(timeline):
     process = process_on(
         timeline,
         crashed=lambda: said.append("crashed"),
-        turned=lambda: said.append("turned"),
+        after_iteration=lambda: said.append("turned"),
     )
 
     def crash():

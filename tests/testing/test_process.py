@@ -25,7 +25,7 @@ def _forked():
 
     def fork(server, file, environment):
         options = ["--config-file", str(file)]
-        return ForkedMember(server.location.folder, options, environment)
+        return ForkedMember(server.location.directory, options, environment)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Server, "_new_process", fork)
@@ -135,7 +135,7 @@ def test_another_one_takes_its_place_when_it_cannot_be_cleared(member):
 
 def test_its_folder_is_gone_when_it_is_closed():
     with MemberProcess() as member:
-        folder = member._server.location.folder
+        folder = member._server.location.directory
         assert folder.is_dir()
 
     assert not folder.exists()
@@ -164,7 +164,7 @@ def test_what_is_wrong_with_its_options_is_told(tmp_path):
 FORGOTTEN = """
 from kvd.testing import MemberProcess
 member = MemberProcess().start()
-print(member._server.pid, member._server.location.folder)
+print(member._server.pid, member._server.location.directory)
 """
 
 
