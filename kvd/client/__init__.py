@@ -37,11 +37,11 @@ from kvd.client.errors import (
     Unauthorized,
     WatcherCleared,
 )
+from kvd.client.http_transport import Request
 from kvd.client.limits import Limits
 from kvd.client.tls import TLS
 from kvd.client.values import Event, Member, Node, Response, Role, User, Version
 from kvd.client.watch import Change, Relisted, Watch
-from kvd.client.wire import Request
 
 __all__ = [
     "TLS",

@@ -8,7 +8,10 @@ from urllib.parse import quote
 
 from twisted.internet.defer import Deferred
 
-from kvd.client.documents import (
+from kvd.client.errors import RequestRejected
+from kvd.client.failover import Failover
+from kvd.client.http_transport import Request, json_request
+from kvd.client.parsers import (
     expect_success,
     parse_auth_enabled,
     parse_role,
@@ -16,10 +19,7 @@ from kvd.client.documents import (
     parse_user,
     parse_users,
 )
-from kvd.client.errors import RequestRejected
-from kvd.client.failover import Failover
 from kvd.client.values import Role, User
-from kvd.client.wire import Request, json_request
 
 _AUTH_ENABLE_PATH = "/v2/auth/enable"
 

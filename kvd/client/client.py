@@ -10,7 +10,17 @@ from twisted.internet.defer import Deferred
 
 from kvd.client.accounts import Auth
 from kvd.client.cluster_client import ClusterClient
-from kvd.client.documents import (
+from kvd.client.endpoints import normalize_endpoint
+from kvd.client.failover import Failover
+from kvd.client.http_transport import Request, json_request
+from kvd.client.keys import (
+    Text,
+    delete_request,
+    get_request,
+    import_request,
+    write_request,
+)
+from kvd.client.parsers import (
     expect_success,
     parse_document,
     parse_health,
@@ -19,19 +29,9 @@ from kvd.client.documents import (
     parse_response,
     parse_version,
 )
-from kvd.client.endpoints import normalize_endpoint
-from kvd.client.failover import Failover
-from kvd.client.keys import (
-    Text,
-    delete_request,
-    get_request,
-    import_request,
-    write_request,
-)
 from kvd.client.retries import Backoff
 from kvd.client.values import Member, Node, Response, Version
 from kvd.client.watch import Watch
-from kvd.client.wire import Request, json_request
 
 _MEMBERS_PATH: Final = "/v2/members"
 

@@ -15,11 +15,11 @@ from kvd.base.reactor import Reactor
 from kvd.client.endpoints import Endpoints
 from kvd.client.errors import ClientError
 from kvd.client.failover import Failover
+from kvd.client.http_transport import HttpClientLike, HttpTransport, Request
 from kvd.client.limits import Limits
 from kvd.client.retries import Retries
 from kvd.client.tls import TLS
 from kvd.client.values import Member
-from kvd.client.wire import HttpClientLike, HttpTransport, Request
 
 
 def _limits_or_default(limits: Limits | None) -> Limits:

@@ -8,7 +8,6 @@ from typing import TypeVar
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.client.documents import parse_etcd_index
 from kvd.client.endpoints import Endpoints
 from kvd.client.errors import (
     Attempt,
@@ -18,9 +17,10 @@ from kvd.client.errors import (
     NoResponse,
     Unacknowledged,
 )
-from kvd.client.hold import with_cleanup
+from kvd.client.http_transport import HttpTransport, RawResponse, Request
 from kvd.client.limits import Limits
-from kvd.client.wire import HttpTransport, RawResponse, Request
+from kvd.client.ownership import with_cleanup
+from kvd.client.parsers import parse_etcd_index
 from kvd.net.http_client import (
     RequestNotSentError,
     ResponseLostError,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TypeAlias
 from urllib.parse import quote_from_bytes, urlencode
 
-from kvd.client.wire import FORM, Request
+from kvd.client.http_transport import FORM, Request
 
 Text: TypeAlias = str | bytes
 """A key or value. Strings are encoded as UTF-8, and bytes are sent unchanged."""

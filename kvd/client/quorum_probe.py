@@ -8,7 +8,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvd.client.errors import Attempt, LimitExceeded, NoResponse
 from kvd.client.failover import Failover
-from kvd.client.wire import Request
+from kvd.client.http_transport import Request
 
 # Ignore the NOSPACE alarm: a full store still serves reads, watches and deletes.
 _PROBE: Final = Request("GET", "/health?exclude=NOSPACE", final=frozenset({503}))

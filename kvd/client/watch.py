@@ -12,7 +12,6 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from kvd.client.documents import parse_etcd_index, parse_event, parse_response
 from kvd.client.errors import (
     Attempt,
     ClientError,
@@ -24,13 +23,14 @@ from kvd.client.errors import (
     WatcherCleared,
 )
 from kvd.client.failover import Failover
-from kvd.client.hold import with_cleanup
+from kvd.client.http_transport import RawResponse, Request
 from kvd.client.keys import Text, get_request, is_visible_to_watch, watch_request
+from kvd.client.ownership import with_cleanup
+from kvd.client.parsers import parse_etcd_index, parse_event, parse_response
 from kvd.client.quorum_probe import QuorumProbe
 from kvd.client.retries import Backoff
 from kvd.client.stream import Stream
 from kvd.client.values import Event, Node
-from kvd.client.wire import RawResponse, Request
 
 _CLUSTER_ID: Final = "x-etcd-cluster-id"
 _PROBES_MAX: Final = 10

@@ -7,7 +7,7 @@ This package may import ``net`` and the layers below it, but no server code.
 """
 
 from kvd.base.deprecation import renamed_in_module
-from kvd.client.hold import Held
+from kvd.client.ownership import Held
 from kvd.client.recipes.agent import NoInstance, ServiceAgent
 from kvd.client.recipes.balancing import (
     LeastRequests,

@@ -25,7 +25,7 @@ from zope.interface import implementer
 
 from kvd.base.deprecation import renamed
 from kvd.client.errors import ClientError, LimitExceeded
-from kvd.client.hold import Waiters
+from kvd.client.ownership import Waiters
 from kvd.client.recipes.balancing import Balancer, Load, Outliers, Picker, RoundRobin
 from kvd.client.recipes.registry import Instance, Instances, ServiceRegistry
 from kvd.net.http_client import cancellable, was_not_sent

@@ -8,7 +8,7 @@ from functools import partial
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.client.hold import Held, with_cleanup
+from kvd.client.ownership import Held, with_cleanup
 from kvd.client.recipes.directory import DirectoryView
 from kvd.client.recipes.keys import Tree, tree_of, wait_for_change
 from kvd.client.recipes.lock import Ticket, TicketedDirectory

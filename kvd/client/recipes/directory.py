@@ -19,7 +19,7 @@ from kvd.client.errors import (
     KeyNotFound,
     LimitExceeded,
 )
-from kvd.client.hold import with_cleanup
+from kvd.client.ownership import with_cleanup
 from kvd.client.recipes.keys import Tree, TreeWatch, normalize_directory, tree_of
 from kvd.client.values import Event, LastEvent, Node, Response
 from kvd.client.watch import Change, Relisted

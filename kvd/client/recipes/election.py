@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvd.client.hold import Held
+from kvd.client.ownership import Held
 from kvd.client.recipes.directory import DirectoryView
 from kvd.client.recipes.keys import Tree, decode_owned_value, list_keys
 from kvd.client.recipes.lock import FairLock

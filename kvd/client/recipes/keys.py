@@ -8,7 +8,7 @@ from math import inf
 from typing import TYPE_CHECKING, TypeAlias
 
 from kvd.client.errors import KeyNotFound
-from kvd.client.hold import with_cleanup
+from kvd.client.ownership import with_cleanup
 from kvd.client.values import Node, Response
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ import attrs
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from kvd.client.errors import ClientError, KeyNotFound, NoResponse, Unacknowledged
-from kvd.client.hold import Held, run_shielded
+from kvd.client.ownership import Held, run_shielded
 from kvd.client.recipes.keys import (
     encode_owned_value,
     read_linearizable,

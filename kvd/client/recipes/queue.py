@@ -21,7 +21,7 @@ from kvd.client.errors import (
     NoResponse,
     Unacknowledged,
 )
-from kvd.client.hold import Held
+from kvd.client.ownership import Held
 from kvd.client.recipes.directory import DirectoryView
 from kvd.client.recipes.keys import Tree, delete_if_exists, list_keys, read_linearizable
 from kvd.client.recipes.register import ABSENT, AmbiguousWrite, KeyState, Register

@@ -18,7 +18,7 @@ from kvd.client.errors import (
     ClientError,
     Closed,
 )
-from kvd.client.hold import Waiters, run_shielded
+from kvd.client.ownership import Waiters, run_shielded
 from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_listener
 from kvd.client.recipes.keys import Tree
 from kvd.client.recipes.register import Register

@@ -6,7 +6,7 @@ import json
 from typing import Final
 
 from kvd.client.errors import RequestRejected
-from kvd.client.wire import RawResponse
+from kvd.client.http_transport import RawResponse
 
 
 class Compacted(RequestRejected):

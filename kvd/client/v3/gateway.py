@@ -17,9 +17,9 @@ from twisted.internet.defer import DeferredLock
 
 from kvd.client.errors import Attempt, BadResponse, NoResponse, RequestRejected
 from kvd.client.failover import Failover
+from kvd.client.http_transport import JSON, RawResponse, Request
 from kvd.client.v3.errors import is_stream_token_error, is_token_error, parse_rejection
 from kvd.client.v3.streams import ResponseStream, Streams
-from kvd.client.wire import JSON, RawResponse, Request
 
 T = TypeVar("T")
 Message: TypeAlias = Mapping[str, Any]

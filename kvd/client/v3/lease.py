@@ -9,7 +9,7 @@ import attrs
 from twisted.internet.defer import CancelledError
 
 from kvd.client.errors import RequestRejected
-from kvd.client.hold import Ownership, run_shielded
+from kvd.client.ownership import Ownership, run_shielded
 from kvd.client.renewal import Renewal, TtlSettings, remove_with_retries
 from kvd.client.retries import Retries
 from kvd.client.v3.gateway import Gateway

@@ -8,8 +8,8 @@ from typing import Any, Final, Literal, TypeAlias
 
 import attrs
 
-from kvd.client.hold import Held
 from kvd.client.keys import Text
+from kvd.client.ownership import Held
 from kvd.client.v3.gateway import Message
 from kvd.client.v3.lease import Lease
 

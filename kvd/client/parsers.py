@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from kvd.client.errors import BadResponse, KeysError, RequestRejected, keys_error
+from kvd.client.http_transport import RawResponse
 from kvd.client.values import Event, Member, Node, Response, Role, User, Version
-from kvd.client.wire import RawResponse
 
 T = TypeVar("T")
 _Document = Mapping[str, Any]  # a JSON object; the parsers check field types
