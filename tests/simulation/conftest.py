@@ -1,9 +1,9 @@
-"""Members in a simulation log failures on purpose: disks fail, members stop."""
+"""Fixtures for simulations, in which members are expected to log failures."""
 
 import pytest
 
 
 @pytest.fixture(autouse=True)
 def logged_failures():
-    """The judge of a simulation decides what is a failure, not the log."""
+    """Allow logged failures, because the simulator's checkers decide what is a bug."""
     return []

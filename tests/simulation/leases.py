@@ -1,4 +1,4 @@
-"""Simulated members with leases, clients that rely on them, and what must hold."""
+"""Simulated members with leases, their clients, and a checker for lease guarantees."""
 
 from functools import partial
 from random import Random
@@ -25,18 +25,19 @@ from tests.simulator.member import Parts
 NAME = "etcdserverpb.Lease"
 SERVICE = f"/{NAME}/"
 LATE_SECONDS = 12.0
-"""A lease ends so long after its time at most, once all faults are over."""
+"""The longest that a lease may outlive its TTL after all faults are reverted."""
 
 
 class BrokenPromise(AssertionError):
-    """A lease ended too early, or was alive after its end."""
+    """A lease expired too early, or was reported alive after it was revoked."""
 
 
 class Promises:
     """
-    The time until which each client may rely on its lease, and the time of its end.
+    Tracks until when each lease is guaranteed, and when it was revoked.
 
-    Both are true times: a promise counts from the moment when the client asked for it.
+    Both use the timeline's time. A guarantee counts from when the client sent its
+    request.
     """
 
     def __init__(self, timeline):
@@ -51,14 +52,14 @@ class Promises:
         self._check(lease_id)
 
     def gone(self, lease_id, *, asked):
-        """Note that a client heard that its lease is gone."""
+        """Record that a client was told that its lease does not exist."""
         if lease_id in self.until and lease_id not in self.ended:
             self.broken.append(
                 f"lease {lease_id} is alive, and was said to be gone, asked at {asked:.3f}"
             )
 
     def alive(self, lease_id, *, asked):
-        """Note that a client heard that its lease is alive."""
+        """Record that a client was told that its lease is alive."""
         if self.ended.get(lease_id, asked) < asked:
             self.broken.append(
                 f"lease {lease_id} ended at {self.ended[lease_id]:.3f}, and was said to"
@@ -66,7 +67,7 @@ class Promises:
             )
 
     def end(self, lease_id):
-        """Note that a member has applied the end of a lease; the first one counts."""
+        """Record the first time that any member applied a lease's revocation."""
         if lease_id not in self.ended:
             self.ended[lease_id] = self.timeline.now
             self._check(lease_id)
@@ -94,9 +95,9 @@ class Outlet:
 
 class LeaseWorld(World):
     """
-    Members with the Lease service, each with a new one for each of its lives.
+    A simulated cluster in which each member process runs the Lease service.
 
-    :param service: the class of the service; a test that plants a bug replaces it.
+    :param service: the service class, which mutation tests replace.
     """
 
     def __init__(self, members=3, *, service=Leases, checkpoints=False, **options):
@@ -111,7 +112,7 @@ class LeaseWorld(World):
         self.cluster.first_applied = self._applied
 
     def _applied(self, entry, value):
-        """See each entry when the first member has applied it."""
+        """Record lease revocations when the first member applies them."""
         self._first_applied(entry, value)
         if entry.kind is EntryKind.NORMAL and isinstance(value, ApplyResult):
             request = Request.FromString(decode_request(entry.data).body)
@@ -145,7 +146,9 @@ class LeaseWorld(World):
     # -- calls ---------------------------------------------------------------
 
     def call(self, run, method, request):
-        """A list that will hold the decoded response, or the error."""
+        """
+        Call a Lease method, and return a list that will hold the response or error.
+        """
         rpc = coroutine_rpcs(NAME, self.services[run.member_id])[SERVICE + method]
         answers = self.ask(run, lambda _: rpc.unary(Caller(), request))
 
@@ -178,7 +181,7 @@ class LeaseWorld(World):
         return response.ID
 
     def keep_alive(self, run, lease_id):
-        """Renew a lease once; a list that will hold its time to live, or the refusal."""
+        """Renew a lease once, and return a list that will hold the TTL or the error."""
         answers = []
         asked = self.timeline.now
 
@@ -209,7 +212,7 @@ class LeaseWorld(World):
         return self.until(lambda: answers)[0]
 
     def lives(self, lease_id):
-        """Members that have the lease."""
+        """Return the IDs of the members on which the lease exists."""
         return [
             run.member_id
             for run in self.cluster.serving()
@@ -222,7 +225,7 @@ class LeaseWorld(World):
 
 
 class Client:
-    """Keeps a lease alive through any members for a while, and begins again."""
+    """A client that repeatedly grants a lease and renews it through random members."""
 
     def __init__(self, world, random):
         self.world, self.random = world, random
@@ -271,9 +274,9 @@ class Client:
 
 def story(seed, *, nemesis, names, seconds=40.0, clients=6, **options):
     """
-    Let clients and faults go on for a while, then heal all, and wait for the last end.
+    Run lease clients under faults, then heal and wait for all leases to expire.
 
-    :raises BrokenPromise: a lease ended early, or does not end.
+    :raises BrokenPromise: a lease expired early, or never expires.
     """
     world = LeaseWorld(3, seed=f"leases {seed}", **options)
     world.lead()

@@ -1,4 +1,4 @@
-"""A member whose state is wrong, on real storage: it stops, and the others go on."""
+"""A member with corrupt state stops itself, and the rest of the cluster continues."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from .world import World
 
 
 @pytest.mark.parametrize("which", ["leader", "follower"])
-def test_a_flipped_bit_stops_its_member_for_good(which):
+def test_bit_flip_in_memory_stops_the_member_permanently(which):
     world = World(3, state_check_seconds=1.0, snapshot_count=25)
     leader = world.lead()
     for number in range(40):
@@ -33,7 +33,7 @@ def test_a_flipped_bit_stops_its_member_for_good(which):
     rest = world.lead()
     world.put(rest, "/after", "it")
     assert world.read(rest, "/k7").node.value == "7"
-    # The way out: the folder is set aside, the member replaced.
+    # Recover by removing the quarantined member from the cluster.
     machine.removed = True
     remove = ConfigChange(ChangeKind.REMOVE, machine.member_id)
     answers = world.ask(rest, lambda run: run.node.reconfigure(remove))
@@ -43,7 +43,7 @@ def test_a_flipped_bit_stops_its_member_for_good(which):
     world.settle()
 
 
-def test_a_start_on_its_folder_says_why():
+def test_restart_on_quarantined_data_directory_reports_the_reason():
     world = World(3, state_check_seconds=1.0)
     leader = world.lead()
     world.put(leader, "/a", "1")

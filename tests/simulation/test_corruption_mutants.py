@@ -20,15 +20,15 @@ def first_problem():
     return ""
 
 
-def test_a_corrupt_last_record_that_is_truncated_as_torn_is_found(monkeypatch):
-    """F2: kvd 1.0 had no tail seal, and took any invalid last record for torn."""
+def test_simulator_finds_corrupt_last_record_truncated_as_torn(monkeypatch):
+    """F2: kvd 1.0 had no tail seal, and treated any invalid last record as torn."""
     monkeypatch.setattr(recovery, "sealed_position", lambda names: START)
     monkeypatch.setattr(segments, "_is_torn_body", lambda *_: True)
     monkeypatch.setattr(segments, "_is_torn_header", lambda *_, **__: True)
     assert "restart forgot" in first_problem()
 
 
-def test_a_needed_record_that_is_skipped_is_found(monkeypatch):
+def test_simulator_finds_recovery_that_skips_corrupt_records(monkeypatch):
     saves = segments.SegmentReader.saves
 
     def without_errors(self, *, last):

@@ -45,7 +45,7 @@ def test_ordinary_seeds_find_writes_lost_after_a_pause(monkeypatch):
 
 
 def settled_world(members=3):
-    # A save that outlasts the request timeout causes a transfer by another rule.
+    # Use a long timeout, because a save that exceeds it also triggers a transfer.
     world = World(members, request_timeout_seconds=7.0)
     world.lead()
     world.settle()
@@ -140,7 +140,7 @@ def test_a_follower_that_lost_its_leader_holds_writes_for_the_next_one():
     assert isinstance(world.until(lambda: results)[0], AppliedResult)
 
 
-def test_writes_succeed_although_the_leader_is_paused_again_and_again():
+def test_write_succeeds_although_the_leader_is_paused_repeatedly():
     world = World(3, election_ticks=20)
     world.lead()
     world.settle()

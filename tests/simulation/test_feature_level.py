@@ -1,4 +1,4 @@
-"""Members of two releases side by side; the newer one has a machine that the older lacks."""
+"""Clusters that mix two releases, of which the newer has an extra state machine."""
 
 import pytest
 
@@ -12,7 +12,7 @@ from .world import World
 
 
 class Mixed(World):
-    """``releases``: of the members, in the order of their ids."""
+    """A cluster whose members run the given releases, in order of member ID."""
 
     def __init__(self, *releases, **sizes):
         super().__init__(len(releases), **sizes)
@@ -32,7 +32,7 @@ class Mixed(World):
         return machine
 
     def install(self, member_id, level):
-        """Another release, and wait until clients are served with it."""
+        """Restart a member with another release, and wait until it serves clients."""
         self.stop(member_id)
         self.start(member_id, level)
         run = self.member(member_id)
@@ -40,7 +40,7 @@ class Mixed(World):
         return run
 
     def is_refused(self, error=UpgradeRequired, why=f"level {NEW}, .* install a newer"):
-        """A member stops for this reason, and its process is gone."""
+        """Run until a member exits with the expected error."""
         with pytest.raises(error, match=why):
             self.run(30.0)
         self.cluster.problems.clear()
@@ -49,13 +49,15 @@ class Mixed(World):
         return {run.cluster.feature_level for run in self.cluster.serving()}
 
     def write(self, run, line):
-        """To the new machine; the answer or the error."""
+        """Write a line to the ledger, and return the result or the error."""
         answers = self.ask(run, lambda run: run.node.propose("ledger", line.encode()))
         self.until(lambda: answers)
         return answers[0]
 
     def set_feature_level(self):
-        """The leader, at the new level, with a line that only the new release can read."""
+        """
+        Wait for the new feature level, write a ledger line, and return the leader.
+        """
         self.until(lambda: self.level() == {NEW})
         leader = self.lead()
         self.write(leader, "first")
@@ -65,7 +67,7 @@ class Mixed(World):
         return {run.ledger.state() for run in self.cluster.serving()}
 
 
-def test_a_rolling_upgrade_brings_the_new_machine_with_the_last_member():
+def test_rolling_upgrade_enables_new_state_machine_after_last_member():
     world = Mixed(OLD, OLD, OLD)
     world.put(world.lead(), "/k", "1")
     for member_id in (1, 2, 3):
@@ -78,14 +80,14 @@ def test_a_rolling_upgrade_brings_the_new_machine_with_the_last_member():
             assert isinstance(refused, Unavailable)
             assert refused.reason is UnavailableReason.FEATURE_LEVEL
             assert not refused.may_take_effect
-    # Who is ready to serve finds it there.
+    # Once the last member is ready to serve, the new state machine is available.
     assert world.write(run, "first").value
     world.settle()
     assert world.level() == {NEW}
     assert len(world.ledgers()) == 1
 
 
-def test_before_the_last_one_each_can_go_back():
+def test_members_can_be_downgraded_until_all_have_been_upgraded():
     world = Mixed(NEW, NEW, OLD, snapshot_count=5)
     leader = world.lead()
     for number in range(20):
@@ -98,7 +100,7 @@ def test_before_the_last_one_each_can_go_back():
     assert world.level() == {OLD}
 
 
-def test_what_an_old_member_passes_on_is_refused_by_all():
+def test_new_request_forwarded_by_old_member_is_rejected_by_all():
     world = Mixed(NEW, OLD, NEW)
     world.lead()
     refused = world.write(world.member(2), "line")
@@ -107,7 +109,7 @@ def test_what_an_old_member_passes_on_is_refused_by_all():
     assert world.ledgers() == {b"[{}, 0]"}
 
 
-def test_a_snapshot_of_a_new_member_below_the_raise_is_read_by_an_old_one():
+def test_old_member_reads_new_members_snapshot_before_level_is_raised():
     world = Mixed(NEW, NEW, OLD, snapshot_count=5, catchup_entries=0)
     world.lead()
     world.stop(3)
@@ -121,11 +123,11 @@ def test_a_snapshot_of_a_new_member_below_the_raise_is_read_by_an_old_one():
 
 
 @pytest.mark.parametrize("way", ["entries", "snapshot"])
-def test_a_straggler_of_the_old_release_stops_and_loses_nothing(way):
+def test_old_release_exits_at_raised_level_without_losing_data(way):
     sizes = {"snapshot_count": 5, "catchup_entries": 0} if way == "snapshot" else {}
     world = Mixed(NEW, NEW, NEW, **sizes)
     world.until(world.cluster.leader)
-    # It told that it can apply the new level, and is away when that comes.
+    # A member announces support for the new level, and is down when it is raised.
     runs = world.cluster.serving
     world.until(
         lambda: any(
@@ -140,7 +142,7 @@ def test_a_straggler_of_the_old_release_stops_and_loses_nothing(way):
     for number in range(20):
         world.put(leader, f"/k{number}", "v")
         world.write(leader, str(number))
-    for _ in range(2):  # each time that it is started
+    for _ in range(2):  # it exits on every start
         world.start(away, OLD)
         world.is_refused()
         world.stop(away)
@@ -154,8 +156,8 @@ def test_a_straggler_of_the_old_release_stops_and_loses_nothing(way):
 
 
 @pytest.mark.parametrize("count", [5, 10_000])
-def test_a_member_at_the_new_level_does_not_start_with_the_old_release(count):
-    """Its own snapshot or log says so, without a word of the others."""
+def test_member_at_new_level_refuses_to_start_with_old_release(count):
+    """The member learns the level from its own snapshot or log, without any peers."""
     world = Mixed(NEW, NEW, NEW, snapshot_count=count)
     leader = world.set_feature_level()
     for number in range(20):
@@ -174,7 +176,7 @@ def test_a_member_at_the_new_level_does_not_start_with_the_old_release(count):
 
 
 def an_old_leader_finds_the_raise(seed):
-    """A raise in its log that no member knows to be committed; false if it did not lead."""
+    """Restart an old release with an uncommitted level raise. Return whether it led."""
     world = Mixed(NEW, NEW, NEW, seed=seed)
 
     def has_raise(run):
@@ -205,7 +207,7 @@ def an_old_leader_finds_the_raise(seed):
     return old in leaders
 
 
-def test_an_old_leader_commits_the_raise_and_stops_before_it():
+def test_old_leader_commits_level_raise_and_exits_before_applying_it():
     assert any(an_old_leader_finds_the_raise(str(seed)) for seed in range(20))
 
 
@@ -218,7 +220,7 @@ def add_learner(world, member_id):
     return world.cluster.add_machine(member_id)
 
 
-def test_an_old_release_does_not_join_a_cluster_at_the_new_level():
+def test_old_release_cannot_join_cluster_at_new_level():
     world = Mixed(NEW, NEW, NEW)
     world.set_feature_level()
     add_learner(world, 4)
@@ -234,7 +236,7 @@ def test_an_old_release_does_not_join_a_cluster_at_the_new_level():
     assert len(world.ledgers()) == 1
 
 
-def test_a_new_member_that_has_not_started_holds_the_level_up():
+def test_unstarted_new_member_blocks_raising_the_feature_level():
     world = Mixed(NEW, NEW, OLD)
     add_learner(world, 4)
     world.install(3, NEW)
@@ -245,7 +247,7 @@ def test_a_new_member_that_has_not_started_holds_the_level_up():
 
 
 @pytest.mark.parametrize("count", [5, 10_000])
-def test_a_cluster_by_force_keeps_its_level(count):
+def test_forced_new_cluster_keeps_its_feature_level(count):
     world = Mixed(NEW, NEW, NEW, snapshot_count=count)
     leader = world.set_feature_level()
     for number in range(20):

@@ -1,8 +1,7 @@
 """
-Lists, topics and configurations on whole members in virtual time, where a minute of
-absence costs nothing: what storms of processes cannot wait for.
+Tests service lists, topics and configuration through long outages in virtual time.
 
-``KVD_FOLLOWERS_SEEDS`` is how many courses of events each topic is led through.
+``KVD_FOLLOWERS_SEEDS`` sets the number of random fault sequences for each topic test.
 """
 
 from __future__ import annotations
@@ -38,8 +37,8 @@ def cluster():
         yield made
 
 
-def test_a_list_leaves_a_member_that_is_cut_off(cluster):
-    """It answers what it knows, and would do so for ever."""
+def test_instance_list_fails_over_from_a_partitioned_member(cluster):
+    """Otherwise the partitioned member would keep serving its stale list forever."""
     near, far = cluster.members[:2]
     client = cluster.client(near, far, limits=LIMITS)
     instances = ServiceRegistry(client, ttl=30).instances("web")
@@ -61,7 +60,7 @@ def test_a_list_leaves_a_member_that_is_cut_off(cluster):
     instances.close()
 
 
-def test_a_list_grows_old_with_the_whole_cluster_and_young_again(cluster):
+def test_instance_list_ages_during_outage_and_recovers_afterward(cluster):
     client = cluster.client(limits=LIMITS)
     registry = ServiceRegistry(client, ttl=30)
     registration = cluster.result_of(registry.register("web", "w1", "10.0.0.1:80"))
@@ -83,7 +82,7 @@ def test_a_list_grows_old_with_the_whole_cluster_and_young_again(cluster):
     instances.close()
 
 
-def test_a_configuration_is_that_of_the_cluster_after_history_is_lost(cluster):
+def test_config_watcher_converges_after_history_is_lost(cluster):
     client = cluster.client(limits=LIMITS)
     told = []
     config = ConfigWatcher(
@@ -109,7 +108,7 @@ def test_a_configuration_is_that_of_the_cluster_after_history_is_lost(cluster):
 
 
 class Said:
-    """A topic, and the offsets of what was published in it."""
+    """Publishes to a topic, and records the offsets of the published messages."""
 
     def __init__(self, cluster, chance, **retention):
         self.chance = chance
@@ -122,7 +121,7 @@ class Said:
         self.over = False
 
     async def publish(self):
-        """One message; whether it is known that it was."""
+        """Publish one message, and record its offset if it was acknowledged."""
         try:
             offset = await self.chance.choice(self.topics).publish("x")
         except (NoResponse, OutcomeUnknown):
@@ -130,7 +129,7 @@ class Said:
         self.at.append(offset)
 
     async def go_on(self):
-        """Publish now and then; some pauses are longer than messages are kept."""
+        """Publish at random intervals, some of which exceed the retention time."""
         while not self.over:
             await self.publish()
             long = self.chance.random() < 0.05
@@ -140,9 +139,9 @@ class Said:
 
 class Listener:
     """
-    A subscriber, which may be busy for up to so many seconds.
+    A subscriber that records its messages and occasionally stalls.
 
-    :param dozes_seconds: 0: never anything else.
+    :param dozes_seconds: the longest stall, or 0 for a subscriber that never stalls.
     """
 
     def __init__(self, said, subscription: Subscription, dozes_seconds):
@@ -183,9 +182,9 @@ class Listener:
 
 def harm(cluster, chance):
     """
-    Something that happens to a cluster, and is over after some seconds.
+    Inject one random fault, and revert it after a few seconds.
 
-    :return: how many answers will be lost.
+    :return: the number of responses that will be lost.
     """
     lost = 0
     match chance.choice(["history", "leader", "cut", "answer", "pause", "nothing"]):
@@ -207,7 +206,7 @@ def harm(cluster, chance):
 
 
 def run(cluster, seed, **retention):
-    """Some minutes of a topic; those who listen to it."""
+    """Run a topic under faults for some minutes. Return publisher and subscribers."""
     chance = random.Random(seed)
     said = Said(cluster, chance, **retention)
     publishing = Deferred.fromCoroutine(said.go_on())
@@ -232,19 +231,19 @@ def run(cluster, seed, **retention):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_runs_out_unheard_is_said_to_be_missed(seed):
+def test_messages_that_expire_undelivered_are_reported_as_missed(seed):
     with InMemoryCluster(3, seed=seed) as cluster:
         said, awake, dozing = run(cluster, seed, retain_seconds=RETAIN_SECONDS)
     for each in (awake, *dozing):
         assert list(each.problems()) == []
-    # Who was never away for long has missed nothing, and is not told so.
+    # A subscriber that never stalled misses nothing and gets no false alarm.
     assert awake.missed == []
     assert max(said.at) in awake.heard
     assert any(each.missed for each in dozing), "this seed proves nothing"
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_is_one_too_many_is_said_to_be_missed(seed):
+def test_messages_trimmed_by_retain_max_are_reported_as_missed(seed):
     with InMemoryCluster(3, seed=seed) as cluster:
         said, awake, dozing = run(cluster, seed, retain_seconds=None, retain_max=8)
         client = cluster.client()
@@ -253,12 +252,12 @@ def test_what_is_one_too_many_is_said_to_be_missed(seed):
         assert list(each.problems()) == []
     assert 8 <= len(retained) <= 10
     kept = sorted(each.created_index for each in retained)
-    # One that came late, and nobody was told of, is one of them, too.
+    # The retained messages may include a late write that was never acknowledged.
     assert set(kept) >= {each for each in said.at if each >= kept[-8]}
 
 
-def test_a_member_that_comes_back_does_not_hide_what_ran_out(cluster):
-    """The first events that it tells of are old, though it has only just got them."""
+def test_rejoining_member_does_not_hide_expired_messages(cluster):
+    """The first events that the member delivers are old, although it just got them."""
     cluster.wait_for_leader()
     near, far = sorted(cluster.members, key=lambda each: not each.is_leader)[:2]
     client = cluster.client(near)
@@ -288,7 +287,7 @@ def test_a_member_that_comes_back_does_not_hide_what_ran_out(cluster):
     listening.close()
 
 
-def test_a_topic_that_never_says_so_is_found_out(monkeypatch):
+def test_checker_finds_topic_that_never_reports_missed_messages(monkeypatch):
     monkeypatch.setattr(Retention, "may_have_dropped", lambda *_, **__: False)
     with InMemoryCluster(3, seed=0) as cluster:
         _, _, dozing = run(cluster, 0, retain_seconds=RETAIN_SECONDS)

@@ -1,4 +1,4 @@
-"""Planted bugs of how a member begins: the simulation must find each of them."""
+"""Mutation tests for bootstrapping and joining, which the simulator must detect."""
 
 import attrs
 
@@ -11,8 +11,8 @@ from tests.simulator.member import Parts
 from .test_mutants import expect
 
 
-def test_founders_that_write_names_into_their_first_entries(monkeypatch):
-    """Each has those of its own configuration."""
+def test_simulator_finds_member_names_in_bootstrap_entries(monkeypatch):
+    """Each member's configuration has different names, so their logs diverge."""
     founders = start.initial_member_records
 
     def with_names(config, member_id_of):
@@ -27,7 +27,7 @@ def test_founders_that_write_names_into_their_first_entries(monkeypatch):
     expect("log matching: . has another entry 1", faults=("kill",))
 
 
-def test_a_member_that_has_joined_and_is_compared_with_its_options_again(monkeypatch):
+def test_simulator_finds_joined_member_that_revalidates_its_options(monkeypatch):
     find_own = JoinRequest._find_own_member
 
     async def compare(self, facts):
@@ -46,7 +46,7 @@ def test_a_member_that_has_joined_and_is_compared_with_its_options_again(monkeyp
 
 
 class _CopiedFolder:
-    """The persistence of a member that keeps the id of a data folder out of an image."""
+    """A buggy persistence that keeps the directory ID of a cloned machine image."""
 
     def __init__(self, inner):
         self._inner = inner
@@ -66,7 +66,7 @@ class _CopiedFolder:
     reset_directory_identity = folder
 
 
-def test_founders_with_the_folder_id_of_one_image():
+def test_simulator_finds_initial_members_sharing_a_cloned_directory_id():
     expect(
         "takes part again, and has forgotten all|election safety",
         parts=Parts(persistence=_CopiedFolder),

@@ -6,9 +6,9 @@ from kvd.store.v2.commands import Op
 from .world import World
 
 
-def test_what_a_leader_holds_for_others_does_not_outlive_their_time_out():
-    # It hands over, hears the term of the next leader but not who that is, and its
-    # network is gone for ten minutes.
+def test_forwarded_request_held_by_old_leader_is_dropped_after_timeout():
+    # The leader starts a transfer, learns the next term but not its leader, and is then
+    # partitioned for ten minutes.
     world = World(3, request_timeout_seconds=7.0)
     leader = world.lead()
     follower, target = world.others(leader)
@@ -30,8 +30,8 @@ def test_what_a_leader_holds_for_others_does_not_outlive_their_time_out():
     assert {world.value(run, "/owner") for run in world.cluster.serving()} == {"new"}
 
 
-def test_what_waited_while_a_leader_stood_still_is_not_carried_out():
-    # Nobody else can lead meanwhile, so that it still does when it goes on.
+def test_requests_queued_during_long_leader_pause_are_not_applied():
+    # No other member can be elected, so the leader is still in office when it resumes.
     world = World(3, request_timeout_seconds=3.0)
     leader = world.lead()
     follower, gone = world.others(leader)
@@ -53,7 +53,7 @@ def test_what_waited_while_a_leader_stood_still_is_not_carried_out():
     world.put(world.lead(), "/owner", "new")
 
 
-def test_a_short_pause_costs_no_request():
+def test_short_pause_does_not_fail_requests():
     world = World(1)
     leader = world.lead()
     leader.process.pause()

@@ -1,4 +1,4 @@
-"""Leases on whole members: never early, not for ever, and never by a deposed leader."""
+"""Leases never expire early, always expire, and are not renewed by a deposed leader."""
 
 import pytest
 
@@ -19,7 +19,7 @@ def world():
     return world
 
 
-def test_keep_alives_through_followers(world):
+def test_keep_alives_through_followers_renew_the_lease(world):
     one, other = world.others(world.lead())
     lease_id = world.grant(one, 3)
     for run in (other, one, world.lead(), other):
@@ -32,13 +32,13 @@ def test_keep_alives_through_followers(world):
     world.check()
 
 
-def test_t22_a_leader_that_was_stopped_ends_no_lease_and_renews_none(world):
+def test_t22_resumed_old_leader_neither_expires_nor_renews_leases(world):
     old = world.lead()
     follower = world.others(old)[0]
     lease_id = world.grant(follower, 4)
     left = world.grant(follower, 4)
     old.process.pause()
-    waits = world.keep_alive(old, left)  # in its sockets
+    waits = world.keep_alive(old, left)  # queued in the paused member's sockets
     new = world.lead(among=[run.member_id for run in world.others(old)])
     for _ in range(5):
         world.run(2)
@@ -52,14 +52,15 @@ def test_t22_a_leader_that_was_stopped_ends_no_lease_and_renews_none(world):
     world.check()
 
 
-def test_a_leader_that_has_handed_over_says_of_no_lease_that_it_is_gone(world):
+def test_deposed_leader_does_not_report_a_new_lease_as_missing(world):
     old = world.lead()
     new, other = world.others(old)
     assert world.renew(old, world.grant(old, 60)) == 60
     old.process.after(0, old.node.transfer_leadership, new.member_id)
     world.until(lambda: new.node.term > old.node.term)
     for each in (new, other):
-        world.network.cut(each.member_id, old.member_id)  # it does not hear of it
+        # the old leader misses the election
+        world.network.cut(each.member_id, old.member_id)
     world.until(lambda: new.node.is_leader)
     answers = world.keep_alive(old, world.grant(new, 60))
     assert old.node.is_leader
@@ -87,7 +88,7 @@ def test_t24_a_keep_alive_right_after_the_grant_finds_the_lease(world):
         assert world.renew(other, world.grant(one, 60)) == 60
 
 
-def test_t26_with_checkpoints_elections_give_no_time_back():
+def test_t26_checkpoints_keep_remaining_ttl_across_elections():
     world = LeaseWorld(checkpoints=True)
     world.lead()
     world.level()
@@ -106,7 +107,7 @@ def test_t26_with_checkpoints_elections_give_no_time_back():
 
 
 @pytest.mark.parametrize("snapshot_count", [5, 10_000])
-def test_t27_a_negative_id_survives_the_restart_of_a_member(snapshot_count):
+def test_t27_negative_lease_id_survives_a_member_restart(snapshot_count):
     world = LeaseWorld(snapshot_count=snapshot_count)
     world.lead()
     world.level()
@@ -122,8 +123,8 @@ def test_t27_a_negative_id_survives_the_restart_of_a_member(snapshot_count):
     assert world.renew(run, -7) == 60
 
 
-def test_t05_leases_out_of_a_snapshot_are_revoked():
-    # Auth has no part in it: no request is checked again where it is applied.
+def test_t05_leases_restored_from_a_snapshot_expire():
+    # Authentication is irrelevant here, since revocations are not rechecked on apply.
     world = LeaseWorld(snapshot_count=5, catchup_entries=0)
     world.lead()
     world.level()
@@ -140,14 +141,14 @@ def test_t05_leases_out_of_a_snapshot_are_revoked():
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_clients_can_rely_on_their_leases(seed):
+def test_lease_guarantees_hold_under_random_faults(seed):
     world = run_story(seed, nemesis=Nemesis)
     assert world.promises.kept > 30
     assert world.promises.ended
 
 
 class Certain(LeaseClock):
-    """Takes itself for the leader as long as it does not hear of another."""
+    """A buggy lease clock that never confirms its leadership with a quorum."""
 
     async def _confirm_leadership(self):
         self._sync_lease_changes()
@@ -155,28 +156,28 @@ class Certain(LeaseClock):
 
 
 class Forgetful(LeaseClock):
-    """Revokes no lease that was granted before this member led."""
+    """A buggy lease clock that never expires leases from before its election."""
 
     def _place_some(self):
         self._unplaced = None
 
 
 class Hasty(LeaseClock):
-    """Lets leases go on after an election as if they had never been renewed."""
+    """A buggy lease clock that ignores earlier renewals after an election."""
 
     def _first_deadline(self, _lease_id, lease):
         return self._elected_at + lease.ttl / 2
 
 
 class Overtaken(LeaseClock):
-    """Hands over deadlines that miss the last renewals."""
+    """A buggy lease clock that sends outdated deadlines in a leadership transfer."""
 
     def _hand_over(self, body):
         return super()._hand_over(body).addCallback(lambda left: bytes(len(left)))
 
 
 @pytest.mark.parametrize("planted", [Certain, Forgetful, Hasty, Overtaken])
-def test_a_planted_bug_is_found(planted):
+def test_simulator_finds_buggy_lease_clock(planted):
     class Service(Leases):
         def __init__(self, context, *parts):
             super().__init__(context, *parts)

@@ -1,9 +1,9 @@
 """
-A member that loses its vote may be gone as soon as that is answered, and not before.
+A removed or demoted voter may be shut down once the change is acknowledged.
 
-The stories strike within milliseconds of a removal, where random faults seldom do. The
-seed draws the moment, how slow the disks are, and whom it hits; as a rule that is a
-leader.
+These scenarios inject faults within milliseconds of the change, which random faults
+rarely do. The seed chooses the timing, the disk speeds and the affected member, which
+is usually the leader.
 """
 
 from random import Random
@@ -22,14 +22,14 @@ from .world import World
 
 SEEDS = 20
 DISKS = ((0.0002, 0.002), (0.05, 0.002), (0.0002, 0.05))
-"""Seconds until a job is begun, and for each sync in it."""
+"""Disk speeds, as the seconds before a job starts and the seconds per fsync."""
 
 
 class Leaving:
     """
-    A cluster of which one member, the ``victim``, is to lose its vote.
+    A cluster in which one member, the ``victim``, is removed or demoted.
 
-    Of four members one is down, so that all the others are needed for the change.
+    With four members, one is down, so that the change needs all of the others.
     """
 
     def __init__(self, seed, members, **how):
@@ -48,15 +48,15 @@ class Leaving:
         self.asked = random.choice([leader, *others])
 
     def switch_off(self, machine):
-        """Switch the machine off until it is started again."""
+        """Stop a machine, and prevent its automatic restart."""
         self.world.cluster.kill(machine)
         machine.removed = True
 
     def ask(self, then=None):
         """
-        For a removal, or for a demotion to a learner.
+        Request the victim's removal, or sometimes its demotion to a learner.
 
-        :param then: called in the moment in which it is answered that it was done.
+        :param then: called at the moment when the change is acknowledged.
         """
         victim = self.victim.member_id
         change = ConfigChange(ChangeKind.REMOVE, victim)
@@ -76,7 +76,7 @@ class Leaving:
         self.asked.process.after(0, begin)
 
     def goes_on(self):
-        """True if there soon is a leader that can write."""
+        """Return True if a leader that can commit a write emerges soon."""
         world = self.world
         for machine in world.cluster.machines.values():
             machine.disk.job_seconds, machine.disk.sync_seconds = DISKS[0]
@@ -92,7 +92,7 @@ class Leaving:
 
 
 @pytest.mark.parametrize("members", [2, 3, 4, 5])
-def test_after_the_answer_any_majority_of_the_others_goes_on(members):
+def test_any_remaining_quorum_is_available_after_acknowledged_removal(members):
     for seed in range(SEEDS):
         assert gone_when_answered(seed, members), f"seed {seed}"
 
@@ -121,7 +121,7 @@ def gone_when_answered(seed, members, **how):
 
 
 @pytest.mark.parametrize("members", [2, 3, 4, 5])
-def test_whatever_comes_before_the_answer_the_others_go_on(members):
+def test_cluster_survives_faults_during_a_removal(members):
     for seed in range(SEEDS):
         assert struck_meanwhile(seed, members), f"seed {seed}"
 
@@ -141,7 +141,7 @@ def struck_meanwhile(seed, members, **how):
 
 
 def strike(random, cluster, machine):
-    """It ends, in one way or another, and is started again."""
+    """Kill, stop or power off a member, or transfer its leadership, at random."""
     run = machine.run
     if run is None or not run.ready:
         return

@@ -1,8 +1,8 @@
 """
-Requests of v3 that take many turns, under every fault.
+Simulates v3 requests that span many reactor iterations, under all faults.
 
-The constants that make a step short are replaced, which native code does not allow: so these
-tests are not among those of ``make on-native``.
+These tests patch step-size constants, which is impossible in the native build, so
+``make on-native`` excludes them.
 """
 
 import pytest
@@ -14,8 +14,8 @@ from tests.simulator.__main__ import describe
 
 
 @pytest.mark.parametrize("seed", [2, 14, 20])
-def test_requests_that_take_many_turns_keep_every_promise(seed, monkeypatch):
-    """Each turn takes one step, and each step one key."""
+def test_requests_spanning_many_iterations_pass_all_checks(seed, monkeypatch):
+    """Each reactor iteration runs one step, and each step handles one key."""
     monkeypatch.setattr(driver, "APPLY_SECONDS", 0.0)
     monkeypatch.setattr(machine, "STEP_KEYS", 0)
     monkeypatch.setattr(machine, "GC_STEP_CHANGES", 1)

@@ -1,10 +1,9 @@
 """
-Planted bugs: the simulation must find each of them within a few seeds.
+Mutation tests: the simulator must find each injected bug within a few seeds.
 
-Every row is a bug that a store of this kind may have (numbered in the name), a way to
-plant it through a constructor hook or one function of the core, and a mix of faults in
-which it shows. What the simulation says of it must be one of the sentences expected here,
-so that no bug counts as found because something else broke.
+Each test injects one bug through a constructor hook or by replacing a function, and
+chooses faults that expose it. The reported violation must match an expected pattern, so
+that an unrelated failure does not count as finding the bug.
 """
 
 import contextlib
@@ -90,12 +89,11 @@ SEEDS_MAX = 60
 
 def search(*, first=0, seeds=SEEDS_MAX, parts=None, members=3, faults, **plan):
     """
-    The first problem that any of the seeds has, and how many seeds it took.
+    Run seeds until one fails, and return its problem and the number of seeds run.
 
-    A rare one begins with the ``first`` seed that shows it; whatever changes which one that is,
-    others follow.
-
-    All classes of the error are named, so that ``StorageError`` finds each kind of it.
+    For a rare bug, ``first`` is a seed that is known to fail, and later seeds are the
+    fallback. The problem lists all base classes of the error, so that the pattern
+    ``StorageError`` also matches subclasses.
     """
     for seed in range(first, first + seeds):
         changed = attrs.evolve(
@@ -127,7 +125,7 @@ def expect(sentence, **how):
 
 
 def slow_jobs(seconds):
-    """Disks that take a while before they begin to write."""
+    """Return components whose disks wait this long before starting each job."""
 
     class Slow(FaultyDisk):
         def __init__(self, random):
@@ -145,8 +143,8 @@ NO_SNAPSHOTS = Sizes(snapshot_count=10_000)
 # -- memory --------------------------------------------------------------------------
 
 
-def test_a_bit_that_flips_in_memory_is_found_by_the_members_themselves():
-    """One of a directory that nobody writes to, so that no outcome ever shows it."""
+def test_members_detect_a_bit_flip_in_memory():
+    """The bit is in a directory that is never written, so no request reveals it."""
     lives = itertools.count()
 
     class Flipping(V2):
@@ -168,11 +166,11 @@ def test_a_bit_that_flips_in_memory_is_found_by_the_members_themselves():
     )
 
 
-# -- the disk and what is said about it ---------------------------------------------
+# -- Durability ------------------------------------------------------------------------
 
 
 class Wrapped:
-    """A persistence with one thing wrong."""
+    """The base class of persistence wrappers that inject one bug."""
 
     def __init__(self, real):
         self._real = real
@@ -181,7 +179,7 @@ class Wrapped:
         return getattr(self._real, name)
 
 
-def test_r02_a_vote_that_is_not_persisted():
+def test_r02_finds_vote_that_is_not_persisted():
     class Forgetful(Wrapped):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             if hard_state is not None:
@@ -195,7 +193,7 @@ def test_r02_a_vote_that_is_not_persisted():
     )
 
 
-def test_r03_a_term_that_is_not_persisted():
+def test_r03_finds_term_that_is_not_persisted():
     class Forgetful(Wrapped):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             if not entries and snapshot is None:
@@ -209,7 +207,7 @@ def test_r03_a_term_that_is_not_persisted():
     )
 
 
-def test_t05_a_reply_before_the_sync():
+def test_t05_finds_response_sent_before_fsync():
     class Unordered(Wrapped):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.free_bytes().addCallback(lambda _: saved(None))
@@ -222,7 +220,7 @@ def test_t05_a_reply_before_the_sync():
     )
 
 
-def test_s06_a_failed_sync_that_is_tried_again():
+def test_s06_finds_retry_of_a_failed_fsync():
     class Stubborn(FaultyDisk):
         def sync(self, inode):
             try:
@@ -230,7 +228,7 @@ def test_s06_a_failed_sync_that_is_tried_again():
             except OSError:
                 super().sync(inode)
 
-    # What a member forgot is noticed at its restart, or by a leader that counts on it.
+    # Lost data is detected at a restart, or by a leader that relies on it.
     expect(
         "restart forgot|liveness",
         parts=Parts(disk=Stubborn),
@@ -238,7 +236,7 @@ def test_s06_a_failed_sync_that_is_tried_again():
     )
 
 
-def test_s07_a_full_disk_that_is_not_noticed():
+def test_s07_finds_ignored_disk_full_error():
     class Deaf(FaultyDisk):
         def append(self, inode, data):
             with contextlib.suppress(OSError):
@@ -251,7 +249,7 @@ def test_s07_a_full_disk_that_is_not_noticed():
     )
 
 
-def test_s09_a_folder_that_is_never_synced():
+def test_s09_finds_missing_directory_fsync():
     class Careless(FaultyDisk):
         def sync_directory(self, path):
             self.syncs += 1
@@ -263,7 +261,7 @@ def test_s09_a_folder_that_is_never_synced():
     )
 
 
-def test_a_start_that_reads_from_memory_what_no_sync_wrote():
+def test_finds_recovery_that_reads_unsynced_data_from_page_cache():
     class Trusting(FaultyDisk):
         def drop_cache(self, path):
             pass
@@ -275,7 +273,7 @@ def test_a_start_that_reads_from_memory_what_no_sync_wrote():
     )
 
 
-def test_s01_a_torn_tail_that_is_taken_as_valid(monkeypatch):
+def test_s01_finds_torn_wal_tail_accepted_as_valid(monkeypatch):
     monkeypatch.setattr(
         segments.SegmentReader,
         "_read_valid_body",
@@ -292,7 +290,7 @@ def test_s01_a_torn_tail_that_is_taken_as_valid(monkeypatch):
     )
 
 
-def test_s11_a_log_trimmed_before_the_snapshot_is_durable():
+def test_s11_finds_log_trimmed_before_snapshot_is_durable():
     class Lazy(Wrapped):
         def create_snapshot(self, meta):
             writer = self._real.create_snapshot(meta)
@@ -314,7 +312,7 @@ def test_s11_a_log_trimmed_before_the_snapshot_is_durable():
     )
 
 
-def test_s17_a_hard_state_that_comes_after_its_entries():
+def test_s17_finds_hard_state_saved_after_its_entries():
     class Split(Wrapped):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.save_with_callback(saved, None, entries, snapshot)
@@ -328,16 +326,17 @@ def test_s17_a_hard_state_that_comes_after_its_entries():
     )
 
 
-# -- the core ------------------------------------------------------------------------
+# -- The Raft core ---------------------------------------------------------------------
 
 
 def figure_8():
     """
-    The raft paper's figure 8, on whole members; returns the world at its end.
+    Play figure 8 of the Raft paper on complete members, and return the cluster.
 
-    1 or 2 lead with an entry x that only they have; another leads a later term with an
-    entry that only it has; 1 or 2 lead again, and x reaches a third of five. Then the
-    one with the later term comes back and must be able to win.
+    Member 1 or 2 leads and replicates entry x only to the other. A third member leads a
+    later term with an entry that only it has. Then 1 or 2 leads again, and x reaches
+    three of the five members. Finally, the member with the later term returns and must
+    be able to win.
     """
     world = World(5, append_bytes_max=1, seed="figure 8")
     cluster, network = world.cluster, world.network
@@ -354,13 +353,13 @@ def figure_8():
     for member_id in (1, 2):
         assert cluster.invariants.logs[member_id].last == x
         cluster.power_cut(world.machine(member_id))
-    # b: one of the rest leads, and its first entry reaches nobody.
+    # Step (b): another member leads, and its first entry is not replicated.
     later = world.until(cluster.leader)
     world.isolate(later.member_id)
     world.run(0.05)
     assert cluster.invariants.logs[later.member_id].last == x
     cluster.power_cut(later.machine)
-    # c: the first ones come back; x reaches a third, nothing newer does.
+    # Step (c): members 1 and 2 return, and replicate only x to a third member.
     rest = [member for member in (3, 4, 5) if member != later.member_id]
     network.heal()
     network.isolate([1, 2], rest[1:])
@@ -380,7 +379,7 @@ def figure_8():
     world.run(0.02)
     for member_id in (1, 2):
         cluster.power_cut(world.machine(member_id))
-    # d: the later term comes back.
+    # Step (d): the member with the later term returns.
     network.observer = None
     network.heal()
     cluster.start(later.machine)
@@ -391,17 +390,17 @@ def figure_8():
     return world
 
 
-def test_figure_8_without_the_bug():
+def test_raft_figure_8_passes_without_the_bug():
     assert figure_8().actions("/x") == []
 
 
-def test_r01_commit_by_counting_old_terms(monkeypatch):
+def test_r01_finds_commit_of_old_term_entry_by_counting_replicas(monkeypatch):
     monkeypatch.setattr(replication, "may_commit_by_counting", lambda *_: True)
     with pytest.raises(Violated, match="leader completeness"):
         figure_8()
 
 
-def test_r04_an_append_that_is_acknowledged_before_it_is_durable(monkeypatch):
+def test_r04_finds_append_acknowledged_before_it_is_durable(monkeypatch):
     true = ready._next_persist
 
     def hasty(state):
@@ -416,7 +415,7 @@ def test_r04_an_append_that_is_acknowledged_before_it_is_durable(monkeypatch):
     )
 
 
-def test_r05_a_leader_that_counts_itself_before_it_is_durable(monkeypatch):
+def test_r05_finds_leader_that_counts_its_own_unsynced_entries(monkeypatch):
     true = replication.append_as_leader
 
     def append_own(state, kind, datas):
@@ -429,7 +428,7 @@ def test_r05_a_leader_that_counts_itself_before_it_is_durable(monkeypatch):
     expect("no quorum holds it|forgot", faults=("slow_disk", "crash_soon"))
 
 
-def test_r06_a_commit_index_that_goes_back(monkeypatch):
+def test_r06_finds_decreasing_commit_index(monkeypatch):
     def commit_to(self, index):
         self.commit = index
 
@@ -449,7 +448,7 @@ def test_r06_a_commit_index_that_goes_back(monkeypatch):
     )
 
 
-def test_r07_a_match_index_that_goes_back(monkeypatch):
+def test_r07_finds_decreasing_match_index(monkeypatch):
     def accepted(self, index, last):
         self.inflight.clear()
         self.inflight_bytes = 0
@@ -464,7 +463,7 @@ def test_r07_a_match_index_that_goes_back(monkeypatch):
     expect("match index of", faults=("reorder", "repeat", "delay"))
 
 
-def test_r08_an_old_append_that_truncates_what_matches(monkeypatch):
+def test_r08_finds_stale_append_that_truncates_matching_entries(monkeypatch):
     def everything(state, message):
         first = message.entries[0].index
         if first <= state.log.last:
@@ -478,7 +477,7 @@ def test_r08_an_old_append_that_truncates_what_matches(monkeypatch):
     )
 
 
-def test_r10_a_follower_that_commits_what_was_not_verified(monkeypatch):
+def test_r10_finds_follower_that_commits_unverified_entries(monkeypatch):
     true = replication.handle_append
 
     def handle_append(state, message):
@@ -498,7 +497,7 @@ def test_r10_a_follower_that_commits_what_was_not_verified(monkeypatch):
     )
 
 
-def test_r11_votes_of_another_term_that_count(monkeypatch):
+def test_r11_finds_votes_counted_from_another_term(monkeypatch):
     def handle_vote_response(state, message):
         if state.role in {Role.PRE_CANDIDATE, Role.CANDIDATE}:
             state.votes[message.sender] = message.granted
@@ -513,7 +512,7 @@ def test_r11_votes_of_another_term_that_count(monkeypatch):
     )
 
 
-def test_r12_a_vote_for_a_log_that_is_not_up_to_date(monkeypatch):
+def test_r12_finds_vote_for_candidate_with_outdated_log(monkeypatch):
     monkeypatch.setattr(election, "is_up_to_date", lambda *_: True)
     expect(
         "leader completeness|InvariantViolated|others committed|safety",
@@ -522,7 +521,7 @@ def test_r12_a_vote_for_a_log_that_is_not_up_to_date(monkeypatch):
     )
 
 
-def test_a_vote_that_is_given_twice(monkeypatch):
+def test_finds_member_that_votes_twice_in_one_term(monkeypatch):
     monkeypatch.setattr(election, "may_vote_for", lambda state, message: True)
     monkeypatch.setattr(
         roles, "cast_vote", lambda state, candidate: setattr(state, "vote", candidate)
@@ -535,7 +534,7 @@ def test_a_vote_that_is_given_twice(monkeypatch):
     )
 
 
-def test_r20_a_read_index_before_the_first_commit_of_the_term(monkeypatch):
+def test_r20_finds_read_index_served_before_first_commit_of_term(monkeypatch):
     monkeypatch.setattr(State, "has_committed_in_term", True)
     expect(
         "stale read|had been answered|linearizable|InvariantViolated",
@@ -546,7 +545,7 @@ def test_r20_a_read_index_before_the_first_commit_of_the_term(monkeypatch):
     )
 
 
-def test_r21_a_read_that_an_older_round_confirms(monkeypatch):
+def test_r21_finds_read_index_served_without_heartbeat_round(monkeypatch):
     def arrived(state, asker, context):
         reads._deliver_read_index(state, asker, context, state.commit)
 
@@ -559,7 +558,7 @@ def test_r21_a_read_that_an_older_round_confirms(monkeypatch):
     )
 
 
-def test_r24_a_read_from_the_local_state():
+def test_r24_finds_linearizable_read_served_from_local_state():
     class Local(Node):
         def read_index(self):
             return succeed(self.applied_index)
@@ -571,7 +570,7 @@ def test_r24_a_read_from_the_local_state():
     )
 
 
-def test_r26_a_forwarded_write_that_is_proposed_twice():
+def test_r26_finds_forwarded_write_proposed_twice():
     class Forgetful:
         def admit(self, message, **_):
             return message
@@ -588,7 +587,7 @@ def test_r26_a_forwarded_write_that_is_proposed_twice():
     )
 
 
-def test_r27_an_unknown_outcome_that_is_called_a_failure():
+def test_r27_finds_unknown_outcome_reported_as_failure():
     class Sure(Node):
         def propose(self, machine, body, observer=None):
             answer = super().propose(machine, body, observer)
@@ -606,8 +605,8 @@ def test_r27_an_unknown_outcome_that_is_called_a_failure():
     )
 
 
-def test_a_request_that_is_held_for_ever(monkeypatch):
-    """Planted: a request forwarded to a leader that hands over is held without end."""
+def test_finds_forwarded_request_held_without_timeout(monkeypatch):
+    """The bug: a request forwarded during a leadership transfer never times out."""
     true = ProposalTracker.hold
 
     def hold(self, message, *, now):
@@ -628,10 +627,8 @@ def test_a_request_that_is_held_for_ever(monkeypatch):
 # -- membership ----------------------------------------------------------------------
 
 
-def test_silence_that_is_taken_for_a_yes(monkeypatch):
-    """
-    A member that lost its disk begins again, since no founder answers at the moment.
-    """
+def test_finds_bootstrap_that_treats_unresponsive_peers_as_consenting(monkeypatch):
+    """A member that lost its disk bootstraps again, because no peer responds."""
     true = BootstrapAgreement._query_all_peers
 
     async def deaf(self, silent):
@@ -653,7 +650,7 @@ def test_silence_that_is_taken_for_a_yes(monkeypatch):
     )
 
 
-def test_m10_a_snapshot_that_forgets_the_configuration():
+def test_m10_finds_snapshot_with_outdated_configuration():
     first = Configuration(frozenset((1, 2, 3)))
 
     class Forgetful(Wrapped):
@@ -668,7 +665,7 @@ def test_m10_a_snapshot_that_forgets_the_configuration():
     )
 
 
-def test_m12_configuration_changes_that_are_not_replayed():
+def test_m12_finds_configuration_changes_not_replayed_at_restart():
     class Deaf(Raft):
         def apply_change(self, change):
             status = self.status()
@@ -691,13 +688,13 @@ def test_m12_configuration_changes_that_are_not_replayed():
 
 
 class NoWayBack(DialingTransport):
-    """Answers go only to addresses that are known."""
+    """A buggy transport that cannot respond over inbound connections."""
 
     def has_way_back(self, member_id):
         return False
 
 
-def test_a_newcomer_that_has_no_way_back(monkeypatch):
+def test_finds_transport_that_cannot_respond_to_unknown_peers(monkeypatch):
     expect(
         "liveness",
         parts=Parts(transport=NoWayBack),
@@ -709,7 +706,7 @@ def test_a_newcomer_that_has_no_way_back(monkeypatch):
             story(parts=Parts(transport=NoWayBack))
 
 
-def test_a_member_that_lets_no_stranger_in(monkeypatch):
+def test_finds_member_that_rejects_connections_from_unknown_peers(monkeypatch):
     def admits(self, member_id):
         return self.transport.knows(member_id) or bool(self.refuses(member_id))
 
@@ -719,13 +716,13 @@ def test_a_member_that_lets_no_stranger_in(monkeypatch):
         everybody_else_is_replaced()
 
 
-def test_m05_a_removal_that_is_answered_before_it_is_durable(monkeypatch):
+def test_m05_finds_removal_acknowledged_before_it_is_durable(monkeypatch):
     monkeypatch.setattr(State, "settled_commit", property(lambda state: state.commit))
     assert not all(gone_when_answered(seed, members=2) for seed in range(20))
 
 
 def goes_without_asking(monkeypatch):
-    """A removed member leaves as soon as its own log says that it is removed."""
+    """Inject a bug: a removed member exits without confirming with its peers."""
 
     def hasty(self):
         self._leave("its own log says so")
@@ -733,7 +730,7 @@ def goes_without_asking(monkeypatch):
     monkeypatch.setattr(MembershipTracker, "_start_leaving", hasty)
 
 
-def test_m05_a_removed_member_that_goes_without_asking(monkeypatch):
+def test_m05_finds_removed_member_that_exits_without_confirmation(monkeypatch):
     goes_without_asking(monkeypatch)
     assert not all(struck_meanwhile(seed, members=2) for seed in range(120))
     expect(
@@ -744,7 +741,7 @@ def test_m05_a_removed_member_that_goes_without_asking(monkeypatch):
     )
 
 
-def test_m05_a_removed_leader_that_hands_over_before_others_know(monkeypatch):
+def test_m05_finds_removed_leader_that_transfers_leadership_too_early(monkeypatch):
     true = transfer.start
 
     def begin(state, target):
@@ -762,8 +759,8 @@ def test_m05_a_removed_leader_that_hands_over_before_others_know(monkeypatch):
     )
 
 
-def test_m05_a_removed_leader_that_trusts_what_a_power_cut_takes_back(monkeypatch):
-    """Others say that they know of its removal before their disks do."""
+def test_m05_finds_removed_leader_that_trusts_unsynced_commit_index(monkeypatch):
+    """The bug: followers confirm the removal before it is durable on their disks."""
 
     def eager(state, number):
         state.messages.append(
@@ -784,7 +781,7 @@ def test_m05_a_removed_leader_that_trusts_what_a_power_cut_takes_back(monkeypatc
     )
 
 
-def test_m15_a_learner_that_votes_before_it_has_caught_up(monkeypatch):
+def test_m15_finds_learner_promoted_before_catching_up(monkeypatch):
     def promotable(state, among):
         if state.role is not Role.LEADER or state.has_unapplied_change:
             return NOBODY
@@ -798,7 +795,7 @@ def test_m15_a_learner_that_votes_before_it_has_caught_up(monkeypatch):
         slow_newcomer()
 
 
-def test_m02_a_refusal_that_does_not_reach_its_client(monkeypatch):
+def test_m02_finds_rejected_change_not_reported_to_its_client(monkeypatch):
     monkeypatch.setattr(Node, "_on_change_rejected", lambda self, message: None)
     with pytest.raises(AssertionError):
         two_changes_at_once()
@@ -807,7 +804,7 @@ def test_m02_a_refusal_that_does_not_reach_its_client(monkeypatch):
 # -- applying ------------------------------------------------------------------------
 
 
-def test_s13_an_entry_that_is_applied_twice_after_a_restart():
+def test_s13_finds_entry_applied_twice_after_restart():
     class Twice(Applier):
         def restoring(self, chunks):
             self._again = True
@@ -828,8 +825,8 @@ def test_s13_an_entry_that_is_applied_twice_after_a_restart():
     )
 
 
-def test_an_old_member_that_goes_on_at_a_level_that_it_cannot_apply():
-    """Planted: members skip entries that they do not know, as before feature levels."""
+def test_finds_old_member_that_runs_at_unsupported_feature_level():
+    """The bug: members skip unknown entries, as they did before feature levels."""
 
     class Careless(ClusterMachine):
         def _check_feature_level(self, level):
@@ -843,7 +840,7 @@ def test_an_old_member_that_goes_on_at_a_level_that_it_cannot_apply():
     )
 
 
-def test_a_new_member_that_applies_what_it_knows_whatever_the_others_do():
+def test_finds_new_member_that_ignores_the_cluster_feature_level():
     class Hasty(Applier):
         def _follow_feature_level(self):
             super()._follow_feature_level()
@@ -857,7 +854,7 @@ def test_a_new_member_that_applies_what_it_knows_whatever_the_others_do():
     )
 
 
-def test_k03_an_order_that_depends_on_the_hash_seed():
+def test_k03_finds_result_that_depends_on_the_hash_seed():
     seeds = itertools.count()
 
     class Hashed(V2):
@@ -874,7 +871,7 @@ def test_k03_an_order_that_depends_on_the_hash_seed():
     expect("another outcome", parts=Parts(v2=Hashed), faults=("kill",))
 
 
-def test_k06_a_compare_and_swap_that_does_not_compare(monkeypatch):
+def test_k06_finds_compare_and_swap_that_skips_the_comparison(monkeypatch):
     class Blind(V2):
         def apply(self, *, index, time_ns, body):
             command = decode_command(body)
@@ -886,7 +883,7 @@ def test_k06_a_compare_and_swap_that_does_not_compare(monkeypatch):
     expect("linearizable", parts=Parts(v2=Blind), faults=("kill",))
 
 
-def test_k01_a_member_that_expires_by_its_own_clock():
+def test_k01_finds_member_that_expires_keys_by_its_own_clock():
     class Impatient(Node):
         def __init__(self, context, **options):
             super().__init__(context, **options)
@@ -908,7 +905,7 @@ def test_k01_a_member_that_expires_by_its_own_clock():
     )
 
 
-def test_k02_a_key_that_expires_early():
+def test_k02_finds_key_that_expires_early():
     class Early(V2):
         def due(self, *, time_ns):
             return super().due(time_ns=time_ns + 1_500_000_000)
@@ -919,7 +916,7 @@ def test_k02_a_key_that_expires_early():
 # -- watches -------------------------------------------------------------------------
 
 
-def test_w01_a_watch_that_looks_at_the_history_and_registers_later():
+def test_w01_finds_watch_that_skips_its_history():
     class Gap(V2):
         def watch(self, path, *, recursive, stream, since, callback):
             store = self._store
@@ -939,7 +936,7 @@ def test_w01_a_watch_that_looks_at_the_history_and_registers_later():
     expect("watched from", parts=Parts(v2=Gap), faults=("partition", "pause"))
 
 
-def test_w02_a_watch_of_the_future_that_is_answered_with_the_past():
+def test_w02_finds_watch_from_future_index_that_gets_earlier_events():
     class Eager(V2):
         def watch(self, path, *, recursive, stream, since, callback):
             return super().watch(
@@ -953,7 +950,7 @@ def test_w02_a_watch_of_the_future_that_is_answered_with_the_past():
     expect("watched from", parts=Parts(v2=Eager), faults=("partition", "pause"))
 
 
-def test_w04_a_history_that_does_not_survive_a_snapshot():
+def test_w04_finds_event_history_lost_in_a_snapshot():
     class Forgetful(V2):
         def _replace(self, replace_store):
             super()._replace(replace_store)
@@ -968,7 +965,7 @@ def test_w04_a_history_that_does_not_survive_a_snapshot():
     )
 
 
-def test_w05_events_that_a_snapshot_skips(monkeypatch):
+def test_w05_finds_events_skipped_by_snapshot_restore(monkeypatch):
     monkeypatch.setattr(WatcherHub, "catch_up", lambda self, events: None)
     expect(
         "tells|watched from",
@@ -977,10 +974,10 @@ def test_w05_events_that_a_snapshot_skips(monkeypatch):
     )
 
 
-# -- availability: members that keep the others from work -----------------------
+# -- Availability: disruptive members --------------------------------------------------
 
 
-def test_r13_an_isolated_member_that_moves_the_term():
+def test_r13_finds_isolated_member_that_raises_the_term_without_pre_vote():
     class Eager(Raft):
         def __init__(self, config, **rest):
             super().__init__(attrs.evolve(config, pre_vote=False), **rest)
@@ -991,7 +988,7 @@ def test_r13_an_isolated_member_that_moves_the_term():
 
 
 def member_comes_back(parts=None):
-    """A member that was cut off for long disturbs no other."""
+    """Check that a member that rejoins after a long partition causes no election."""
     world = World(3, parts=parts)
     leader = world.lead()
     world.put(leader, "/k", "before")
@@ -1004,13 +1001,13 @@ def member_comes_back(parts=None):
     assert leader.raft.term == term
 
 
-def test_r14_a_leader_without_a_majority_that_stays(monkeypatch):
+def test_r14_finds_leader_that_does_not_step_down_without_quorum(monkeypatch):
     monkeypatch.setattr(election, "is_quorum_active", lambda state: True)
     with pytest.raises((AssertionError, Unavailable)):
         partial_connectivity(_only_out, 1)
 
 
-def test_r15_a_vote_against_a_leader_that_lives(monkeypatch):
+def test_r15_finds_vote_granted_despite_a_live_leader(monkeypatch):
     ring_keeps_its_leader()
     monkeypatch.setattr(election, "has_live_leader", lambda state: False)
     monkeypatch.setattr(
@@ -1021,7 +1018,7 @@ def test_r15_a_vote_against_a_leader_that_lives(monkeypatch):
 
 
 def ring_keeps_its_leader():
-    """Two of five do not hear the leader; the others give them no vote."""
+    """Check that two of five members that cannot reach the leader win no votes."""
     world = World(5)
     leader = world.lead()
     world.settle()
@@ -1032,7 +1029,7 @@ def ring_keeps_its_leader():
     assert leader.raft.term == term
 
 
-def test_r24_a_read_that_does_not_wait_for_apply(monkeypatch):
+def test_r24_finds_read_that_does_not_wait_for_apply(monkeypatch):
     true = LinearizableReads.confirm
 
     def confirm(self, context, index):
@@ -1046,7 +1043,7 @@ def test_r24_a_read_that_does_not_wait_for_apply(monkeypatch):
     )
 
 
-def test_s10_a_snapshot_that_is_renamed_before_it_is_synced(monkeypatch):
+def test_s10_finds_snapshot_renamed_before_fsync(monkeypatch):
     true = snapshots.SnapshotDraft.finish
 
     def finish(self):
@@ -1063,7 +1060,7 @@ def test_s10_a_snapshot_that_is_renamed_before_it_is_synced(monkeypatch):
     )
 
 
-def test_k02_a_key_that_never_expires():
+def test_k02_finds_key_that_never_expires():
     class Never(V2):
         def due(self, *, time_ns):
             return ()
@@ -1071,7 +1068,7 @@ def test_k02_a_key_that_never_expires():
     expect("the end of every TTL", parts=Parts(v2=Never), faults=("kill",))
 
 
-def test_w09_events_in_another_order(monkeypatch):
+def test_w09_finds_watch_events_delivered_out_of_order(monkeypatch):
     true = WatcherHub.publish
 
     def publish(self):
@@ -1082,13 +1079,13 @@ def test_w09_events_in_another_order(monkeypatch):
     expect("tells index|tells Event", faults=("slow_disk", "partition"))
 
 
-# -- full disks, while they last -----------------------------------------------------
+# -- Availability with full disks ------------------------------------------------------
 
 
-def test_a_leader_with_a_full_disk_that_drops_what_members_say_of_themselves(
+def test_finds_full_disk_leader_that_drops_member_attribute_updates(
     monkeypatch,
 ):
-    """Those that are started anew never serve then, as long as all disks are full."""
+    """With this bug, restarted members cannot serve while all disks are full."""
     monkeypatch.setattr(
         DiskSpaceGuard, "try_reserve_entry", lambda self, *_: not self.is_low
     )
@@ -1109,15 +1106,15 @@ def test_a_leader_with_a_full_disk_that_drops_what_members_say_of_themselves(
         (("membership", ""), "a new member by"),
     ],
 )
-def test_a_full_disk_that_stops_more_than_what_clients_add(monkeypatch, kind, sentence):
+def test_finds_full_disk_that_blocks_essential_requests(monkeypatch, kind, sentence):
     monkeypatch.setitem(REQUIRED_SPACE_BY_PROPOSAL, kind, RequiredSpace.FLOOR)
     expect(f"full disks: {sentence}", faults=("kill",), lasting=True, seeds=5)
 
 
-# -- the other stories -----------------------------------------------------------------
+# -- Bugs that scripted scenarios detect -----------------------------------------------
 
 
-def test_r19_a_leader_that_begins_without_an_entry(monkeypatch):
+def test_r19_finds_new_leader_that_appends_no_noop_entry(monkeypatch):
     true = Log.append
 
     def append(self, entries):
@@ -1129,13 +1126,13 @@ def test_r19_a_leader_that_begins_without_an_entry(monkeypatch):
         leader_dies_before_it_commits()
 
 
-def test_m06_a_removed_member_that_is_let_in_again(monkeypatch):
+def test_m06_finds_removed_member_that_is_readmitted(monkeypatch):
     monkeypatch.setattr(JudgedRun, "refuses", lambda self, member_id: "")
     with pytest.raises(AssertionError):
         removed_member_comes_back()
 
 
-def test_s14_a_single_member_that_answers_before_it_saves():
+def test_s14_finds_single_member_that_responds_before_saving():
     class Hasty(Wrapped):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.free_bytes().addCallback(lambda _: saved(None))
@@ -1145,7 +1142,7 @@ def test_s14_a_single_member_that_answers_before_it_saves():
         single_node(parts=Parts(persistence=Hasty))
 
 
-def test_s19_a_sync_that_stops_the_process():
+def test_s19_finds_fsync_that_blocks_the_reactor():
     class Blocking(SimulatedWorker):
         def _run(self):
             process, disk, syncs = self._process, self._disk, self._disk.syncs
@@ -1159,7 +1156,7 @@ def test_s19_a_sync_that_stops_the_process():
         slow_fsync("leader", parts=Parts(worker=Blocking))
 
 
-def test_t03_an_exception_in_the_core_that_is_swallowed(monkeypatch):
+def test_t03_finds_swallowed_exception_in_the_raft_core(monkeypatch):
     def guarded(self, work):
         with contextlib.suppress(RuntimeError):
             work()

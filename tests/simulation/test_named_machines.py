@@ -1,4 +1,4 @@
-"""Rules of keys and of watches, checked on whole members."""
+"""Scripted scenarios for TTLs, watches and permissions on complete members."""
 
 from kvd.errors import RequestError, Unavailable
 from kvd.store.v2.accounts import AuthRejection, PutRole, PutUser
@@ -15,12 +15,12 @@ def test_ttl_expires_only_through_the_log_by_the_leader():
     world.put(leader, "/t", "v", ttl=2)
     world.settle()
     followers = world.others(leader)
-    # Their clocks say that its time has long come; it is not theirs to say.
+    # By the followers' clocks the key has expired, but only the leader may expire it.
     for run in followers:
         run.machine.clock.step_wall(3600)
     world.run(1.0)
     assert world.actions("/t") == ["set"]
-    # Without a quorum nobody can say it.
+    # Without a quorum, no member can expire the key.
     for run in [leader, *followers]:
         world.isolate(run.member_id)
     world.run(8.0)
@@ -32,8 +32,10 @@ def test_ttl_expires_only_through_the_log_by_the_leader():
     world.settle()
 
 
-def test_ttl_once_not_early_not_never():
-    """Over a change of leader, a restart of all, snapshots, and steps of the clock."""
+def test_keys_expire_exactly_once_and_never_early():
+    """
+    The scenario includes a leader change, a full restart, snapshots and clock jumps.
+    """
     world = World(3, snapshot_count=10, catchup_entries=0)
     leader = world.lead()
     for number in range(30):
@@ -56,11 +58,11 @@ def test_ttl_once_not_early_not_never():
     world.settle()
     for number in range(30):
         assert world.actions(f"/t{number}") == ["set", "expire"]
-    # That none was early the cluster has checked at each Sync.
+    # The cluster has already checked at each Sync entry that no key expired early.
     assert world.cluster.counts["expired"] == 30
 
 
-def test_wait_index_in_future_on_lagging_follower():
+def test_watch_from_future_index_waits_on_lagging_follower():
     world = World(3)
     leader = world.lead()
     slow = world.others(leader)[0]
@@ -100,7 +102,7 @@ def test_history_survives_restart_and_snapshot_install():
             assert world.watch(run, since=since) == [event]
 
 
-def test_no_event_before_apply_none_skipped_on_snapshot():
+def test_snapshot_restore_delivers_no_event_early_and_skips_none():
     world = World(3, snapshot_count=10, catchup_entries=0)
     leader = world.lead()
     slow = world.others(leader)[0]
@@ -128,8 +130,8 @@ def test_no_event_before_apply_none_skipped_on_snapshot():
     assert seen_early == []
 
 
-def test_watch_order_over_leader_change_and_hop():
-    """One client follows with waitIndex, on another member after each event."""
+def test_watch_order_is_kept_across_leader_and_member_changes():
+    """One client watches with waitIndex, and switches members after each event."""
     world = World(3, snapshot_count=20, catchup_entries=0)
     leader = world.lead()
     since = leader.v2.index + 1
@@ -162,7 +164,7 @@ def test_watch_order_over_leader_change_and_hop():
 
 
 def test_enable_auth_keeps_members_identical():
-    """A05: with writes under way, a member cut off, snapshots, and a crash of all."""
+    """A05: with writes in flight, an isolated member, snapshots and a full crash."""
     world = World(3, snapshot_count=10, catchup_entries=0)
     leader = world.lead()
     slow = world.others(leader)[0]
@@ -172,7 +174,8 @@ def test_enable_auth_keeps_members_identical():
     world.settle()
     world.isolate(slow.member_id)
     early = [world.begin(leader, Op.SET, f"/k{n}", "v") for n in range(5)]
-    assert world.authorise(leader, SetAuthEnabled(True)).created  # and the guest role
+    # this also creates the guest role
+    assert world.authorise(leader, SetAuthEnabled(True)).created
     late = [world.begin(leader, Op.SET, f"/l{n}", "v") for n in range(5)]
     world.until(lambda: all(early) and all(late))
     root = Principal("root", leader.auth.index)
@@ -200,8 +203,10 @@ def test_enable_auth_keeps_members_identical():
     assert world.authorise(leader, SetAuthEnabled(False)) == refusal
 
 
-def test_a_right_that_was_revoked_is_refused_on_every_member():
-    """A03: a member that lags lets a write in, and the log refuses it."""
+def test_revoked_permission_is_denied_on_every_member():
+    """
+    A03: a lagging member accepts a write, which is then denied when it is applied.
+    """
     world = World(3)
     leader = world.lead()
     world.authorise(leader, PutUser("root", "hash"))
@@ -213,7 +218,7 @@ def test_a_right_that_was_revoked_is_refused_on_every_member():
     ann, root = Principal("ann", slow.auth.index), Principal("root", slow.auth.index)
     world.isolate(slow.member_id)
     world.authorise(leader, PutUser("ann", revoke=("r",)), root)
-    # It has not heard of it, and by its own state ann still may.
+    # The isolated member has not seen the revocation, so it still allows ann to write.
     answer = world.begin(slow, Op.SET, "/mine/k", "v", by=ann)
     world.run(0.5)
     world.heal()

@@ -1,4 +1,4 @@
-"""Rules of membership changes, checked on whole members."""
+"""Scripted scenarios for membership changes on complete members."""
 
 from copy import copy
 from functools import partial
@@ -17,7 +17,7 @@ from .world import World
 
 
 def change(world, kind, member_id, *, peer_urls=None):
-    """Ask the leader for a membership change, until it is applied there."""
+    """Request a membership change from the leader, retrying until it is applied."""
     record = record_of(member_id, learner=kind is ChangeKind.ADD_LEARNER)
     if peer_urls is not None:
         record = attrs.evolve(record, peer_urls=peer_urls)
@@ -53,7 +53,7 @@ def removed_member_comes_back():
     gone = world.others(leader)[0].member_id
     world.isolate(gone)
     change(world, ChangeKind.REMOVE, gone)
-    world.run(5.0)  # it has long begun to campaign
+    world.run(5.0)  # long enough for the removed member to campaign
     term = world.lead().raft.term
     world.heal()
     machine = world.machine(gone)
@@ -63,7 +63,7 @@ def removed_member_comes_back():
 
     world.until(gone_for_good)
     for _ in range(2):
-        # Somebody starts it again, with its old data.
+        # Restart the removed member with its old data.
         machine.removed = False
         world.cluster.start(machine)
         world.until(gone_for_good, seconds=20.0)
@@ -75,7 +75,7 @@ def removed_member_comes_back():
 
 
 def test_removed_member_learns_of_removal():
-    for member_id in (1, 2, 3):  # the leader is among them
+    for member_id in (1, 2, 3):  # one of these is the leader
         world = World(3)
         world.lead()
         change(world, ChangeKind.REMOVE, member_id)
@@ -143,7 +143,7 @@ def voters(world):
     return world.lead().raft.status().configuration.voters
 
 
-def test_a_member_that_knows_no_other_catches_up_and_votes():
+def test_new_member_catches_up_and_becomes_a_voter():
     newcomer_joins()
 
 
@@ -158,8 +158,8 @@ def newcomer_joins(**how):
     world.put(world.member(4), "/k", "by the newcomer")
 
 
-def test_an_add_never_costs_availability():
-    # M14, M15: two of two would be needed as soon as the second one votes.
+def test_adding_a_member_does_not_reduce_availability():
+    # M14, M15: once the second member votes, a quorum needs both members.
     slow_newcomer()
 
 
@@ -170,11 +170,11 @@ def slow_newcomer(**how):
         world.put(leader, "/k", str(number))
     machine = world.cluster.add_machine(2)
     change(world, ChangeKind.ADD_LEARNER, 2)
-    for number in range(20):  # it is not even there
+    for number in range(20):  # the new member has not started yet
         world.put(leader, "/k", str(number))
     world.cluster.start(machine)
     world.network.link(1, 2).seconds = 1.0
-    for number in range(20):  # and its snapshot takes long
+    for number in range(20):  # the new member's snapshot transfer is slow
         world.put(leader, "/k", str(number))
     world.heal()
     world.until(lambda: voters(world) == {1, 2})
@@ -183,7 +183,7 @@ def slow_newcomer(**how):
     world.settle()
 
 
-def test_the_wrong_url_of_a_new_member_harms_nobody():
+def test_wrong_peer_url_of_new_member_does_not_disturb_cluster():
     world = World(3)
     leader = world.lead()
     term = leader.raft.term
@@ -194,14 +194,15 @@ def test_the_wrong_url_of_a_new_member_harms_nobody():
     assert world.lead() is leader
     assert leader.raft.term == term
     assert voters(world) == {1, 2, 3}
-    assert 4 not in {run.member_id for run in world.cluster.serving()}  # refused
+    # its join was rejected
+    assert 4 not in {run.member_id for run in world.cluster.serving()}
     change(world, ChangeKind.UPDATE, 4, peer_urls=record_of(4).peer_urls)
     world.until(lambda: voters(world) == {1, 2, 3, 4})
     world.settle()
 
 
 def test_peer_url_update_reconnects():
-    # M18, and a follower that was away meanwhile finds everybody all the same.
+    # M18: a follower that was down during the URL changes still finds its peers.
     everybody_moves()
 
 
@@ -222,7 +223,7 @@ def everybody_moves(**how):
     assert world.member(away).cluster.members() == world.lead().cluster.members()
 
 
-def test_a_member_finds_a_cluster_that_has_changed_completely():
+def test_member_rejoins_after_all_its_peers_were_replaced():
     everybody_else_is_replaced()
 
 
@@ -243,7 +244,7 @@ def everybody_else_is_replaced(**how):
     world.put(world.member(away), "/k", "v")
 
 
-def test_one_of_two_is_removed_and_the_power_goes():
+def test_removing_one_of_two_members_survives_a_power_loss():
     for seed in range(12):
         one_of_two_is_removed(seed)
 
@@ -268,12 +269,12 @@ def one_of_two_is_removed(seed, **how):
     world.put(world.member(stays), "/k", "v")
 
 
-def test_one_config_change_in_flight():
+def test_only_one_config_change_may_be_in_flight():
     two_changes_at_once()
 
 
 def two_changes_at_once():
-    # M02: the second is refused with an error, at whichever member it was asked of.
+    # M02: the second change is rejected, whichever member received it.
     world = World(3)
     one, two = world.others(world.lead())
     answers = []
@@ -291,8 +292,8 @@ def two_changes_at_once():
     assert len(world.lead().cluster.members()) == 4
 
 
-def test_a_new_member_that_loses_its_disk_before_it_is_known_joins_again():
-    """Its leader remembers what the first disk had stored, and must ask the second anew."""
+def test_unpublished_new_member_can_rejoin_after_losing_its_disk():
+    """The leader remembers the first disk's match index, and must probe again."""
     unheard = {4}
 
     class Transport(DialingTransport):
@@ -323,8 +324,8 @@ def test_a_new_member_that_loses_its_disk_before_it_is_known_joins_again():
     assert world.value(world.member(4), "/k49") == "v"
 
 
-def test_a_cluster_made_by_force_never_follows_a_leader_of_the_old_one():
-    # Both have one id, and in the old one the forced member is a member still.
+def test_forced_cluster_never_follows_a_leader_of_the_old_cluster():
+    # Both clusters have the same ID, and the old one still lists the forced member.
     old = World(3, promote_learners=True)
     old.level()
     new = copy(old)  # on the same network
@@ -339,7 +340,7 @@ def test_a_cluster_made_by_force_never_follows_a_leader_of_the_old_one():
     leader = old.lead()
     leader.process.after(0, leader.node.transfer_leadership, added)
     stranger = old.lead(among=[added])
-    # For a moment the forced member has no leader, and listens to others.
+    # Leave the forced member without a leader, so that it might follow another.
     new.cluster.restarts = False
     for machine in new.cluster.machines.values():
         new.cluster.kill(machine)
@@ -355,8 +356,8 @@ def test_a_cluster_made_by_force_never_follows_a_leader_of_the_old_one():
     assert counted[forced] == 0
 
 
-def test_followers_take_connections_of_each_other_as_real_ones_do():
-    """Not only of their leader, as of a member that they do not know yet."""
+def test_followers_accept_connections_from_each_other():
+    """A follower accepts all known peers, not only its leader."""
     world = World(3, seed="peers")
     one, other = world.others(world.lead())
     world.settle()

@@ -1,4 +1,4 @@
-"""Rules of Raft, checked on whole members."""
+"""Scripted scenarios for the rules of Raft on complete members."""
 
 import pytest
 
@@ -16,7 +16,7 @@ def test_noop_on_election_commits_previous_terms():
 
 
 def leader_dies_before_it_commits():
-    """Entries that it has replicated are applied although no client writes any more."""
+    """Check that a dead leader's replicated entries are applied without new writes."""
     world = World(3)
     leader = world.lead()
     world.settle()
@@ -24,7 +24,7 @@ def leader_dies_before_it_commits():
     others = world.others(leader)
     logs = [world.cluster.invariants.logs[run.member_id] for run in others]
     last = logs[0].last
-    for run in others:  # the answers come too late
+    for run in others:  # the acknowledgments arrive too late
         world.network.link(run.member_id, leader.member_id).seconds = 1.0
     world.begin(leader, Op.SET, "/k", "v")
     world.until(lambda: all(log.last > last for log in logs))
@@ -33,7 +33,7 @@ def leader_dies_before_it_commits():
 
 
 def elections(world, times, before_each=lambda leader: None):
-    """Let leader after leader lose power."""
+    """Cut the power of each successive leader, ``times`` times."""
     for number in range(times):
         leader = world.lead()
         world.put(leader, "/k", str(number))
@@ -56,7 +56,7 @@ def test_term_and_vote_fsynced_before_vote_reply():
             message.to
         )
         voter = world.machine(message.sender)
-        # The power goes just after the reply: what was promised stays promised.
+        # Cut the power right after the vote, which must survive the restart.
         if len(votes) % 2:
             world.timeline.after(0, world.cluster.power_cut, voter)
 
@@ -130,7 +130,7 @@ def test_partial_connectivity_elects_and_keeps_leader(cut, first):
 
 
 def partial_connectivity(cut, first):
-    """``first`` leads when the links are cut; some leader must be found, and stay."""
+    """Cut links while ``first`` leads, and check that a stable leader emerges."""
     world = World(5)
     leader = world.lead()
     if leader.member_id != first:
@@ -161,12 +161,12 @@ def test_read_waits_for_apply():
         assert got.etcd_index >= event.etcd_index
 
 
-def test_pause_between_any_two_read_steps():
+def test_read_stays_linearizable_when_leader_is_paused_at_any_step():
     """
-    The old leader stops between two steps of a read and goes on when another leads.
+    The leader is paused between two steps of a read, and resumes after an election.
 
-    A read that is asked for while it is stopped sees what was written meanwhile, or
-    nothing; the one that was under way is older than the write and may see either.
+    A read that is sent during the pause must see the new leader's write, or fail. The
+    read that was already in flight may see either value.
     """
     outcomes = set()
     for steps in range(0, 40, 2):
@@ -232,7 +232,7 @@ def test_forwarded_write_never_proposed_twice():
             assert str(number) in values
 
 
-def test_lost_proposal_answers_unknown_not_failure():
+def test_lost_proposal_is_reported_as_unknown_outcome():
     world = World(3)
     leader = world.lead()
     follower = world.others(leader)[0]
@@ -258,7 +258,7 @@ def test_lost_proposal_answers_unknown_not_failure():
 
 @pytest.mark.parametrize("seconds", [0.001, 0.2])
 def test_slow_follower_after_compaction_gets_snapshot(seconds):
-    """With slow links the next snapshot is made while this one is on its way."""
+    """With slow links, the next snapshot is taken while this one is in transit."""
     world = World(3, snapshot_count=10, catchup_entries=0)
     leader = world.lead()
     slow = world.others(leader)[0]
@@ -309,7 +309,7 @@ def core_breaks():
     world.until(lambda: answer)
     assert isinstance(answer[0], Unavailable)
     assert answer[0].may_take_effect
-    # It lives on in no way: it applies nothing, sends nothing, leads nobody.
+    # The failed member applies nothing more, and another member takes over.
     other = world.lead(among=[run.member_id for run in world.others(leader)])
     assert world.put(other, "/k", "later").node.value == "later"
     assert leader.node.applied_index == applied

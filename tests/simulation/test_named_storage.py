@@ -1,4 +1,4 @@
-"""Rules of storage, checked on whole members."""
+"""Scripted scenarios for durability and disk faults on complete members."""
 
 import os
 import subprocess
@@ -19,7 +19,7 @@ def test_single_node_write_survives_crash_before_save():
 
 
 def single_node(parts=None):
-    """The power goes in the very turn of each answer; then at each write of the disk."""
+    """Cut a single member's power after each response, and then at each disk write."""
     world = World(
         1, segment_bytes=1024, snapshot_count=7, catchup_entries=0, parts=parts
     )
@@ -48,7 +48,7 @@ def single_node(parts=None):
         acknowledged = found
 
 
-def test_a_follower_without_room_for_the_leaders_snapshot_goes_on_without_it():
+def test_follower_without_space_for_leaders_snapshot_keeps_running():
     world = World(3, snapshot_count=20, catchup_entries=0, disk_floor_bytes=20_000)
     leader = world.lead()
     world.put(leader, "/seen", "by all")
@@ -74,21 +74,21 @@ def test_a_follower_without_room_for_the_leaders_snapshot_goes_on_without_it():
 
 
 def low(world, *machines):
-    """Less room than the floor, more than is written."""
+    """Reduce the machines' free space to just below the reserve."""
     for machine in machines:
         disk = machine.disk
         disk.capacity = disk.used + world.cluster.sizes.disk_floor_bytes - 1
 
 
 def leaders_during(world, seconds):
-    """Leaders elected meanwhile."""
+    """Run for a while, and return the leaders that were elected in that time."""
     leaders = world.cluster.invariants.leaders
     before = set(leaders)
     world.run(seconds)
     return [leaders[term] for term in sorted(set(leaders) - before)]
 
 
-def test_members_without_room_keep_their_leader():
+def test_leader_stays_when_all_members_are_low_on_space():
     world = World(3)
     leader = world.lead()
     low(world, *world.cluster.machines.values())
@@ -96,7 +96,7 @@ def test_members_without_room_keep_their_leader():
     assert world.cluster.leader() is leader
 
 
-def test_a_leader_without_room_makes_way_for_the_only_member_that_has_some():
+def test_leader_low_on_space_transfers_to_only_member_with_space():
     world = World(5)
     leader = world.lead()
     roomy, *others = world.others(leader)
@@ -105,8 +105,8 @@ def test_a_leader_without_room_makes_way_for_the_only_member_that_has_some():
     world.put(roomy, "/k", "v")
 
 
-def test_what_goes_on_below_the_floor_does_not_fill_the_disk():
-    """Its log is given up in time, and with it the files that are kept for caution."""
+def test_requests_allowed_below_the_reserve_do_not_fill_the_disk():
+    """The log is compacted in time, and retained old files are deleted too."""
     world = World(3, snapshot_count=50, catchup_entries=0, segment_bytes=1024)
     leader = world.lead()
     world.put(leader, "/lock", "me", ttl=5)
@@ -133,7 +133,7 @@ def test_what_goes_on_below_the_floor_does_not_fill_the_disk():
 
 
 def test_replay_is_deterministic():
-    """The state after a restart of all is the state before, to the last bit."""
+    """Restarting all members reproduces exactly the same state."""
     world = World(3, snapshot_count=30, catchup_entries=3)
     for number in range(90):
         leader = world.lead()
@@ -151,14 +151,14 @@ def test_replay_is_deterministic():
             world.cluster.kill(machine)
         leader = world.lead()
         world.settle()
-        # Each member has told all events again, from the first one on, and the
-        # chronicle has compared them.
+        # Each member has republished all events, and they were compared with the
+        # history.
         assert world.cluster.chronicle.events[: len(told)] == told
         assert {key: world.value(leader, key) for key in views} == views
 
 
 @pytest.mark.parametrize("hash_seed", ["0", "4711"])
-def test_the_same_seed_gives_the_same_trace_whatever_the_hash_seed(hash_seed):
+def test_trace_does_not_depend_on_the_python_hash_seed(hash_seed):
     """The trace has every message, fault and restart with its time."""
     command = [
         sys.executable, "-m", "tests.simulator", "--seed", "23", "--members", "3"
@@ -181,7 +181,7 @@ def test_slow_fsync_does_not_stop_heartbeats(whose):
 
 
 def slow_fsync(whose, parts=None):
-    """A sync takes 2 s, four election timeouts."""
+    """Check that leadership survives fsyncs of 2 s, which is four election timeouts."""
     # A save that waits behind another job must not count as stuck.
     world = World(3, parts=parts, request_timeout_seconds=6.0)
     leader = world.lead()
@@ -218,8 +218,8 @@ def slow_fsync(whose, parts=None):
         assert taken
 
 
-def test_restart_with_state_new_keeps_data():
-    """The configuration still says how to begin; nothing begins again."""
+def test_restart_with_initial_cluster_state_new_keeps_data():
+    """The bootstrap options are still set, but must be ignored on a restart."""
     world = World(3)
     leader = world.lead()
     for number in range(5):

@@ -27,13 +27,13 @@ def expect(pattern, *, parts=None, faults=FORCED):
 
 
 @pytest.mark.parametrize("fault", FORCED)
-def test_a_restore_that_does_not_bump_revisions(monkeypatch, fault):
+def test_simulator_finds_restore_that_does_not_bump_revisions(monkeypatch, fault):
     """Release 1.0 continued at the revision of the backup or the survivor (F3)."""
     monkeypatch.setattr(force, "bump_requests", lambda *_: [])
     expect("restore: ", faults=[fault])
 
 
-def test_a_bump_that_leaves_out_the_v2_index():
+def test_simulator_finds_revision_bump_that_omits_the_v2_index():
     class Unbumped(V2):
         def bump_revision(self, revision):
             yield
@@ -41,7 +41,7 @@ def test_a_bump_that_leaves_out_the_v2_index():
     expect("restore: (a v2 watch|v2 token)", parts=Parts(v2=Unbumped))
 
 
-def test_a_bump_that_leaves_out_the_v3_revision():
+def test_simulator_finds_revision_bump_that_omits_the_v3_revision():
     class Unbumped(V3):
         def bump_revision(self, revision):
             yield

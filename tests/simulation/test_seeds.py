@@ -1,4 +1,4 @@
-"""Some hundred seeds, and what they must have in common."""
+"""Runs a few hundred random seeds, and tests the simulator's command line."""
 
 import os
 
@@ -13,8 +13,8 @@ SEEDS = int(os.environ.get("KVD_SIMULATION_SEEDS", ENOUGH_TO_COUNT))
 
 
 @pytest.mark.slow
-def test_every_seed_keeps_every_promise_and_every_fault_is_reached():
-    """``KVD_SIMULATION_SEEDS`` makes it more or fewer; rare faults need many."""
+def test_all_seeds_pass_and_every_fault_kind_occurs():
+    """``KVD_SIMULATION_SEEDS`` sets the number of seeds. Rare faults need many."""
     tally = Tally()
     for report in run_seeds(range(SEEDS), processes=os.cpu_count() or 1):
         tally.add(report)
@@ -49,7 +49,7 @@ def test_different_seeds_are_different_simulations():
         assert plan_of(plan.seed, plan.members) == plan
 
 
-def test_the_command_prints_a_table_and_is_content(capsys):
+def test_command_prints_a_summary_table_and_exits_with_zero(capsys):
     assert simulator.main(["--seeds", "3", "--start", "40", "--processes", "1"]) == 0
     out, err = capsys.readouterr()
     assert "3 seeds, " in out
@@ -57,7 +57,7 @@ def test_the_command_prints_a_table_and_is_content(capsys):
     assert "3/3 seeds, 0 failed" in err
 
 
-def test_the_command_says_how_to_see_a_failure_again(capsys, monkeypatch):
+def test_command_prints_how_to_reproduce_a_failure(capsys, monkeypatch):
     def broken(seed, **_):
         return Report(
             seed=seed,
@@ -79,21 +79,21 @@ def test_the_command_says_how_to_see_a_failure_again(capsys, monkeypatch):
     assert simulator.main(["--seed", "40"]) == 0
 
 
-def test_one_seed_can_be_looked_at(capsys):
+def test_command_prints_the_trace_of_a_single_seed(capsys):
     assert simulator.main(["--seed", "3", "--members", "1", "--trace"]) == 0
     out, _ = capsys.readouterr()
     assert "start 1" in out
     assert "seed 3: all held" in out
 
 
-def test_several_processes_give_the_same_reports():
+def test_parallel_run_gives_the_same_reports_as_serial_run():
     seeds = range(50, 54)
     alone = {report.seed: report for report in run_seeds(seeds)}
     together = {report.seed: report for report in run_seeds(seeds, processes=2)}
     assert alone == together
 
 
-def test_a_kind_of_fault_that_is_too_rare_is_named():
+def test_tally_reports_fault_kinds_that_are_too_rare():
     tally = Tally()
     counts = simulator.Counter(dict.fromkeys(COUNTED, 1))
     for seed in range(100):

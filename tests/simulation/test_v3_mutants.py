@@ -1,4 +1,4 @@
-"""Planted bugs of the v3 store and its watchers: the simulation must find each of them."""
+"""Mutation tests for the v3 store and its watchers, which the simulator must detect."""
 
 import pytest
 
@@ -18,7 +18,7 @@ from .test_mutants import expect
 MANY_SNAPSHOTS = Sizes(snapshot_count=10, catchup_entries=0, segment_bytes=1024)
 
 
-def test_a_watch_that_loses_the_event_at_the_seam_of_history_and_live():
+def test_finds_watch_that_loses_event_between_history_and_live_delivery():
     class Lossy(V3):
         def resume(self, watcher):
             if watcher.position == self.revision:
@@ -33,8 +33,10 @@ def test_a_watch_that_loses_the_event_at_the_seam_of_history_and_live():
     )
 
 
-def test_a_compaction_that_looks_at_the_first_untold_revision_alone():
-    """It frees some hundred at a time, also those that watchers are amid."""
+def test_finds_compaction_that_checks_only_first_undelivered_revision():
+    """
+    Compaction frees hundreds of revisions at once, including partly delivered ones.
+    """
 
     class Hasty(V3):
         def _unheard(self):
@@ -51,13 +53,13 @@ def test_a_compaction_that_looks_at_the_first_untold_revision_alone():
     )
 
 
-def test_a_compaction_that_ends_watchers_whose_clients_are_a_little_late():
+def test_finds_compaction_that_cancels_briefly_stalled_watchers():
     class Impatient(V3):
         def _unheard(self):
             unheard = super()._unheard()
             return WatcherBacklog(unheard.untold, NEVER, unheard.untaken_bytes_max)
 
-    # A member alone loses no messages: its watchers hear much in one life of it.
+    # A single member loses no messages, so its watchers receive many events.
     expect(
         "told that it is behind",
         parts=Parts(v3=Impatient),
@@ -67,7 +69,7 @@ def test_a_compaction_that_ends_watchers_whose_clients_are_a_little_late():
     )
 
 
-def test_a_progress_answer_ahead_of_events(monkeypatch):
+def test_finds_progress_notification_sent_ahead_of_events(monkeypatch):
     def answer_at_once(call, looks_max):
         call.send(WatchResponse(watch_id=watches.NO_WATCHER))
         return 1
@@ -76,7 +78,7 @@ def test_a_progress_answer_ahead_of_events(monkeypatch):
     expect("was promised all", faults=("pause",), v3=True)
 
 
-def test_a_transaction_that_is_applied_by_half(monkeypatch):
+def test_finds_partially_applied_transaction(monkeypatch):
     make_changes = transaction.Transaction.make_changes
 
     def half(self):
@@ -89,12 +91,12 @@ def test_a_transaction_that_is_applied_by_half(monkeypatch):
     expect(r"never was true: Answer\(what='Txn", faults=("kill",), v3=True)
 
 
-def test_a_short_way_that_puts_whatever_the_comparison_says(monkeypatch):
+def test_finds_txn_fast_path_that_ignores_the_comparison(monkeypatch):
     monkeypatch.setattr(machine, "comparison_holds", lambda *_: True)
     expect(r"never was true: Answer\(what='Txn", faults=("kill",), v3=True)
 
 
-def test_a_compaction_that_forgets_a_deletion(monkeypatch):
+def test_finds_compaction_that_mishandles_tombstones(monkeypatch):
     forget = Store._discard_change
 
     def keep(self, revision, place, key, change):
@@ -110,20 +112,20 @@ def test_a_compaction_that_forgets_a_deletion(monkeypatch):
     )
 
 
-def test_counts_that_drift(monkeypatch):
+def test_finds_wrong_key_counts_at_older_revisions(monkeypatch):
     monkeypatch.setattr(ranges, "_key_count_delta", lambda change, within: 0)
     expect(r"never was true: Answer\(what='Range", faults=("kill",), v3=True)
 
 
 @pytest.mark.parametrize("seed", [0, 2])
-def test_clients_of_v3_take_part_in_every_second_seed(seed):
+def test_v3_clients_run_in_every_second_seed(seed):
     from tests.simulator.simulation import plan_of
 
     assert plan_of(seed).v3
     assert not plan_of(seed + 1).v3
 
 
-def test_t04_a_snapshot_without_some_permissions(monkeypatch):
+def test_t04_finds_snapshot_that_loses_permissions(monkeypatch):
     restore = accounts.Accounts.restore_role
 
     def lose(self, data):
@@ -140,7 +142,7 @@ def test_t04_a_snapshot_without_some_permissions(monkeypatch):
     )
 
 
-def test_a_token_that_begins_anew_when_its_entry_is_read_again(monkeypatch):
+def test_finds_token_whose_ttl_restarts_on_log_replay(monkeypatch):
     add = SimpleTokens._add
 
     def add_as_new(self, token, principal, time_ns):
@@ -151,8 +153,8 @@ def test_a_token_that_begins_anew_when_its_entry_is_read_again(monkeypatch):
     expect("a token that has ended is known", faults=("kill",), v3_grants=True)
 
 
-def test_t31_rights_of_before_a_change(monkeypatch):
-    """A member that has restarted knows the new ones."""
+def test_t31_finds_stale_permission_cache(monkeypatch):
+    """A restarted member has the new permissions, so the members' results differ."""
 
     def keep_rights(self):
         self.revision += 1

@@ -1,4 +1,4 @@
-"""Faults that releases of etcd had with the v3 API, as far as it takes whole members to show them."""
+"""Regression scenarios for v3 bugs that etcd releases have had, on complete members."""
 
 from itertools import permutations
 
@@ -19,7 +19,7 @@ class KeysWorld(World):
         self.level()
 
     def call(self, run, name, **fields):
-        """A list that will hold the response, or the error."""
+        """Call a KV method, and return a list that will hold the response or error."""
         rpc = run.rpcs[f"/etcdserverpb.KV/{name}"]
         request = rpc.method.request(**fields)
 
@@ -39,7 +39,7 @@ class KeysWorld(World):
         return answers[0]
 
 
-def test_t02_a_lone_member_answers_once_the_write_is_durable():
+def test_t02_single_member_responds_only_after_write_is_durable():
     # etcd #14370
     world = KeysWorld(1, segment_bytes=1024, snapshot_count=7, catchup_entries=0)
     for number in range(1, 13):
@@ -51,8 +51,8 @@ def test_t02_a_lone_member_answers_once_the_write_is_durable():
 
 
 @pytest.mark.parametrize("which", ["leader", "follower"])
-def test_t01_data_and_applied_index_belong_together_after_a_crash(which):
-    # etcd #13766; the steps that outlive a member are those of its disk.
+def test_t01_data_and_applied_index_are_consistent_after_a_crash(which):
+    # etcd #13766. The member crashes at each of its disk operations in turn.
     world = KeysWorld(3, segment_bytes=1024, snapshot_count=5, catchup_entries=0)
     for step in range(12):
         leader = world.lead()
@@ -80,7 +80,7 @@ def test_t28_a_read_sees_what_was_acknowledged_before_it_began():
         old = world.lead()
         follower = world.others(old)[0]
         world.settle()
-        # The leader stands still when it has got so far with some reads.
+        # Pause the leader at a different step of the reads each time.
         for run in (old, follower):
             world.call(run, "Range", key=b"k")
         for _ in range(steps):
@@ -100,7 +100,7 @@ def test_t28_a_read_sees_what_was_acknowledged_before_it_began():
     assert answered > 60
 
 
-def test_t39_a_write_is_carried_out_once_at_most():
+def test_t39_write_is_applied_at_most_once():
     # etcd #18424
     world = KeysWorld(3)
     for ends in permutations(world.cluster.machines, 2):

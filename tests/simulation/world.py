@@ -1,4 +1,4 @@
-"""A simulated cluster on which a test writes its own story."""
+"""A simulated cluster for tests that script their own sequence of events."""
 
 from twisted.internet.defer import Deferred
 
@@ -28,7 +28,7 @@ class World:
         self.cluster.run(seconds)
 
     def until(self, condition, seconds=15.0):
-        """Run until it holds; the value that made it hold."""
+        """Run until ``condition`` returns a true value, and return that value."""
         until = self.timeline.now + seconds
         while not (value := condition()):
             assert self.timeline.now < until, "it never happened"
@@ -43,12 +43,12 @@ class World:
         return self.cluster.machines[member_id]
 
     def member(self, member_id):
-        """The run of a member that is up and serving."""
+        """Wait until a member is serving, and return its process."""
         machine = self.machine(member_id)
         return self.until(lambda: machine.run and machine.run.ready and machine.run)
 
     def lead(self, among=None):
-        """The leader, once it has committed in its term."""
+        """Wait for a leader that has applied its whole log, and return it."""
 
         def leader():
             run = self.cluster.leader()
@@ -60,7 +60,9 @@ class World:
         return self.until(leader)
 
     def level(self):
-        """Wait until the cluster has all that its members can do, v3 among it."""
+        """
+        Wait until all members serve at their highest feature level, which enables v3.
+        """
         self.until(
             lambda: (
                 all(
@@ -86,7 +88,9 @@ class World:
         self.network.heal()
 
     def settle(self):
-        """Let time pass until all have applied the same, and the feature level is raised."""
+        """
+        Run until all members have applied the same entries at the final feature level.
+        """
 
         def same():
             runs = self.cluster.serving()
@@ -108,7 +112,9 @@ class World:
     # -- requests ------------------------------------------------------------
 
     def ask(self, run, deferred_of):
-        """Begin in the member's own turn; a list that will hold the answer."""
+        """
+        Run a request in a member's process. Return a list that will hold the result.
+        """
         answers = []
 
         def begin():
@@ -126,7 +132,7 @@ class World:
         )
 
     def authorise(self, run, change, by=None):
-        """Change users, roles or the switch, and wait for the answer."""
+        """Change users, roles or the authentication setting, and return the result."""
         request = AuthRequest(by or Principal(), change)
         body = encode_auth_request(request)
         answers = self.ask(run, lambda run: run.node.propose("auth", body))
@@ -136,7 +142,7 @@ class World:
         return answers[0].value
 
     def put(self, run, key, value, *, ttl=None):
-        """Write, and wait for the event."""
+        """Set a v2 key, wait until it is applied, and return the event."""
         expiration = None
         if ttl is not None:
             expiration = run.machine.clock.wall_time_ns() + int(ttl * 1e9)
@@ -147,7 +153,7 @@ class World:
         return answers[0].value
 
     def read(self, run, key):
-        """Quorum read: the event, or the RequestError."""
+        """Read a key with a linearizable read. Return None if it does not exist."""
         answers = self.ask(run, lambda run: run.node.read_index())
         self.until(lambda: answers)
         if isinstance(answers[0], KvdError):
@@ -156,7 +162,7 @@ class World:
 
     @staticmethod
     def get(run, key):
-        """Local read; None when there is no such key."""
+        """Read a key from a member's local state. Return None if it does not exist."""
         try:
             return run.v2.get(key, recursive=False, sorted=False)
         except RequestError as refusal:
@@ -169,7 +175,7 @@ class World:
         return None if event is None else event.node.value
 
     def watch(self, run, since, *, stream=True, path="/"):
-        """A list that fills with what the watcher is told."""
+        """Start a watch, and return a list that collects its events."""
         told = []
         watched = run.v2.watch(
             path, recursive=True, stream=stream, since=since, callback=told.append

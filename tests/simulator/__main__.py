@@ -1,7 +1,8 @@
 """
-``python -m tests.simulator``: many seeds, on several processes.
+The command ``python -m tests.simulator``, which runs many seeds in parallel.
 
-Exit status 1 when a seed failed; its line says how to run it again.
+If a seed fails, it prints the command that reproduces the failure and exits with status
+1.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ COUNTED = (
     "upgrade_required",
     "ledger_written",
 )
-"""Faults and events that must be reached in a share of all seeds."""
+"""Faults and events that must each occur in at least ``SHARE_MIN`` of the seeds."""
 
 SHARE_MIN = 0.01
 CHUNK = 10
@@ -85,7 +86,7 @@ class Tally:
             self.failures.append(report)
 
     def rare(self) -> list[str]:
-        """The kinds of events that too few seeds reached."""
+        """Return the faults and events that occurred in too few seeds."""
         return [name for name in COUNTED if self.reached[name] < SHARE_MIN * self.seeds]
 
     def table(self) -> str:
@@ -99,13 +100,13 @@ class Tally:
 
 
 def quiet() -> None:
-    """Turn members' log lines off, which would only cost time here."""
+    """Discard the members' log output, which would only slow the simulation down."""
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False)
 
 
-@functools.cache  # once in a process
+@functools.cache  # once per process
 def prepare() -> None:
-    """Prepare a process that only simulates: no log, and a lazy garbage collector."""
+    """Speed up a simulation process by disabling logging and most GC runs."""
     quiet()
     gc.freeze()
     gc.set_threshold(100_000, 20, 100)
@@ -114,7 +115,7 @@ def prepare() -> None:
 def _run_one(job: tuple[int, int]) -> Report:
     seed, members = job
     report = simulate(seed, members=members)
-    return attrs.evolve(report, error=None)  # a traceback does not travel
+    return attrs.evolve(report, error=None)  # tracebacks cannot be pickled
 
 
 def run_seeds(

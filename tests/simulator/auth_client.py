@@ -1,7 +1,4 @@
-"""
-A client of a simulated cluster that changes users, roles and the switch of
-authentication.
-"""
+"""A simulated client that changes v2 users and roles, and toggles authentication."""
 
 from __future__ import annotations
 
@@ -32,11 +29,10 @@ _FOLDER = "/granted"
 
 class AuthClient(RandomClient):
     """
-    Proposes random changes of users and roles to random members, and writes in the
-    users' names.
+    Proposes random changes to users and roles, and writes as those users.
 
-    It ignores the answers: the check is that all members come to the same state. The
-    guest role stays as it is, so the other clients notice nothing.
+    It ignores the results, because the check is that all members reach the same state.
+    The guest role keeps its permissions, so other clients are unaffected.
     """
 
     think_seconds = 0.15

@@ -1,7 +1,4 @@
-"""
-The chronicle of all events in their true order, and the watches that are checked
-against it.
-"""
+"""The reference history of v2 events, against which watches and reads are checked."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from tests.simulator.invariants import Violated
 from tests.simulator.linearizability import NOT_FOUND
 
 HOP_SECONDS = 0.0005
-"""From a client to its member."""
+"""The network latency from a client to its member."""
 
 BUMPED_MIN = 1_000_000_000
 """A simulated cluster reaches revisions this high only by the bump after a restore."""
@@ -26,7 +23,7 @@ REMOVALS = frozenset(("delete", "compareAndDelete", "expire"))
 
 
 class Glance(NamedTuple):
-    """A local read: stale it may be, but it shows some moment of the true past."""
+    """The result of a local read, which may be stale but must match a past state."""
 
     key: str
     etcd_index: int
@@ -36,10 +33,10 @@ class Glance(NamedTuple):
 
 class Chronicle:
     """
-    All events in their order, as the first member published them.
+    All v2 events in order, as recorded from the first member to publish each.
 
-    :meth:`follow` makes a member tell its events from the very first; they must be
-    the same, in the same order, with none left out, over restarts and snapshots.
+    Every member that is registered with :meth:`follow` must publish the same complete
+    sequence, even across restarts and snapshots.
     """
 
     def __init__(self) -> None:
@@ -48,7 +45,7 @@ class Chronicle:
         self._keys: defaultdict[str, list[tuple[int, str | None]]] = defaultdict(list)
 
     def follow(self, v2: V2, name: str) -> None:
-        """Register as a stream watcher of everything; ``v2`` must still be empty."""
+        """Watch all events of a member's store, which must still be empty."""
         position = 0
         is_bumped = False
 
@@ -89,16 +86,14 @@ class Chronicle:
         )
 
     def check_answer(self, since: int, index: int, *, who: str) -> None:
-        """
-        Check an event at ``index`` of a watch from ``since``: nothing lies between.
-        """
+        """Check that a watch from ``since`` received the next event, skipping none."""
         place = bisect_left(self.indexes, since)
         if place == len(self.indexes) or self.indexes[place] != index:
             due = self.indexes[place : place + 1]
             raise Violated(f"{who} watched from {since}, got {index}, due was {due}")
 
     def check_silence(self, since: int, until: int, *, who: str) -> None:
-        """Check a watch from ``since`` without an event: there was none."""
+        """Check that no event was due for a watch that received nothing."""
         place = bisect_left(self.indexes, since)
         if place < len(self.indexes) and self.indexes[place] <= until:
             raise Violated(
@@ -120,7 +115,7 @@ class Chronicle:
 
 
 def glance(v2: V2, key: str) -> Glance:
-    """Read a key on this member, now."""
+    """Read a key from a member's local state."""
     try:
         event = v2.get(key, recursive=False, sorted=False)
     except RequestError as refusal:
@@ -151,7 +146,7 @@ class OpenWatch:
         )
         self.cancel = watched.cancel
         if watched.event is not None:
-            # A stream that begins in the past gets this one event.
+            # A streaming watch from a past index receives only this one event.
             self.over = True
             told(self, watched.event)
 

@@ -1,4 +1,4 @@
-"""Clients of a simulated cluster, which record their requests and the answers."""
+"""Simulated v2 clients, which record their requests and responses."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ _CUMULATED = tuple(
 
 @attrs.define(eq=False)
 class _Asked:
-    """A request on its way."""
+    """A client request that is in flight."""
 
     operation: Operation
     run: JudgedRun
@@ -68,13 +68,13 @@ class _Asked:
 
 class Histories:
     """
-    The recorded requests and answers of all clients.
+    The recorded requests and responses of all v2 clients.
 
-    :ivar initial: keys that were there before them.
-    :ivar never: values of writes that were refused with "it cannot take effect".
-    :ivar given_up: values of writes whose outcome stayed unknown, and when their client
-        was told so, or waited no longer.
-    :ivar ttl_keys: key and expiration of each key with a TTL that was asked for.
+    :ivar initial: the keys that existed before the clients started.
+    :ivar never: the values of writes that were rejected as certain not to take effect.
+    :ivar given_up: for each write with an unknown outcome, its value and the time at
+        which its client stopped waiting.
+    :ivar ttl_keys: the requested expiration time of each key with a TTL.
     """
 
     def __init__(self) -> None:
@@ -84,11 +84,11 @@ class Histories:
         self.given_up: dict[str, float] = {}
         self.ttl_keys: dict[str, int] = {}
         self.glances: list[Glance] = []
-        self.answers: list[tuple[str, int, int]] = []  # who, since, index
+        self.answers: list[tuple[str, int, int]] = []  # watcher, waitIndex, event index
 
 
 def outcome_of(value: object) -> Outcome:
-    """The outcome that a client sees of a state machine's answer."""
+    """Convert a state machine's result to the outcome that a client observes."""
     if isinstance(value, RequestError):
         return Outcome(value.code, value.index)
     if not isinstance(value, Event):
@@ -108,7 +108,7 @@ class SimulatedClient:
     """
     Sends random requests to random members, one at a time, until it is stopped.
 
-    :param think_seconds: between an answer and the next request, on average.
+    :param think_seconds: the mean delay between a response and the next request.
     """
 
     def __init__(
@@ -167,9 +167,10 @@ class SimulatedClient:
 
     def _grow(self, run: JudgedRun) -> None:
         """
-        Send a random request about directories, of which no history is kept.
+        Send a random directory request, without recording it in the history.
 
-        What it does must be the same on all members; the model knows files only.
+        The linearizability model covers only plain keys, so the only check is that all
+        members get the same result.
         """
         random = self._random
         self._count += 1
@@ -198,7 +199,7 @@ class SimulatedClient:
     # -- one request ----------------------------------------------------------
 
     def ask(self, name: str, run: JudgedRun, key: str = "") -> None:
-        """Send a request; one at a time."""
+        """Send a request to a member. Only one request may be in flight."""
         self._count += 1
         value = f"{self.number}.{self._count}"
         expiration = None
@@ -311,7 +312,7 @@ class SimulatedClient:
 
 
 def command_of(operation: Operation, expiration_ns: int | None) -> bytes:
-    """The command that the HTTP API makes out of a request."""
+    """Encode the command that the HTTP API would propose for an operation."""
     return encode_command(
         Command(
             _OPS[operation.name],
@@ -341,7 +342,7 @@ class WatchingClient(WanderingClient):
 
     def _check_silence(self, watch: OpenWatch) -> None:
         if watch.v2.is_publishing:
-            return  # of what was applied just now; this watcher may be the next
+            return  # the watcher may be about to receive the latest event
         since = max(self.next_index, watch.since)
         self._cluster.chronicle.check_silence(since, watch.v2.index, who=self.name)
 

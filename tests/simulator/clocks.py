@@ -1,4 +1,4 @@
-"""Clocks that go wrong as those of real machines do."""
+"""Simulated clocks that drift and jump."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from kvd.testing.clock import MachineClock, Timeline
 
 
 class DriftingClock(MachineClock):
-    """A clock whose monotonic time drifts, and whose wall time also steps."""
+    """A clock whose monotonic time can drift, and whose wall time can also jump."""
 
     def __init__(self, timeline: Timeline, *, epoch_ns: int) -> None:
         super().__init__(timeline, epoch_ns=epoch_ns)

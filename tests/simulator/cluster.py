@@ -1,4 +1,4 @@
-"""A simulated cluster with the checks of its promises."""
+"""A simulated cluster that checks kvd's guarantees and restarts its members."""
 
 from __future__ import annotations
 
@@ -32,28 +32,29 @@ from tests.simulator.v3_history import V3History
 RESTART_SECONDS_MAX = 2.0
 JOIN_AGAIN_SECONDS = 0.2
 JOIN_PAUSES_MAX = 6
-"""Until an operator tries again to have a member join that was refused: longer each time."""
+"""The maximum backoff multiplier for restarting a member whose join was rejected."""
 IMAGE_SECONDS = 0.5
-"""So long a founder waits for the others before the image of its machine is taken."""
+"""How long the first member runs before its disk is cloned as a machine image."""
 STEPS_MAX = 500_000
 
 
 class JudgedCluster(SimulatedCluster):
     """
-    A simulated cluster whose promises are checked, and whose members come back.
+    A simulated cluster that checks invariants and restarts stopped members.
 
-    :ivar problems: what went wrong, oldest first; the simulation ends at the first.
-    :ivar counts: how often each thing happened, faults among them.
-    :ivar restarts: whether a member that stops comes back by itself.
-    :ivar upgrades: whether a member whose release is too old is given the newer one.
-    :ivar steps: calls that the timeline has made.
-    :ivar observer: told of each run after each of its turns.
-    :ivar is_lost: a majority has gone for good.
-    :ivar branched: told of a cluster that was made of this one by force; None: there can
-        be none.
-    :ivar leaving: told of each run that ends because it holds itself removed.
-    :param beside: another one on the same timeline and network.
-    :ivar trace: filled when it is a list.
+    :ivar problems: the violations so far. The first one stops the simulation.
+    :ivar counts: how often each fault and event occurred.
+    :ivar restarts: whether a stopped member is restarted automatically.
+    :ivar upgrades: whether a member that exits as too old is upgraded.
+    :ivar steps: the number of timeline calls so far.
+    :ivar observer: called with a member after each of its reactor iterations.
+    :ivar is_lost: True if a quorum has been destroyed permanently.
+    :ivar branched: called with the cluster that ``force-new-cluster`` creates from this
+        one, or None.
+    :ivar leaving: called with each member that exits because it believes it was
+        removed.
+    :param beside: another cluster whose timeline and network this one shares.
+    :ivar trace: a list that collects trace lines, or None.
     """
 
     machine_type = OperatedMachine
@@ -96,13 +97,13 @@ class JudgedCluster(SimulatedCluster):
             self.network.observer = self._trace_message
 
     def free_id(self) -> int:
-        """Make an id that no member on this network has had."""
+        """Return a member ID that has never been used on this network."""
         return max(self.network.member_ids) + 1
 
-    # -- by force -------------------------------------------------------------
+    # -- force-new-cluster -------------------------------------------------------------
 
     def force(self, machine: OperatedMachine) -> None:
-        """Start a member of this one as the only member of a cluster of its own."""
+        """Restart a member with ``force-new-cluster``, forming a second cluster."""
         self._end_process(machine)
         machine.removed = True
         member_id = machine.member_id
@@ -111,15 +112,12 @@ class JudgedCluster(SimulatedCluster):
         alone = branch.add_machine(member_id)
         alone.disk, alone.storage_may_fail = machine.disk, machine.storage_may_fail
         alone.feature_level_max = machine.feature_level_max
-        # It may have moved, and its log may say so or not.
+        # The member's peer URL may have changed, whether or not its log records that.
         alone.addresses |= {peer_url_of(member_id, network=at) for at in range(WRONG)}
         branch.begin_by_force(alone)
 
     def force_backup(self, run: JudgedRun) -> None:
-        """
-        Start the only member of a new cluster on a backup of a member's data, while
-        that member goes on.
-        """
+        """Start a new cluster from a backup of a member, which keeps running."""
         branch = self._branch(self.invariants.branch(run.member_id, backup=True))
         alone = branch.add_machine(self.free_id())
         alone.restore_backup(run.machine.disk)
@@ -149,7 +147,7 @@ class JudgedCluster(SimulatedCluster):
         machine.forced = True
         self.start(machine)
 
-    # -- starts and ends --------------------------------------------------------
+    # -- Starting and stopping members -------------------------------------------------
 
     def start(self, machine: OperatedMachine) -> None:
         if machine.run is None:
@@ -161,7 +159,7 @@ class JudgedCluster(SimulatedCluster):
 
     def _known_members(self) -> tuple[MemberRecord, ...]:
         """
-        The members as an operator knows them, from the member that has applied most.
+        Return the member list of the most up-to-date member, as an operator would.
         """
         asked = max(
             self.serving(), key=lambda run: run.node.applied_index, default=None
@@ -169,7 +167,7 @@ class JudgedCluster(SimulatedCluster):
         return asked.cluster.members() if asked is not None else ()
 
     def start_all(self, within_seconds: float = 0.0) -> None:
-        """Start all members, at once, or one after the other in any order."""
+        """Start all members, either together or at random times within a period."""
         for machine in self.machines.values():
             if within_seconds:
                 seconds = within_seconds * self._random.random()
@@ -178,7 +176,7 @@ class JudgedCluster(SimulatedCluster):
                 self.start(machine)
 
     def start_all_from_one_image(self, within_seconds: float = 0.0) -> None:
-        """Start all members on copies of one disk, on which the first was started and stopped."""
+        """Start all members on clones of a disk on which the first has already run."""
         first, *_ = self.machines.values()
         self.start(first)
         self.run(IMAGE_SECONDS)
@@ -191,10 +189,7 @@ class JudgedCluster(SimulatedCluster):
         self.start_all(within_seconds)
 
     def power_cut(self, machine: OperatedMachine) -> None:
-        """
-        Cut a machine's power: un-synced data may be lost, and it comes back in a
-        moment.
-        """
+        """Cut a machine's power, which may lose unsynced data, and restart it later."""
         self._note_end(machine, "power cut")
         disk = machine.disk
         torn, undone = disk.torn, disk.undone
@@ -204,7 +199,7 @@ class JudgedCluster(SimulatedCluster):
         self._restart_later(machine)
 
     def kill(self, machine: OperatedMachine) -> None:
-        """Kill a member's process; its machine goes on."""
+        """Kill a member's process without a power loss, and restart it later."""
         self._end_process(machine)
         self._restart_later(machine)
 
@@ -217,7 +212,7 @@ class JudgedCluster(SimulatedCluster):
             self.note(f"{why} {machine.member_id}")
 
     def destroy(self, machine: OperatedMachine) -> None:
-        """Destroy a machine with its disk, for good."""
+        """Destroy a machine and its disk permanently."""
         machine.removed = True
         self._end_process(machine, "destroyed")
 
@@ -232,7 +227,7 @@ class JudgedCluster(SimulatedCluster):
         self._restart_later(machine)
 
     def stop(self, run: JudgedRun) -> None:
-        """Stop a member in good order, in its own turn, and start it again."""
+        """Shut a member down gracefully, and restart it later."""
         self.note(f"stop {run.member_id}")
         run.stop().addCallback(self._stopped, run)
 
@@ -246,7 +241,7 @@ class JudgedCluster(SimulatedCluster):
             self.start_after(seconds, machine)
 
     def start_after(self, seconds: float, machine: OperatedMachine) -> None:
-        """Start a member later, instead of any other start that was planned."""
+        """Schedule a member's start, replacing any start that is already scheduled."""
         if machine.restart is not None and machine.restart.active():
             machine.restart.cancel()
         machine.restart = self.timeline.after(seconds, self._restart, machine)
@@ -255,11 +250,11 @@ class JudgedCluster(SimulatedCluster):
         if not machine.removed:
             self.start(machine)
 
-    # -- what runs tell -------------------------------------------------------
+    # -- Callbacks from members --------------------------------------------------------
 
     def ready(self, run: JudgedRun) -> None:
         machine = run.machine
-        machine.forced = False  # that was for one start
+        machine.forced = False  # force-new-cluster applies to one start only
         if machine.has_lost_its_data:
             self.failed_elsewhere(
                 Violated(f"{run.member_id} takes part again, and has forgotten all")
@@ -293,7 +288,7 @@ class JudgedCluster(SimulatedCluster):
             self.counts["refused_without_data"] += 1
             self.destroy(run.machine)
         elif isinstance(error, DataLost) and self._has_removed(run.member_id):
-            self.left(run, str(error))  # it was started for the first time after that
+            self.left(run, str(error))  # it was removed before its first start
         elif isinstance(error, ConfigError) and not run.machine.founders:
             self.note(f"not joined {run.member_id}: {error}")
             self.counts["not_joined"] += 1
@@ -366,16 +361,14 @@ class JudgedCluster(SimulatedCluster):
 
     def run(self, seconds: float) -> None:
         """
-        Let so many seconds of true time pass.
+        Advance the simulated time.
 
-        :raises BaseException: the first problem.
+        :raises BaseException: the first violation that is found.
         """
         self.run_while(lambda: True, seconds)
 
     def run_while(self, condition: Callable[[], bool], seconds: float) -> bool:
-        """
-        Let time pass as long as a condition holds; true if it still holds at the end.
-        """
+        """Advance time while a condition holds. Return False if the time runs out."""
         until = self.timeline.now + seconds
         step, problems = self.timeline.step, self.problems
         while condition():
@@ -392,9 +385,7 @@ class JudgedCluster(SimulatedCluster):
         return True
 
     def heal(self) -> None:
-        """
-        End all faults: everything works, every clock is right, every member is up.
-        """
+        """Revert all network, disk and clock faults, and restart stopped members."""
         self.network.heal()
         for machine in self.machines.values():
             machine.disk.heal()
@@ -405,7 +396,7 @@ class JudgedCluster(SimulatedCluster):
                 self.start(machine)
 
     def members(self, run: JudgedRun) -> Iterable[int]:
-        """The ids of the members that a run knows."""
+        """Return the member IDs in one member's view of the cluster."""
         return [record.member_id for record in run.cluster.members()]
 
     # -- the trace ------------------------------------------------------------
@@ -420,8 +411,8 @@ class JudgedCluster(SimulatedCluster):
 
 def _is_too_old(error: BaseException) -> bool:
     """
-    True if a member's release is too old for the cluster's feature level, as it met it
-    or was told as it joined.
+    Return True if the error means that a member's release is too old for the cluster's
+    feature level.
     """
     return isinstance(error, UpgradeRequired) or (
         isinstance(error, ConfigError) and "feature level" in str(error)

@@ -1,4 +1,4 @@
-"""Disks that fail and get full, and their copies: images of machines, and restored backups."""
+"""Simulated disks with I/O errors, limited capacity and bit flips."""
 
 from __future__ import annotations
 
@@ -14,12 +14,14 @@ _TAIL_BYTES = 80  # about one record, and less than a segment header
 
 class FaultyDisk(SimulatedDisk):
     """
-    A disk with all faults that judges and operators know.
+    A simulated disk with the faults that the fault injector can cause.
 
-    :ivar capacity: bytes; beyond it a write is cut short and fails with ENOSPC.
-    :ivar crash_in_folder: whether the power goes before the next change of a folder is durable.
-    :ivar failing_syncs: number of the next syncs of files that fail with EIO.
-    :ivar failing_reads: number of the next reads that fail with EIO.
+    :ivar capacity: the size in bytes. A write beyond it is truncated and fails with
+        ENOSPC.
+    :ivar crash_in_folder: whether the power fails before the next directory change is
+        durable.
+    :ivar failing_syncs: how many of the next file fsyncs fail with EIO.
+    :ivar failing_reads: how many of the next reads fail with EIO.
     :ivar flips: the file, offset and mask of each flipped bit that was not repaired.
     """
 
@@ -69,7 +71,7 @@ class FaultyDisk(SimulatedDisk):
 
     @property
     def used(self) -> int:
-        """Bytes in files."""
+        """The total size of all files in bytes."""
         return sum(inode.size for inode in self._inodes())
 
     def _restart(self) -> None:
@@ -121,7 +123,7 @@ class FaultyDisk(SimulatedDisk):
 
 
 def take_over(disk: SimulatedDisk, other: SimulatedDisk) -> None:
-    """Give a disk all files of another one, durable."""
+    """Copy all files from ``other`` to ``disk``, and mark them as durable."""
     for path, folder in other._directories.items():
         mine = disk._directories[path] = Directory()
         for name, inode in folder.names.items():

@@ -1,4 +1,4 @@
-"""Faults of a simulated cluster, and the nemesis that causes them."""
+"""The fault injector (nemesis) of a simulated cluster, and its faults."""
 
 from __future__ import annotations
 
@@ -24,31 +24,31 @@ AIMED = (
     "transfer",
     "slow_disk",
 )
-"""Faults that strike a member while it is in a state that was waited for."""
+"""The faults that can be injected when a member reaches a trigger state."""
 
 AIMED_SECONDS_MAX = 0.02
 
 FORCED_SECONDS_MAX = 5.0
 
 TRIES, TRY_SECONDS = 5, 0.15
-"""Of a fault that is not possible at the moment that was drawn for it."""
+"""How often, and at what interval, to retry a fault that is not yet possible."""
 
 LASTING = ("partition", "one_way_cut")
 LONG_SHARE, LONG_FACTOR = 0.2, 5.0
-"""So many of these last so much longer: for several time-outs of requests."""
+"""This share of partitions lasts this much longer, to outlast request timeouts."""
 
 
 def nothing() -> None:
-    """Undo a fault that needs no undoing."""
+    """Do nothing. Returned by faults that need no undo action."""
 
 
 class Nemesis:
     """
-    Causes faults, one after the other and overlapping, and undoes each after a while.
+    Injects random, overlapping faults, and reverts each one after a while.
 
-    A method ``fault_<name>`` returns what undoes it, or None if it was not possible
-    just now. Faults that only prepare something (a write at which the power will go)
-    are counted where it happens, the others here.
+    Each ``fault_<name>`` method returns an undo function, or None if the fault is
+    currently impossible. A fault that only arms a later failure, such as a power loss
+    during a write, is counted when that failure occurs.
     """
 
     def __init__(
@@ -95,7 +95,7 @@ class Nemesis:
             self._try(self._random.choice(self._names), TRIES)
 
     def _try(self, name: str, tries: int) -> None:
-        """Cause a fault now, or in a moment, when it may be possible."""
+        """Inject a fault, and retry shortly if it is currently impossible."""
         if self.stopped:
             return
         if self.strike(name) or tries == 1:
@@ -106,7 +106,7 @@ class Nemesis:
     def strike(self, name: str) -> bool:
         """Cause one fault of this kind; False if it is not possible now."""
         if name in TRIGGERS:
-            # Strike as soon as some member is in this state.
+            # Arm the trigger, so that a fault follows when a member reaches this state.
             self._armed.add(name)
             cause = TRIGGERS[name].cause
             return not cause or self.strike(cause)
@@ -123,13 +123,13 @@ class Nemesis:
         return True
 
     def _undo(self, undo: Undo) -> None:
-        if not self.stopped:  # else everything has been healed
+        if not self.stopped:  # stopping has already reverted all faults
             undo()
 
-    # -- aimed faults ---------------------------------------------------------
+    # -- Targeted faults ---------------------------------------------------------------
 
     def _aim(self, state: str, machine: OperatedMachine) -> None:
-        """Cause one or two faults within milliseconds, mostly of this machine."""
+        """Inject one or two faults within milliseconds, usually on this machine."""
         self._cluster.counts[state] += 1
         count = min(len(self._aimed), self._random.choice((1, 1, 2)))
         for name in self._random.sample(self._aimed, count):
@@ -143,7 +143,7 @@ class Nemesis:
             self.strike(name)
             self._target = None
 
-    # -- whom -----------------------------------------------------------------
+    # -- Choosing targets --------------------------------------------------------------
 
     def _machine(self) -> OperatedMachine | None:
         if self._target is not None:
@@ -170,7 +170,7 @@ class Nemesis:
     def _change(
         self, pairs: Iterable[tuple[int, int]], change: Callable[[Link], object]
     ) -> Undo | None:
-        """Impair these links, each from one member to another."""
+        """Impair the given one-way links, and return a function that heals them."""
         links = [self._cluster.network.link(*pair) for pair in pairs]
         if not links:
             return None
@@ -203,7 +203,7 @@ class Nemesis:
         )
 
     def fault_ring(self) -> Undo | None:
-        """Cut the network to a ring: each member reaches only its two neighbours."""
+        """Partition the network into a ring, where members reach only two neighbors."""
         ids = self._ids()
         far = {
             (one, other)
@@ -263,9 +263,7 @@ class Nemesis:
         return nothing
 
     def fault_stop(self) -> Undo | None:
-        """
-        Stop a member by SIGTERM: it finishes what is under way, and closes its files.
-        """
+        """Shut a member down gracefully, as SIGTERM does."""
         machine = self._often_leader()
         run = machine.run if machine is not None else None
         if run is None or not run.ready:
@@ -280,9 +278,7 @@ class Nemesis:
         return nothing
 
     def fault_crash_soon(self) -> Undo | None:
-        """
-        Cut the power at one of the next writes, or in the next change of a folder.
-        """
+        """Cut the power during one of the next writes or the next directory change."""
         machine = self._often_leader()
         if machine is None:
             return None
@@ -356,7 +352,7 @@ class Nemesis:
         return undo
 
     def fault_low_space(self) -> Undo | None:
-        """Fill a disk: less space than the floor, more than will be written."""
+        """Reduce a disk's free space to just below the reserve, without filling it."""
         machine = self._often_leader()
         if machine is None:
             return None
@@ -390,7 +386,7 @@ class Nemesis:
         machine.clock.step_wall(self._random.choice((-3.0, -1.0, 1.0, 3.0)))
         return nothing
 
-    # -- asked for by operators -----------------------------------------------
+    # -- Operator actions --------------------------------------------------------------
 
     def fault_transfer(self) -> Undo | None:
         return nothing if self.operator.transfer() else None
@@ -421,7 +417,7 @@ class Nemesis:
 
 
 FORCED = ("force_survivor", "force_by_mistake", "force_backup")
-"""Faults that happen once in a simulation at most."""
+"""The ``force-new-cluster`` faults, which occur at most once per simulation."""
 
 NAMES = tuple(
     name.removeprefix("fault_")
@@ -447,6 +443,6 @@ ALONE = tuple(
         "lost_disk",
     }
 )
-"""Those that a cluster of one can have."""
+"""The faults that apply to a single-member cluster."""
 
 FORCED_ALONE = ("force_backup",)

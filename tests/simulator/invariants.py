@@ -18,20 +18,23 @@ from kvd.raft.messages import (
 )
 
 CONFIGURATIONS_KEPT = 4
-"""A request may be answered while the configuration it committed under is replaced."""
+"""How many recent configurations may supply the quorum for an acknowledged write."""
 
 
 class Violated(AssertionError):
-    """An invariant was violated; the text says which."""
+    """Raised when the simulation violates an invariant."""
 
 
 class DurableLog:
     """
-    The log that a member's disk must keep, from the saves that were reported done.
+    A model of what a member's disk must contain, built from its completed saves.
 
-    :ivar terms: of the entries, by index; those in a snapshot of its own stay here.
-    :ivar base: index of the leader's snapshot that the log begins with.
-    :param known: whether its disk was empty; else it is taken as the first start finds it.
+    :ivar terms: the term of each entry by index, including entries that the member's
+        own snapshots cover.
+    :ivar base: the index of the snapshot received from a leader, after which the log
+        starts.
+    :param known: True if the disk starts empty. Otherwise the model adopts what the
+        first start recovers.
     """
 
     def __init__(self, *, known: bool = True) -> None:
@@ -46,13 +49,13 @@ class DurableLog:
         ) = None
 
     def term(self, index: int) -> int:
-        """The term of the entry at an index, 0 where there is none."""
+        """Return the term of the durable entry at an index, or 0 if there is none."""
         if index == self.base:
             return self.base_term
         return self.terms.get(index, 0)
 
     def volatile_term(self, index: int) -> int:
-        """The same, with the save under way."""
+        """Return the term at an index, assuming that the in-flight save completes."""
         if self.pending is not None:
             _, entries, snapshot = self.pending
             if entries and index >= entries[0].index:
@@ -63,7 +66,7 @@ class DurableLog:
         return self.term(index)
 
     def done(self) -> None:
-        """Note that the save under way was reported done."""
+        """Record that the in-flight save has completed."""
         if self.pending is None:
             raise Violated("a save was reported done twice")
         hard_state, entries, snapshot = self.pending
@@ -91,9 +94,10 @@ class DurableLog:
         entries: Sequence[Entry],
     ) -> None:
         """
-        Check what a restart found against what was promised, and go on from there.
+        Check the state that a restart recovered against the completed saves.
 
-        A save that was under way may be there, wholly or up to anywhere, or not.
+        A save that was in flight may be complete, partial or missing. The model then
+        adopts the recovered state.
         """
         if not self._known:
             self._known = True
@@ -132,7 +136,7 @@ class DurableLog:
         self._adopt(hard_state, snapshot, entries)
 
     def _replaced_from(self) -> int:
-        """The first index that the save under way may have replaced."""
+        """Return the first index that the in-flight save may have overwritten."""
         if self.pending is None:
             return 1 << 62
         _, entries, snapshot = self.pending
@@ -176,9 +180,9 @@ class _RunState:
 
 class Invariants:
     """
-    Checks the invariants of one cluster; told of every step, raises :class:`Violated`.
+    Checks Raft's invariants after every step, and raises :class:`Violated`.
 
-    :ivar applied: term, data and outcome of each applied entry, by its index.
+    :ivar applied: the term, data and result of each applied entry, by index.
     """
 
     def __init__(self) -> None:
@@ -194,12 +198,13 @@ class Invariants:
 
     def branch(self, member_id: int, *, backup: bool = False) -> Invariants:
         """
-        The invariants of a new cluster that begins with the data on a member's disk.
+        Return the checker for a new cluster that starts from a member's data.
 
-        What of it was committed must stay. Later terms and members are those of others.
+        The committed entries on that member's disk must survive. Later terms and
+        configurations belong only to the old cluster.
 
-        :param backup: it begins with a backup, which has the term of its last entry and
-            leaves later ones behind.
+        :param backup: the cluster starts from a backup, whose term is that of its last
+            entry.
         """
         log = copy.deepcopy(self.logs[member_id])
         known = log.hard_state
@@ -223,9 +228,10 @@ class Invariants:
 
     def forget(self, member_id: int) -> None:
         """
-        Drop all promises of a member whose disk was lost.
+        Reset the durability model of a member whose disk was lost.
 
-        Its former copies of committed entries still count when those are acknowledged.
+        Its former copies of entries still count toward the quorum of an acknowledged
+        write.
         """
         self._lost[member_id].append(self.logs.pop(member_id))
 
@@ -242,13 +248,13 @@ class Invariants:
         if not self._lost and not any(
             each.last or each.pending for each in self.logs.values()
         ):
-            # A founder sends nothing before its first entries are saved. Those of a save
-            # that reached no disk are gone, and the founders may agree on others.
+            # An initial member sends nothing until its first entries are saved. If that
+            # save reached no disk, the members may bootstrap with different entries.
             self._entries.clear()
         log.pending = (hard_state, entries, snapshot)
         if not entries:
             return
-        # Log matching: index and term say what an entry is, and what is before it.
+        # Log matching: an index and term identify an entry and its predecessor.
         previous = log.volatile_term(entries[0].index - 1)
         for entry in entries:
             mine = (previous, entry.data)
@@ -262,7 +268,7 @@ class Invariants:
     def saved(self, member_id: int) -> None:
         self.logs[member_id].done()
 
-    # -- after each turn ------------------------------------------------------
+    # -- After each reactor iteration --------------------------------------------------
 
     def started(self, member_id: int) -> None:
         self._run_states[member_id] = _RunState()
@@ -277,8 +283,10 @@ class Invariants:
         term_at: Callable[[int], int],
     ) -> None:
         """
-        :param term_at: of an entry in the core's log; not positive where there is none,
-            or only a snapshot.
+        Check a member's term, commit index and leadership after an iteration.
+
+        :param term_at: returns the term of an entry in the member's log, or a value of
+            at most 0 if it is missing or compacted.
         """
         seen = self._run_states[member_id]
         if term != seen.term:
@@ -311,7 +319,7 @@ class Invariants:
                 break
 
     def _compacted(self, member_id: int, term_at: Callable[[int], int]) -> int:
-        """The last index of which the core has no entry because a snapshot has it."""
+        """Return the last index that the member has compacted into a snapshot."""
         seen = self._run_states[member_id]
         while seen.commit and term_at(seen.compacted + 1) <= 0:
             if seen.compacted >= seen.commit:
@@ -345,10 +353,9 @@ class Invariants:
         self, member_id: int, entry: Entry, before: int, outcome: object
     ) -> bool:
         """
-        Check state-machine safety: all members apply the same entries, once, in order,
-        with one outcome.
+        Check that all members apply the same entries in order, with the same results.
 
-        :returns: whether this member is the first to apply it.
+        :returns: whether this member is the first to apply the entry.
         """
         if entry.index != before + 1:
             raise Violated(
@@ -372,12 +379,12 @@ class Invariants:
         return False
 
     def configured(self, index: int, configuration: Configuration) -> None:
-        """Check a membership change that was applied."""
+        """Record the configuration that an applied membership change produced."""
         if index > self.configurations[-1][0]:
             self.configurations.append((index, configuration))
 
     def acknowledged(self, index: int, term: int) -> None:
-        """Check that a quorum holds a write whose success a client was told."""
+        """Check that an acknowledged write is durable on a quorum."""
         for _, configuration in self.configurations[-CONFIGURATIONS_KEPT:]:
             voters = configuration.voters
             holders = sum(self._has_held(voter, index, term) for voter in voters)

@@ -1,4 +1,4 @@
-"""Judges a cluster while a fault lasts, by the promises of ``docs/operating.rst``."""
+"""Checks the availability guarantees of ``docs/operating.rst`` during faults."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _LEASE: Final = 1 << 40
 _TTL: Final = 60
 _ABANDONED: Final = _LEASE + 1
 _SHORT_TTL: Final = 3  # outlasts the transfer by a leader with a slow disk
-_LEVEL: Final = 4  # of the cluster, from which on there are users of v3
+_LEVEL: Final = 4  # the feature level that introduces v3 users
 _LEADER_CHANGES: Final = {
     ChangeRejection.TRANSFERRING,
     ChangeRejection.NO_LEADER,
@@ -40,7 +40,7 @@ _LEADER_CHANGES: Final = {
 
 
 Ask: TypeAlias = Callable[[JudgedRun], Deferred[Any]]
-"""Asks a member something, in its own turn; the answer may be any."""
+"""A function that sends one request to a member and returns its Deferred."""
 
 
 def _propose(machine: str, body: bytes) -> Ask:
@@ -53,7 +53,7 @@ _PUT: Final = _propose(
 
 
 def _marked_lease() -> list[pb.Request]:
-    """A lease with a checkpoint, which a renewal has to clear."""
+    """Build the requests for a lease with a checkpoint, which a renewal must clear."""
     mark = pb.LeaseCheckpoint(ID=_LEASE, remaining_TTL=_TTL - 1)
     return [
         pb.Request(lease_grant=pb.LeaseGrantRequest(ID=_LEASE, TTL=_TTL)),
@@ -69,7 +69,7 @@ def _is_revoked(run: JudgedRun, lease_id: int) -> bool:
 
 
 def _reconfigure(run: JudgedRun, change: ConfigChange) -> Deferred[Any]:
-    """Change the membership; who is refused while the leader changes asks again."""
+    """Change the membership, retrying if a leader change causes a rejection."""
 
     def ask_again(failure: Failure) -> Failure | Deferred[Any]:
         failure.trap(ReconfigurationRejected)
@@ -82,9 +82,10 @@ def _reconfigure(run: JudgedRun, change: ConfigChange) -> Deferred[Any]:
 
 class LastingFaults:
     """
-    Has one fault last after another, and asks for all that must go on meanwhile.
+    Injects one fault at a time, and checks availability while it is active.
 
-    Other faults are over, so that nothing else can be the reason for a refusal.
+    All other faults have been reverted, so only the active fault can explain a failed
+    request.
     """
 
     def __init__(self, cluster: JudgedCluster, random: Random) -> None:
@@ -94,7 +95,11 @@ class LastingFaults:
         self._full: list[FaultyDisk] = []
 
     def judge(self) -> None:
-        """:raises Violated: something that must go on does not."""
+        """
+        Check availability under clock jumps, a hung member and full disks.
+
+        :raises Violated: a request that must succeed failed.
+        """
         serving, floor = self._cluster.serving, self._cluster.sizes.disk_floor_bytes
         self._wait(
             "members to see that their disks have room again",
@@ -102,9 +107,9 @@ class LastingFaults:
         )
         leader = self._cluster.leader()
         if leader is None or leader.cluster.feature_level < _LEVEL:
-            return  # a member that was added and never started holds it up
+            return  # a member that was added but never started blocks the upgrade
         for member_id, machine in self._cluster.machines.items():
-            # It waits for a majority of the members that it knew, which may be gone.
+            # A removed member may wait forever for a quorum of its former peers.
             if member_id in leader.cluster.removed:
                 self._cluster.destroy(machine)
         for request in _marked_lease():
@@ -205,7 +210,7 @@ class LastingFaults:
             raise Violated(f"{self._fault}: a lease cannot be kept alive")
 
     def _judge_clocks(self, leader: JudgedRun) -> None:
-        """Set the wall clocks: nobody loses the leadership."""
+        """Check that changing the wall clocks does not cause an election."""
         self._fault = "other wall clocks"
         term = leader.raft.term
         for machine in self._cluster.machines.values():
@@ -216,11 +221,13 @@ class LastingFaults:
         self._ask("a write", leader, _PUT)
 
     def _judge_absence(self, absent: JudgedRun) -> None:
-        """Have one member hang, perhaps the leader: all others read and write."""
+        """
+        Check that the other members serve reads and writes while one member hangs.
+        """
         self._fault = "a member that hangs"
         absent.process.pause()
         others = [run for run in self._cluster.serving() if run is not absent]
-        # What is forwarded to a leader that hangs is lost, so they have to know the new one.
+        # Requests forwarded to a hung leader are lost, so wait for the new leader.
         self._wait(
             "another leader",
             lambda: all(
@@ -233,10 +240,7 @@ class LastingFaults:
         absent.process.resume()
 
     def _judge_full_disks(self) -> None:
-        """
-        Leave less than the floor free on all disks, have some members started anew, and
-        another one join that has room.
-        """
+        """Check restarts, requests and a new member while all disks are nearly full."""
         self._fault = "full disks"
         cluster = self._cluster
         members = [run.machine for run in cluster.serving()]
@@ -270,7 +274,9 @@ class LastingFaults:
         self._keep_alive(run, renewals)
 
     def _judge_newcomer(self, asked: JudgedRun) -> None:
-        """Have a member with room join: it gets its vote, and then the leadership."""
+        """
+        Check that a new member with free space becomes a voter and then the leader.
+        """
         member_id = self._cluster.free_id()
         machine = self._cluster.add_machine(member_id)
         record = encode_record(record_of(member_id, learner=True))
@@ -283,7 +289,7 @@ class LastingFaults:
         )
 
     def _count_leases(self) -> list[tuple[JudgedRun, LeaseRequestBatcher]]:
-        """Have all members count the time of leases; gives what renews them at each."""
+        """Start lease expiry on all members, and return each one's renewal client."""
         election_timeout = round(self._cluster.sizes.election_seconds * 1000)
         counting = []
         for run in self._cluster.serving():
@@ -301,21 +307,21 @@ class LastingFaults:
             counting.append((run, renewals))
         return counting
 
-    # -- asking ---------------------------------------------------------------
+    # -- Requests ----------------------------------------------------------------------
 
     def _ask(self, what: str, run: JudgedRun, ask: Ask) -> object:
         term = run.raft.term
         answer = self._answer(what, run, ask)
         if isinstance(answer, Unavailable) and run.raft.term != term:
-            # Leadership goes to a member that has room for a moment, and what was forwarded
-            # to the leader before it is lost.
+            # Leadership moved to a member that briefly had free space, and the request
+            # that was forwarded to the old leader was lost.
             answer = self._answer(what, run, ask)
         if isinstance(answer, BaseException):
             raise Violated(f"{self._fault}: {what} by {run.member_id}: {answer}")
         return answer
 
     def _answer(self, what: str, run: JudgedRun, ask: Ask) -> object:
-        """Ask once; an error is returned as any other answer."""
+        """Send a request once, and return its result or its error."""
         answers = self._begin(run, ask)
         self._wait(f"{what} by {run.member_id}", lambda: bool(answers))
         return answers[0]
@@ -341,7 +347,7 @@ class LastingFaults:
             raise Violated(f"{self._fault}: waited {PATIENCE_SECONDS} s for {for_what}")
 
     def _fill(self) -> None:
-        """Take the room again that members make by removing old files."""
+        """Refill the space that members free by deleting old files."""
         floor = self._cluster.sizes.disk_floor_bytes
         for disk in self._full:
             if disk.capacity - disk.used >= floor:

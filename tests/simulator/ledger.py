@@ -1,7 +1,4 @@
-"""
-A state machine that only the newer of two releases has, and its clients; for tests of
-upgrades.
-"""
+"""A state machine that exists only in a simulated newer release, for upgrade tests."""
 
 from __future__ import annotations
 
@@ -25,14 +22,15 @@ if TYPE_CHECKING:
 
 OLD: Final = NEWEST
 NEW: Final = NEWEST + 1
-"""Feature levels of the two releases: this one, and one to come."""
+"""The feature levels of the current release and of the simulated next one."""
 
 
 class Ledger:
     """
-    Keeps each line with the index of its entry, and counts the bookkeeping of others.
+    Stores each line with its Raft index, and counts other machines' internal writes.
 
-    So a member that skipped one entry, or was told too early, has another state.
+    A member that skips an entry, or enables the ledger too early, therefore ends up
+    with a different state.
     """
 
     name = "ledger"
@@ -58,7 +56,7 @@ class Ledger:
         return False
 
     def due(self, *, time_ns: int) -> Sequence[bytes]:
-        """Nothing: its lines do not expire."""
+        """Return no expiry requests, because ledger lines do not expire."""
         del time_ns
         return ()
 
@@ -98,7 +96,8 @@ class LedgerClient(RandomClient):
 
     def _applied(self, applied: AppliedResult, line: str) -> None:
         if isinstance(applied.value, RequestError):
-            self._never.add(line)  # an old member does not know what it passes on
+            # an old member forwarded it without checking the level
+            self._never.add(line)
             self._cluster.counts["ledger_refused"] += 1
         else:
             self.written[line] = applied.index
@@ -112,10 +111,7 @@ class LedgerClient(RandomClient):
             self._never.add(line)
 
     def judge(self, runs: Sequence[JudgedRun]) -> None:
-        """
-        Check that all members have the acknowledged lines, and none of the refused
-        ones.
-        """
+        """Check that all members have every acknowledged line and no rejected one."""
         for run in runs:
             lines = run.ledger.lines
             if any(lines.get(line) != at for line, at in self.written.items()):

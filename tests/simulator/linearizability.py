@@ -1,10 +1,9 @@
 """
-Checks that clients' answers are linearizable: possible if one request after the other
-had been served.
+Checks that the clients' v2 history is linearizable.
 
-:func:`linearizable` is the search of Wing and Gong with Lowe's memory of what was
-tried: general, and the judge. :func:`check_indexes` uses that the v2 store numbers its
-writes, so it can say in one pass where an order and the numbers disagree.
+:func:`linearizable` is the general Wing and Gong search with Lowe's memoization.
+:func:`check_indexes` uses the etcd index of each write to find contradictions in a
+single pass.
 """
 
 from __future__ import annotations
@@ -25,14 +24,13 @@ WRITES = frozenset(("set", "create", "update", "cas", "delete", "cad"))
 
 class Outcome(NamedTuple):
     """
-    The outcome of a request, as the client saw it.
+    The outcome of a request, as the client observed it.
 
-    :ivar code: 0 for success, else etcd's error code.
-    :ivar etcd_index: the store's index when it was carried out.
-    :ivar modified: the key's modifiedIndex in the answer, 0 when there is none.
-    :ivar value: the key's value in the answer.
-    :ivar prev_modified, prev_value: of the node that was there before, 0 and None
-        where the answer shows none.
+    :ivar code: 0 for success, or etcd's error code.
+    :ivar etcd_index: the store's index when the request was executed.
+    :ivar modified: the key's modifiedIndex in the response, or 0.
+    :ivar value: the key's value in the response.
+    :ivar prev_modified, prev_value: the previous node's index and value, or 0 and None.
     """
 
     code: int
@@ -74,23 +72,26 @@ _NONE: Mapping[str, KeyState] = {}
 
 
 class TooManyOrders(Exception):
-    """The search was given up; make the history shorter or less concurrent."""
+    """The search exceeded ``STATES_MAX``. Use a shorter or less concurrent history."""
 
 
 def linearizable(
     operations: Sequence[Operation],
     initial: Hashable,
-    step: Callable[[Any, Operation], Hashable | None],  # Any: each model its own state
+    # the state's type depends on the model
+    step: Callable[[Any, Operation], Hashable | None],
 ) -> bool:
     """
-    True if some order explains all outcomes and agrees with real time.
+    Return True if a sequential order explains all outcomes and respects real time.
 
-    :param step: the next state, or None if it cannot have this outcome there.
-    :raises TooManyOrders: after so many states.
+    :param step: returns the next state, or None if the outcome is impossible in this
+        state.
+    :raises TooManyOrders: the search exceeded ``STATES_MAX`` states.
     """
     todo = sorted(operations, key=lambda operation: operation.invoked)
     everything = sum(1 << i for i, op in enumerate(todo) if op.outcome is not None)
-    # Done operations as bits, the state after them, and the first not done.
+    # Each item holds a bit mask of linearized operations, the resulting state, and the
+    # first remaining operation.
     stack: list[tuple[int, Hashable, int]] = [(0, initial, 0)]
     tried: set[tuple[int, Hashable]] = set()
     while stack:
@@ -108,7 +109,7 @@ def linearizable(
             if not done >> i & 1:
                 choices.append((operation.returned, i))
                 earliest = min(earliest, operation.returned)
-        # The first to have returned is tried first, the unknown ones last.
+        # Try the operation that returned earliest first, and unknown outcomes last.
         for _, i in sorted(choices, reverse=True):
             following = step(state, todo[i])
             if following is None:
@@ -153,10 +154,7 @@ def step_key(state: KeyState | str, operation: Operation) -> KeyState | str | No
 def _unknown(
     state: KeyState | str, present: KeyState | None, operation: Operation
 ) -> KeyState | str:
-    """
-    Apply a request without an answer here, if it can take effect; where it cannot, it
-    changes nothing.
-    """
+    """Apply an operation with an unknown outcome, if it can succeed in this state."""
     if operation.name == "get" or not _accepted(present, operation):
         return state
     return _after(operation, 0)
@@ -213,9 +211,9 @@ def keys_not_linearizable(
     operations: Iterable[Operation], initial: Mapping[str, KeyState] = _NONE
 ) -> list[str]:
     """
-    The keys whose history no order explains.
+    Return the keys whose history is not linearizable.
 
-    :param initial: those that were there before.
+    :param initial: the keys that existed before the history started.
     """
     by_key: defaultdict[str, list[Operation]] = defaultdict(list)
     for operation in operations:
@@ -228,15 +226,15 @@ def keys_not_linearizable(
 
 
 def _mentioned(history: Sequence[Operation]) -> Sequence[Operation]:
-    """Drop reads without an answer: they prove nothing."""
+    """Drop the reads that got no response, since they constrain nothing."""
     return [op for op in history if op.outcome is not None or op.name != "get"]
 
 
 def check_indexes(operations: Iterable[Operation]) -> list[str]:
     """
-    Check that the order of indexes agrees with real time and with the answers.
+    Check that etcd indexes are consistent with real time and with all responses.
 
-    :returns: a sentence for each contradiction.
+    :returns: a description of each contradiction.
     """
     known = [op for op in operations if op.outcome is not None]
     return [*_unique(known), *_real_time(known), *_reads(known)]
@@ -309,16 +307,16 @@ def check_late_writes(
     seconds: float,
 ) -> list[str]:
     """
-    Check that no write takes effect over a newer one long after its client gave up.
+    Check that no write overwrites a newer one long after its client timed out.
 
-    An entry that was left behind in a log stands below what was committed since. So
-    only a request that a member has held back can do this, and the history may be
-    linearizable all the same.
+    An entry that lingers in a log is ordered before anything committed later, so only a
+    request that a member held back can do this. Such a history may still be
+    linearizable.
 
-    :param effects: index and value of each write, in their order.
-    :param given_up: when the clients stopped to wait, by the value that they wrote.
-    :param seconds: how long a request may be on its way.
-    :returns: a sentence for each.
+    :param effects: the index and value of each applied write, in order.
+    :param given_up: the time at which each client stopped waiting, by written value.
+    :param seconds: how long a request may stay in flight.
+    :returns: a description of each late write.
     """
     asked = {
         operation.outcome.modified: operation.invoked

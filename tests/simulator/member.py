@@ -1,6 +1,4 @@
-"""
-A member that is judged after each of its turns, on a machine that operators change.
-"""
+"""A simulated member whose invariants are checked after every reactor iteration."""
 
 from __future__ import annotations
 
@@ -55,38 +53,42 @@ if TYPE_CHECKING:
 
 UNTAKEN_LOOKS = 2
 """
-Looks, one in a second, after which a compaction waits no longer for clients of watchers that take
-nothing. A look that a skewed clock makes late may come just before the next.
+The number of once-per-second checks for which compaction waits for a stalled watcher.
+
+Two are needed, because clock drift can make one check run just before the next.
 """
 
 TOKEN_SECONDS = 1
-"""Seconds after which tokens of the v3 API end."""
+"""The TTL of v3 auth tokens in the simulation."""
 
 BACKUP_FOLDER = "/backup"
-WRONG = 255  # a network in which no member is
+WRONG = 255  # a subnet that contains no member
 
 
 @attrs.frozen(kw_only=True)
 class Parts(simulated_member.Parts):
-    """The same as in memory, but that the network asks who somebody is."""
+    """A member's components, with a transport that models the peer handshake."""
 
     transport: Callable[..., SimulatedTransport] = DialingTransport
 
 
 class OperatedMachine(Machine):
     """
-    A machine that moves, and gets new disks and other releases.
+    A machine whose address, disk and kvd release an operator can change.
 
-    :ivar addresses: the peer URLs at which it listens; other members may have old ones.
-    :ivar founders: the records of all founding members; empty for one that joins.
-    :ivar disks: how many it has had; it may begin again with the first one alone.
-    :ivar has_lost_its_data: it was known to its cluster, and may not take part again.
-    :ivar forced: it is to be the only member from its next start on.
-    :ivar image: the disk that each new one of it is a copy of; None: they are empty.
-    :ivar options: of its last start, until they are refused.
-    :ivar refusals: how often its cluster refused it.
-    :ivar removed: it is no member any more, or was destroyed: it stays as it is.
-    :ivar storage_may_fail: a fault of the disk was planted: a StorageError is right.
+    :ivar addresses: the peer URLs at which it listens. Other members may have old ones.
+    :ivar founders: the records of the initial members, or empty if this member joins
+        later.
+    :ivar disks: the number of disks that it has had. It may rejoin only with the first.
+    :ivar has_lost_its_data: it lost its disk after joining, and must not participate
+        again.
+    :ivar forced: its next start uses ``force-new-cluster``.
+    :ivar image: the disk that replacement disks are cloned from, or None for empty
+        disks.
+    :ivar options: the configuration of its last start, kept until it is rejected.
+    :ivar refusals: how often the cluster has rejected its join.
+    :ivar removed: it was removed or destroyed, and is not restarted.
+    :ivar storage_may_fail: a disk fault was injected, so a StorageError is expected.
     """
 
     def __init__(self, member_id: int, cluster: JudgedCluster) -> None:
@@ -130,18 +132,18 @@ class OperatedMachine(Machine):
             pass
 
     def _calls(self, member_id: int) -> str:
-        """The name of a member in this one's configuration: each calls others as it likes."""
+        """Return a member's name in this machine's configuration. Names may differ."""
         own = member_id == self.member_id
         return name_of(member_id) + ("" if own else f"-of-{self.member_id}")
 
     def config(self, members: Sequence[MemberRecord]) -> Config:
         """
-        The configuration for the next start, as an operator writes it.
+        Return the configuration that an operator would write for the next start.
 
-        One that joins keeps its options until they are refused, whatever happens to the cluster;
-        ``force-new-cluster`` is for one start.
+        A joining member keeps its options until they are rejected, even if the cluster
+        changes. ``force-new-cluster`` applies to one start only.
 
-        :param members: of the cluster that it is to join, as far as they are known.
+        :param members: the known members of the cluster to join.
         """
         kept = self.options
         if kept is not None and not (
@@ -167,7 +169,7 @@ class OperatedMachine(Machine):
 
 
 class JudgedRun(Run):
-    """A life of a member that shows the invariants what it applies and saves."""
+    """A member process that reports what it applies and saves to the checkers."""
 
     rpcs: Rpcs
     tokens: Tokens
@@ -182,8 +184,8 @@ class JudgedRun(Run):
         self.invariants = owner.invariants
         self.invariants.started(self.member_id)
         self.restored_index = 0
-        self.has_joined = False  # in a run before this one
-        self.told_of: set[int] = set()  # the members, when it joined
+        self.has_joined = False  # whether an earlier process had already joined
+        self.told_of: set[int] = set()  # the member IDs that it learned when joining
         self._compared = 0
         self._port = PeerPort(
             self._network_samples,
@@ -194,7 +196,7 @@ class JudgedRun(Run):
         )
         self.ended.append(self._port.close)
 
-    # -- beginning ------------------------------------------------------------
+    # -- Startup -----------------------------------------------------------------------
 
     def opened(self, opened: OpenedStorage) -> OpenedStorage:
         found = opened.recovered
@@ -209,7 +211,7 @@ class JudgedRun(Run):
         )
 
     async def begin(self, opened: OpenedStorage) -> tuple[Identity, InitialLog]:
-        """Begin as the service does, with questions to other members."""
+        """Bootstrap or join as the real service does, by querying the other members."""
         self._beginning = Bootstrap(
             config=self.config,
             reactor=self.process,
@@ -251,7 +253,7 @@ class JudgedRun(Run):
         self._beginning.finish()
 
     def _v3_services(self) -> Rpcs:
-        """The services of v3 that clients of the simulation use."""
+        """Build the v3 RPC services that the simulated clients use."""
         context = ServiceContext(
             config=attrs.evolve(
                 self.config,
@@ -279,7 +281,7 @@ class JudgedRun(Run):
         return api.authorization.protect(api.key_rpcs())
 
     def _receive(self, log: InitialLog, persistence: Persistence) -> PeerListener:
-        """Answer requests of other members."""
+        """Start the listener that handles requests from peers."""
         raft, cluster, identity = self.raft, self.cluster, self._identity
         settings = PeerSettings()
 
@@ -313,7 +315,7 @@ class JudgedRun(Run):
         reception.start()
         return reception
 
-    # -- what the network asks ------------------------------------------------
+    # -- Interface for the simulated network -------------------------------------------
 
     @property
     def addresses(self) -> set[str]:
@@ -333,8 +335,9 @@ class JudgedRun(Run):
 
     def admits(self, hello: HelloFields) -> bool:
         """
-        True if the peer port would take such a connection; a removed member's is taken,
-        so that it learns of its removal.
+        Return True if the peer port would accept a connection with this handshake.
+
+        A removed member's connection is accepted, so that it learns of its removal.
         """
         if hello.expected_directory_id not in {UNKNOWN, self._identity.directory_id}:
             return False
@@ -342,17 +345,17 @@ class JudgedRun(Run):
         return problem is None or problem.refusal is RejectionCode.REMOVED
 
     def disowns(self, hello: HelloFields) -> str:
-        """The reason to refuse a member that took part before with another folder."""
+        """Return why a member with a replaced data directory is rejected, or ``""``."""
         problem = self._listener.check_hello(hello)
         if problem is None or problem.refusal is not RejectionCode.BOOTSTRAPPED:
             return ""
         return problem.reason
 
-    # -- in the middle --------------------------------------------------------
+    # -- Inspection by the checkers ----------------------------------------------------
 
     @property
     def core(self) -> State:
-        """The core's state; for checks alone."""
+        """The Raft core's internal state, for the checkers only."""
         return self.raft
 
     @property
@@ -377,7 +380,7 @@ class JudgedRun(Run):
         self.owner.turned(self)
 
     def membership(self) -> Configuration:
-        """The membership as the cluster machine has it; the core must agree."""
+        """Return the cluster state machine's membership, which must match Raft's."""
         members = self.cluster.members()
         return Configuration(
             voters=frozenset(m.member_id for m in members if not m.learner),

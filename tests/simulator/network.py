@@ -51,7 +51,7 @@ class Link:
 
 
 class MessageCounts:
-    """Counters of the messages' fates."""
+    """Counts of delivered, dropped, duplicated and reordered messages."""
 
     __slots__ = ("cut", "delivered", "dropped", "reordered", "repeated", "snapshots")
 
@@ -70,7 +70,7 @@ class Endpoint(Protocol):
     transport: SimulatedTransport
 
     def refuses(self, member_id: int) -> str:
-        """The reason why messages of this member are not taken, or empty."""
+        """Return why messages from this member are rejected, or ``""``."""
         ...
 
 
@@ -83,7 +83,7 @@ class Network:
         self.counts = MessageCounts()
         self.endpoints: dict[int, Endpoint] = {}
         self.member_ids: set[int] = set()
-        self.moves = 0  # of members, each to another place
+        self.moves = 0  # the number of peer URL changes so far
         self._links: dict[tuple[int, int], Link] = {}
         self._streams: dict[tuple[int, int], Stream] = {}
         #: Called with each message that arrives, for traces.
@@ -105,17 +105,17 @@ class Network:
         self.link(sender, to).cut = True
 
     def left(self, member_id: int) -> None:
-        """Remove a member whose process has ended: its snapshots on the way break."""
+        """Detach a member whose process has exited, and fail its snapshot transfers."""
         self.endpoints.pop(member_id, None)
         for pair in [pair for pair in self._streams if member_id in pair]:
             self._streams.pop(pair).end(ok=False)
 
     def stream(self, transport: SimulatedTransport, message: InstallSnapshot) -> None:
         """
-        Carry a snapshot, unless one is on its way between the two.
+        Start a snapshot transfer, unless one is already running between the pair.
 
-        A snapshot that another member is sending to the same one ends: a member takes
-        one at a time, the newest.
+        A member receives only one snapshot at a time, so this aborts any transfer to it
+        from another member.
         """
         pair = (message.sender, message.to)
         running = self._streams.get(pair)
@@ -128,7 +128,7 @@ class Network:
         stream.start()
 
     def isolate(self, member_ids: Sequence[int], others: Sequence[int]) -> None:
-        """Cut both ways between two groups."""
+        """Partition two groups of members from each other, in both directions."""
         for one in member_ids:
             for other in others:
                 self.cut(one, other)
@@ -137,7 +137,7 @@ class Network:
     def deliver_after(
         self, link: Link, function: Callable[..., object], *args: object
     ) -> None:
-        """Put something on a link; it keeps its order unless the link swaps."""
+        """Schedule a delivery over a link, in order unless the link reorders."""
         random = self.random.random
         now = self.timeline.now
         arrival = now + link.seconds + link.jitter * random()
@@ -149,7 +149,8 @@ class Network:
         else:
             if link.swap and random() < link.swap:
                 arrival += link.jitter + link.seconds * 8 * random()
-                # Later ones need not wait for this one.
+                # Leave ``link.last`` unchanged, so that later messages overtake this
+                # one.
                 self.timeline.after(arrival - now, function, *args)
                 self.counts.reordered += 1
                 return
@@ -159,10 +160,11 @@ class Network:
 
 class SimulatedTransport:
     """
-    Provides :class:`kvd.replica.node.interfaces.Transport` for one run of a member.
+    A simulated :class:`kvd.replica.node.interfaces.Transport` for one process.
 
-    :ivar owner: the receiver of events; set before the process takes another turn.
-    :ivar peers: the ids of the others, as this member was told.
+    :ivar owner: the receiver of transport events. Set it before the next reactor
+        iteration.
+    :ivar peers: the IDs of the peers that this member knows.
     """
 
     owner: Endpoint
@@ -178,12 +180,14 @@ class SimulatedTransport:
         self._dead_until = 0.0
 
     def resumed(self, paused_seconds: float) -> None:
-        """After a long pause, peers have dropped the connections; writes go nowhere."""
+        """
+        Drop outgoing messages briefly after a pause that peers treat as a disconnect.
+        """
         if paused_seconds > SILENCE_SECONDS:
             self._dead_until = self._network.timeline.now + RESET_SECONDS
 
     def flush(self) -> None:
-        """Nothing: a message is on its way as soon as it is sent."""
+        """Do nothing, because the simulated transport does not buffer messages."""
 
     def set_peers(self, peer_urls: dict[int, tuple[str, ...]]) -> None:
         self.peers = [peer for peer in peer_urls if peer != self._member_id]
@@ -194,7 +198,7 @@ class SimulatedTransport:
         return there.works() and back.works()
 
     def knows(self, member_id: int) -> bool:
-        """True if it was told of this member."""
+        """Return True if the member is one of this transport's known peers."""
         return member_id in self.peers
 
     def reaches(self, member_id: int) -> bool:
@@ -202,7 +206,9 @@ class SimulatedTransport:
         return member_id in self._network.endpoints
 
     def has_way(self, member_id: int) -> bool:
-        """True if messages can go to the member."""
+        """
+        Return True if there is a connection that can carry messages to the member.
+        """
         return self.reaches(member_id)
 
     def connected(self) -> frozenset[int]:
@@ -277,7 +283,7 @@ class SimulatedTransport:
         target.process.run(target.after_reading.read, deliver)
 
     def _unreachable(self, member_id: int) -> None:
-        """Tell the member in a later turn, once for many messages."""
+        """Report an unreachable peer after a delay, once for a burst of messages."""
         if member_id not in self._told:
             self._told.add(member_id)
             self.process.after(0.05, self._tell_unreachable, member_id)

@@ -1,4 +1,4 @@
-"""Wrappers that show the invariants what a run applies and saves."""
+"""Wrappers that report a member's applies and saves to the invariant checker."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class ObservedApplier:
-    """The applier of a run, which shows the invariants each applied entry."""
+    """Wraps a member's applier, and reports each applied entry to the checker."""
 
     def __init__(self, inner: Applier, run: JudgedRun, start: int) -> None:
         self._inner = inner
@@ -53,7 +53,7 @@ class ObservedApplier:
         return outcome
 
     def publish(self) -> bool:
-        """Tell watchers; what a member survives here, the simulation does not."""
+        """Notify watchers, and re-raise any error that a real member would only log."""
         try:
             return self._inner.publish()
         except WatchersFailed as failed:
@@ -82,9 +82,9 @@ class ObservedApplier:
 
 class ObservedPersistence:
     """
-    The persistence of a run, which shows the invariants each save.
+    Wraps a member's persistence, and reports each save to the checker.
 
-    Calls that only a starting member makes are passed on unchanged.
+    Calls that are used only during startup are forwarded unchanged.
     """
 
     def __init__(self, inner: Persistence, run: JudgedRun) -> None:

@@ -1,4 +1,4 @@
-"""Operators of a simulated cluster, who move the leadership and change the members."""
+"""A simulated operator who transfers leadership and changes the membership."""
 
 from __future__ import annotations
 
@@ -30,19 +30,19 @@ WIPE_SECONDS_MAX = 0.02
 
 class Operator:
     """
-    Sends an operator's requests to random members, whatever state the cluster is in.
+    Sends administrative requests to random members, in any cluster state.
 
-    It keeps to the rules for operators: it removes no member while another one is
-    destroyed, and destroys none while the outcome of a removal is unknown.
+    It follows the documented rules for operators. It removes no member while another is
+    destroyed, and destroys none while a removal's outcome is unknown.
 
-    :ivar unfinished: tasks that are repeated until they are done: dead members to
-        remove, and wrong URLs to correct.
+    :ivar unfinished: tasks that are retried until they succeed, such as removing a dead
+        member or correcting a peer URL.
     """
 
     def __init__(self, cluster: JudgedCluster, random: Random) -> None:
         self._cluster = cluster
         self._random = random
-        self._removals = 0  # under way, or with an unknown outcome
+        self._removals = 0  # removals in flight or with an unknown outcome
         self._maybe_at: defaultdict[int, set[str]] = defaultdict(set)
         self.unfinished: set[str] = set()
         self.stopped = False
@@ -66,7 +66,7 @@ class Operator:
     def _transferred(self, done: bool) -> None:
         self._cluster.counts["transfer_done"] += done
 
-    # -- one change -----------------------------------------------------------
+    # -- Membership changes ------------------------------------------------------------
 
     def reconfigure(self) -> bool:
         """Add a member, promote a learner, move one or remove one."""
@@ -96,7 +96,7 @@ class Operator:
         return True
 
     def remove_leader(self) -> bool:
-        """Remove the leader, through any member, itself among them."""
+        """Remove the leader through a random member, which may be the leader itself."""
         leader = self._cluster.leader()
         if leader is None or self.unfinished or len(leader.cluster.members()) < 2:
             return False
@@ -104,7 +104,7 @@ class Operator:
         return True
 
     def replace(self) -> bool:
-        """Replace a follower that is lost for good."""
+        """Destroy a follower, remove it from the cluster and add a replacement."""
         found = [run for run in self._dispensable() if not run.node.is_leader]
         if not found:
             return False
@@ -115,9 +115,9 @@ class Operator:
 
     def lose_disk(self) -> bool:
         """
-        Start a member again with an empty disk; replace it, if it may not begin.
+        Restart a member with an empty disk, and replace it if it cannot rejoin.
 
-        Sometimes the power fails for all of them at that moment.
+        Half of the time, all members also lose power at that moment.
         """
         found = self._dispensable()
         if not found:
@@ -134,7 +134,7 @@ class Operator:
 
         def look() -> None:
             if self._cluster.timeline.now > until:
-                self._cluster.destroy(machine)  # it may know no present member
+                self._cluster.destroy(machine)  # all peers that it knows may be gone
             if machine.removed:
                 self.unfinished.discard(what)
                 self._bury(machine)
@@ -146,10 +146,10 @@ class Operator:
         look()
         return True
 
-    # -- by force ---------------------------------------------------------------
+    # -- force-new-cluster -------------------------------------------------------------
 
     def force_survivor(self) -> bool:
-        """Lose all members but one, whose data goes on alone."""
+        """Destroy all members but one, and force a new cluster on the survivor."""
         leader = self._cluster.leader()
         if leader is None or self._removals or self.unfinished:
             return False
@@ -177,7 +177,7 @@ class Operator:
 
     def force_by_mistake(self) -> bool:
         """
-        Start a new cluster of one member by mistake; the others go on, and replace it.
+        Force a new cluster on one member while the others continue and replace it.
         """
         found = [run for run in self._dispensable() if _has_data(run)]
         if not found:
@@ -190,8 +190,10 @@ class Operator:
 
     def _start_misled(self, forced: OperatedMachine, run: JudgedRun) -> None:
         """
-        Start a member without data again that took the forced member for its cluster, and
-        name that one no more (``docs/recovery.rst``, Split brain).
+        Restart a joining member that mistook the forced member for its cluster.
+
+        The forced member is removed from its ``initial-cluster``
+        (``docs/recovery.rst``, Split brain).
         """
         heard_of = run.told_of & self._cluster.machines.keys()
         if heard_of != {forced.member_id} or _has_data(run):
@@ -206,7 +208,7 @@ class Operator:
         self._cluster.start_after(AGAIN_SECONDS, run.machine)
 
     def force_backup(self) -> bool:
-        """Start a new cluster of a backup, while this one goes on."""
+        """Force a new cluster from a backup while the original keeps running."""
         runs = [run for run in self._cluster.serving() if run.node.applied_index]
         if not runs:
             return False
@@ -214,7 +216,9 @@ class Operator:
         return True
 
     def _dispensable(self) -> list[JudgedRun]:
-        """Voters that the cluster can do without, one at a time: all of them are there."""
+        """
+        Return the voters if all are up and losing any one keeps a quorum, else none.
+        """
         leader = self._cluster.leader()
         if leader is None or self._removals or self.unfinished:
             return []
@@ -223,7 +227,7 @@ class Operator:
         return runs if len(runs) == len(voters) >= 3 else []
 
     def _bury(self, dead: OperatedMachine) -> None:
-        """Remove a member that never comes back, and add another one."""
+        """Remove a dead member from the cluster, and add a replacement."""
         change = ConfigChange(ChangeKind.REMOVE, dead.member_id)
         self._insist(f"remove dead {dead.member_id}", change, self._replaced)
 
@@ -248,12 +252,12 @@ class Operator:
         self._ask(run, change, "remove", applied=applied, refused=known)
 
     def _wipe(self, member_id: int) -> None:
-        """A member whose removal was acknowledged is stopped, and its disk erased."""
+        """Stop and erase a member whose removal was acknowledged."""
         self._cluster.destroy(self._cluster.machines[member_id])
         self._cluster.counts["wipe"] += 1
 
     def _add(self, run: JudgedRun) -> None:
-        """A learner as a rule; some are to stay one, some have a wrong URL at first."""
+        """Add a member, usually as a learner and sometimes with a wrong peer URL."""
         member_id = self._cluster.free_id()
         learner = self._random.random() < 0.7
         record = record_of(member_id, learner=learner)
@@ -280,10 +284,10 @@ class Operator:
             self._insist(f"put right {member_id}", right, lambda _: None)
 
         def refused(_: object) -> None:
-            self._cluster.destroy(machine)  # it waits for nothing
+            self._cluster.destroy(machine)  # the member was not added
 
         name = "add_learner" if learner else "add_voter"
-        # After an unknown outcome the member may be there.
+        # After an unknown outcome, the member may have been added.
         self._ask(run, change, name, applied=added, unknown=added, refused=refused)
 
     def _promote(self, member_id: int) -> None:
@@ -320,12 +324,12 @@ class Operator:
             run, change, "update", applied=moved, refused=not_moved, unknown=unknown
         )
 
-    # -- asking ---------------------------------------------------------------
+    # -- Requests ----------------------------------------------------------------------
 
     def _insist(
         self, what: str, change: ConfigChange, done: Callable[[AppliedResult], None]
     ) -> None:
-        """Repeat a request, at any member, until it is applied or refused for good."""
+        """Retry a membership change at random members until it is applied."""
         self.unfinished.add(what)
 
         def again(_: object = None) -> None:
@@ -365,7 +369,10 @@ class Operator:
         ended: Callable[[object], None] | None = None,
     ) -> None:
         """
-        :param ended: the run ended before it answered; ``unknown`` unless given.
+        Request a membership change, and call exactly one callback with the outcome.
+
+        :param ended: called if the member exits before responding. Defaults to
+            ``unknown``.
         """
         over = False
 
@@ -403,5 +410,5 @@ class Operator:
 
 
 def _has_data(run: JudgedRun) -> bool:
-    """Of one that joins the first comes from the leader, some time after its start."""
+    """Return True once a member has applied an entry, which takes a joiner a while."""
     return run.ready and run.node.applied_index > 0

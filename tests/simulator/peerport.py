@@ -1,6 +1,4 @@
-"""
-The peer ports of simulated members, with real connections for the requests on them.
-"""
+"""Simulated peer ports, whose in-memory connections carry real AMP requests."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -29,11 +27,11 @@ from kvd.testing.pipes import OrderedLink, Pipe
 from tests.simulator.network import Link, Network
 
 AGAIN_SECONDS = 0.2
-"""Until TCP sends again what a link has lost."""
+"""The TCP retransmission delay on a cut link."""
 
 
 class Wire(OrderedLink):
-    """The wire from one member to another; a cut link only delays what is on it."""
+    """A one-way TCP path between two members. A cut link only delays its data."""
 
     def __init__(self, timeline: Timeline, link: Link) -> None:
         super().__init__()
@@ -59,13 +57,13 @@ class Wire(OrderedLink):
 
 class PeerPort:
     """
-    The peer port of one run of a member; as :class:`kvd.net.listeners.listeners.ListenerGroup`.
+    A member's peer port, which replaces :class:`kvd.net.listeners.listeners.Ports`.
 
-    A connection to a process that is gone is refused, one to a process that does not
-    accept yet waits, and one over a link that is cut hears nothing.
+    A connection to a stopped process is refused. A connection to a process that is not
+    accepting yet waits, and one over a cut link gets no response.
 
-    :param ports: those of all members, by id; this one is added.
-    :param addresses: the URLs at which it listens.
+    :param ports: the ports of all members by ID, to which this one is added.
+    :param addresses: returns the URLs at which the port listens.
     """
 
     def __init__(
@@ -104,7 +102,7 @@ class PeerPort:
         self.reject()
 
     def close(self) -> None:
-        """Break all connections: the process is gone."""
+        """Reset all connections, because the process has exited."""
         pipes, self._pipes = self._pipes, set()
         for pipe in pipes:
             pipe.drop_silently()
@@ -132,7 +130,7 @@ class PeerPort:
         return attempt.done
 
     def arrived(self, attempt: _Attempt) -> None:
-        """Take an incoming connection."""
+        """Handle an incoming connection attempt."""
         self._waiting.append(attempt)
         if self._accepts:
             self._answer()
@@ -153,12 +151,12 @@ class PeerPort:
                 accepted.open(cast(IProtocol, protocol))
 
     def drop(self, pipe: Pipe) -> None:
-        """End a connection that was never used here."""
+        """Reset a connection that has no protocol on this side."""
         self._pipes.discard(pipe)
         pipe.drop_silently()
 
     def pipe(self, line: OrderedLink, *, own: IPv4Address, peer: IPv4Address) -> Pipe:
-        """This member's end of a connection."""
+        """Create this member's end of a connection."""
 
         def lost(pipe: Pipe, _: object) -> None:
             self._pipes.discard(pipe)
@@ -169,9 +167,9 @@ class PeerPort:
 
 
 class _Attempt:
-    """A connection that one member has asked for."""
+    """An outbound connection attempt by one member."""
 
-    lines: tuple[OrderedLink, OrderedLink]  # there and back
+    lines: tuple[OrderedLink, OrderedLink]  # the outbound and return paths
 
     def __init__(self, port: PeerPort, factory: IProtocolFactory) -> None:
         self.port = port
@@ -183,7 +181,7 @@ class _Attempt:
             self.done.errback(Refused(111, "Connection refused"))
 
     def succeeded(self, pipe: Pipe) -> None:
-        """Unless it was given up meanwhile."""
+        """Complete the connection, or drop it if the attempt was canceled."""
         protocol = None
         if not self.done.called:
             protocol = self._factory.buildProtocol(pipe.getPeer())

@@ -1,4 +1,4 @@
-"""Questions between simulated members; see ``Transport.ask``."""
+"""Simulated request-response RPCs between members."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ if TYPE_CHECKING:
     from tests.simulator.network import Endpoint, Network, SimulatedTransport
 
 SILENCE_SECONDS = 1.5
-"""Time after the last byte at which a member takes a connection for lost."""
+"""The idle time after which a member considers a peer connection lost."""
 
 
 class SimulatedQuestion:
     """
-    A question on its way to another member, or its answer on the way back.
+    One RPC to another member, from the request to the response.
 
-    Links delay and lose both like messages. What is lost, or finds the other process
-    stopped, has broken the connection, which the asking member notices a while later.
+    Links delay and drop both directions like Raft messages. A lost packet or a stopped
+    peer breaks the connection, which the caller notices after a timeout.
 
-    :ivar answer: fires in the process that asks.
+    :ivar answer: fires with the response in the caller's process.
     """
 
     def __init__(
@@ -43,7 +43,7 @@ class SimulatedQuestion:
         self.answer: Deferred[bytes] = Deferred()
 
     def start(self, kind: bytes, body: bytes) -> None:
-        """Put the question on the link."""
+        """Send the request over the link."""
         self._process.after(SILENCE_SECONDS, self._watch)
         if not self._loses(back=False):
             self._network.deliver_after(self._there, self._arrived, kind, body)

@@ -1,4 +1,4 @@
-"""A client of a simulated cluster that asks random members at random times."""
+"""A simulated client that sends requests to random members at random times."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ if TYPE_CHECKING:
 
 class RandomClient:
     """
-    The base of clients that differ in what they ask.
+    The base class of clients that send one kind of request at random times.
 
-    :cvar think_seconds: between two requests, on average.
+    :cvar think_seconds: the mean delay between two requests.
     """
 
     think_seconds: ClassVar[float]

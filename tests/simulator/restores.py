@@ -42,7 +42,7 @@ class ReconnectingClient(WanderingClient):
         self._positions = positions
 
     def _leave(self) -> None:
-        """Do nothing: each watch is cancelled as soon as it has been checked."""
+        """Do nothing, because each watch is canceled as soon as it has been checked."""
 
     def _begin(self, run: JudgedRun, turn: int) -> None:
         del turn

@@ -17,14 +17,14 @@ from tests.simulator.simulated_member import (
     record_of,
 )
 
-BCRYPT_COST = 4  # the least there is
+BCRYPT_COST = 4  # the minimum cost
 
 
 class SimulatedCluster:
     """
-    Whole members on one timeline; everything random comes out of the seed.
+    Complete members on one timeline, with all randomness derived from the seed.
 
-    :ivar problems: failures of members that nothing explains, oldest first.
+    :ivar problems: the unexpected member failures, oldest first.
     """
 
     machine_type: ClassVar[type[Machine]] = Machine
@@ -69,10 +69,10 @@ class SimulatedCluster:
             bcrypt_cost=BCRYPT_COST,
         )
 
-    # -- starts and ends --------------------------------------------------------
+    # -- Starting and stopping members -------------------------------------------------
 
     def start(self, machine: Machine) -> None:
-        """Start a member, unless it runs."""
+        """Start a member, unless it is already running."""
         if machine.run is None:
             machine.run = self.run_type(machine, self, self.config(machine))
             machine.run.start()
@@ -83,7 +83,7 @@ class SimulatedCluster:
             self.start(machine)
 
     def kill(self, machine: Machine) -> None:
-        """Kill a member's process; its machine goes on."""
+        """Kill a member's process without a power loss."""
         if machine.run is not None:
             machine.run.end()
         machine.disk.process_exit()
@@ -95,7 +95,7 @@ class SimulatedCluster:
         machine.disk.power_cut()
 
     def serving(self) -> list[Run]:
-        """The runs of members that clients can reach."""
+        """Return the members that are running and ready for clients."""
         return [
             machine.run
             for machine in self.machines.values()
@@ -107,17 +107,17 @@ class SimulatedCluster:
         leaders = [run for run in self.serving() if run.node.is_leader]
         return max(leaders, key=lambda run: run.raft.term, default=None)
 
-    # -- what runs tell ---------------------------------------------------------
+    # -- Callbacks from members --------------------------------------------------------
 
     def ready(self, run: Run) -> None:
-        """Take note that a member takes part."""
+        """Handle a member that has finished starting. Subclasses override this."""
 
     def crashed(self, run: Run) -> None:
-        """Cut the power of a member that ran into a write at which it was to go."""
+        """Cut the power of a member that reached its scheduled crash point."""
         self.power_cut(run.machine)
 
     def failed(self, run: Run, error: BaseException | None) -> None:
-        """Take note of a member's failure; not if it was dead already."""
+        """Record a member's fatal error, unless its process has already exited."""
         if error is not None and run.process.alive:
             self.problems.append(error)
 

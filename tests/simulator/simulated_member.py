@@ -55,7 +55,7 @@ CLIENT_PORT = 2379
 
 @attrs.frozen(kw_only=True)
 class Sizes:
-    """Timeouts and sizes, so small that rare events become frequent."""
+    """Timeouts and sizes that are small enough to make rare events common."""
 
     tick_seconds: float = 0.1
     election_ticks: int = 5
@@ -77,7 +77,7 @@ class Sizes:
 
 @attrs.frozen(kw_only=True)
 class Parts:
-    """The classes of a member's parts; a test that plants a bug replaces one."""
+    """The factories for a member's components, which mutation tests replace."""
 
     raft: Callable[..., Raft] = Raft
     transport: Callable[..., SimulatedTransport] = SimulatedTransport
@@ -96,9 +96,9 @@ class Parts:
 
 class Machine:
     """
-    A machine: its disk and its clock stay when the member on it goes.
+    A simulated machine, whose disk and clock survive member restarts.
 
-    :ivar feature_level_max: highest feature level of the release that is installed on it.
+    :ivar feature_level_max: the highest feature level of the installed release.
     """
 
     def __init__(self, member_id: int, cluster: SimulatedCluster) -> None:
@@ -121,21 +121,21 @@ def name_of(member_id: int) -> str:
 
 
 def member_id_at(urls: Iterable[str], _: str = "") -> int:
-    """The id of the member that has these peer URLs, of :func:`peer_url_of`."""
+    """Return the member ID that :func:`peer_url_of` encoded in a peer URL."""
     return int(str(urlsplit(min(urls)).hostname).rpartition(".")[2])
 
 
 def peer_url_of(member_id: int, *, network: int = 0) -> str:
     """
-    The peer URL of a member: an address, so that no name has to be looked up.
+    Return a member's peer URL, which uses an IP address to avoid name lookups.
 
-    :param network: another one for each place to which a member has moved.
+    :param network: the subnet, which changes each time a member moves.
     """
     return f"http://10.{network}.0.{member_id}:2380"
 
 
 def client_url_of(name: str) -> str:
-    """The client URL of the member of this name, as it advertises it."""
+    """Return the advertised client URL of the member with this name."""
     return f"http://{name}:{CLIENT_PORT}"
 
 
@@ -147,10 +147,10 @@ def record_of(member_id: int, *, learner: bool = False) -> MemberRecord:
 
 class Run:
     """
-    One life of a member, from the start of its process to its end.
+    One process of a simulated member, from its start to its exit.
 
-    :param owner: the cluster that is told when the member is ready, crashes, fails or
-        leaves.
+    :param owner: the cluster, which is notified when the member is ready, crashes,
+        fails or leaves.
     """
 
     node: Node
@@ -162,7 +162,7 @@ class Run:
     persistence: Persistence
     events: TransportEvents
     transport: SimulatedTransport
-    directory_id = 0  # of its data folder; 0: it publishes none
+    directory_id = 0  # the data directory's ID, or 0 if none is published
 
     def __init__(
         self, machine: Machine, owner: SimulatedCluster, config: Config
@@ -183,12 +183,12 @@ class Run:
         self.after_reading = AfterReading(self.process)
 
     def turned(self) -> None:
-        """Look at the member after each of its turns; a judge does."""
+        """Run after each reactor iteration. Subclasses check invariants here."""
 
-    # -- beginning ------------------------------------------------------------
+    # -- Startup -----------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start the member, in a turn of its process."""
+        """Schedule the member's startup in its process."""
         self.process.after(0, self._start)
 
     def _start(self) -> None:
@@ -215,7 +215,7 @@ class Run:
         )
         opened = self.opened(storage)
         identity, log = await self.begin(opened)
-        # Any: its results are narrower than the protocol's.
+        # Any, because its return types are narrower than the protocol's.
         persistence: Any = opened.persistence
         self._assemble(persistence, identity, log)
         await self.node.start()
@@ -224,15 +224,15 @@ class Run:
         self.owner.ready(self)
 
     def opened(self, opened: OpenedStorage) -> OpenedStorage:
-        """Take the opened storage, and return it as the member is to have it."""
+        """Wrap the opened storage with the test's persistence hook."""
         self._close = opened.persistence.close
-        # Any: it stands for the real one, whose results are narrower than the protocol's.
+        # Any, because the real class has narrower return types than the protocol.
         planted: Any = self.owner.parts.persistence(cast(Any, opened.persistence))
         self.persistence = planted
         return attrs.evolve(opened, persistence=planted)
 
     async def begin(self, opened: OpenedStorage) -> tuple[Identity, InitialLog]:
-        """Go on with the log on the disk; without one, found the cluster."""
+        """Recover the Raft log from disk, or bootstrap the cluster if there is none."""
         found, persistence = opened.recovered, opened.persistence
         if found.identity is not None and (found.snapshot or found.entries):
             return found.identity, InitialLog(
@@ -255,7 +255,7 @@ class Run:
         )
 
     def applier(self, machines: list[StateMachine]) -> Applier:
-        """Make what applies entries to the state machines."""
+        """Build the applier for the given state machines."""
         return self.owner.parts.applier(machines, self.cluster)
 
     def _assemble(
@@ -319,9 +319,9 @@ class Run:
 
     def refuses(self, member_id: int) -> str:
         """
-        The reason to refuse a member's messages: it was removed, and is told so.
+        Return why a removed member's messages are rejected, or ``""``.
 
-        Its connection lasts until it is no peer any more.
+        Its connection stays open until it is no longer one of the transport's peers.
         """
         if (
             member_id in self.cluster.removed
@@ -344,10 +344,10 @@ class Run:
 
         return resume
 
-    # -- the end --------------------------------------------------------------
+    # -- Shutdown ----------------------------------------------------------------------
 
     async def hand_over(self) -> None:
-        """Hand the leadership over, as the service does before it stops."""
+        """Transfer the leadership, as the real service does before it stops."""
         target = self.node.successor() if self.node.is_leader else 0
         if target:
             await self.node.transfer_leadership(target)
@@ -362,7 +362,7 @@ class Run:
         await self._close()
 
     def end(self) -> None:
-        """End the process; what happens to the disk is its caller's choice."""
+        """Terminate the process. The caller decides what happens to the disk."""
         if self.process.alive:
             self.process.end()
             self.ready = False

@@ -1,4 +1,4 @@
-"""One simulation: a plan out of a seed, the run, and the verdict."""
+"""Plans, runs and checks the simulation of one seed."""
 
 from __future__ import annotations
 
@@ -28,26 +28,26 @@ OFTEN = {
     "crash_soon": 0.2,
     "power_cut": 0.15,
 }
-"""Additions of kinds that rarely come to anything to those that were drawn."""
+"""Extra probabilities for the fault kinds that would otherwise be too rare."""
 
 
 @attrs.frozen(kw_only=True)
 class SeedPlan:
     """
-    The plan of one simulation; all of it follows from the seed, unless overridden.
+    The parameters of one simulation, which are derived from its seed.
 
-    :ivar late_seconds: within which the founding members are started.
-    :ivar faults: the kinds that may strike.
-    :ivar cloned: whether the machines of the founders are copies of one.
-    :ivar forced: the way in which a cluster is made of this one by force, or empty.
-    :ivar pause_seconds: between two faults, on average.
-    :ivar wire: whether messages are encoded and decoded on their way.
-    :ivar grants: whether users, roles and the switch are changed meanwhile.
-    :ivar upgrades: whether members of two releases are mixed.
-    :ivar v3: whether clients of the v3 API take part.
-    :ivar v3_grants: whether users and roles of that API are changed meanwhile.
-    :ivar lasting: whether it is judged in the end, too, while faults last.
-    :ivar delays: whether slow disks and a paused member are checked in the end.
+    :ivar late_seconds: the period within which the initial members start.
+    :ivar faults: the kinds of fault to inject.
+    :ivar cloned: whether the initial members' disks are clones of one image.
+    :ivar forced: the ``force-new-cluster`` fault to inject, or empty.
+    :ivar pause_seconds: the mean time between two faults.
+    :ivar wire: whether Raft messages pass through the codec.
+    :ivar grants: whether v2 users, roles and authentication are changed.
+    :ivar upgrades: whether a rolling upgrade is performed.
+    :ivar v3: whether v3 clients run.
+    :ivar v3_grants: whether v3 users and roles are changed.
+    :ivar lasting: whether the run ends by checking availability during faults.
+    :ivar delays: whether the run ends by checking slow disks and a paused member.
     """
 
     seed: int
@@ -125,10 +125,10 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
 @attrs.frozen(kw_only=True)
 class Report:
     """
-    The report of a simulation.
+    The result of one simulation.
 
-    :ivar problem: empty when everything held.
-    :ivar counts: how often each fault, and some other things, happened.
+    :ivar problem: the violation, or empty if all checks passed.
+    :ivar counts: how often each fault and event occurred.
     """
 
     seed: int
@@ -142,9 +142,9 @@ class Report:
 
 class Simulation:
     """
-    A cluster, its clients, and its nemesis, as a plan says.
+    Runs a cluster with its clients and fault injector according to a plan.
 
-    :ivar trials: of this cluster, and of those that were made of it by force.
+    :ivar trials: one for the original cluster, and one for each forced new cluster.
     """
 
     def __init__(
@@ -164,7 +164,7 @@ class Simulation:
         self.trials = [Trial(self.cluster, plan, forced=plan.forced)]
 
     def _branched(self, cluster: JudgedCluster) -> None:
-        """A cluster of its own, with clients as soon as it serves."""
+        """Start a trial and reconnecting watchers for a forced new cluster."""
         trial = Trial(cluster, self.plan, len(self.trials))
         self.trials.append(trial)
         trial.start_when_it_serves()
@@ -173,14 +173,11 @@ class Simulation:
         ReconnectingClient(self.cluster, cluster, random, positions).start()
 
     def run(self) -> Report:
-        """
-        Run the simulation; never raises for what the cluster does wrong: the report
-        says it.
-        """
+        """Run the simulation. Violations are returned in the report, not raised."""
         error: BaseException | None = None
         try:
             self._run()
-        except Exception as caught:  # whatever it is, it is a finding
+        except Exception as caught:  # any exception counts as a failure of the seed
             error = caught
         counts = self.cluster.counts
         network = self.cluster.network.counts

@@ -1,4 +1,4 @@
-"""A snapshot on its way from one simulated member's disk to another's."""
+"""Simulated snapshot transfers between the disks of two members."""
 
 from __future__ import annotations
 
@@ -19,11 +19,10 @@ _CHUNK_BYTES = 16_384
 
 class Stream:
     """
-    Carries a snapshot: reads at the sender, writes at the receiver, and hands over the
-    message last.
+    Copies a snapshot in chunks, and then delivers the InstallSnapshot message.
 
-    A crash of either end, or a cut link, ends it: the receiver drops what it has, the
-    sender is told. A process that pauses only makes it wait.
+    If either member crashes or the link is cut, the receiver discards the partial file
+    and the sender is notified. A paused process only delays the transfer.
     """
 
     def __init__(
@@ -48,7 +47,7 @@ class Stream:
         Deferred.fromCoroutine(self._copy()).addErrback(self._failed)
 
     def end(self, *, ok: bool) -> None:
-        """End the transfer; more calls do nothing."""
+        """Finish or abort the transfer. Later calls do nothing."""
         if self.ended:
             return
         self.ended = True
@@ -60,7 +59,7 @@ class Stream:
         sender.process.run(self._tell, ok)
 
     def _abort(self) -> None:
-        """The receiver drops what it has; never while it is writing."""
+        """Discard the receiver's partial snapshot. Must not run during a write."""
         if self._writer is not None and self._target is not None:
             self._target.process.run(self._writer.abort)
             self._writer = None
@@ -73,7 +72,7 @@ class Stream:
         self.end(ok=False)
 
     def _broken(self) -> bool:
-        """True if the transfer was ended elsewhere, or must end now."""
+        """Return True if the transfer has stopped, aborting it if a link is cut."""
         if not self.ended and (self._link.cut or self._back.cut):
             self.end(ok=False)
         return self.ended

@@ -1,4 +1,4 @@
-"""The true order of events, and members that contradict it."""
+"""The reference event history detects members that contradict it."""
 
 import pytest
 
@@ -26,7 +26,7 @@ def do(v2, op, path, value="", **fields):
     v2.publish()
 
 
-def test_members_that_say_the_same_agree(chronicle):
+def test_members_that_publish_identical_events_pass(chronicle):
     one, two = member(chronicle, "one"), member(chronicle, "two")
     for v2 in (one, two):
         do(v2, Op.SET, "/k", "a")
@@ -35,14 +35,14 @@ def test_members_that_say_the_same_agree(chronicle):
     assert chronicle.actions("/k") == ["set", "delete"]
 
 
-def test_a_member_that_says_something_else_is_found(chronicle):
+def test_member_that_publishes_a_different_event_is_detected(chronicle):
     one, two = member(chronicle, "one"), member(chronicle, "two")
     do(one, Op.SET, "/k", "a")
     with pytest.raises(Violated, match="two tells"):
         do(two, Op.SET, "/k", "b")
 
 
-def test_a_member_that_leaves_something_out_is_found(chronicle):
+def test_member_that_skips_an_event_is_detected(chronicle):
     one, two = member(chronicle, "one"), member(chronicle, "two")
     do(one, Op.SET, "/k", "a")
     do(one, Op.SET, "/k", "b")
@@ -51,7 +51,7 @@ def test_a_member_that_leaves_something_out_is_found(chronicle):
         do(two, Op.SET, "/k", "b")
 
 
-def test_an_index_that_goes_back_is_found(chronicle):
+def test_decreasing_event_index_is_detected(chronicle):
     one = member(chronicle, "one")
     do(one, Op.SET, "/k", "a")
     do(one, Op.SET, "/k", "b")
@@ -61,7 +61,7 @@ def test_an_index_that_goes_back_is_found(chronicle):
         do(one, Op.SET, "/k", "c")
 
 
-def test_an_answer_must_be_the_next_event(chronicle):
+def test_watch_response_must_be_the_next_event(chronicle):
     one = member(chronicle, "one")
     for value in "abc":
         do(one, Op.SET, "/k", value)
@@ -75,7 +75,7 @@ def test_an_answer_must_be_the_next_event(chronicle):
         chronicle.check_silence(3, 3, who="me")
 
 
-def test_a_local_read_shows_a_moment_that_was(chronicle):
+def test_local_read_must_match_a_past_state(chronicle):
     one = member(chronicle, "one")
     seen = [glance(one, "/k")]
     do(one, Op.SET, "/k", "a")
@@ -95,14 +95,14 @@ def test_a_local_read_shows_a_moment_that_was(chronicle):
             chronicle.check_glance(wrong)
 
 
-def test_a_local_read_that_cannot_be_is_not_swallowed(chronicle):
+def test_local_read_propagates_unexpected_errors(chronicle):
     one = member(chronicle, "one")
     do(one, Op.SET, "/k", "a")
     with pytest.raises(RequestError):
         glance(one, "/k/below")
 
 
-def test_a_watch_of_the_past_is_over_at_once_and_one_of_the_future_is_not(chronicle):
+def test_watch_from_past_index_finishes_immediately_and_future_one_waits(chronicle):
     one = member(chronicle, "one")
     do(one, Op.SET, "/k", "a")
     told = []

@@ -1,4 +1,4 @@
-"""Each invariant with the smallest history that breaks it."""
+"""Each Raft invariant is tested with the smallest history that violates it."""
 
 import pytest
 
@@ -40,14 +40,14 @@ def turn(invariants, member_id, term, commit=0, role=Role.FOLLOWER):
     )
 
 
-def test_two_leaders_of_one_term_are_found(invariants):
+def test_two_leaders_in_one_term_are_detected(invariants):
     turn(invariants, 1, 2, role=Role.LEADER)
     turn(invariants, 2, 3, role=Role.LEADER)
     with pytest.raises(Violated, match="election safety"):
         turn(invariants, 3, 2, role=Role.LEADER)
 
 
-def test_another_entry_at_the_same_place_of_the_same_term_is_found(invariants):
+def test_different_entries_with_same_index_and_term_are_detected(invariants):
     save(invariants, 1, [entry(1, 1), entry(2, 1)])
     save(invariants, 2, [entry(1, 1), entry(2, 1)])
     with pytest.raises(Violated, match="log matching"):
@@ -55,7 +55,9 @@ def test_another_entry_at_the_same_place_of_the_same_term_is_found(invariants):
 
 
 @pytest.mark.parametrize("found", [None, [entry(1, 1)]], ids=["not read", "read"])
-def test_first_entries_that_may_be_on_a_disk_bind_the_other_founders(invariants, found):
+def test_possibly_durable_bootstrap_entries_must_match_on_all_members(
+    invariants, found
+):
     invariants.saving(1, None, [entry(1, 1)], None)
     if found:
         invariants.logs[1].recovered(HardState(), None, found)
@@ -63,7 +65,7 @@ def test_first_entries_that_may_be_on_a_disk_bind_the_other_founders(invariants,
         save(invariants, 2, [entry(1, 1, b"y")])
 
 
-def test_first_entries_that_reached_no_disk_bind_nobody(invariants):
+def test_bootstrap_entries_that_reached_no_disk_may_be_replaced(invariants):
     invariants.saving(1, None, [entry(1, 1)], None)
     invariants.logs[1].recovered(HardState(), None, [])
     save(invariants, 2, [entry(1, 1, b"y")])
@@ -71,13 +73,13 @@ def test_first_entries_that_reached_no_disk_bind_nobody(invariants):
         save(invariants, 1, [entry(1, 1)])
 
 
-def test_the_same_entry_after_another_one_is_found(invariants):
+def test_same_entry_with_different_predecessor_is_detected(invariants):
     save(invariants, 1, [entry(1, 1), entry(2, 3)])
     with pytest.raises(Violated, match="log matching"):
         save(invariants, 2, [entry(1, 2), entry(2, 3)])
 
 
-def test_a_leader_without_a_committed_entry_is_found(invariants):
+def test_leader_missing_a_committed_entry_is_detected(invariants):
     save(invariants, 1, [entry(1, 1), entry(2, 1)])
     turn(invariants, 1, 1, commit=2, role=Role.LEADER)
     save(invariants, 2, [entry(1, 1)])
@@ -85,26 +87,26 @@ def test_a_leader_without_a_committed_entry_is_found(invariants):
         turn(invariants, 2, 2, role=Role.LEADER)
 
 
-def test_a_late_leader_of_an_old_term_need_not_know_what_came_after(invariants):
+def test_leader_of_older_term_may_lack_entries_committed_later(invariants):
     save(invariants, 1, [entry(1, 3)])
     turn(invariants, 1, 3, commit=1, role=Role.LEADER)
     turn(invariants, 2, 2, role=Role.LEADER)
 
 
-def test_a_commit_that_goes_back_is_found(invariants):
+def test_decreasing_commit_index_is_detected(invariants):
     save(invariants, 1, [entry(1, 1), entry(2, 1)])
     turn(invariants, 1, 1, commit=2)
     with pytest.raises(Violated, match="commit back"):
         turn(invariants, 1, 1, commit=1)
 
 
-def test_a_term_that_goes_back_is_found(invariants):
+def test_decreasing_term_is_detected(invariants):
     turn(invariants, 1, 5)
     with pytest.raises(Violated, match="back from term"):
         turn(invariants, 1, 4)
 
 
-def test_two_committed_entries_at_one_index_are_found(invariants):
+def test_two_committed_entries_at_one_index_are_detected(invariants):
     save(invariants, 1, [entry(1, 1)])
     turn(invariants, 1, 1, commit=1)
     save(invariants, 2, [entry(1, 2)])
@@ -112,7 +114,7 @@ def test_two_committed_entries_at_one_index_are_found(invariants):
         turn(invariants, 2, 2, commit=1)
 
 
-def test_applying_is_in_order_once_and_the_same_everywhere(invariants):
+def test_entries_must_be_applied_once_in_order_with_identical_results(invariants):
     assert invariants.applies(1, entry(1, 1), 0, "said")
     assert not invariants.applies(2, entry(1, 1), 0, "said")
     with pytest.raises(Violated, match="state machine safety"):
@@ -136,7 +138,7 @@ def test_an_acknowledged_entry_must_be_on_a_quorum(invariants):
     invariants.acknowledged(1, 1)
 
 
-def test_a_snapshot_holds_what_is_before_it(invariants):
+def test_snapshot_counts_as_a_durable_copy_of_earlier_entries(invariants):
     save(invariants, 1, snapshot=SnapshotMeta(5, 2, VOTERS))
     save(invariants, 2, snapshot=SnapshotMeta(5, 2, VOTERS))
     invariants.acknowledged(3, 1)
@@ -145,7 +147,7 @@ def test_a_snapshot_holds_what_is_before_it(invariants):
         invariants.acknowledged(6, 2)
 
 
-def test_two_saves_at_one_time_are_found(invariants):
+def test_concurrent_saves_are_detected(invariants):
     invariants.saving(1, None, [entry(1, 1)], None)
     with pytest.raises(Violated, match="twice"):
         invariants.saving(1, None, [entry(2, 1)], None)
@@ -159,27 +161,27 @@ class TestRecovery:
         log.done()
         return log
 
-    def test_all_of_it_is_right(self, log):
+    def test_complete_recovery_passes(self, log):
         log.recovered(HardState(2, 3, 1), None, [entry(1, 1), entry(2, 2)])
         assert log.last == 2
 
-    def test_a_forgotten_entry_is_found(self, log):
+    def test_entry_lost_in_recovery_is_detected(self, log):
         with pytest.raises(Violated, match="forgot entry 2"):
             log.recovered(HardState(2, 3, 1), None, [entry(1, 1)])
 
-    def test_a_forgotten_term_or_vote_is_found(self, log):
+    def test_term_or_vote_lost_in_recovery_is_detected(self, log):
         with pytest.raises(Violated, match="forgot"):
             log.recovered(HardState(1, 3, 1), None, [entry(1, 1), entry(2, 2)])
         with pytest.raises(Violated, match="forgot"):
             log.recovered(HardState(2, 0, 1), None, [entry(1, 1), entry(2, 2)])
 
-    def test_an_entry_that_was_never_written_is_found(self, log):
+    def test_recovered_entry_that_was_never_saved_is_detected(self, log):
         with pytest.raises(Violated, match="made up entry 3"):
             log.recovered(
                 HardState(2, 3, 1), None, [entry(1, 1), entry(2, 2), entry(3, 2)]
             )
 
-    def test_a_save_under_way_may_be_there_or_not(self, log):
+    def test_in_flight_save_may_or_may_not_be_recovered(self, log):
         log.pending = (None, [entry(2, 3), entry(3, 3)], None)
         log.recovered(HardState(2, 3, 1), None, [entry(1, 1), entry(2, 2)])
         log.pending = (None, [entry(2, 3), entry(3, 3)], None)
@@ -187,34 +189,34 @@ class TestRecovery:
         assert log.term(2) == 3
         assert log.last == 2
 
-    def test_a_snapshot_of_its_own_stands_for_the_entries_before(self, log):
+    def test_own_snapshot_covers_earlier_entries(self, log):
         log.recovered(HardState(2, 3, 1), SnapshotMeta(1, 1, VOTERS), [entry(2, 2)])
         assert log.holds(1, 1)
         assert log.holds(2, 2)
 
-    def test_a_snapshot_that_no_save_named_is_found(self, log):
+    def test_recovered_snapshot_that_was_never_saved_is_detected(self, log):
         with pytest.raises(Violated, match="no save named"):
             log.recovered(HardState(2, 3, 1), SnapshotMeta(9, 2, VOTERS), [])
 
-    def test_a_received_snapshot_under_way_may_be_taken(self, log):
+    def test_in_flight_received_snapshot_may_be_recovered(self, log):
         log.pending = (None, [], SnapshotMeta(9, 2, VOTERS))
         log.recovered(HardState(2, 3, 9), SnapshotMeta(9, 2, VOTERS), [])
         assert log.base == 9
         assert log.holds(4, 1)
 
-    def test_a_received_snapshot_that_was_saved_stays(self, log):
+    def test_losing_a_saved_received_snapshot_is_detected(self, log):
         log.pending = (None, [], SnapshotMeta(9, 2, VOTERS))
         log.done()
         with pytest.raises(Violated, match="forgot the snapshot"):
             log.recovered(HardState(2, 3, 1), None, [entry(1, 1)])
 
-    def test_a_commit_beyond_everything_found_is_found(self):
+    def test_commit_index_beyond_the_recovered_log_is_detected(self):
         log = DurableLog()
         log.hard_state = HardState(1, 0, 5)
         with pytest.raises(Violated, match="commit"):
             log.recovered(HardState(1, 0, 5), None, [])
 
-    def test_done_twice_is_found(self, log):
+    def test_save_completed_twice_is_detected(self, log):
         with pytest.raises(Violated, match="twice"):
             log.done()
 
@@ -224,7 +226,7 @@ def applied(invariants, member_id, *entries):
         invariants.applies(member_id, each, each.index - 1, place)
 
 
-def test_what_a_lone_member_goes_on_from_stays(invariants):
+def test_forced_cluster_must_keep_the_survivors_committed_entries(invariants):
     committed = [entry(1, 1), entry(2, 1), entry(3, 2)]
     applied(invariants, 1, *committed)
     save(invariants, 2, committed[:2], HardState(term=1, commit=1))
@@ -234,10 +236,11 @@ def test_what_a_lone_member_goes_on_from_stays(invariants):
     assert branch.leaders == {1: 1}
     with pytest.raises(Violated, match="state machine safety"):
         branch.applies(2, entry(2, 1, b"another"), 1, 1)
-    assert branch.applies(2, entry(3, 9), 2, 0)  # the other one never came here
+    # the survivor never had the old entry 3
+    assert branch.applies(2, entry(3, 9), 2, 0)
 
 
-def test_a_disk_that_another_one_has_written_is_taken_as_it_is():
+def test_unknown_disk_is_adopted_at_first_recovery():
     log = DurableLog(known=False)
     log.recovered(HardState(term=3, commit=2), None, [entry(1, 1), entry(2, 3)])
     assert log.term(2) == 3
@@ -245,7 +248,7 @@ def test_a_disk_that_another_one_has_written_is_taken_as_it_is():
         log.recovered(HardState(term=3), None, [entry(1, 1)])
 
 
-def test_a_lost_disk_has_promised_nothing(invariants):
+def test_member_with_lost_disk_may_recover_an_empty_log(invariants):
     save(invariants, 1, [entry(1, 1)], HardState(term=5, vote=2))
     save(invariants, 2, [entry(1, 1)])
     invariants.forget(1)
@@ -255,7 +258,7 @@ def test_a_lost_disk_has_promised_nothing(invariants):
         invariants.acknowledged(2, 1)
 
 
-def test_a_cluster_of_a_backup_may_reach_the_terms_that_it_left_behind(invariants):
+def test_cluster_restored_from_backup_may_reuse_later_terms(invariants):
     # Seed 102713: the member knew a later term than that of its last entry.
     save(invariants, 1, [entry(1, 2)], HardState(term=3))
     turn(invariants, 2, 3, role=Role.LEADER)

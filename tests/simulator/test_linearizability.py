@@ -1,4 +1,6 @@
-"""The checker against histories made by hand, and against a slow, obvious one."""
+"""
+Tests the linearizability checker on handwritten histories and against brute force.
+"""
 
 import itertools
 import math
@@ -45,7 +47,7 @@ def fine(history):
     return keys_not_linearizable(history) == []
 
 
-def test_one_after_the_other_is_linearizable():
+def test_sequential_history_is_linearizable():
     assert fine(
         [
             op("get", 0, 1, refused(NOT_FOUND)),
@@ -67,7 +69,7 @@ def test_a_read_after_a_write_must_see_it():
     )
 
 
-def test_a_read_beside_a_write_may_see_either():
+def test_read_concurrent_with_a_write_may_see_either_value():
     write = [
         op("set", 0, 1, wrote(5), value="a"),
         op("set", 2, 6, wrote(6, (5, "a")), value="b"),
@@ -87,7 +89,7 @@ def test_reads_never_go_back_in_time():
     )
 
 
-def test_an_unknown_write_may_happen_late_or_never():
+def test_write_with_unknown_outcome_may_apply_late_or_never():
     unknown = op("set", 0, math.inf, None, value="a")
     assert fine([unknown, op("get", 1, 2, refused(NOT_FOUND))])
     assert fine(
@@ -106,7 +108,7 @@ def test_an_unknown_write_may_happen_late_or_never():
     )
 
 
-def test_an_unknown_write_happens_at_most_once():
+def test_write_with_unknown_outcome_applies_at_most_once():
     assert not fine(
         [
             op("set", 0, math.inf, None, value="a"),
@@ -117,7 +119,7 @@ def test_an_unknown_write_happens_at_most_once():
     )
 
 
-def test_of_two_creates_one_is_refused():
+def test_only_one_of_two_concurrent_creates_succeeds():
     assert fine(
         [
             op("create", 0, 5, wrote(3), value="a"),
@@ -143,7 +145,7 @@ def test_compare_and_swap_takes_effect_once():
     assert not fine([first, late])
 
 
-def test_compare_by_index_and_delete():
+def test_compare_and_delete_checks_the_modified_index():
     first = op("set", 0, 1, wrote(3), value="a")
     assert fine([first, op("cad", 2, 3, wrote(4, (3, "a")), index=3)])
     assert not fine([first, op("cad", 2, 3, wrote(4, (3, "a")), index=2)])
@@ -151,12 +153,12 @@ def test_compare_by_index_and_delete():
     assert not fine([first, op("cad", 2, 3, refused(NOT_FOUND), index=3)])
 
 
-def test_update_needs_a_key():
+def test_update_of_missing_key_must_fail():
     assert not fine([op("update", 0, 1, wrote(3), value="a")])
     assert fine([op("update", 0, 1, refused(NOT_FOUND), value="a")])
 
 
-def test_a_write_that_shows_the_wrong_predecessor_is_found():
+def test_write_with_wrong_previous_value_is_detected():
     assert not fine(
         [
             op("set", 0, 1, wrote(3), value="a"),
@@ -166,13 +168,13 @@ def test_a_write_that_shows_the_wrong_predecessor_is_found():
     assert not fine([op("set", 2, 3, wrote(4, (2, "z")), value="b")])
 
 
-def test_keys_are_judged_one_by_one():
+def test_each_key_is_checked_independently():
     good = op("set", 0, 1, wrote(3), value="a", key="/good")
     bad = op("get", 0, 1, saw("x", 3), key="/bad")
     assert keys_not_linearizable([good, bad]) == ["/bad"]
 
 
-def test_a_key_may_have_been_there_before():
+def test_initial_key_state_is_taken_into_account():
     history = [op("get", 0, 1, saw("old", 3))]
     assert keys_not_linearizable(history) == ["/k"]
     assert keys_not_linearizable(history, {"/k": KeyState("old", 3)}) == []
@@ -191,7 +193,7 @@ def test_two_writes_never_share_an_index():
     assert "one index" in check_indexes([one, two])[0]
 
 
-def test_a_read_that_misses_a_write_it_should_know_is_found():
+def test_stale_and_future_reads_are_detected_by_index():
     write = op("set", 0, 10, wrote(5), value="a")
     stale = op("get", 1, 9, saw("old", 3, 6))
     assert "stale" in check_indexes([write, stale])[0]
@@ -200,7 +202,7 @@ def test_a_read_that_misses_a_write_it_should_know_is_found():
 
 
 def _obvious(history):
-    """Every order of every choice of unknown operations; exponential on purpose."""
+    """Check linearizability by brute force, trying every order and subset."""
     known = [one for one in history if one.outcome is not None]
     unknown = [one for one in history if one.outcome is None]
     for count in range(len(unknown) + 1):
@@ -253,11 +255,11 @@ def _operations(draw):
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(_operations(), max_size=5))
-def test_the_search_agrees_with_the_obvious_one(history):
+def test_search_agrees_with_brute_force(history):
     assert linearizable(history, "", step_key) == _obvious(history)
 
 
-def test_a_search_without_end_is_given_up(monkeypatch):
+def test_search_raises_when_it_exceeds_the_state_limit(monkeypatch):
     monkeypatch.setattr(linearizability, "STATES_MAX", 50)
     unknown = [op("set", i, math.inf, None, value=str(i)) for i in range(9)]
     with pytest.raises(linearizability.TooManyOrders):
@@ -265,15 +267,15 @@ def test_a_search_without_end_is_given_up(monkeypatch):
 
 
 @pytest.mark.parametrize("count", [12])
-def test_many_unknown_writes_do_not_explode(count):
+def test_many_unknown_writes_stay_within_the_state_limit(count):
     unknown = [op("set", i, math.inf, None, value=str(i)) for i in range(count)]
     reads = [op("get", 100 + i, 101 + i, refused(NOT_FOUND)) for i in range(40)]
     assert fine([*unknown, *reads])
 
 
 @pytest.mark.parametrize(("asked", "late"), [(5.0, 0), (5.9, 0), (6.1, 1)])
-def test_a_write_over_much_newer_ones_is_late(asked, late):
-    """Its client was told at 3 that nobody knows, and it may be on its way for 3 s."""
+def test_timed_out_write_that_overwrites_much_newer_write_is_reported(asked, late):
+    """The client timed out at 3 s, and the request may stay in flight for 3 s."""
     history = [op("set", asked, asked + 1, wrote(7))]
     found = check_late_writes(
         history, [(7, "new"), (8, "old")], {"old": 3.0}, seconds=3.0
@@ -282,8 +284,8 @@ def test_a_write_over_much_newer_ones_is_late(asked, late):
     assert all("old took effect" in sentence for sentence in found)
 
 
-def test_a_write_below_newer_ones_is_never_late():
-    """It was left behind in a log, and found again there."""
+def test_timed_out_write_ordered_before_newer_writes_is_accepted():
+    """The entry lingered in a log and was committed later in its original position."""
     history = [op("set", 99, 100, wrote(8))]
     effects = [(7, "old"), (8, "new")]
     assert check_late_writes(history, effects, {"old": 3.0}, seconds=3.0) == []

@@ -1,4 +1,4 @@
-"""The simulated network between two members that only write down what they hear."""
+"""Tests the simulated network between two fake members that record their events."""
 
 from random import Random
 
@@ -58,7 +58,7 @@ class Writer:
 
 
 class End:
-    """An endpoint: process, persistence and events in one."""
+    """A fake member that acts as its own persistence and event handler."""
 
     def __init__(self, network, member_id):
         self.said = []
@@ -145,7 +145,7 @@ def test_messages_arrive_later_and_in_order(world):
     assert world.network.counts.delivered == 20
 
 
-def test_a_cut_is_one_way_and_told_once(world):
+def test_link_cut_is_one_way_and_reported_once(world):
     world.network.cut(1, 2)
     assert world.one.transport.connected() == frozenset()
     world.beat(1, 2, 3)
@@ -159,7 +159,7 @@ def test_a_cut_is_one_way_and_told_once(world):
     assert world.one.transport.connected() == {2}
 
 
-def test_a_cut_takes_what_is_on_its_way(world):
+def test_link_cut_drops_messages_in_flight(world):
     world.beat(1)
     world.network.cut(1, 2)
     world.timeline.run(1)
@@ -176,7 +176,7 @@ def test_messages_to_unknown_members_are_dropped(world):
     assert world.network.counts.cut == 1
 
 
-def test_a_member_can_answer_those_that_reach_it(world):
+def test_member_can_respond_over_an_inbound_connection(world):
     newcomer = End(world.network, 3)
     newcomer.transport.set_peers({})
     answer = Heartbeat(1, 3, 1, 0, 1)
@@ -193,7 +193,7 @@ def test_a_member_can_answer_those_that_reach_it(world):
     assert newcomer.said == [beat(2, to=3)]
 
 
-def test_a_member_is_reached_only_where_it_is(world):
+def test_member_is_reachable_only_at_its_current_address(world):
     world.two.addresses = {"http://elsewhere:2380"}
     world.beat(1)
     assert world.one.transport.connected() == frozenset()
@@ -210,7 +210,7 @@ def test_a_member_is_reached_only_where_it_is(world):
     assert world.two.said == [beat(1), beat(3)]
 
 
-def test_a_message_to_an_earlier_life_dies_with_it(world):
+def test_message_in_flight_is_lost_when_receiver_restarts(world):
     world.beat(1)
     world.two.process.end()
     world.network.left(2)
@@ -220,7 +220,7 @@ def test_a_message_to_an_earlier_life_dies_with_it(world):
     assert world.two.said == []
 
 
-def test_drops_and_repeats_happen_as_often_as_asked(world):
+def test_links_drop_and_duplicate_at_the_configured_rates(world):
     link = world.network.link(1, 2)
     link.drop = 0.5
     world.beat(*range(200))
@@ -233,7 +233,7 @@ def test_drops_and_repeats_happen_as_often_as_asked(world):
     assert world.two.said == [beat(7), beat(7)]
 
 
-def test_a_link_that_swaps_reorders(world):
+def test_link_with_swap_probability_reorders_messages(world):
     link = world.network.link(1, 2)
     link.swap, link.jitter = 0.5, 0.1
     world.beat(*range(50))
@@ -244,16 +244,16 @@ def test_a_link_that_swaps_reorders(world):
     assert world.network.counts.reordered > 0
 
 
-def test_a_removed_member_is_told_and_not_heard(world):
+def test_removed_member_is_notified_and_its_messages_are_dropped(world):
     world.two.refusal = "you were removed"
     world.beat(1)
     world.timeline.run(1)
     assert world.two.said == []
-    # Now and again, since it asks until it is taken in.
+    # The notification repeats, because the member keeps reconnecting.
     assert set(world.one.said) == {("removed", 2, "you were removed")}
 
 
-def test_an_observer_and_a_wire_see_each_message(world):
+def test_observer_and_codec_hook_see_every_message(world):
     seen = []
     world.network.observer = seen.append
     world.network.wire = encode_and_decode
@@ -262,7 +262,7 @@ def test_an_observer_and_a_wire_see_each_message(world):
     assert seen == world.two.said == [beat(5)]
 
 
-def test_a_snapshot_is_carried_and_handed_over_last(world):
+def test_snapshot_is_copied_before_its_message_is_delivered(world):
     content = bytes(range(256)) * 300
     world.one.reader = Reader(content)
     world.one.transport.send([install(), install()])
@@ -275,7 +275,7 @@ def test_a_snapshot_is_carried_and_handed_over_last(world):
     assert world.one.reader.closed
 
 
-def test_a_snapshot_breaks_when_the_receiver_ends(world):
+def test_snapshot_transfer_fails_when_receiver_exits(world):
     world.one.reader = Reader(bytes(100_000))
     world.network.link(1, 2).seconds = 0.1
     world.one.transport.send([install()])
@@ -287,7 +287,7 @@ def test_a_snapshot_breaks_when_the_receiver_ends(world):
     assert world.one.reader.closed
 
 
-def test_a_snapshot_breaks_when_the_sender_ends(world):
+def test_snapshot_transfer_is_aborted_when_sender_exits(world):
     world.one.reader = Reader(bytes(100_000))
     world.network.link(1, 2).seconds = 0.1
     world.one.transport.send([install()])
@@ -299,7 +299,7 @@ def test_a_snapshot_breaks_when_the_sender_ends(world):
     assert world.two.said == []
 
 
-def test_a_snapshot_breaks_when_the_link_is_cut_and_can_be_sent_again(world):
+def test_snapshot_transfer_fails_on_link_cut_and_can_be_retried(world):
     world.one.reader = Reader(bytes(100_000))
     world.network.link(1, 2).seconds = 0.1
     world.one.transport.send([install()])
@@ -315,7 +315,7 @@ def test_a_snapshot_breaks_when_the_link_is_cut_and_can_be_sent_again(world):
     assert world.two.writers[1].content == b"again"
 
 
-def test_a_snapshot_that_breaks_at_its_last_read_is_not_committed(world):
+def test_snapshot_that_fails_at_its_last_read_is_not_committed(world):
     last = Deferred()
     world.one.reader = Reader(b"")
     world.one.reader.read = lambda size: last
@@ -329,20 +329,20 @@ def test_a_snapshot_that_breaks_at_its_last_read_is_not_committed(world):
     assert world.one.said == [("sent", 2, False)]
 
 
-def test_without_a_snapshot_the_sender_is_told(world):
+def test_missing_snapshot_is_reported_as_a_failed_transfer(world):
     world.one.transport.send([install()])
     world.timeline.run(1)
     assert world.one.said == [("sent", 2, False)]
 
 
-def test_a_snapshot_to_an_unknown_member_is_reported_too(world):
+def test_snapshot_to_stopped_member_is_reported_as_failed(world):
     world.network.left(2)
     world.one.transport.send([install()])
     world.timeline.run(1)
     assert world.one.said == [("sent", 2, False)]
 
 
-def test_a_paused_receiver_makes_a_snapshot_wait_and_no_more(world):
+def test_slow_receiver_delays_a_snapshot_without_failing_it(world):
     waiting = Deferred()
     world.one.reader = Reader(b"content")
     world.two.receive_snapshot = lambda meta, size: writer

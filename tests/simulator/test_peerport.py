@@ -1,4 +1,4 @@
-"""Peer ports of simulated members: connections that are refused, wait, and hear nothing."""
+"""Tests accepted, refused, waiting and partitioned simulated peer connections."""
 
 from random import Random
 
@@ -32,7 +32,7 @@ class Asking(Protocol):
 
 
 class World:
-    """Two members: 1 asks, 2 answers."""
+    """Two members, of which member 1 connects to member 2."""
 
     def __init__(self):
         self.timeline = Timeline()
@@ -52,7 +52,7 @@ class World:
         )
 
     def dial(self, url=2):
-        """The attempt, and a list for its outcome."""
+        """Connect, and return the Deferred and a list that collects its outcome."""
         attempt = self.asks.connect(url).connect(Factory.forProtocol(Asking))
         outcomes = []
         attempt.addBoth(outcomes.append)
@@ -76,14 +76,14 @@ def test_a_connection_waits_until_it_is_accepted(world):
     assert outcomes[0].heard == b"HELLO"
 
 
-def test_a_refused_dialler_loses_the_connection(world):
+def test_rejecting_port_closes_inbound_connections(world):
     world.answers.reject()
     _, outcomes = world.dial()
     world.run(1)
     assert outcomes[0].lost
 
 
-def test_a_process_that_is_gone_refuses(world):
+def test_stopped_process_refuses_connections(world):
     world.answers.accept(Factory.forProtocol(Echo))
     _, before = world.dial()
     world.run(1)
@@ -95,16 +95,16 @@ def test_a_process_that_is_gone_refuses(world):
     assert outcomes[0].type is error.ConnectionRefusedError
 
 
-def test_an_address_without_a_listener_refuses(world):
+def test_address_without_a_listener_refuses_connections(world):
     _, outcomes = world.dial(url=3)
     world.run(1)
     assert outcomes[0].type is error.ConnectionRefusedError
 
 
-def test_a_link_that_is_cut_keeps_silent_and_delivers_later(world):
+def test_cut_link_delivers_data_after_it_heals(world):
     world.answers.accept(Factory.forProtocol(Echo))
     _, outcomes = world.dial()
-    world.run(0.0025)  # connected, and the question is on its way
+    world.run(0.0025)  # connected, with the request in flight
     world.network.cut(2, 1)
     world.run(9)
     assert not outcomes or outcomes[0].heard == b""
@@ -113,7 +113,7 @@ def test_a_link_that_is_cut_keeps_silent_and_delivers_later(world):
     assert outcomes[0].heard == b"HELLO"
 
 
-def test_an_attempt_that_was_given_up_leaves_no_connection(world):
+def test_canceled_attempt_leaves_no_connection_open(world):
     attempt, outcomes = world.dial()
     attempt.cancel()
     world.answers.accept(Factory.forProtocol(Echo))

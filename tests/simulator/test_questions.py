@@ -1,4 +1,4 @@
-"""Questions between simulated members: links delay, lose and cut them."""
+"""Tests simulated RPCs between members over slow, lossy and cut links."""
 
 import pytest
 from twisted.internet.defer import succeed
@@ -26,12 +26,12 @@ def ask(world, run):
     return world.ask(run, lambda run: run.node.call_leader("double", b"x"))
 
 
-def test_a_follower_gets_the_leaders_answer(world):
+def test_follower_receives_the_leaders_response(world):
     answers = ask(world, world.others(world.lead())[0])
     assert world.until(lambda: answers) == [b"xx"]
 
 
-def test_a_question_takes_as_long_as_its_links(world):
+def test_rpc_latency_includes_both_link_delays(world):
     leader = world.lead()
     follower = world.others(leader)[0]
     world.network.link(follower.member_id, leader.member_id).seconds = 0.2
@@ -44,7 +44,7 @@ def test_a_question_takes_as_long_as_its_links(world):
 
 
 @pytest.mark.parametrize("back", [False, True])
-def test_a_lost_question_or_answer_is_noticed_and_asked_again(world, back):
+def test_lost_request_or_response_is_retried(world, back):
     leader = world.lead()
     follower = world.others(leader)[0]
     pair = (follower.member_id, leader.member_id)
@@ -58,7 +58,7 @@ def test_a_lost_question_or_answer_is_noticed_and_asked_again(world, back):
 
 
 @pytest.mark.parametrize("paused", [False, True])
-def test_a_leader_that_is_cut_off_or_paused_is_replaced(world, paused):
+def test_rpc_reaches_new_leader_after_old_one_is_isolated_or_paused(world, paused):
     leader = world.lead()
     follower = world.others(leader)[0]
     if paused:
@@ -70,7 +70,7 @@ def test_a_leader_that_is_cut_off_or_paused_is_replaced(world, paused):
     leader.process.resume()
 
 
-def test_what_cannot_be_reached_fails(world):
+def test_rpc_fails_for_unknown_member_unknown_kind_or_dead_peer(world):
     follower = world.others(world.lead())[0]
     answers = world.ask(follower, lambda run: run.transport.ask(9, b"double", b""))
     assert isinstance(world.until(lambda: answers)[0], PeerError)

@@ -1,4 +1,4 @@
-"""The transport of a judged member: it has to know addresses, and to introduce itself."""
+"""A simulated transport that models peer addresses and the connection handshake."""
 
 from __future__ import annotations
 
@@ -10,28 +10,28 @@ from kvd.testing.clock import SimulatedProcess
 from tests.simulator.network import Network, SimulatedTransport
 
 DIAL_SECONDS = 0.5
-"""Between two attempts to reach a peer, one that refuses this member above all."""
+"""The interval at which a member checks whether its peers would reject it."""
 
 
 @attrs.frozen
 class KnownPeer:
-    """Another member, as this one knows it; stands for a ``Peer``."""
+    """A peer's URLs as this member knows them. Replaces the real ``Peer``."""
 
     urls: tuple[str, ...]
 
     def dial_now(self) -> None:
-        """Nothing: there is no wait between two attempts here."""
+        """Do nothing, because simulated connections have no reconnection backoff."""
 
 
 class DialingTransport(SimulatedTransport):
     """
-    Reaches a peer whose address it knows, and that accepts it; and answers every member
-    that reaches it.
+    A transport that needs a peer's current address and an accepted handshake.
 
-    A member that joins knows no other, and one that lags may not know its leader yet, or
-    have an old address of it.
+    It can also respond over any inbound connection. That matters for a joining member,
+    which knows no peers, and for a lagging one, which may not know its leader's
+    address.
 
-    :ivar peers: the others by id, as this member was told.
+    :ivar peers: the known peers, by member ID.
     """
 
     def __init__(
@@ -42,16 +42,16 @@ class DialingTransport(SimulatedTransport):
         process.callLater(DIAL_SECONDS, self._dial)
 
     def set_peers(self, peer_urls: dict[int, tuple[str, ...]]) -> None:
-        self.peers.clear()  # the listener has this very dict, as that of a real member
+        self.peers.clear()  # mutate in place, because the listener shares this dict
         for peer, urls in peer_urls.items():
             if peer != self._member_id:
                 self.peers[peer] = KnownPeer(urls)
 
     def _dial(self) -> None:
         """
-        Check whether the others refuse us, also if there is nothing to send.
+        Check periodically whether peers would reject this member's handshake.
 
-        So a member learns that it was removed, or has lost its disk.
+        This is how a member learns that it was removed or has lost its disk.
         """
         self.process.callLater(DIAL_SECONDS, self._dial)
         for peer, known in tuple(self.peers.items()):
@@ -71,7 +71,7 @@ class DialingTransport(SimulatedTransport):
         return known.urls if known is not None else ()
 
     def reaches(self, member_id: int) -> bool:
-        """True if it reaches a member on a connection of its own."""
+        """Return True if an outbound connection to the member would succeed."""
         target = self._network_samples.endpoints.get(member_id)
         return (
             target is not None
@@ -83,7 +83,7 @@ class DialingTransport(SimulatedTransport):
         return self.reaches(member_id) or self.has_way_back(member_id)
 
     def has_way_back(self, member_id: int) -> bool:
-        """True if it can answer on a connection that the other member has made."""
+        """Return True if an inbound connection from the member can carry responses."""
         target = self._network_samples.endpoints.get(member_id)
         return (
             target is not None

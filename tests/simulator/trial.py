@@ -45,14 +45,14 @@ FINAL_READER = 99
 LATE_SECONDS = 0.2
 DELAYING = ("pause", "delay", "reorder")
 DELAY_SECONDS_MAX = 7.0
-"""Seconds that a request may travel, beside two time-outs that it may wait."""
+"""The extra time that a request may spend in flight under delay faults."""
 
 
 class Trial:
     """
-    Runs a plan on one cluster, and checks what must hold then.
+    Runs a plan's clients and faults on one cluster, and checks the results.
 
-    :param number: tells apart the trials of one simulation.
+    :param number: distinguishes the trials of one simulation.
     """
 
     def __init__(
@@ -131,8 +131,7 @@ class Trial:
 
     def start_when_it_serves(self) -> None:
         """
-        Start once a leader has applied all that the cluster begins with, and check that
-        first.
+        Start once a leader has applied the initial log, and record the initial keys.
         """
         cluster = self.cluster
         leader = cluster.leader()
@@ -154,18 +153,17 @@ class Trial:
         )
 
     def heal(self) -> None:
-        """End all faults; the clients go on."""
+        """Revert all faults, and leave the clients running."""
         self.nemesis.stop()
         if self._plan.upgrades:
             self._upgrades.finish()
         self.cluster.heal()
 
-    # -- the end --------------------------------------------------------------
+    # -- Settling ----------------------------------------------------------------------
 
     def settle(self) -> None:
         """
-        Wait for a leader, a write, all answers and all TTLs, until all members are
-        equal.
+        Wait until a write succeeds, requests and TTLs finish, and members converge.
         """
         cluster = self.cluster
         if cluster.is_lost:
@@ -214,7 +212,7 @@ class Trial:
             self._wait("members to catch up", self._differ)
 
     def _ask(self, probe: SimulatedClient, name: str, key: str, seconds: float) -> bool:
-        """Ask the leader, again and again, until it says yes or no."""
+        """Retry a request at the leader until it gets a definite response."""
         cluster = self.cluster
         until = cluster.timeline.now + seconds
         operations = cluster.histories.operations
@@ -255,7 +253,7 @@ class Trial:
         return leader is None or leader.cluster.feature_level < NEW
 
     def _voices(self) -> list[JudgedRun]:
-        """The runs of all members that the leader knows."""
+        """Return all members in the leader's configuration, or none if any is down."""
         leader = self.cluster.leader()
         if leader is None:
             return []
@@ -267,7 +265,7 @@ class Trial:
         voices = self._voices()
         return not voices or len({run.node.applied_index for run in voices}) > 1
 
-    # -- the verdict ----------------------------------------------------------
+    # -- Final checks ------------------------------------------------------------------
 
     def judge(self) -> None:
         if not self.cluster.is_lost:
@@ -287,7 +285,7 @@ class Trial:
             raise Violated(contradictions[0])
 
     def _judge_members(self) -> None:
-        """Check that all members are there, and the same."""
+        """Check that all members are running and have identical state."""
         voices = self._voices()
         if len({state_of(run.v2) + state_of(run.auth) for run in voices}) != 1:
             raise Violated("members differ although they applied the same")
@@ -310,8 +308,9 @@ class Trial:
 
     def _judge_writes(self) -> None:
         """
-        Check that each acknowledged write happened once, each refused one never, and
-        that TTLs ended once.
+        Check that acknowledged writes applied once and rejected writes never.
+
+        Also check that no write applied late, and that no key expired twice.
         """
         histories = self.cluster.histories
         events = self.cluster.chronicle.events

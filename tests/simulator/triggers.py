@@ -1,4 +1,4 @@
-"""States of a member in which a fault does most harm; the nemesis waits for them."""
+"""The member states in which faults are most harmful, for targeted injection."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 @attrs.frozen
 class Trigger:
     """
-    A state of a member that a fault waits for.
+    A member state that triggers a targeted fault.
 
-    :ivar holds: whether a member is in it, after one of its turns.
-    :ivar cause: the fault that leads to it; empty: it comes by itself.
+    :ivar holds: returns whether a member is in the state, after a reactor iteration.
+    :ivar cause: the fault that provokes the state, or empty if it occurs naturally.
     """
 
     holds: Callable[[JudgedRun], bool]
@@ -32,7 +32,7 @@ def _begins(run: JudgedRun) -> bool:
 
 
 def _restores(run: JudgedRun) -> bool:
-    """True from the first byte of a leader's snapshot on."""
+    """Return True while a member is receiving or installing a snapshot."""
     return run.ready and (run.core.is_installing or run.receives_snapshot)
 
 
@@ -49,7 +49,7 @@ def _hands_over(run: JudgedRun) -> bool:
 
 
 def _holds_requests(run: JudgedRun) -> bool:
-    """True if it holds requests, its own or forwarded ones, for the next leader."""
+    """Return True if a member is holding requests for the next leader."""
     return run.ready and not run.raft.leader and run.node.proposals.has_outgoing
 
 
@@ -75,9 +75,10 @@ TRIGGERS: Mapping[str, Trigger] = {
 
 class Armed:
     """
-    The triggers that a nemesis waits for.
+    The triggers that the fault injector is currently waiting for.
 
-    :param reached: called once for each, with its name and the first member in that state.
+    :param reached: called once per trigger, with its name and the first machine to
+        reach it.
     """
 
     def __init__(
@@ -88,12 +89,12 @@ class Armed:
         self._names: set[str] = set()
 
     def add(self, name: str) -> None:
-        """Wait for one more."""
+        """Arm the trigger with this name."""
         self._names.add(name)
         self._cluster.observer = self._look
 
     def clear(self) -> None:
-        """Wait for none any more."""
+        """Disarm all triggers."""
         self._names.clear()
         self._cluster.observer = None
 

@@ -1,4 +1,4 @@
-"""An operator of a simulated cluster who upgrades its machines to another release."""
+"""A simulated operator who performs a rolling upgrade."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Upgrades:
         self.stopped = False
 
     def start(self) -> None:
-        """Give some machines the newer release, and begin."""
+        """Install the newer release on some stopped machines, and start upgrading."""
         self._cluster.upgrades = True
         for machine in self._cluster.machines.values():
             if machine.run is None:
@@ -37,7 +37,7 @@ class Upgrades:
         self._wait()
 
     def finish(self) -> None:
-        """Upgrade all other machines at one time."""
+        """Upgrade all remaining machines at once."""
         self.stopped = True
         for machine in self._cluster.machines.values():
             self._install(machine, NEW)

@@ -1,7 +1,4 @@
-"""
-A client of a simulated cluster that changes users and roles of the v3 API, and the switch of
-its authentication.
-"""
+"""A simulated client that changes v3 users and roles, and toggles authentication."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ if TYPE_CHECKING:
     from tests.simulator.member import JudgedRun
 
 AS_ROOT: Final = Principal(ROOT, 1 << 62)
-"""Root, whatever its password is."""
+"""The root user, with an auth revision that is never outdated."""
 
 _NAMES: Final = ("ann", "bob")
 _KEYS: Final = (b"granted/a", b"granted/b", b"granted/c")
@@ -68,11 +65,10 @@ _BEGINNING: Final = (
 
 class V3AuthClient(RandomClient):
     """
-    Proposes random changes of users and roles to random members, and writes in the users'
-    names.
+    Proposes random changes to v3 users and roles, and writes as those users.
 
-    It ignores the answers: the check is that all members come to the same state. It also
-    gets tokens, and looks whether those that have ended are known to any member.
+    It ignores the results, because the check is that all members reach the same state.
+    It also checks that no member accepts an expired token.
     """
 
     think_seconds = 0.05
@@ -102,7 +98,9 @@ class V3AuthClient(RandomClient):
         run.node.propose("v3", body).addErrback(self._nobody_waits)
 
     def _check_token(self, run: JudgedRun) -> None:
-        """Get a token; once it has ended, ask members for it for a while."""
+        """
+        Issue a token periodically, and check that members reject it after it expires.
+        """
         cluster = self._cluster
         age = cluster.timeline.now - self._issued_at
         if age > 3 * TOKEN_SECONDS:

@@ -54,14 +54,14 @@ _UNKNOWN = frozenset(
 )
 
 Response: TypeAlias = Any
-"""A message of the method's class."""
+"""A protobuf response, whose class depends on the method."""
 
 
 class V3Client(RandomClient):
     """
-    Sends random requests for keys to random members.
+    Sends random v3 key-value requests to random members.
 
-    :param as_root: false where there are no users: only writes without one take the short way.
+    :param as_root: authenticate as root. Only unauthenticated writes use the fast path.
     """
 
     think_seconds = 0.12
@@ -103,7 +103,7 @@ class V3Client(RandomClient):
         writes: bool = False,
         linearizable: bool = True,
     ) -> None:
-        """Call a method of the KV service, and note the answer."""
+        """Call a method of the KV service, and record the response in the history."""
         rpc: Rpc = run.rpcs[f"/etcdserverpb.KV/{name}"]
         began = self._cluster.timeline.now
         if not run.process.alive:
@@ -156,12 +156,12 @@ class V3Client(RandomClient):
         self._call(run, "Put", request, agrees, writes=True)
 
     def _txn(self, run: JudgedRun) -> None:
-        """Change a key if it is as it was last seen, else look at it."""
+        """Send a transaction that writes a key if it is unchanged, or else reads it."""
         key, value = self._random.choice(KEYS), self._value()
         seen = self._seen.get(key, 0)
         look = RequestOp(request_range=RangeRequest(key=key))
         other = self._random.choice([each for each in KEYS if each != key])
-        # Without looks it is a write as Kubernetes makes them, for which there is a short way.
+        # Without the reads, this is a Kubernetes-style write, which has a fast path.
         looks = [look] if key < other else []
         request = TxnRequest(
             compare=[Compare(target=Compare.MOD, key=key, mod_revision=seen)],
@@ -243,7 +243,7 @@ class V3Client(RandomClient):
         self._call(run, "Range", request, agrees)
 
     def _old(self, run: JudgedRun) -> None:
-        """List the keys of some time ago; the history must show the same."""
+        """Read the keys at an older revision, which must match the history."""
         revision = max(1, self._revision - self._random.randrange(12))
         request = RangeRequest(
             key=PREFIX, range_end=PREFIX_END, revision=revision, serializable=True
@@ -260,7 +260,9 @@ class V3Client(RandomClient):
         self._call(run, "Range", request, agrees, linearizable=False)
 
     def _burst(self, run: JudgedRun) -> None:
-        """Write, and compact it at once: it is applied before watchers have heard of it."""
+        """
+        Write and compact immediately, so that compaction races with watch delivery.
+        """
         revision = self._revision
         for _ in range(4):
             self._count += 1
@@ -317,9 +319,9 @@ def _same(response: Response, field: str, before: State, key: bytes) -> bool:
 
 class SimulatedOutlet:
     """
-    The outlet of a watch call, whose client sometimes takes nothing for a while.
+    A watch response stream whose client sometimes stops reading for a while.
 
-    :param failed: is told of a call that the member ends because of a bug.
+    :param failed: called if the member closes the stream with an internal error.
     """
 
     def __init__(
@@ -340,7 +342,9 @@ class SimulatedOutlet:
 
 
 class V3WatchingClient(WanderingClient):
-    """Follows a prefix from one member to the next, from the revision after the last event."""
+    """
+    Watches a prefix, and resumes after its last event at one member after another.
+    """
 
     def __init__(self, number: int, cluster: JudgedCluster, random: Random) -> None:
         super().__init__(cluster, random)
@@ -357,7 +361,7 @@ class V3WatchingClient(WanderingClient):
         open_ = run.rpcs["/etcdserverpb.Watch/Watch"].open
         if turn != self._turn or open_ is None:
             return
-        # Now and then from the present on, as a client does that knows nothing yet.
+        # Sometimes start at the current revision, as a new client does.
         start = 0 if self._random.random() < 0.2 else self.next_revision
         session = Session(self._name, start, PREFIX, [], [])
 
@@ -395,7 +399,9 @@ class V3WatchingClient(WanderingClient):
         run.process.after(self._random.random() * 0.3, go_on)
 
     def _check_end(self, run: JudgedRun, session: Session, restored_index: int) -> None:
-        """Check that no compaction ends a watcher that was up to date, unless by a snapshot."""
+        """
+        Check that compaction never cancels an up-to-date watcher, except by snapshot.
+        """
         heard = session.events or session.promises
         is_bumped = session.start < BUMPED_MIN <= run.v3.revision
         if heard and run.restored_index == restored_index and not is_bumped:
@@ -409,7 +415,8 @@ class V3WatchingClient(WanderingClient):
             self._cluster.v3_history.sessions.append(session)
         elif response.canceled:
             self.next_revision = response.compact_revision or self.next_revision
-            session = session._replace(events=[], promises=[])  # it hears nothing more
+            # a canceled watch receives nothing more
+            session = session._replace(events=[], promises=[])
             self._cluster.counts["v3_watch_compacted"] += 1
         elif response.events:
             for event in response.events:

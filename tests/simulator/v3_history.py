@@ -1,8 +1,8 @@
 """
-The true history of a simulated v3 store, and the answers that are checked against it.
+The reference history of the v3 store, against which responses are checked.
 
-Every change has a revision, and so has every answer. That order is the linearization: it only
-has to agree with what each answer shows, and with what clients saw happen one after the other.
+Every change and every response has a revision, so the linearization order is known. It
+only has to be consistent with each response's contents and with real time.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ if TYPE_CHECKING:
     from tests.simulator.member import JudgedRun
 
 State: TypeAlias = dict[bytes, bytes]
-"""Records by key."""
+"""The encoded key-value records of the store, by key."""
 
 
 class Answer(NamedTuple):
     """
-    The answer that a client got.
+    A v3 response that a client received.
 
-    :ivar wrote: it is that to a write which made this revision.
-    :ivar linearizable: it must not be older than what was answered before it was asked.
-    :ivar agrees: compares it with the states before and at its revision.
+    :ivar wrote: True if the request was a write that created this revision.
+    :ivar linearizable: True if it must be at least as new as all earlier responses.
+    :ivar agrees: checks the response against the states before and at its revision.
     """
 
     what: str
@@ -48,12 +48,12 @@ class Answer(NamedTuple):
 
 class Session(NamedTuple):
     """
-    A watcher's life on one member.
+    What one watcher received from one member.
 
-    :ivar start: the first revision of interest.
-    :ivar events: changes as it was told of them, with the record before if it had one.
-    :ivar promises: revisions up to which it was said to have heard everything, and how many
-        events it had then.
+    :ivar start: the watch's start revision.
+    :ivar events: the received changes, each with its previous record or None.
+    :ivar promises: the revision of each progress notification, and the number of events
+        received before it.
     """
 
     name: str
@@ -65,19 +65,19 @@ class Session(NamedTuple):
 
 class V3History:
     """
-    All changes by revision, as the first member applied them; others must apply and tell the
-    same.
+    All v3 changes by revision, which every member must apply and publish identically.
 
     :ivar first: the first revision whose changes are known.
     """
 
     def __init__(self) -> None:
         self.first = 2
-        self._base: State = {}  # the state before it
+        self._base: State = {}  # the state before revision ``first``
         self.changes: dict[int, list[bytes]] = {}
         self.answers: list[Answer] = []
         self.sessions: list[Session] = []
-        self._states: dict[int, State] = {}  # by revision, once they are judged
+        # by revision, filled during the final check
+        self._states: dict[int, State] = {}
 
     @property
     def last(self) -> int:
@@ -86,7 +86,7 @@ class V3History:
 
     def follow(self, v3: V3, name: str) -> None:
         """
-        Note all that a member applies, and check what it tells; its store must still be empty.
+        Check every change that a member applies or publishes. Its store must be empty.
         """
         next_revision = 2
 
@@ -103,7 +103,7 @@ class V3History:
             nonlocal next_revision
             if up_to == FAILED:
                 return True
-            if not changes:  # a snapshot has replaced what it would hear next
+            if not changes:  # a snapshot replaced the history that the watch needed
                 next_revision = v3.revision + 1
                 v3.watch(EVERYTHING, position=next_revision, callback=told)
                 return True
@@ -120,7 +120,7 @@ class V3History:
         v3.watch(EVERYTHING, position=2, callback=told)
 
     def _begin_after(self, v3: V3) -> None:
-        """Begin behind a compaction, if the cluster begins with what another one compacted."""
+        """Start the history at the compacted revision of a restored cluster."""
         revision = v3.compacted_revision
         if revision > self.last and not self.changes:
             found = run_to_completion(
@@ -130,7 +130,9 @@ class V3History:
             self.first = revision + 1
 
     def _check(self, revision: int, changes: list[bytes], name: str) -> None:
-        """Compare the changes of a revision with what is known of it; the next one is new."""
+        """
+        Compare a revision's changes with the history, or append them if they are new.
+        """
         if revision < self.first:
             return
         if revision > self.last + 1:
@@ -156,16 +158,16 @@ class V3History:
             before = state
 
     def state_at(self, revision: int) -> State | None:
-        """The keys at a revision, while answers are judged; None: it is not known."""
+        """Return the keys at a revision during the final check, or None if unknown."""
         return self._states.get(revision)
 
-    # -- the verdict ------------------------------------------------------------------
+    # -- Final checks ------------------------------------------------------------------
 
     def judge(self) -> None:
         """
-        Check all answers and all watchers.
+        Check all recorded responses and watch sessions against the history.
 
-        :raises Violated: one of them cannot be.
+        :raises Violated: one of them contradicts the history.
         """
         self._judge_order()
         waiting = sorted(self.answers, key=attrgetter("revision"), reverse=True)
@@ -184,7 +186,7 @@ class V3History:
             self._judge_session(session, states)
 
     def _judge_order(self) -> None:
-        """Check that no answer is older than one that came before it was asked."""
+        """Check that no response is older than one that returned before its request."""
         returned = sorted(self.answers, key=attrgetter("returned"))
         newest = at = 0
         for answer in sorted(self.answers, key=attrgetter("began")):
@@ -203,8 +205,7 @@ class V3History:
             for change in changes
             if revision >= session.start and key_of(change).startswith(session.prefix)
         ]
-        # A watcher may begin at the compacted revision; a history that begins behind it does not
-        # know what that changed.
+        # A watch may start at the compacted revision, whose changes this history lacks.
         events = [
             event for event in session.events if mod_revision_of(event[0]) >= self.first
         ]
@@ -240,5 +241,5 @@ def _by_revision(changes: Iterable[bytes]) -> Iterator[tuple[int, list[bytes]]]:
 
 
 def hashes(run: JudgedRun, revision: int) -> tuple[int, int]:
-    """HashKV of a member at a revision, with the compacted one."""
+    """Return a member's HashKV hash at a revision, and its compacted revision."""
     return run_to_completion(run.v3.hash_kv(revision))

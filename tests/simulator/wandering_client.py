@@ -13,12 +13,12 @@ if TYPE_CHECKING:
 
 
 class WanderingClient:
-    """The base of clients that differ in what they watch."""
+    """The base class of watching clients that move to another member periodically."""
 
     def __init__(self, cluster: JudgedCluster, random: Random) -> None:
         self._cluster = cluster
         self._random = random
-        self._turn = 0  # what a member tells later than this turn is not heard
+        self._turn = 0  # identifies the current watch, so that stale events are ignored
         self.stopped = False
 
     def start(self) -> None:
@@ -28,7 +28,7 @@ class WanderingClient:
         self.stopped = True
 
     def _hop(self) -> None:
-        """Leave this member for another."""
+        """Cancel the current watch, and start one at a random member."""
         self._turn += 1
         self._leave()
         if self.stopped:
@@ -40,9 +40,9 @@ class WanderingClient:
         self._cluster.timeline.after(0.2 + self._random.random(), self._hop)
 
     def _leave(self) -> None:
-        """End the watch, if there is one."""
+        """Cancel the current watch, if there is one."""
         raise NotImplementedError
 
     def _begin(self, run: JudgedRun, turn: int) -> None:
-        """Watch a member, unless the client has left it already."""
+        """Start a watch at a member, unless the client has already moved on."""
         raise NotImplementedError
