@@ -28,11 +28,11 @@ LATE_SECONDS = 12.0
 """The longest that a lease may outlive its TTL after all faults are reverted."""
 
 
-class BrokenPromise(AssertionError):
+class LeaseViolation(AssertionError):
     """A lease expired too early, or was reported alive after it was revoked."""
 
 
-class Promises:
+class LeaseChecker:
     """
     Tracks until when each lease is guaranteed, and when it was revoked.
 
@@ -107,7 +107,7 @@ class LeaseWorld(World):
         self.random = Random(f"leases {options.get('seed')}")
         parts = Parts(applier=self._applier, node=self._node)
         super().__init__(members, parts=parts, **options)
-        self.promises = Promises(self.timeline)
+        self.promises = LeaseChecker(self.timeline)
         self._first_applied = self.cluster.first_applied
         self.cluster.first_applied = self._applied
 
@@ -150,17 +150,17 @@ class LeaseWorld(World):
         Call a Lease method, and return a list that will hold the response or error.
         """
         rpc = coroutine_rpcs(NAME, self.services[run.member_id])[SERVICE + method]
-        answers = self.ask(run, lambda _: rpc.unary(Caller(), request))
+        results = self.ask(run, lambda _: rpc.unary(Caller(), request))
 
         class Decoded(list):
             def __init__(self):
-                self.raw = answers
+                self.raw = results
 
             def __bool__(self):
-                return bool(answers)
+                return bool(results)
 
             def __getitem__(self, at):
-                answer = answers[at]
+                answer = results[at]
                 if isinstance(answer, bytes):
                     return rpc.method.response.FromString(answer)
                 return answer
@@ -168,9 +168,9 @@ class LeaseWorld(World):
         return Decoded()
 
     def result(self, run, method, request):
-        answers = self.call(run, method, request)
-        self.until(lambda: answers)
-        return answers[0]
+        results = self.call(run, method, request)
+        self.until(lambda: results)
+        return results[0]
 
     def grant(self, run, ttl, lease_id=0):
         asked = self.timeline.now
@@ -182,7 +182,7 @@ class LeaseWorld(World):
 
     def keep_alive(self, run, lease_id):
         """Renew a lease once, and return a list that will hold the TTL or the error."""
-        answers = []
+        results = []
         asked = self.timeline.now
 
         def ended(responses, refusal):
@@ -192,9 +192,9 @@ class LeaseWorld(World):
                     self.promises.promise(lease_id, asked=asked, ttl=response.TTL)
                 else:
                     self.promises.gone(lease_id, asked=asked)
-                answers.append(response.TTL)
+                results.append(response.TTL)
             if refusal is not None:
-                answers.append(refusal)
+                results.append(refusal)
 
         def begin():
             rpc = coroutine_rpcs(NAME, self.services[run.member_id])[
@@ -205,13 +205,13 @@ class LeaseWorld(World):
             stream.half_closed()
 
         run.process.after(0, begin)
-        return answers
+        return results
 
     def renew(self, run, lease_id):
-        answers = self.keep_alive(run, lease_id)
-        return self.until(lambda: answers)[0]
+        results = self.keep_alive(run, lease_id)
+        return self.until(lambda: results)[0]
 
-    def lives(self, lease_id):
+    def members_with_lease(self, lease_id):
         """Return the IDs of the members on which the lease exists."""
         return [
             run.member_id
@@ -221,7 +221,7 @@ class LeaseWorld(World):
 
     def check(self):
         if self.promises.broken:
-            raise BrokenPromise(self.promises.broken[0])
+            raise LeaseViolation(self.promises.broken[0])
 
 
 class Client:
@@ -272,11 +272,11 @@ class Client:
             self._later(self._renew, lease_id, ttl, times - 1, seconds=seconds)
 
 
-def story(seed, *, nemesis, names, seconds=40.0, clients=6, **options):
+def run_lease_scenario(seed, *, nemesis, names, seconds=40.0, clients=6, **options):
     """
     Run lease clients under faults, then heal and wait for all leases to expire.
 
-    :raises BrokenPromise: a lease expired early, or never expires.
+    :raises LeaseViolation: a lease expired early, or never expires.
     """
     world = LeaseWorld(3, seed=f"leases {seed}", **options)
     world.lead()
@@ -296,12 +296,12 @@ def story(seed, *, nemesis, names, seconds=40.0, clients=6, **options):
     world.settle()
     for member_id, store in world.stores.items():
         if store.leases:
-            raise BrokenPromise(f"leases of member {member_id} do not end")
+            raise LeaseViolation(f"leases of member {member_id} do not end")
     return world
 
 
-run_story = partial(
-    story,
+run_with_faults = partial(
+    run_lease_scenario,
     names=(
         "partition",
         "one_way_cut",

@@ -11,7 +11,7 @@ from tests.simulator.simulated_member import record_of
 from .world import World
 
 
-class Mixed(World):
+class MixedReleaseWorld(World):
     """A cluster whose members run the given releases, in order of member ID."""
 
     def __init__(self, *releases, **sizes):
@@ -39,7 +39,9 @@ class Mixed(World):
         self.until(lambda: run.node.status().ready_to_serve)
         return run
 
-    def is_refused(self, error=UpgradeRequired, why=f"level {NEW}, .* install a newer"):
+    def expect_exit(
+        self, error=UpgradeRequired, why=f"level {NEW}, .* install a newer"
+    ):
         """Run until a member exits with the expected error."""
         with pytest.raises(error, match=why):
             self.run(30.0)
@@ -50,9 +52,9 @@ class Mixed(World):
 
     def write(self, run, line):
         """Write a line to the ledger, and return the result or the error."""
-        answers = self.ask(run, lambda run: run.node.propose("ledger", line.encode()))
-        self.until(lambda: answers)
-        return answers[0]
+        results = self.ask(run, lambda run: run.node.propose("ledger", line.encode()))
+        self.until(lambda: results)
+        return results[0]
 
     def set_feature_level(self):
         """
@@ -68,7 +70,7 @@ class Mixed(World):
 
 
 def test_rolling_upgrade_enables_new_state_machine_after_last_member():
-    world = Mixed(OLD, OLD, OLD)
+    world = MixedReleaseWorld(OLD, OLD, OLD)
     world.put(world.lead(), "/k", "1")
     for member_id in (1, 2, 3):
         world.settle()
@@ -88,7 +90,7 @@ def test_rolling_upgrade_enables_new_state_machine_after_last_member():
 
 
 def test_members_can_be_downgraded_until_all_have_been_upgraded():
-    world = Mixed(NEW, NEW, OLD, snapshot_count=5)
+    world = MixedReleaseWorld(NEW, NEW, OLD, snapshot_count=5)
     leader = world.lead()
     for number in range(20):
         world.put(leader, "/k", str(number))
@@ -101,7 +103,7 @@ def test_members_can_be_downgraded_until_all_have_been_upgraded():
 
 
 def test_new_request_forwarded_by_old_member_is_rejected_by_all():
-    world = Mixed(NEW, OLD, NEW)
+    world = MixedReleaseWorld(NEW, OLD, NEW)
     world.lead()
     refused = world.write(world.member(2), "line")
     assert refused.value.code == 300
@@ -110,7 +112,7 @@ def test_new_request_forwarded_by_old_member_is_rejected_by_all():
 
 
 def test_old_member_reads_new_members_snapshot_before_level_is_raised():
-    world = Mixed(NEW, NEW, OLD, snapshot_count=5, catchup_entries=0)
+    world = MixedReleaseWorld(NEW, NEW, OLD, snapshot_count=5, catchup_entries=0)
     world.lead()
     world.stop(3)
     for number in range(30):
@@ -125,7 +127,7 @@ def test_old_member_reads_new_members_snapshot_before_level_is_raised():
 @pytest.mark.parametrize("way", ["entries", "snapshot"])
 def test_old_release_exits_at_raised_level_without_losing_data(way):
     sizes = {"snapshot_count": 5, "catchup_entries": 0} if way == "snapshot" else {}
-    world = Mixed(NEW, NEW, NEW, **sizes)
+    world = MixedReleaseWorld(NEW, NEW, NEW, **sizes)
     world.until(world.cluster.leader)
     # A member announces support for the new level, and is down when it is raised.
     runs = world.cluster.serving
@@ -144,7 +146,7 @@ def test_old_release_exits_at_raised_level_without_losing_data(way):
         world.write(leader, str(number))
     for _ in range(2):  # it exits on every start
         world.start(away, OLD)
-        world.is_refused()
+        world.expect_exit()
         world.stop(away)
     world.put(leader, "/k", "without it")
     world.start(away, NEW)
@@ -158,7 +160,7 @@ def test_old_release_exits_at_raised_level_without_losing_data(way):
 @pytest.mark.parametrize("count", [5, 10_000])
 def test_member_at_new_level_refuses_to_start_with_old_release(count):
     """The member learns the level from its own snapshot or log, without any peers."""
-    world = Mixed(NEW, NEW, NEW, snapshot_count=count)
+    world = MixedReleaseWorld(NEW, NEW, NEW, snapshot_count=count)
     leader = world.set_feature_level()
     for number in range(20):
         world.write(leader, str(number))
@@ -166,7 +168,7 @@ def test_member_at_new_level_refuses_to_start_with_old_release(count):
     for member_id in (1, 2, 3):
         world.stop(member_id)
     world.start(1, OLD)
-    world.is_refused()
+    world.expect_exit()
     world.stop(1)
     for member_id in (1, 2, 3):
         world.start(member_id, NEW)
@@ -177,7 +179,7 @@ def test_member_at_new_level_refuses_to_start_with_old_release(count):
 
 def an_old_leader_finds_the_raise(seed):
     """Restart an old release with an uncommitted level raise. Return whether it led."""
-    world = Mixed(NEW, NEW, NEW, seed=seed)
+    world = MixedReleaseWorld(NEW, NEW, NEW, seed=seed)
 
     def has_raise(run):
         log = run.core.log
@@ -198,7 +200,7 @@ def an_old_leader_finds_the_raise(seed):
     )
     world.start(old, OLD)
     world.start(other, NEW)
-    world.is_refused()
+    world.expect_exit()
     world.stop(old)
     for member_id in {1, 2, 3} - {other}:
         world.start(member_id, NEW)
@@ -215,18 +217,18 @@ def add_learner(world, member_id):
     change = ConfigChange(
         ChangeKind.ADD_LEARNER, member_id, encode_record(record_of(member_id))
     )
-    answers = world.ask(world.lead(), lambda run: run.node.reconfigure(change))
-    world.until(lambda: answers)
+    results = world.ask(world.lead(), lambda run: run.node.reconfigure(change))
+    world.until(lambda: results)
     return world.cluster.add_machine(member_id)
 
 
 def test_old_release_cannot_join_cluster_at_new_level():
-    world = Mixed(NEW, NEW, NEW)
+    world = MixedReleaseWorld(NEW, NEW, NEW)
     world.set_feature_level()
     add_learner(world, 4)
     world.cluster.failed = lambda run, error: world.cluster.problems.append(error)
     world.start(4, OLD)
-    world.is_refused(
+    world.expect_exit(
         ConfigError, f"initial-cluster: .* level {NEW}, .* install a newer"
     )
     world.stop(4)
@@ -237,7 +239,7 @@ def test_old_release_cannot_join_cluster_at_new_level():
 
 
 def test_unstarted_new_member_blocks_raising_the_feature_level():
-    world = Mixed(NEW, NEW, OLD)
+    world = MixedReleaseWorld(NEW, NEW, OLD)
     add_learner(world, 4)
     world.install(3, NEW)
     world.run(5.0)
@@ -248,7 +250,7 @@ def test_unstarted_new_member_blocks_raising_the_feature_level():
 
 @pytest.mark.parametrize("count", [5, 10_000])
 def test_forced_new_cluster_keeps_its_feature_level(count):
-    world = Mixed(NEW, NEW, NEW, snapshot_count=count)
+    world = MixedReleaseWorld(NEW, NEW, NEW, snapshot_count=count)
     leader = world.set_feature_level()
     for number in range(20):
         world.write(leader, str(number))
@@ -260,7 +262,7 @@ def test_forced_new_cluster_keeps_its_feature_level(count):
     world.cluster.branched = clusters.append
     leader.machine.feature_level_max = OLD
     world.cluster.force(leader.machine)
-    world.is_refused()
+    world.expect_exit()
     (cluster,) = clusters
     (machine,) = cluster.machines.values()
     cluster.restarts = False

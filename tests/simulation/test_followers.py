@@ -107,11 +107,11 @@ def test_config_watcher_converges_after_history_is_lost(cluster):
     config.close()
 
 
-class Said:
+class Publisher:
     """Publishes to a topic, and records the offsets of the published messages."""
 
-    def __init__(self, cluster, chance, **retention):
-        self.chance = chance
+    def __init__(self, cluster, rng, **retention):
+        self.rng = rng
         self.clock = cluster.clock
         self.topics = [
             Topic(cluster.client(limits=LIMITS), "/topic", **retention)
@@ -123,17 +123,17 @@ class Said:
     async def publish(self):
         """Publish one message, and record its offset if it was acknowledged."""
         try:
-            offset = await self.chance.choice(self.topics).publish("x")
+            offset = await self.rng.choice(self.topics).publish("x")
         except (NoResponse, OutcomeUnknown):
             return
         self.at.append(offset)
 
-    async def go_on(self):
+    async def publish_until_stopped(self):
         """Publish at random intervals, some of which exceed the retention time."""
         while not self.over:
             await self.publish()
-            long = self.chance.random() < 0.05
-            seconds = self.chance.uniform(50, 80) if long else self.chance.uniform(0, 3)
+            long = self.rng.random() < 0.05
+            seconds = self.rng.uniform(50, 80) if long else self.rng.uniform(0, 3)
             await deferLater(self.clock, seconds)
 
 
@@ -144,8 +144,8 @@ class Listener:
     :param dozes_seconds: the longest stall, or 0 for a subscriber that never stalls.
     """
 
-    def __init__(self, said, subscription: Subscription, dozes_seconds):
-        self.said = said
+    def __init__(self, publisher, subscription: Subscription, dozes_seconds):
+        self.publisher = publisher
         self.subscription = subscription
         self.dozes_seconds = dozes_seconds
         self.after = None
@@ -153,7 +153,7 @@ class Listener:
         self.missed = []
 
     async def listen(self):
-        clock, chance = self.said.clock, self.said.chance
+        clock, rng = self.publisher.clock, self.publisher.rng
         self.after = await self.subscription.start()
         try:
             while True:
@@ -163,8 +163,8 @@ class Listener:
                         self.heard.append(item.offset)
                     case Missed():
                         self.missed.append(item)
-                if self.dozes_seconds and chance.random() < 0.1:
-                    await deferLater(clock, chance.uniform(0, self.dozes_seconds))
+                if self.dozes_seconds and rng.random() < 0.1:
+                    await deferLater(clock, rng.uniform(0, self.dozes_seconds))
         except Closed:
             return
 
@@ -172,7 +172,7 @@ class Listener:
         heard, reached = self.heard, self.subscription.position
         if heard != sorted(set(heard)):
             yield f"heard {heard}"
-        for offset in self.said.at:
+        for offset in self.publisher.at:
             told = offset in heard or any(
                 each.after < offset < each.before for each in self.missed
             )
@@ -180,72 +180,72 @@ class Listener:
                 yield f"{offset} was skipped"
 
 
-def harm(cluster, chance):
+def inject_random_fault(cluster, rng):
     """
     Inject one random fault, and revert it after a few seconds.
 
     :return: the number of responses that will be lost.
     """
     lost = 0
-    match chance.choice(["history", "leader", "cut", "answer", "pause", "nothing"]):
+    match rng.choice(["history", "leader", "cut", "answer", "pause", "nothing"]):
         case "history":
             cluster.clear_history()
         case "leader":
             cluster.drop_leader().restart()
         case "cut":
-            chance.choice(cluster.members).isolate(clients=chance.random() < 0.5)
+            rng.choice(cluster.members).isolate(clients=rng.random() < 0.5)
         case "answer":
             cluster.lose_next_response(method="POST")
             lost = 1
         case "pause":
-            chance.choice(cluster.members).pause()
-    cluster.advance(chance.uniform(0, 8))
+            rng.choice(cluster.members).pause()
+    cluster.advance(rng.uniform(0, 8))
     cluster.heal()
-    cluster.advance(chance.uniform(0, 4))
+    cluster.advance(rng.uniform(0, 4))
     return lost
 
 
 def run(cluster, seed, **retention):
     """Run a topic under faults for some minutes. Return publisher and subscribers."""
-    chance = random.Random(seed)
-    said = Said(cluster, chance, **retention)
-    publishing = Deferred.fromCoroutine(said.go_on())
-    awake = Listener(said, said.topics[0].subscribe(), 0)
-    dozing = [Listener(said, topic.subscribe(), 150) for topic in said.topics]
+    rng = random.Random(seed)
+    publisher = Publisher(cluster, rng, **retention)
+    publishing = Deferred.fromCoroutine(publisher.publish_until_stopped())
+    awake = Listener(publisher, publisher.topics[0].subscribe(), 0)
+    dozing = [Listener(publisher, topic.subscribe(), 150) for topic in publisher.topics]
     listening = [Deferred.fromCoroutine(each.listen()) for each in (awake, *dozing)]
     lost = 0
     while cluster.seconds < SECONDS:
-        lost += harm(cluster, chance)
+        lost += inject_random_fault(cluster, rng)
     cluster.clear_history()
-    said.over = True
+    publisher.over = True
     cluster.result_of(publishing, seconds=200)
     for _ in range(1 + lost):
-        cluster.result_of(said.publish())
+        cluster.result_of(publisher.publish())
     cluster.advance(200)
     for each in (awake, *dozing):
         each.subscription.close()
     for each in listening:
         cluster.result_of(each, seconds=200)
-    assert len(said.at) > 20, "hardly anything was said"
-    return said, awake, dozing
+    assert len(publisher.at) > 20, "hardly anything was said"
+    return publisher, awake, dozing
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_messages_that_expire_undelivered_are_reported_as_missed(seed):
     with InMemoryCluster(3, seed=seed) as cluster:
-        said, awake, dozing = run(cluster, seed, retain_seconds=RETAIN_SECONDS)
+        publisher, awake, dozing = run(cluster, seed, retain_seconds=RETAIN_SECONDS)
     for each in (awake, *dozing):
         assert list(each.problems()) == []
     # A subscriber that never stalled misses nothing and gets no false alarm.
     assert awake.missed == []
-    assert max(said.at) in awake.heard
+    assert max(publisher.at) in awake.heard
     assert any(each.missed for each in dozing), "this seed proves nothing"
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_messages_trimmed_by_retain_max_are_reported_as_missed(seed):
     with InMemoryCluster(3, seed=seed) as cluster:
-        said, awake, dozing = run(cluster, seed, retain_seconds=None, retain_max=8)
+        publisher, awake, dozing = run(cluster, seed, retain_seconds=None, retain_max=8)
         client = cluster.client()
         retained = cluster.result_of(client.get("/topic", quorum=True)).node.nodes
     for each in (awake, *dozing):
@@ -253,7 +253,7 @@ def test_messages_trimmed_by_retain_max_are_reported_as_missed(seed):
     assert 8 <= len(retained) <= 10
     kept = sorted(each.created_index for each in retained)
     # The retained messages may include a late write that was never acknowledged.
-    assert set(kept) >= {each for each in said.at if each >= kept[-8]}
+    assert set(kept) >= {each for each in publisher.at if each >= kept[-8]}
 
 
 def test_rejoining_member_does_not_hide_expired_messages(cluster):
@@ -291,4 +291,6 @@ def test_checker_finds_topic_that_never_reports_missed_messages(monkeypatch):
     monkeypatch.setattr(Retention, "may_have_dropped", lambda *_, **__: False)
     with InMemoryCluster(3, seed=0) as cluster:
         _, _, dozing = run(cluster, 0, retain_seconds=RETAIN_SECONDS)
-    assert any("skipped" in said for each in dozing for said in each.problems())
+    assert any(
+        "skipped" in publisher for each in dozing for publisher in each.problems()
+    )

@@ -15,13 +15,13 @@ def test_forwarded_request_held_by_old_leader_is_dropped_after_timeout():
     world.put(leader, "/owner", "nobody")
     world.settle()
     world.ask(leader, lambda run: run.node.transfer_leadership(target.member_id))
-    answers = world.begin(follower, Op.SET, "/owner", "old")
+    results = world.begin(follower, Op.SET, "/owner", "old")
     held = leader.node.proposals
     world.until(lambda: leader.raft.leader == 0 and held.has_outgoing)
     world.isolate(leader.member_id)
     world.run(30.0)
-    assert isinstance(answers[0], Unavailable)
-    assert answers[0].may_take_effect
+    assert isinstance(results[0], Unavailable)
+    assert results[0].may_take_effect
     world.put(world.lead(), "/owner", "new")
     world.run(600.0)
     world.heal()
@@ -40,10 +40,10 @@ def test_requests_queued_during_long_leader_pause_are_not_applied():
     world.cluster.restarts = False
     world.cluster.kill(gone.machine)
     leader.process.pause()
-    answers = world.begin(follower, Op.SET, "/owner", "old")
+    results = world.begin(follower, Op.SET, "/owner", "old")
     at_the_leader = world.begin(leader, Op.SET, "/owner", "older")
     world.run(60.0)
-    assert isinstance(answers[0], Unavailable)
+    assert isinstance(results[0], Unavailable)
     leader.process.resume()
     world.until(lambda: at_the_leader)
     assert isinstance(at_the_leader[0], Unavailable)
@@ -57,8 +57,8 @@ def test_short_pause_does_not_fail_requests():
     world = World(1)
     leader = world.lead()
     leader.process.pause()
-    answers = world.begin(leader, Op.SET, "/k", "v")
+    results = world.begin(leader, Op.SET, "/k", "v")
     world.run(2.0)
     leader.process.resume()
-    world.until(lambda: answers)
+    world.until(lambda: results)
     assert world.value(leader, "/k") == "v"

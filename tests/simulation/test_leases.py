@@ -5,7 +5,7 @@ import pytest
 from kvd.frontend.v3.lease_clock import LeaseClock
 from kvd.frontend.v3.leases import Leases
 from kvd.store.mvcc.messages import LeaseRevokeRequest, LeaseTimeToLiveRequest
-from tests.simulation.leases import BrokenPromise, LeaseWorld, run_story
+from tests.simulation.leases import LeaseViolation, LeaseWorld, run_with_faults
 from tests.simulator.faults import Nemesis
 
 SEEDS = range(6)
@@ -25,9 +25,9 @@ def test_keep_alives_through_followers_renew_the_lease(world):
     for run in (other, one, world.lead(), other):
         world.run(2.5)
         assert world.renew(run, lease_id) == 3
-    assert world.lives(lease_id) == [1, 2, 3]
+    assert world.members_with_lease(lease_id) == [1, 2, 3]
     world.run(4.5)
-    assert world.lives(lease_id) == []
+    assert world.members_with_lease(lease_id) == []
     assert world.renew(one, lease_id) == 0
     world.check()
 
@@ -43,7 +43,7 @@ def test_t22_resumed_old_leader_neither_expires_nor_renews_leases(world):
     for _ in range(5):
         world.run(2)
         assert world.renew(new, lease_id) == 4
-    assert world.lives(left) == [old.member_id]
+    assert world.members_with_lease(left) == [old.member_id]
     old.process.resume()
     assert world.until(lambda: waits) == [0]
     for _ in range(3):
@@ -62,12 +62,12 @@ def test_deposed_leader_does_not_report_a_new_lease_as_missing(world):
         # the old leader misses the election
         world.network.cut(each.member_id, old.member_id)
     world.until(lambda: new.node.is_leader)
-    answers = world.keep_alive(old, world.grant(new, 60))
+    results = world.keep_alive(old, world.grant(new, 60))
     assert old.node.is_leader
     world.run(1)
-    assert answers == []
+    assert results == []
     world.heal()
-    assert world.until(lambda: answers)[0] in {59, 60}
+    assert world.until(lambda: results)[0] in {59, 60}
 
 
 def test_t23_after_a_revoke_no_keep_alive_succeeds_anywhere(world):
@@ -119,7 +119,7 @@ def test_t27_negative_lease_id_survives_a_member_restart(snapshot_count):
     world.cluster.kill(follower.machine)
     run = world.member(follower.member_id)
     world.settle()
-    assert world.lives(-7) == [1, 2, 3]
+    assert world.members_with_lease(-7) == [1, 2, 3]
     assert world.renew(run, -7) == 60
 
 
@@ -134,20 +134,20 @@ def test_t05_leases_restored_from_a_snapshot_expire():
     world.lead()
     world.level()
     assert all(run.restored_index for run in world.cluster.serving())
-    assert [world.lives(each) for each in lease_ids] == [[1, 2, 3]] * 12
+    assert [world.members_with_lease(each) for each in lease_ids] == [[1, 2, 3]] * 12
     world.run(3 + 2 * 0.5 + 1)
-    assert [world.lives(each) for each in lease_ids] == [[]] * 12
+    assert [world.members_with_lease(each) for each in lease_ids] == [[]] * 12
     world.check()
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_lease_guarantees_hold_under_random_faults(seed):
-    world = run_story(seed, nemesis=Nemesis)
+    world = run_with_faults(seed, nemesis=Nemesis)
     assert world.promises.kept > 30
     assert world.promises.ended
 
 
-class Certain(LeaseClock):
+class UnconfirmedLeaderClock(LeaseClock):
     """A buggy lease clock that never confirms its leadership with a quorum."""
 
     async def _confirm_leadership(self):
@@ -155,28 +155,36 @@ class Certain(LeaseClock):
         return self._member.commit_index
 
 
-class Forgetful(LeaseClock):
+class IgnoresOldLeasesClock(LeaseClock):
     """A buggy lease clock that never expires leases from before its election."""
 
     def _place_some(self):
         self._unplaced = None
 
 
-class Hasty(LeaseClock):
+class EarlyDeadlineClock(LeaseClock):
     """A buggy lease clock that ignores earlier renewals after an election."""
 
     def _first_deadline(self, _lease_id, lease):
         return self._elected_at + lease.ttl / 2
 
 
-class Overtaken(LeaseClock):
+class StaleTransferClock(LeaseClock):
     """A buggy lease clock that sends outdated deadlines in a leadership transfer."""
 
     def _hand_over(self, body):
         return super()._hand_over(body).addCallback(lambda left: bytes(len(left)))
 
 
-@pytest.mark.parametrize("planted", [Certain, Forgetful, Hasty, Overtaken])
+@pytest.mark.parametrize(
+    "planted",
+    [
+        UnconfirmedLeaderClock,
+        IgnoresOldLeasesClock,
+        EarlyDeadlineClock,
+        StaleTransferClock,
+    ],
+)
 def test_simulator_finds_buggy_lease_clock(planted):
     class Service(Leases):
         def __init__(self, context, *parts):
@@ -185,7 +193,7 @@ def test_simulator_finds_buggy_lease_clock(planted):
 
     for seed in range(30):
         try:
-            run_story(seed, nemesis=Nemesis, service=Service)
-        except BrokenPromise:
+            run_with_faults(seed, nemesis=Nemesis, service=Service)
+        except LeaseViolation:
             return
     pytest.fail("nobody noticed")

@@ -25,7 +25,7 @@ DISKS = ((0.0002, 0.002), (0.05, 0.002), (0.0002, 0.05))
 """Disk speeds, as the seconds before a job starts and the seconds per fsync."""
 
 
-class Leaving:
+class RemovalScenario:
     """
     A cluster in which one member, the ``victim``, is removed or demoted.
 
@@ -75,7 +75,7 @@ class Leaving:
 
         self.asked.process.after(0, begin)
 
-    def goes_on(self):
+    def becomes_available(self):
         """Return True if a leader that can commit a write emerges soon."""
         world = self.world
         for machine in world.cluster.machines.values():
@@ -84,9 +84,9 @@ class Leaving:
             world.run(1.0)
             leader = world.cluster.leader()
             if leader is not None:
-                answers = world.begin(leader, Op.SET, "/k", "after")
+                results = world.begin(leader, Op.SET, "/k", "after")
                 world.run(1.0)
-                if answers and isinstance(answers[0], AppliedResult):
+                if results and isinstance(results[0], AppliedResult):
                     return True
         return False
 
@@ -94,20 +94,20 @@ class Leaving:
 @pytest.mark.parametrize("members", [2, 3, 4, 5])
 def test_any_remaining_quorum_is_available_after_acknowledged_removal(members):
     for seed in range(SEEDS):
-        assert gone_when_answered(seed, members), f"seed {seed}"
+        assert survives_loss_after_removal(seed, members), f"seed {seed}"
 
 
-def gone_when_answered(seed, members, **how):
-    story = Leaving(seed, members, **how)
-    cluster = story.world.cluster
+def survives_loss_after_removal(seed, members, **how):
+    scenario = RemovalScenario(seed, members, **how)
+    cluster = scenario.world.cluster
     struck = []
 
     def strike():
         """Cut the power; only a majority of the remaining members ever comes back."""
         struck.append(True)
-        cluster.destroy(story.victim)
-        rest = [m for m in cluster.machines.values() if m is not story.victim]
-        needed = story.random.sample(rest, majority(len(rest)))
+        cluster.destroy(scenario.victim)
+        rest = [m for m in cluster.machines.values() if m is not scenario.victim]
+        needed = scenario.random.sample(rest, majority(len(rest)))
         for machine in rest:
             machine.removed = machine not in needed
             if machine.up:
@@ -115,29 +115,31 @@ def gone_when_answered(seed, members, **how):
             else:
                 cluster.timeline.after(0.5, cluster.start, machine)
 
-    story.ask(then=strike)
-    story.world.run(10.0)
-    return not struck or story.goes_on()
+    scenario.ask(then=strike)
+    scenario.world.run(10.0)
+    return not struck or scenario.becomes_available()
 
 
 @pytest.mark.parametrize("members", [2, 3, 4, 5])
 def test_cluster_survives_faults_during_a_removal(members):
     for seed in range(SEEDS):
-        assert struck_meanwhile(seed, members), f"seed {seed}"
+        assert survives_faults_during_removal(seed, members), f"seed {seed}"
 
 
-def struck_meanwhile(seed, members, **how):
-    story = Leaving(seed, members, **how)
-    random, cluster = story.random, story.world.cluster
+def survives_faults_during_removal(seed, members, **how):
+    scenario = RemovalScenario(seed, members, **how)
+    random, cluster = scenario.random, scenario.world.cluster
     slow = max(
         m.disk.job_seconds + m.disk.sync_seconds for m in cluster.machines.values()
     )
-    story.ask()
+    scenario.ask()
     for _ in range(random.choice((1, 1, 2))):
-        story.world.run(random.random() * 4 * slow)
-        machine = random.choice([story.victim, story.victim, story.asked.machine])
+        scenario.world.run(random.random() * 4 * slow)
+        machine = random.choice(
+            [scenario.victim, scenario.victim, scenario.asked.machine]
+        )
         strike(random, cluster, machine)
-    return story.goes_on()
+    return scenario.becomes_available()
 
 
 def strike(random, cluster, machine):

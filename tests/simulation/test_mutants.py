@@ -61,12 +61,12 @@ from kvd.store.v2.watchers import Watcher, WatcherHub
 from kvd.testing.worker import SimulatedWorker
 from tests.simulator.disks import FaultyDisk
 from tests.simulator.invariants import Violated
-from tests.simulator.member import JudgedRun, Parts
+from tests.simulator.member import CheckedRun, Parts
 from tests.simulator.simulated_member import Sizes
 from tests.simulator.simulation import Simulation, plan_of
 from tests.simulator.transport import DialingTransport
 
-from .test_leaving import gone_when_answered, struck_meanwhile
+from .test_leaving import survives_faults_during_removal, survives_loss_after_removal
 from .test_named_members import (
     everybody_else_is_replaced,
     everybody_moves,
@@ -117,10 +117,10 @@ def search(*, first=0, seeds=SEEDS_MAX, parts=None, members=3, faults, **plan):
     return "", seeds
 
 
-def expect(sentence, **how):
+def expect(pattern, **how):
     problem, seeds = search(**how)
     assert problem, f"not found in {seeds} seeds"
-    assert re.search(sentence, problem), problem
+    assert re.search(pattern, problem), problem
     print(f"{seeds} seeds: {problem[:150]}")
 
 
@@ -169,7 +169,7 @@ def test_members_detect_a_bit_flip_in_memory():
 # -- Durability ------------------------------------------------------------------------
 
 
-class Wrapped:
+class PersistenceWrapper:
     """The base class of persistence wrappers that inject one bug."""
 
     def __init__(self, real):
@@ -180,7 +180,7 @@ class Wrapped:
 
 
 def test_r02_finds_vote_that_is_not_persisted():
-    class Forgetful(Wrapped):
+    class Forgetful(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             if hard_state is not None:
                 hard_state = hard_state._replace(vote=NOBODY)
@@ -194,7 +194,7 @@ def test_r02_finds_vote_that_is_not_persisted():
 
 
 def test_r03_finds_term_that_is_not_persisted():
-    class Forgetful(Wrapped):
+    class Forgetful(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             if not entries and snapshot is None:
                 hard_state = None
@@ -208,7 +208,7 @@ def test_r03_finds_term_that_is_not_persisted():
 
 
 def test_t05_finds_response_sent_before_fsync():
-    class Unordered(Wrapped):
+    class Unordered(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.free_bytes().addCallback(lambda _: saved(None))
             self._real.save_with_callback(lambda _: None, hard_state, entries, snapshot)
@@ -291,7 +291,7 @@ def test_s01_finds_torn_wal_tail_accepted_as_valid(monkeypatch):
 
 
 def test_s11_finds_log_trimmed_before_snapshot_is_durable():
-    class Lazy(Wrapped):
+    class Lazy(PersistenceWrapper):
         def create_snapshot(self, meta):
             writer = self._real.create_snapshot(meta)
 
@@ -313,7 +313,7 @@ def test_s11_finds_log_trimmed_before_snapshot_is_durable():
 
 
 def test_s17_finds_hard_state_saved_after_its_entries():
-    class Split(Wrapped):
+    class Split(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.save_with_callback(saved, None, entries, snapshot)
             if hard_state is not None:
@@ -401,12 +401,12 @@ def test_r01_finds_commit_of_old_term_entry_by_counting_replicas(monkeypatch):
 
 
 def test_r04_finds_append_acknowledged_before_it_is_durable(monkeypatch):
-    true = ready._next_persist
+    original = ready._next_persist
 
     def hasty(state):
         state.messages += state.after
         state.after = []
-        return true(state)
+        return original(state)
 
     monkeypatch.setattr(ready, "_next_persist", hasty)
     expect(
@@ -416,10 +416,10 @@ def test_r04_finds_append_acknowledged_before_it_is_durable(monkeypatch):
 
 
 def test_r05_finds_leader_that_counts_its_own_unsynced_entries(monkeypatch):
-    true = replication.append_as_leader
+    original = replication.append_as_leader
 
     def append_own(state, kind, datas):
-        true(state, kind, datas)
+        original(state, kind, datas)
         progress = state.progress[state.me]
         if progress.accepted(state.log.last, state.log.last):
             replication.maybe_commit(state)
@@ -432,10 +432,10 @@ def test_r06_finds_decreasing_commit_index(monkeypatch):
     def commit_to(self, index):
         self.commit = index
 
-    true = replication.handle_append
+    original = replication.handle_append
 
     def handle_append(state, message):
-        true(state, message)
+        original(state, message)
         known = replication.verified_commit_index(message, state.log.last)
         if known >= state.delivered_index:
             state.commit = known
@@ -478,10 +478,10 @@ def test_r08_finds_stale_append_that_truncates_matching_entries(monkeypatch):
 
 
 def test_r10_finds_follower_that_commits_unverified_entries(monkeypatch):
-    true = replication.handle_append
+    original = replication.handle_append
 
     def handle_append(state, message):
-        true(state, message)
+        original(state, message)
         if state.commit < min(message.commit, state.log.last):
             state.commit_to(min(message.commit, state.log.last))
 
@@ -607,10 +607,10 @@ def test_r27_finds_unknown_outcome_reported_as_failure():
 
 def test_finds_forwarded_request_held_without_timeout(monkeypatch):
     """The bug: a request forwarded during a leadership transfer never times out."""
-    true = ProposalTracker.hold
+    original = ProposalTracker.hold
 
     def hold(self, message, *, now):
-        true(self, message, now=math.inf)
+        original(self, message, now=math.inf)
 
     monkeypatch.setattr(ProposalTracker, "hold", hold)
     expect(
@@ -629,10 +629,10 @@ def test_finds_forwarded_request_held_without_timeout(monkeypatch):
 
 def test_finds_bootstrap_that_treats_unresponsive_peers_as_consenting(monkeypatch):
     """A member that lost its disk bootstraps again, because no peer responds."""
-    true = BootstrapAgreement._query_all_peers
+    original = BootstrapAgreement._query_all_peers
 
     async def deaf(self, silent):
-        states = await true(self, silent)
+        states = await original(self, silent)
         silent.clear()
         return states
 
@@ -653,7 +653,7 @@ def test_finds_bootstrap_that_treats_unresponsive_peers_as_consenting(monkeypatc
 def test_m10_finds_snapshot_with_outdated_configuration():
     first = Configuration(frozenset((1, 2, 3)))
 
-    class Forgetful(Wrapped):
+    class Forgetful(PersistenceWrapper):
         def create_snapshot(self, meta):
             return self._real.create_snapshot(attrs.evolve(meta, configuration=first))
 
@@ -687,30 +687,30 @@ def test_m12_finds_configuration_changes_not_replayed_at_restart():
     )
 
 
-class NoWayBack(DialingTransport):
+class OutboundOnlyTransport(DialingTransport):
     """A buggy transport that cannot respond over inbound connections."""
 
-    def has_way_back(self, member_id):
+    def has_inbound_route(self, member_id):
         return False
 
 
 def test_finds_transport_that_cannot_respond_to_unknown_peers(monkeypatch):
     expect(
         "liveness",
-        parts=Parts(transport=NoWayBack),
+        parts=Parts(transport=OutboundOnlyTransport),
         faults=("reconfigure", "kill"),
         sizes=NO_SNAPSHOTS,
     )
     for story in (everybody_moves, everybody_else_is_replaced):
         with pytest.raises(AssertionError):
-            story(parts=Parts(transport=NoWayBack))
+            story(parts=Parts(transport=OutboundOnlyTransport))
 
 
 def test_finds_member_that_rejects_connections_from_unknown_peers(monkeypatch):
     def admits(self, member_id):
-        return self.transport.knows(member_id) or bool(self.refuses(member_id))
+        return self.transport.knows(member_id) or bool(self.rejection_reason(member_id))
 
-    monkeypatch.setattr(JudgedRun, "admits", admits)
+    monkeypatch.setattr(CheckedRun, "admits", admits)
     expect("liveness", faults=("reconfigure", "kill"), sizes=NO_SNAPSHOTS)
     with pytest.raises(AssertionError):
         everybody_else_is_replaced()
@@ -718,10 +718,10 @@ def test_finds_member_that_rejects_connections_from_unknown_peers(monkeypatch):
 
 def test_m05_finds_removal_acknowledged_before_it_is_durable(monkeypatch):
     monkeypatch.setattr(State, "settled_commit", property(lambda state: state.commit))
-    assert not all(gone_when_answered(seed, members=2) for seed in range(20))
+    assert not all(survives_loss_after_removal(seed, members=2) for seed in range(20))
 
 
-def goes_without_asking(monkeypatch):
+def inject_unconfirmed_exit(monkeypatch):
     """Inject a bug: a removed member exits without confirming with its peers."""
 
     def hasty(self):
@@ -731,8 +731,10 @@ def goes_without_asking(monkeypatch):
 
 
 def test_m05_finds_removed_member_that_exits_without_confirmation(monkeypatch):
-    goes_without_asking(monkeypatch)
-    assert not all(struck_meanwhile(seed, members=2) for seed in range(120))
+    inject_unconfirmed_exit(monkeypatch)
+    assert not all(
+        survives_faults_during_removal(seed, members=2) for seed in range(120)
+    )
     expect(
         "liveness: no write",
         members=2,
@@ -742,16 +744,16 @@ def test_m05_finds_removed_member_that_exits_without_confirmation(monkeypatch):
 
 
 def test_m05_finds_removed_leader_that_transfers_leadership_too_early(monkeypatch):
-    true = transfer.start
+    original = transfer.start
 
     def begin(state, target):
         leaving, state.leaving_at = state.leaving_at, 0
-        begun = true(state, target)
+        begun = original(state, target)
         state.leaving_at = leaving
         return begun
 
     monkeypatch.setattr(transfer, "start", begin)
-    goes_without_asking(monkeypatch)
+    inject_unconfirmed_exit(monkeypatch)
     expect(
         "liveness: no write",
         members=2,
@@ -1030,10 +1032,10 @@ def ring_keeps_its_leader():
 
 
 def test_r24_finds_read_that_does_not_wait_for_apply(monkeypatch):
-    true = LinearizableReads.confirm
+    original = LinearizableReads.confirm
 
     def confirm(self, context, index):
-        true(self, context, index)
+        original(self, context, index)
         self.release(1 << 62, has_time=lambda: True)
 
     monkeypatch.setattr(LinearizableReads, "confirm_reads", confirm)
@@ -1044,12 +1046,12 @@ def test_r24_finds_read_that_does_not_wait_for_apply(monkeypatch):
 
 
 def test_s10_finds_snapshot_renamed_before_fsync(monkeypatch):
-    true = snapshots.SnapshotDraft.finish
+    original = snapshots.SnapshotDraft.finish
 
     def finish(self):
         file = self._open()
         inode, synced = file._inode, file._inode.synced
-        true(self)
+        original(self)
         inode.synced = synced
 
     monkeypatch.setattr(snapshots.SnapshotDraft, "finish", finish)
@@ -1069,11 +1071,11 @@ def test_k02_finds_key_that_never_expires():
 
 
 def test_w09_finds_watch_events_delivered_out_of_order(monkeypatch):
-    true = WatcherHub.publish
+    original = WatcherHub.publish
 
     def publish(self):
         self._deliveries.reverse()
-        return true(self)
+        return original(self)
 
     monkeypatch.setattr(WatcherHub, "publish", publish)
     expect("tells index|tells Event", faults=("slow_disk", "partition"))
@@ -1098,7 +1100,7 @@ def test_finds_full_disk_leader_that_drops_member_attribute_updates(
 
 
 @pytest.mark.parametrize(
-    ("kind", "sentence"),
+    ("kind", "pattern"),
     [
         (("v3", "lease_checkpoint cleared"), "a lease cannot be kept alive"),
         (("v3", "issue_token"), "a login by"),
@@ -1106,20 +1108,20 @@ def test_finds_full_disk_leader_that_drops_member_attribute_updates(
         (("membership", ""), "a new member by"),
     ],
 )
-def test_finds_full_disk_that_blocks_essential_requests(monkeypatch, kind, sentence):
+def test_finds_full_disk_that_blocks_essential_requests(monkeypatch, kind, pattern):
     monkeypatch.setitem(REQUIRED_SPACE_BY_PROPOSAL, kind, RequiredSpace.FLOOR)
-    expect(f"full disks: {sentence}", faults=("kill",), lasting=True, seeds=5)
+    expect(f"full disks: {pattern}", faults=("kill",), lasting=True, seeds=5)
 
 
 # -- Bugs that scripted scenarios detect -----------------------------------------------
 
 
 def test_r19_finds_new_leader_that_appends_no_noop_entry(monkeypatch):
-    true = Log.append
+    original = Log.append
 
     def append(self, entries):
         if entries[0].kind is not EntryKind.NOOP or entries[0].index < 5:
-            true(self, entries)
+            original(self, entries)
 
     monkeypatch.setattr(Log, "append", append)
     with pytest.raises(AssertionError):
@@ -1127,13 +1129,13 @@ def test_r19_finds_new_leader_that_appends_no_noop_entry(monkeypatch):
 
 
 def test_m06_finds_removed_member_that_is_readmitted(monkeypatch):
-    monkeypatch.setattr(JudgedRun, "refuses", lambda self, member_id: "")
+    monkeypatch.setattr(CheckedRun, "rejection_reason", lambda self, member_id: "")
     with pytest.raises(AssertionError):
         removed_member_comes_back()
 
 
 def test_s14_finds_single_member_that_responds_before_saving():
-    class Hasty(Wrapped):
+    class Hasty(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.free_bytes().addCallback(lambda _: saved(None))
             self._real.save_with_callback(lambda _: None, hard_state, entries, snapshot)

@@ -25,9 +25,9 @@ def change(world, kind, member_id, *, peer_urls=None):
     asked = ConfigChange(kind, member_id, context)
 
     def done():
-        answers = world.ask(world.lead(), lambda run: run.node.reconfigure(asked))
-        world.until(lambda: answers)
-        return answers[0] if not isinstance(answers[0], Exception) else None
+        results = world.ask(world.lead(), lambda run: run.node.reconfigure(asked))
+        world.until(lambda: results)
+        return results[0] if not isinstance(results[0], Exception) else None
 
     while done() is None:
         world.run(0.1)
@@ -277,17 +277,17 @@ def two_changes_at_once():
     # M02: the second change is rejected, whichever member received it.
     world = World(3)
     one, two = world.others(world.lead())
-    answers = []
+    results = []
     for run, number in ((one, 8), (two, 9)):
         record = MemberRecord(number, "", (peer_url_of(number),), ())
         asked = ConfigChange(ChangeKind.ADD_LEARNER, number, encode_record(record))
-        answers.append(
+        results.append(
             world.ask(run, lambda run, asked=asked: run.node.reconfigure(asked))
         )
     began = world.timeline.now
-    world.until(lambda: all(answers))
+    world.until(lambda: all(results))
     assert world.timeline.now - began < world.cluster.sizes.election_seconds
-    refused = [a[0] for a in answers if isinstance(a[0], ReconfigurationRejected)]
+    refused = [a[0] for a in results if isinstance(a[0], ReconfigurationRejected)]
     assert len(refused) == 1
     assert len(world.lead().cluster.members()) == 4
 

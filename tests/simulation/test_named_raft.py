@@ -209,10 +209,10 @@ def test_forwarded_write_never_proposed_twice():
         for other in (1, 2, 3):
             if one != other:
                 world.network.link(one, other).repeat = 1.0
-    answers = []
+    results = []
     for number in range(60):
         follower = world.others(leader)[number % 2]
-        answers.append(world.begin(follower, Op.CREATE_IN_ORDER, "/q", str(number)))
+        results.append(world.begin(follower, Op.CREATE_IN_ORDER, "/q", str(number)))
         world.run(0.03)
         if number % 12 == 11:
             target = follower.member_id
@@ -227,7 +227,7 @@ def test_forwarded_write_never_proposed_twice():
     values = [event.node.value for event in world.cluster.chronicle.events]
     assert len(values) == len(set(values))
     assert len(values) > 30
-    for number, answer in enumerate(answers):
+    for number, answer in enumerate(results):
         if answer and not isinstance(answer[0], Exception):
             assert str(number) in values
 

@@ -38,10 +38,10 @@ def single_node(parts=None):
         while run.process.alive:
             value = f"{calls}.{number}"
             number += 1
-            answers = world.begin(run, Op.SET, "/k", value)
+            results = world.begin(run, Op.SET, "/k", value)
             maybe = {value}
-            world.until(lambda run=run, got=answers: got or not run.process.alive)
-            if answers and not isinstance(answers[0], Exception):
+            world.until(lambda run=run, got=results: got or not run.process.alive)
+            if results and not isinstance(results[0], Exception):
                 acknowledged, maybe = value, set()
         found = world.value(world.lead(), "/k")
         assert found in {acknowledged} | maybe
@@ -73,7 +73,7 @@ def test_follower_without_space_for_leaders_snapshot_keeps_running():
     assert world.value(late, "/k39") == "v" * 1000
 
 
-def low(world, *machines):
+def reduce_free_space(world, *machines):
     """Reduce the machines' free space to just below the reserve."""
     for machine in machines:
         disk = machine.disk
@@ -91,7 +91,7 @@ def leaders_during(world, seconds):
 def test_leader_stays_when_all_members_are_low_on_space():
     world = World(3)
     leader = world.lead()
-    low(world, *world.cluster.machines.values())
+    reduce_free_space(world, *world.cluster.machines.values())
     assert leaders_during(world, 60.0) == []
     assert world.cluster.leader() is leader
 
@@ -100,7 +100,7 @@ def test_leader_low_on_space_transfers_to_only_member_with_space():
     world = World(5)
     leader = world.lead()
     roomy, *others = world.others(leader)
-    low(world, leader.machine, *(run.machine for run in others))
+    reduce_free_space(world, leader.machine, *(run.machine for run in others))
     assert leaders_during(world, 60.0) == [roomy.member_id]
     world.put(roomy, "/k", "v")
 
@@ -111,20 +111,20 @@ def test_requests_allowed_below_the_reserve_do_not_fill_the_disk():
     leader = world.lead()
     world.put(leader, "/lock", "me", ttl=5)
     machines = world.cluster.machines.values()
-    low(world, *machines)
+    reduce_free_space(world, *machines)
     world.run(1.5)
     for number in range(400):
         world.run(0.05)
         expiration = leader.machine.clock.wall_time_ns() + 5 * 10**9
-        answers = (
+        results = (
             world.begin(leader, Op.DELETE, "/nothing")
             if number % 50
             else world.begin(
                 leader, Op.UPDATE, "/lock", refresh=True, expiration_ns=expiration
             )
         )
-        world.until(lambda got=answers: got)
-        assert isinstance(answers[0], AppliedResult)
+        world.until(lambda got=results: got)
+        assert isinstance(results[0], AppliedResult)
     floor = world.cluster.sizes.disk_floor_bytes
     assert floor / 2 < 400 * 100, "it would have been full"
     for machine in machines:
@@ -195,15 +195,15 @@ def slow_fsync(whose, parts=None):
     for run in slow:
         run.machine.disk.sync_seconds = 2.0
     order = []
-    answers = []
+    results = []
     for number in range(10):
         got = world.begin(leader, Op.SET, "/k", str(number))
-        answers.append(got)
+        results.append(got)
         world.run(0.05)
     deadline = world.timeline.now + 20.0
     while world.timeline.now < deadline:
         world.run(0.1)
-        for number, got in enumerate(answers):
+        for number, got in enumerate(results):
             if got and number not in order:
                 order.append(number)
         if leader.raft.role is not Role.LEADER:
@@ -212,7 +212,7 @@ def slow_fsync(whose, parts=None):
     assert leader.raft.term == term
     assert order == sorted(order)
     assert len(order) == 10
-    taken = [got[0] for got in answers if not isinstance(got[0], Unavailable)]
+    taken = [got[0] for got in results if not isinstance(got[0], Unavailable)]
     assert [applied.index for applied in taken] == sorted(a.index for a in taken)
     if whose != "all":
         assert taken

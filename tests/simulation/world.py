@@ -5,14 +5,14 @@ from twisted.internet.defer import Deferred
 from kvd.errors import KvdError, RequestError
 from kvd.store.v2.auth_codec import AuthRequest, encode_auth_request
 from kvd.store.v2.commands import Command, Op, Principal, encode_command
-from tests.simulator.cluster import JudgedCluster
+from tests.simulator.cluster import CheckedCluster
 from tests.simulator.simulated_member import Sizes
 from tests.store.v2.states import state_of
 
 
 class World:
     def __init__(self, members=3, *, seed="named", parts=None, **sizes):
-        self.cluster = JudgedCluster(
+        self.cluster = CheckedCluster(
             seed,
             members,
             sizes=Sizes(**{"snapshot_count": 10_000, **sizes}),
@@ -115,15 +115,15 @@ class World:
         """
         Run a request in a member's process. Return a list that will hold the result.
         """
-        answers = []
+        results = []
 
         def begin():
             deferred: Deferred = deferred_of(run)
             deferred.addErrback(lambda failure: failure.value)
-            deferred.addCallback(answers.append)
+            deferred.addCallback(results.append)
 
         run.process.after(0, begin)
-        return answers
+        return results
 
     def begin(self, run, op, key, value="", **fields):
         command = Command(op, key, value=value, **fields)
@@ -135,29 +135,29 @@ class World:
         """Change users, roles or the authentication setting, and return the result."""
         request = AuthRequest(by or Principal(), change)
         body = encode_auth_request(request)
-        answers = self.ask(run, lambda run: run.node.propose("auth", body))
-        self.until(lambda: answers)
-        if isinstance(answers[0], KvdError):
-            raise answers[0]
-        return answers[0].value
+        results = self.ask(run, lambda run: run.node.propose("auth", body))
+        self.until(lambda: results)
+        if isinstance(results[0], KvdError):
+            raise results[0]
+        return results[0].value
 
     def put(self, run, key, value, *, ttl=None):
         """Set a v2 key, wait until it is applied, and return the event."""
         expiration = None
         if ttl is not None:
             expiration = run.machine.clock.wall_time_ns() + int(ttl * 1e9)
-        answers = self.begin(run, Op.SET, key, value, expiration_ns=expiration)
-        self.until(lambda: answers)
-        if isinstance(answers[0], KvdError):
-            raise answers[0]
-        return answers[0].value
+        results = self.begin(run, Op.SET, key, value, expiration_ns=expiration)
+        self.until(lambda: results)
+        if isinstance(results[0], KvdError):
+            raise results[0]
+        return results[0].value
 
     def read(self, run, key):
         """Read a key with a linearizable read. Return None if it does not exist."""
-        answers = self.ask(run, lambda run: run.node.read_index())
-        self.until(lambda: answers)
-        if isinstance(answers[0], KvdError):
-            raise answers[0]
+        results = self.ask(run, lambda run: run.node.read_index())
+        self.until(lambda: results)
+        if isinstance(results[0], KvdError):
+            raise results[0]
         return self.get(run, key)
 
     @staticmethod
@@ -165,8 +165,8 @@ class World:
         """Read a key from a member's local state. Return None if it does not exist."""
         try:
             return run.v2.get(key, recursive=False, sorted=False)
-        except RequestError as refusal:
-            if refusal.code == 100:
+        except RequestError as error:
+            if error.code == 100:
                 return None
             raise
 

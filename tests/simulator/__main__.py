@@ -99,15 +99,15 @@ class Tally:
         return "\n".join(lines)
 
 
-def quiet() -> None:
+def disable_logging() -> None:
     """Discard the members' log output, which would only slow the simulation down."""
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False)
 
 
 @functools.cache  # once per process
-def prepare() -> None:
+def prepare_process() -> None:
     """Speed up a simulation process by disabling logging and most GC runs."""
-    quiet()
+    disable_logging()
     gc.freeze()
     gc.set_threshold(100_000, 20, 100)
 
@@ -127,7 +127,7 @@ def run_seeds(
         yield from map(_run_one, jobs)
         return
     context = multiprocessing.get_context("fork")
-    with context.Pool(processes, initializer=prepare) as pool:
+    with context.Pool(processes, initializer=prepare_process) as pool:
         yield from pool.imap_unordered(_run_one, jobs, chunksize=CHUNK)
 
 
@@ -146,7 +146,7 @@ def describe(report: Report) -> str:
     )
 
 
-def _progress(tally: Tally, total: int, began: float) -> None:
+def _print_progress(tally: Tally, total: int, began: float) -> None:
     seconds = time.monotonic() - began
     sys.stderr.write(
         f"\r{tally.seeds}/{total} seeds, {len(tally.failures)} failed, "
@@ -155,7 +155,7 @@ def _progress(tally: Tally, total: int, began: float) -> None:
     sys.stderr.flush()
 
 
-def _many(reports: Iterable[Report], total: int) -> Tally:
+def _tally_reports(reports: Iterable[Report], total: int) -> Tally:
     tally = Tally()
     began = time.monotonic()
     for report in reports:
@@ -164,12 +164,12 @@ def _many(reports: Iterable[Report], total: int) -> Tally:
             sys.stderr.write("\r")
             print(describe(report), flush=True)
         if tally.seeds % CHUNK == 0 or tally.seeds == total:
-            _progress(tally, total, began)
+            _print_progress(tally, total, began)
     sys.stderr.write("\n")
     return tally
 
 
-def _single(seed: int, members: int, *, with_trace: bool) -> int:
+def _run_single_seed(seed: int, members: int, *, with_trace: bool) -> int:
     trace: list[str] = []
     report = simulate(seed, members=members, trace=trace)
     if with_trace:
@@ -202,9 +202,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     options = parser.parse_args(arguments)
     if options.seed is not None:
-        return _single(options.seed, options.members, with_trace=options.trace)
+        return _run_single_seed(options.seed, options.members, with_trace=options.trace)
     seeds = range(options.start, options.start + options.seeds)
-    tally = _many(
+    tally = _tally_reports(
         run_seeds(seeds, members=options.members, processes=options.processes),
         len(seeds),
     )
@@ -217,5 +217,5 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    prepare()
+    prepare_process()
     sys.exit(main())

@@ -21,10 +21,10 @@ from kvd.store.v2.permissions import Permissions
 from tests.simulator.random_client import RandomClient
 
 if TYPE_CHECKING:
-    from tests.simulator.member import JudgedRun
+    from tests.simulator.member import CheckedRun
 
 _NAMES = ("ann", "bob")
-_FOLDER = "/granted"
+_DIRECTORY = "/granted"
 
 
 class AuthClient(RandomClient):
@@ -37,14 +37,14 @@ class AuthClient(RandomClient):
 
     think_seconds = 0.15
 
-    def _ask(self, run: JudgedRun) -> None:
+    def _send_request(self, run: CheckedRun) -> None:
         random = self._random
         self._count += 1
         by = Principal("root", run.auth.index)
         name = random.choice(_NAMES)
         if random.random() < 0.3:
             principal = Principal(name, max(0, run.auth.index - random.randrange(2)))
-            path = f"{_FOLDER}/{random.choice(_NAMES)}"
+            path = f"{_DIRECTORY}/{random.choice(_NAMES)}"
             command = Command(
                 Op.SET,
                 path,
@@ -53,13 +53,13 @@ class AuthClient(RandomClient):
             )
             machine, body = "v2", encode_command(command)
         else:
-            request = AuthRequest(by, self._change(name))
+            request = AuthRequest(by, self._random_change(name))
             machine, body = "auth", encode_auth_request(request)
-        run.node.propose(machine, body).addErrback(self._nobody_waits)
+        run.node.propose(machine, body).addErrback(self._ignore_unavailable)
 
-    def _change(self, name: str) -> Change:
+    def _random_change(self, name: str) -> Change:
         random = self._random
-        patterns = Permissions((f"{_FOLDER}/*",), (f"{_FOLDER}/{name}",))
+        patterns = Permissions((f"{_DIRECTORY}/*",), (f"{_DIRECTORY}/{name}",))
         changes: tuple[Change, ...] = (
             PutUser("root", f"hash {self._count}"),
             PutUser(name, f"hash {self._count}"),
@@ -76,6 +76,6 @@ class AuthClient(RandomClient):
         )
         return random.choice(changes)
 
-    def _nobody_waits(self, failure: Failure) -> None:
+    def _ignore_unavailable(self, failure: Failure) -> None:
         if not isinstance(failure.value, Unavailable):
-            self._cluster.failed_elsewhere(failure.value)
+            self._cluster.report_problem(failure.value)

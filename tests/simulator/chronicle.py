@@ -22,7 +22,7 @@ BUMPED_MIN = 1_000_000_000
 REMOVALS = frozenset(("delete", "compareAndDelete", "expire"))
 
 
-class Glance(NamedTuple):
+class LocalRead(NamedTuple):
     """The result of a local read, which may be stale but must match a past state."""
 
     key: str
@@ -31,7 +31,7 @@ class Glance(NamedTuple):
     value: str | None
 
 
-class Chronicle:
+class EventLog:
     """
     All v2 events in order, as recorded from the first member to publish each.
 
@@ -85,44 +85,48 @@ class Chronicle:
             (index, None if removed else event.node.value)
         )
 
-    def check_answer(self, since: int, index: int, *, who: str) -> None:
+    def check_next_event(self, since: int, index: int, *, who: str) -> None:
         """Check that a watch from ``since`` received the next event, skipping none."""
-        place = bisect_left(self.indexes, since)
-        if place == len(self.indexes) or self.indexes[place] != index:
-            due = self.indexes[place : place + 1]
+        position = bisect_left(self.indexes, since)
+        if position == len(self.indexes) or self.indexes[position] != index:
+            due = self.indexes[position : position + 1]
             raise Violated(f"{who} watched from {since}, got {index}, due was {due}")
 
-    def check_silence(self, since: int, until: int, *, who: str) -> None:
+    def check_no_event(self, since: int, until: int, *, who: str) -> None:
         """Check that no event was due for a watch that received nothing."""
-        place = bisect_left(self.indexes, since)
-        if place < len(self.indexes) and self.indexes[place] <= until:
+        position = bisect_left(self.indexes, since)
+        if position < len(self.indexes) and self.indexes[position] <= until:
             raise Violated(
-                f"{who} watched from {since} and was not told of {self.indexes[place]}"
+                f"{who} watched from {since} and was not told of {self.indexes[position]}"
             )
 
-    def check_glance(self, glance: Glance) -> None:
-        history = self._keys.get(glance.key, [])
-        place = bisect_right(history, glance.etcd_index, key=lambda item: item[0])
-        true = history[place - 1] if place else (0, None)
-        shown = (glance.modified, glance.value)
+    def check_local_read(self, read_locally: LocalRead) -> None:
+        history = self._keys.get(read_locally.key, [])
+        position = bisect_right(
+            history, read_locally.etcd_index, key=lambda item: item[0]
+        )
+        true = history[position - 1] if position else (0, None)
+        shown = (read_locally.modified, read_locally.value)
         if (true[1] is None and shown[1] is not None) or (
             true[1] is not None and shown != true
         ):
-            raise Violated(f"a local read that never was true: {glance}, but {true}")
+            raise Violated(
+                f"a local read that never was true: {read_locally}, but {true}"
+            )
 
     def actions(self, key: str) -> list[str]:
         return [event.action for event in self.events if event.node.key == key]
 
 
-def glance(v2: V2, key: str) -> Glance:
+def read_locally(v2: V2, key: str) -> LocalRead:
     """Read a key from a member's local state."""
     try:
         event = v2.get(key, recursive=False, sorted=False)
-    except RequestError as refusal:
-        if refusal.code != NOT_FOUND:
+    except RequestError as error:
+        if error.code != NOT_FOUND:
             raise
-        return Glance(key, refusal.index, 0, None)
-    return Glance(key, event.etcd_index, event.node.modified_index, event.node.value)
+        return LocalRead(key, error.index, 0, None)
+    return LocalRead(key, event.etcd_index, event.node.modified_index, event.node.value)
 
 
 class OpenWatch:
@@ -140,17 +144,17 @@ class OpenWatch:
         self.since = since
         self.stream = stream
         self._told = told
-        self.over = False
+        self.finished = False
         watched = v2.watch(
             "/", recursive=True, stream=stream, since=since, callback=self._event
         )
         self.cancel = watched.cancel
         if watched.event is not None:
             # A streaming watch from a past index receives only this one event.
-            self.over = True
+            self.finished = True
             told(self, watched.event)
 
     def _event(self, event: Event | None) -> None:
         if not self.stream or event is None:
-            self.over = True
+            self.finished = True
         self._told(self, event)

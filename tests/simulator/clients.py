@@ -15,17 +15,23 @@ from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.events import Event
 from kvd.testing.clock import Timer
-from tests.simulator.chronicle import BUMPED_MIN, HOP_SECONDS, Glance, OpenWatch, glance
+from tests.simulator.chronicle import (
+    BUMPED_MIN,
+    HOP_SECONDS,
+    LocalRead,
+    OpenWatch,
+    read_locally,
+)
 from tests.simulator.linearizability import KeyState, Operation, Outcome
 from tests.simulator.wandering_client import WanderingClient
 
 if TYPE_CHECKING:
-    from tests.simulator.cluster import JudgedCluster
-    from tests.simulator.member import JudgedRun
+    from tests.simulator.cluster import CheckedCluster
+    from tests.simulator.member import CheckedRun
 
 KEYS = ("/a", "/b", "/c")
 QUEUE = "/queue"
-TTL_FOLDER = "/ttl"
+TTL_DIRECTORY = "/ttl"
 TREES = ("/x", "/x/y")
 
 _OPS = {
@@ -57,13 +63,13 @@ _CUMULATED = tuple(
 
 
 @attrs.define(eq=False)
-class _Asked:
+class _PendingRequest:
     """A client request that is in flight."""
 
     operation: Operation
-    run: JudgedRun
+    run: CheckedRun
     timer: Timer | None = None
-    over: bool = False
+    finished: bool = False
 
 
 class Histories:
@@ -83,7 +89,7 @@ class Histories:
         self.never: set[str] = set()
         self.given_up: dict[str, float] = {}
         self.ttl_keys: dict[str, int] = {}
-        self.glances: list[Glance] = []
+        self.local_reads: list[LocalRead] = []
         self.answers: list[tuple[str, int, int]] = []  # watcher, waitIndex, event index
 
 
@@ -114,7 +120,7 @@ class SimulatedClient:
     def __init__(
         self,
         number: int,
-        cluster: JudgedCluster,
+        cluster: CheckedCluster,
         random: Random,
         *,
         think_seconds: float,
@@ -124,21 +130,21 @@ class SimulatedClient:
         self._random = random
         self._think_seconds = think_seconds
         self._count = 0
-        self._asked: _Asked | None = None
+        self._pending: _PendingRequest | None = None
         self._seen: dict[str, tuple[str, int]] = {}
         self.stopped = False
 
     @property
     def busy(self) -> bool:
-        return self._asked is not None
+        return self._pending is not None
 
     def start(self) -> None:
-        self._think()
+        self._schedule_next()
 
     def stop(self) -> None:
         self.stopped = True
 
-    def _think(self) -> None:
+    def _schedule_next(self) -> None:
         seconds = self._random.expovariate(1 / self._think_seconds)
         self._cluster.timeline.after(seconds, self._next)
 
@@ -147,25 +153,25 @@ class SimulatedClient:
             return
         runs = self._cluster.serving()
         if not runs:
-            self._think()
+            self._schedule_next()
             return
         run = self._random.choice(runs)
         name = self._random.choices(_NAMES, cum_weights=_CUMULATED)[0]
         if name == "glance":
-            run.process.after(HOP_SECONDS, self._glance, run)
-            self._think()
+            run.process.after(HOP_SECONDS, self._read_locally, run)
+            self._schedule_next()
             return
         if name == "tree":
-            run.process.after(HOP_SECONDS, self._grow, run)
-            self._think()
+            run.process.after(HOP_SECONDS, self._send_directory_request, run)
+            self._schedule_next()
             return
         self.ask(name, run)
 
-    def _glance(self, run: JudgedRun) -> None:
+    def _read_locally(self, run: CheckedRun) -> None:
         key = self._random.choice(KEYS)
-        self._cluster.histories.glances.append(glance(run.v2, key))
+        self._cluster.histories.local_reads.append(read_locally(run.v2, key))
 
-    def _grow(self, run: JudgedRun) -> None:
+    def _send_directory_request(self, run: CheckedRun) -> None:
         """
         Send a random directory request, without recording it in the history.
 
@@ -189,23 +195,23 @@ class SimulatedClient:
                 Command(Op.DELETE, path, dir=True, recursive=random.random() < 0.5),
             )
         )
-        answer = run.node.propose("v2", encode_command(command))
-        answer.addErrback(self._nobody_waits)
+        result = run.node.propose("v2", encode_command(command))
+        result.addErrback(self._ignore_unavailable)
 
-    def _nobody_waits(self, failure: Failure) -> None:
+    def _ignore_unavailable(self, failure: Failure) -> None:
         if not isinstance(failure.value, Unavailable):
-            self._cluster.failed_elsewhere(failure.value)
+            self._cluster.report_problem(failure.value)
 
     # -- one request ----------------------------------------------------------
 
-    def ask(self, name: str, run: JudgedRun, key: str = "") -> None:
+    def ask(self, name: str, run: CheckedRun, key: str = "") -> None:
         """Send a request to a member. Only one request may be in flight."""
         self._count += 1
         value = f"{self.number}.{self._count}"
         expiration = None
         compare_value, compare_index = None, 0
         if name == "ttl":
-            name, key = "set", f"{TTL_FOLDER}/{value}"
+            name, key = "set", f"{TTL_DIRECTORY}/{value}"
             ttl = self._random.randint(1, 3)
             expiration = run.machine.clock.wall_time_ns() + ttl * 1_000_000_000
             self._cluster.histories.ttl_keys[key] = expiration
@@ -231,84 +237,86 @@ class SimulatedClient:
             math.inf,
             None,
         )
-        asked = self._asked = _Asked(operation, run)
-        run.ended.append(lambda: self._unknown(asked))
-        asked.timer = self._cluster.timeline.after(
-            self._cluster.sizes.request_timeout_seconds + 2, self._unknown, asked
+        pending = self._pending = _PendingRequest(operation, run)
+        run.ended.append(lambda: self._on_unknown_outcome(pending))
+        pending.timer = self._cluster.timeline.after(
+            self._cluster.sizes.request_timeout_seconds + 2,
+            self._on_unknown_outcome,
+            pending,
         )
-        run.process.after(HOP_SECONDS, self._arrive, asked, expiration)
+        run.process.after(HOP_SECONDS, self._on_arrival, pending, expiration)
 
-    def _arrive(self, asked: _Asked, expiration: int | None) -> None:
-        operation, node = asked.operation, asked.run.node
-        answer: Deferred[Outcome]
+    def _on_arrival(self, pending: _PendingRequest, expiration: int | None) -> None:
+        operation, node = pending.operation, pending.run.node
+        result: Deferred[Outcome]
         if operation.name == "get":
-            answer = node.read_index().addCallback(
-                lambda _: self._read(asked.run, operation.key)
+            result = node.read_index().addCallback(
+                lambda _: self._read(pending.run, operation.key)
             )
         else:
-            answer = node.propose("v2", command_of(operation, expiration)).addCallback(
-                lambda applied: self._applied(asked, applied)
+            result = node.propose("v2", command_of(operation, expiration)).addCallback(
+                lambda applied: self._applied(pending, applied)
             )
-        answer.addCallbacks(
-            lambda outcome: self._done(asked, outcome),
-            lambda failure: self._refused(asked, failure),
+        result.addCallbacks(
+            lambda outcome: self._on_outcome(pending, outcome),
+            lambda failure: self._on_error(pending, failure),
         )
 
-    def _read(self, run: JudgedRun, key: str) -> Outcome:
+    def _read(self, run: CheckedRun, key: str) -> Outcome:
         try:
             return outcome_of(run.v2.get(key, recursive=False, sorted=False))
-        except RequestError as refusal:
-            return Outcome(refusal.code, refusal.index)
+        except RequestError as error:
+            return Outcome(error.code, error.index)
 
-    def _applied(self, asked: _Asked, applied: AppliedResult) -> Outcome:
+    def _applied(self, pending: _PendingRequest, applied: AppliedResult) -> Outcome:
         self._cluster.invariants.acknowledged(applied.index, applied.term)
         value = applied.value
-        if isinstance(value, Event) and asked.operation.name == "post":
-            asked.operation = asked.operation._replace(
+        if isinstance(value, Event) and pending.operation.name == "post":
+            pending.operation = pending.operation._replace(
                 name="create", key=value.node.key
             )
         return outcome_of(value)
 
-    def _done(self, asked: _Asked, outcome: Outcome) -> None:
-        if asked.over:
+    def _on_outcome(self, pending: _PendingRequest, outcome: Outcome) -> None:
+        if pending.finished:
             return
-        operation = asked.operation
+        operation = pending.operation
         if not outcome.code:
             self._seen[operation.key] = (
                 operation.value if operation.name != "get" else outcome.value or "",
                 outcome.modified,
             )
-        self._end(
-            asked,
+        self._finish(
+            pending,
             operation._replace(outcome=outcome, returned=self._cluster.timeline.now),
         )
 
-    def _refused(self, asked: _Asked, failure: Failure) -> None:
+    def _on_error(self, pending: _PendingRequest, failure: Failure) -> None:
         error = failure.value
         if not isinstance(error, Unavailable):
-            self._cluster.failed_elsewhere(error)
+            self._cluster.report_problem(error)
         elif error.may_take_effect:
-            self._unknown(asked)
-        elif not asked.over:
-            if asked.operation.name not in {"get", "delete", "cad"}:
-                self._cluster.histories.never.add(asked.operation.value)
-            self._end(asked, None)
+            self._on_unknown_outcome(pending)
+        elif not pending.finished:
+            if pending.operation.name not in {"get", "delete", "cad"}:
+                self._cluster.histories.never.add(pending.operation.value)
+            self._finish(pending, None)
 
-    def _unknown(self, asked: _Asked) -> None:
-        if not asked.over:
+    def _on_unknown_outcome(self, pending: _PendingRequest) -> None:
+        if not pending.finished:
             now = self._cluster.timeline.now
-            self._cluster.histories.given_up[asked.operation.value] = now
-            self._end(asked, asked.operation)
+            self._cluster.histories.given_up[pending.operation.value] = now
+            self._finish(pending, pending.operation)
 
-    def _end(self, asked: _Asked, operation: Operation | None) -> None:
-        asked.over = True
-        if asked.timer is not None and asked.timer.active():
-            asked.timer.cancel()
-        self._asked = None
+    def _finish(self, pending: _PendingRequest, operation: Operation | None) -> None:
+        pending.finished = True
+        if pending.timer is not None and pending.timer.active():
+            pending.timer.cancel()
+        self._pending = None
         if operation is not None and operation.name != "post":
             self._cluster.histories.operations.append(operation)
         if not self.stopped:
-            self._think()
+            self._schedule_next()
 
 
 def command_of(operation: Operation, expiration_ns: int | None) -> bytes:
@@ -328,14 +336,14 @@ def command_of(operation: Operation, expiration_ns: int | None) -> bytes:
 class WatchingClient(WanderingClient):
     """Follows all events with waitIndex, from one member to the next."""
 
-    def __init__(self, number: int, cluster: JudgedCluster, random: Random) -> None:
+    def __init__(self, number: int, cluster: CheckedCluster, random: Random) -> None:
         super().__init__(cluster, random)
         self.name = f"watcher {number}"
         self.next_index = 1
         self.watch: OpenWatch | None = None
 
-    def _leave(self) -> None:
-        if self.watch is not None and not self.watch.over:
+    def _cancel_watch(self) -> None:
+        if self.watch is not None and not self.watch.finished:
             self._check_silence(self.watch)
             self.watch.cancel()
         self.watch = None
@@ -344,10 +352,10 @@ class WatchingClient(WanderingClient):
         if watch.v2.is_publishing:
             return  # the watcher may be about to receive the latest event
         since = max(self.next_index, watch.since)
-        self._cluster.chronicle.check_silence(since, watch.v2.index, who=self.name)
+        self._cluster.chronicle.check_no_event(since, watch.v2.index, who=self.name)
 
-    def _begin(self, run: JudgedRun, turn: int) -> None:
-        if turn != self._turn:
+    def _start_watch(self, run: CheckedRun, generation: int) -> None:
+        if generation != self._generation:
             return
         stream = self._random.random() < 0.4
         if run.v2.index >= BUMPED_MIN > self.next_index:
@@ -356,17 +364,17 @@ class WatchingClient(WanderingClient):
             run.v2,
             since=self.next_index,
             stream=stream,
-            told=lambda _, event: self._told(run, turn, event),
+            told=lambda _, event: self._on_event(run, generation, event),
         )
-        if not watch.over:
+        if not watch.finished:
             self.watch = watch
 
-    def _told(self, run: JudgedRun, turn: int, event: Event | None) -> None:
-        if turn != self._turn or event is None:
+    def _on_event(self, run: CheckedRun, generation: int, event: Event | None) -> None:
+        if generation != self._generation or event is None:
             return
         index = event.node.modified_index
         self._cluster.histories.answers.append((self.name, self.next_index, index))
         self.next_index = index + 1
         if self.watch is None or not self.watch.stream:
             self.watch = None
-            run.process.after(HOP_SECONDS, self._begin, run, turn)
+            run.process.after(HOP_SECONDS, self._start_watch, run, generation)

@@ -19,18 +19,18 @@ from kvd.raft.messages import ChangeKind, Entry, EntryKind, Message
 from kvd.replica.apply.request import decode_request, untag_change
 from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.commands import Op, decode_command
-from tests.simulator.chronicle import Chronicle
+from tests.simulator.chronicle import EventLog
 from tests.simulator.clients import Histories
 from tests.simulator.invariants import DurableLog, Invariants, Violated
 from tests.simulator.ledger import NEW
-from tests.simulator.member import WRONG, JudgedRun, OperatedMachine, Parts
+from tests.simulator.member import WRONG_SUBNET, CheckedRun, OperatedMachine, Parts
 from tests.simulator.peerport import PeerPort
 from tests.simulator.simulated_cluster import SimulatedCluster
 from tests.simulator.simulated_member import EPOCH_NS, Sizes, peer_url_of, record_of
 from tests.simulator.v3_history import V3History
 
 RESTART_SECONDS_MAX = 2.0
-JOIN_AGAIN_SECONDS = 0.2
+JOIN_RETRY_SECONDS = 0.2
 JOIN_PAUSES_MAX = 6
 """The maximum backoff multiplier for restarting a member whose join was rejected."""
 IMAGE_SECONDS = 0.5
@@ -38,7 +38,7 @@ IMAGE_SECONDS = 0.5
 STEPS_MAX = 500_000
 
 
-class JudgedCluster(SimulatedCluster):
+class CheckedCluster(SimulatedCluster):
     """
     A simulated cluster that checks invariants and restarts stopped members.
 
@@ -58,7 +58,7 @@ class JudgedCluster(SimulatedCluster):
     """
 
     machine_type = OperatedMachine
-    run_type = JudgedRun
+    run_type = CheckedRun
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class JudgedCluster(SimulatedCluster):
         sizes: Sizes | None = None,
         parts: Parts | None = None,
         trace: list[str] | None = None,
-        beside: JudgedCluster | None = None,
+        beside: CheckedCluster | None = None,
     ) -> None:
         super().__init__(seed, members, sizes=sizes, parts=parts or Parts())
         founders = tuple(record_of(member_id) for member_id in self.machines)
@@ -82,16 +82,16 @@ class JudgedCluster(SimulatedCluster):
             self.counts, self.problems = beside.counts, beside.problems
         self.trace = trace
         self.is_lost = False
-        self.branched: Callable[[JudgedCluster], object] | None = None
-        self.leaving: Callable[[JudgedRun], object] = lambda _: None
+        self.branched: Callable[[CheckedCluster], object] | None = None
+        self.leaving: Callable[[CheckedRun], object] = lambda _: None
         self.invariants = Invariants()
-        self.chronicle = Chronicle()
+        self.chronicle = EventLog()
         self.histories = Histories()
         self.v3_history = V3History()
         self.restarts = True
         self.upgrades = False
         self.steps = 0
-        self.observer: Callable[[JudgedRun], object] | None = None
+        self.observer: Callable[[CheckedRun], object] | None = None
         self._random = Random(f"{seed} restarts")
         if trace is not None:
             self.network.observer = self._trace_message
@@ -109,24 +109,29 @@ class JudgedCluster(SimulatedCluster):
         member_id = machine.member_id
         branch = self._branch(self.invariants.branch(member_id))
         self.invariants.forget(member_id)
-        alone = branch.add_machine(member_id)
-        alone.disk, alone.storage_may_fail = machine.disk, machine.storage_may_fail
-        alone.feature_level_max = machine.feature_level_max
+        forced_machine = branch.add_machine(member_id)
+        forced_machine.disk, forced_machine.storage_may_fail = (
+            machine.disk,
+            machine.storage_may_fail,
+        )
+        forced_machine.feature_level_max = machine.feature_level_max
         # The member's peer URL may have changed, whether or not its log records that.
-        alone.addresses |= {peer_url_of(member_id, network=at) for at in range(WRONG)}
-        branch.begin_by_force(alone)
+        forced_machine.addresses |= {
+            peer_url_of(member_id, network=at) for at in range(WRONG_SUBNET)
+        }
+        branch.start_forced(forced_machine)
 
-    def force_backup(self, run: JudgedRun) -> None:
+    def force_backup(self, run: CheckedRun) -> None:
         """Start a new cluster from a backup of a member, which keeps running."""
         branch = self._branch(self.invariants.branch(run.member_id, backup=True))
-        alone = branch.add_machine(self.free_id())
-        alone.restore_backup(run.machine.disk)
-        alone.feature_level_max = run.machine.feature_level_max
-        branch.invariants.logs[alone.member_id] = DurableLog(known=False)
-        branch.begin_by_force(alone)
+        forced_machine = branch.add_machine(self.free_id())
+        forced_machine.restore_backup(run.machine.disk)
+        forced_machine.feature_level_max = run.machine.feature_level_max
+        branch.invariants.logs[forced_machine.member_id] = DurableLog(known=False)
+        branch.start_forced(forced_machine)
 
-    def _branch(self, invariants: Invariants) -> JudgedCluster:
-        branch = JudgedCluster(
+    def _branch(self, invariants: Invariants) -> CheckedCluster:
+        branch = CheckedCluster(
             f"{self.seed} branch",
             0,
             sizes=self.sizes,
@@ -142,7 +147,7 @@ class JudgedCluster(SimulatedCluster):
             tell(branch)
         return branch
 
-    def begin_by_force(self, machine: OperatedMachine) -> None:
+    def start_forced(self, machine: OperatedMachine) -> None:
         """Start the first member of this cluster on the data of another cluster."""
         machine.forced = True
         self.start(machine)
@@ -226,12 +231,12 @@ class JudgedCluster(SimulatedCluster):
         self.invariants.forget(machine.member_id)
         self._restart_later(machine)
 
-    def stop(self, run: JudgedRun) -> None:
+    def stop(self, run: CheckedRun) -> None:
         """Shut a member down gracefully, and restart it later."""
         self.note(f"stop {run.member_id}")
         run.stop().addCallback(self._stopped, run)
 
-    def _stopped(self, _: object, run: JudgedRun) -> None:
+    def _stopped(self, _: object, run: CheckedRun) -> None:
         self.counts["stopped"] += 1
         self.kill(run.machine)
 
@@ -252,24 +257,24 @@ class JudgedCluster(SimulatedCluster):
 
     # -- Callbacks from members --------------------------------------------------------
 
-    def ready(self, run: JudgedRun) -> None:
+    def ready(self, run: CheckedRun) -> None:
         machine = run.machine
         machine.forced = False  # force-new-cluster applies to one start only
         if machine.has_lost_its_data:
-            self.failed_elsewhere(
+            self.report_problem(
                 Violated(f"{run.member_id} takes part again, and has forgotten all")
             )
 
-    def assembled(self, run: JudgedRun) -> None:
+    def assembled(self, run: CheckedRun) -> None:
         name = f"member {run.member_id}, run {run.number}"
         self.chronicle.follow(run.v2, name)
         self.v3_history.follow(run.v3, name)
 
-    def crashed(self, run: JudgedRun) -> None:
+    def crashed(self, run: CheckedRun) -> None:
         self.counts["crash_at_write"] += 1
         self.power_cut(run.machine)
 
-    def failed(self, run: JudgedRun, error: BaseException) -> None:
+    def failed(self, run: CheckedRun, error: BaseException) -> None:
         if not run.process.alive:
             return
         if isinstance(error, CorruptionError) and run.machine.disk.flips:
@@ -294,37 +299,37 @@ class JudgedCluster(SimulatedCluster):
             self.counts["not_joined"] += 1
             self._end_process(run.machine)
             if run.has_joined and not run.config.force_new_cluster:
-                self.failed_elsewhere(
+                self.report_problem(
                     Violated(f"a member that had joined was refused: {error}")
                 )
-            run.machine.refusals += 1
+            run.machine.rejections += 1
             run.machine.options = None
-            again = min(run.machine.refusals, JOIN_PAUSES_MAX)
-            self.start_after(again * JOIN_AGAIN_SECONDS, run.machine)
+            again = min(run.machine.rejections, JOIN_PAUSES_MAX)
+            self.start_after(again * JOIN_RETRY_SECONDS, run.machine)
         else:
-            self.failed_elsewhere(error)
+            self.report_problem(error)
 
     def _has_removed(self, member_id: int) -> bool:
         return any(member_id in run.cluster.removed for run in self.serving())
 
-    def failed_elsewhere(self, error: BaseException) -> None:
+    def report_problem(self, error: BaseException) -> None:
         self.problems.append(error)
 
-    def left(self, run: JudgedRun, reason: str) -> None:
+    def left(self, run: CheckedRun, reason: str) -> None:
         self.note(f"left {run.member_id}: {reason}")
         self.counts["left"] += 1
         run.machine.removed = True
         self.leaving(run)
         run.process.after(0, self._leave, run)
 
-    def _leave(self, run: JudgedRun) -> None:
+    def _leave(self, run: CheckedRun) -> None:
         run.end()
         run.machine.disk.process_exit()
 
-    def happened(self, what: str) -> None:
+    def count_event(self, what: str) -> None:
         self.counts[what] += 1
 
-    def turned(self, run: JudgedRun) -> None:
+    def after_iteration(self, run: CheckedRun) -> None:
         if self.observer is not None:
             self.observer(run)
 
@@ -395,7 +400,7 @@ class JudgedCluster(SimulatedCluster):
             elif not machine.removed:
                 self.start(machine)
 
-    def members(self, run: JudgedRun) -> Iterable[int]:
+    def members(self, run: CheckedRun) -> Iterable[int]:
         """Return the member IDs in one member's view of the cluster."""
         return [record.member_id for record in run.cluster.members()]
 

@@ -18,7 +18,7 @@ class FaultyDisk(SimulatedDisk):
 
     :ivar capacity: the size in bytes. A write beyond it is truncated and fails with
         ENOSPC.
-    :ivar crash_in_folder: whether the power fails before the next directory change is
+    :ivar crash_in_directory: whether the power fails before the next directory change is
         durable.
     :ivar failing_syncs: how many of the next file fsyncs fail with EIO.
     :ivar failing_reads: how many of the next reads fail with EIO.
@@ -33,8 +33,8 @@ class FaultyDisk(SimulatedDisk):
         """Flip a durable bit, often near the end of the WAL; False if there is none."""
         files = {
             f"{path}/{name}": inode
-            for path, folder in self._directories.items()
-            for name, inode in folder.names.items()
+            for path, directory in self._directories.items()
+            for name, inode in directory.names.items()
             if inode.synced
         }
         segments = [path for path in files if path.endswith(".wal")]
@@ -66,7 +66,7 @@ class FaultyDisk(SimulatedDisk):
     def heal(self) -> None:
         super().heal()
         self.capacity = 1 << 40
-        self.crash_in_folder = False
+        self.crash_in_directory = False
         self.failing_syncs = self.failing_reads = 0
 
     @property
@@ -76,21 +76,21 @@ class FaultyDisk(SimulatedDisk):
 
     def _restart(self) -> None:
         super()._restart()
-        self.crash_in_folder = False
+        self.crash_in_directory = False
 
     def create(self, path: str) -> SimulatedFile:
         if not self.exists(path) and self.used >= self.capacity:
             raise OSError(errno.ENOSPC, "no space left on device", path)
         return super().create(path)
 
-    def free_bytes(self, folder: str) -> int:
-        super().free_bytes(folder)
+    def free_bytes(self, directory: str) -> int:
+        super().free_bytes(directory)
         return max(0, self.capacity - self.used)
 
     def append(self, inode: Inode, data: bytes) -> None:
-        room = max(0, self.capacity - self.used) + inode.preallocated
-        super().append(inode, data[:room])
-        if len(data) > room:
+        free_bytes = max(0, self.capacity - self.used) + inode.preallocated
+        super().append(inode, data[:free_bytes])
+        if len(data) > free_bytes:
             raise OSError(errno.ENOSPC, "no space left on device")
 
     def allocate(self, inode: Inode, size: int) -> bool:
@@ -117,16 +117,16 @@ class FaultyDisk(SimulatedDisk):
 
     def sync_directory(self, path: str) -> None:
         self._check_alive()
-        if self.crash_in_folder and self._directory(path, path).steps:
+        if self.crash_in_directory and self._directory(path, path).steps:
             self.crash_after = 0
         super().sync_directory(path)
 
 
-def take_over(disk: SimulatedDisk, other: SimulatedDisk) -> None:
+def copy_disk(disk: SimulatedDisk, other: SimulatedDisk) -> None:
     """Copy all files from ``other`` to ``disk``, and mark them as durable."""
-    for path, folder in other._directories.items():
+    for path, directory in other._directories.items():
         mine = disk._directories[path] = Directory()
-        for name, inode in folder.names.items():
+        for name, inode in directory.names.items():
             mine.names[name] = Inode(
                 bytearray(inode.data), inode.preallocated, len(inode.data), inode.size
             )

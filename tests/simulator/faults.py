@@ -6,15 +6,15 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import permutations, product
 from random import Random
 
-from tests.simulator.cluster import JudgedCluster
+from tests.simulator.cluster import CheckedCluster
 from tests.simulator.member import OperatedMachine
 from tests.simulator.network import Link
 from tests.simulator.operators import Operator
-from tests.simulator.triggers import TRIGGERS, Armed
+from tests.simulator.triggers import TRIGGERS, ArmedTriggers
 
 Undo = Callable[[], None]
 
-AIMED = (
+TARGETED = (
     "kill",
     "power_cut",
     "stop",
@@ -38,7 +38,7 @@ LONG_SHARE, LONG_FACTOR = 0.2, 5.0
 """This share of partitions lasts this much longer, to outlast request timeouts."""
 
 
-def nothing() -> None:
+def no_undo() -> None:
     """Do nothing. Returned by faults that need no undo action."""
 
 
@@ -53,7 +53,7 @@ class Nemesis:
 
     def __init__(
         self,
-        cluster: JudgedCluster,
+        cluster: CheckedCluster,
         random: Random,
         *,
         names: Sequence[str],
@@ -66,8 +66,8 @@ class Nemesis:
         self._pause_seconds = pause_seconds
         self._forced = forced
         self.operator = Operator(cluster, random)
-        self._armed = Armed(cluster, self._aim)
-        self._aimed = tuple(name for name in AIMED if name in names) or AIMED
+        self._armed = ArmedTriggers(cluster, self._on_trigger)
+        self._targeted = tuple(name for name in TARGETED if name in names) or TARGETED
         self._target: OperatedMachine | None = None
         self.stopped = False
 
@@ -79,7 +79,7 @@ class Nemesis:
 
     def _force(self) -> None:
         """Force a new cluster once, as soon as it is possible."""
-        if not self.stopped and not self.strike(self._forced):
+        if not self.stopped and not self.inject(self._forced):
             self._cluster.timeline.after(TRY_SECONDS, self._force)
 
     def stop(self) -> None:
@@ -88,9 +88,9 @@ class Nemesis:
 
     def _wait(self) -> None:
         seconds = 0.05 + self._random.expovariate(1 / self._pause_seconds)
-        self._cluster.timeline.after(seconds, self._strike)
+        self._cluster.timeline.after(seconds, self._inject_random)
 
-    def _strike(self) -> None:
+    def _inject_random(self) -> None:
         if self._names and not self.stopped:
             self._try(self._random.choice(self._names), TRIES)
 
@@ -98,24 +98,24 @@ class Nemesis:
         """Inject a fault, and retry shortly if it is currently impossible."""
         if self.stopped:
             return
-        if self.strike(name) or tries == 1:
+        if self.inject(name) or tries == 1:
             self._wait()
         else:
             self._cluster.timeline.after(TRY_SECONDS, self._try, name, tries - 1)
 
-    def strike(self, name: str) -> bool:
+    def inject(self, name: str) -> bool:
         """Cause one fault of this kind; False if it is not possible now."""
         if name in TRIGGERS:
             # Arm the trigger, so that a fault follows when a member reaches this state.
             self._armed.add(name)
             cause = TRIGGERS[name].cause
-            return not cause or self.strike(cause)
+            return not cause or self.inject(cause)
         undo: Undo | None = getattr(self, f"fault_{name}")()
         if undo is None:
             return False
         self._cluster.note(f"fault {name}")
         self._cluster.counts[name] += 1
-        if undo is not nothing:
+        if undo is not no_undo:
             seconds = 0.2 + 2.5 * self._random.random()
             if name in LASTING and self._random.random() < LONG_SHARE:
                 seconds *= LONG_FACTOR
@@ -128,19 +128,19 @@ class Nemesis:
 
     # -- Targeted faults ---------------------------------------------------------------
 
-    def _aim(self, state: str, machine: OperatedMachine) -> None:
+    def _on_trigger(self, state: str, machine: OperatedMachine) -> None:
         """Inject one or two faults within milliseconds, usually on this machine."""
         self._cluster.counts[state] += 1
-        count = min(len(self._aimed), self._random.choice((1, 1, 2)))
-        for name in self._random.sample(self._aimed, count):
+        count = min(len(self._targeted), self._random.choice((1, 1, 2)))
+        for name in self._random.sample(self._targeted, count):
             seconds = AIMED_SECONDS_MAX * 10 ** (-3 * self._random.random())
             target = machine if self._random.random() < 0.75 else self._machine()
-            self._cluster.timeline.after(seconds, self._strike_at, target, name)
+            self._cluster.timeline.after(seconds, self._inject_at, target, name)
 
-    def _strike_at(self, target: OperatedMachine | None, name: str) -> None:
+    def _inject_at(self, target: OperatedMachine | None, name: str) -> None:
         if not self.stopped:
             self._target = target
-            self.strike(name)
+            self.inject(name)
             self._target = None
 
     # -- Choosing targets --------------------------------------------------------------
@@ -151,7 +151,7 @@ class Nemesis:
         up = [machine for machine in self._cluster.machines.values() if machine.up]
         return self._random.choice(up) if up else None
 
-    def _often_leader(self) -> OperatedMachine | None:
+    def _pick_leader_or_random(self) -> OperatedMachine | None:
         leader = self._cluster.leader()
         if self._target is None and leader is not None and self._random.random() < 0.5:
             return leader.machine
@@ -167,7 +167,7 @@ class Nemesis:
 
     # -- the network ----------------------------------------------------------
 
-    def _change(
+    def _impair_links(
         self, pairs: Iterable[tuple[int, int]], change: Callable[[Link], object]
     ) -> Undo | None:
         """Impair the given one-way links, and return a function that heals them."""
@@ -183,9 +183,9 @@ class Nemesis:
 
         return undo
 
-    def _isolate(self, some: Sequence[int], others: Sequence[int]) -> Undo | None:
-        both = [*product(some, others), *product(others, some)]
-        return self._change(both, Link.break_off)
+    def _isolate(self, group: Sequence[int], others: Sequence[int]) -> Undo | None:
+        both = [*product(group, others), *product(others, group)]
+        return self._impair_links(both, Link.break_off)
 
     def fault_partition(self) -> Undo | None:
         ids = self._ids()
@@ -197,7 +197,7 @@ class Nemesis:
     def fault_one_way_cut(self) -> Undo | None:
         one, *others = self._ids()
         incoming = self._random.random() < 0.5
-        return self._change(
+        return self._impair_links(
             product(others, [one]) if incoming else product([one], others),
             Link.break_off,
         )
@@ -210,7 +210,9 @@ class Nemesis:
             for place, one in enumerate(ids)
             for other in ids[place + 2 : place + len(ids) - 1]
         }
-        return self._change(sorted(far | {pair[::-1] for pair in far}), Link.break_off)
+        return self._impair_links(
+            sorted(far | {pair[::-1] for pair in far}), Link.break_off
+        )
 
     def fault_bridge(self) -> Undo | None:
         """Cut the network into two halves that only one member connects."""
@@ -224,13 +226,13 @@ class Nemesis:
         def change(link: Link) -> None:
             link.drop = share
 
-        return self._change(permutations(self._ids(), 2), change)
+        return self._impair_links(permutations(self._ids(), 2), change)
 
     def fault_repeat(self) -> Undo | None:
         def change(link: Link) -> None:
             link.repeat = 0.3
 
-        return self._change(permutations(self._ids(), 2), change)
+        return self._impair_links(permutations(self._ids(), 2), change)
 
     def fault_delay(self) -> Undo | None:
         seconds = self._random.choice((0.02, 0.1, 0.4))
@@ -238,58 +240,58 @@ class Nemesis:
         def change(link: Link) -> None:
             link.seconds = link.jitter = seconds
 
-        return self._change(permutations(self._ids(), 2), change)
+        return self._impair_links(permutations(self._ids(), 2), change)
 
     def fault_reorder(self) -> Undo | None:
         def change(link: Link) -> None:
             link.swap, link.jitter = 0.3, 0.02
 
-        return self._change(permutations(self._ids(), 2), change)
+        return self._impair_links(permutations(self._ids(), 2), change)
 
     # -- processes and machines -----------------------------------------------
 
     def fault_power_cut(self) -> Undo | None:
-        machine = self._often_leader()
+        machine = self._pick_leader_or_random()
         if machine is None:
             return None
         self._cluster.power_cut(machine)
-        return nothing
+        return no_undo
 
     def fault_kill(self) -> Undo | None:
-        machine = self._often_leader()
+        machine = self._pick_leader_or_random()
         if machine is None:
             return None
         self._cluster.kill(machine)
-        return nothing
+        return no_undo
 
     def fault_stop(self) -> Undo | None:
         """Shut a member down gracefully, as SIGTERM does."""
-        machine = self._often_leader()
+        machine = self._pick_leader_or_random()
         run = machine.run if machine is not None else None
         if run is None or not run.ready:
             return None
         run.process.after(0, self._cluster.stop, run)
-        return nothing
+        return no_undo
 
     def fault_power_cut_all(self) -> Undo | None:
         for machine in self._cluster.machines.values():
             if machine.up:
                 self._cluster.power_cut(machine)
-        return nothing
+        return no_undo
 
     def fault_crash_soon(self) -> Undo | None:
         """Cut the power during one of the next writes or the next directory change."""
-        machine = self._often_leader()
+        machine = self._pick_leader_or_random()
         if machine is None:
             return None
         if self._random.random() < 0.5:
             machine.disk.crash_after = self._random.randrange(12)
         else:
-            machine.disk.crash_in_folder = True
-        return nothing
+            machine.disk.crash_in_directory = True
+        return no_undo
 
     def fault_pause(self) -> Undo | None:
-        machine = self._often_leader()
+        machine = self._pick_leader_or_random()
         run = machine.run if machine is not None else None
         if run is None:
             return None
@@ -298,7 +300,7 @@ class Nemesis:
     # -- disks ----------------------------------------------------------------
 
     def fault_slow_disk(self) -> Undo | None:
-        machine = self._often_leader()
+        machine = self._pick_leader_or_random()
         if machine is None:
             return None
         disk = machine.disk
@@ -310,12 +312,12 @@ class Nemesis:
         return undo
 
     def fault_sync_error(self) -> Undo | None:
-        machine = self._often_leader()
+        machine = self._pick_leader_or_random()
         if machine is None:
             return None
         machine.storage_may_fail = True
         machine.disk.failing_syncs = 1
-        return nothing
+        return no_undo
 
     def fault_read_error(self) -> Undo | None:
         """
@@ -328,18 +330,18 @@ class Nemesis:
         machine.disk.failing_reads = 1
         if self._random.random() < 0.7:
             self._cluster.kill(machine)
-        return nothing
+        return no_undo
 
     def fault_bit_flip(self) -> Undo | None:
         """Crash a member and flip a bit in one of its files before it restarts."""
-        machine = self._often_leader()
+        machine = self._pick_leader_or_random()
         if machine is None:
             return None
         self._random.choice((self._cluster.kill, self._cluster.power_cut))(machine)
-        return nothing if machine.disk.flip_bit(self._random) else None
+        return no_undo if machine.disk.flip_bit(self._random) else None
 
     def fault_disk_full(self) -> Undo | None:
-        machine = self._often_leader()
+        machine = self._pick_leader_or_random()
         if machine is None:
             return None
         machine.storage_may_fail = True
@@ -353,7 +355,7 @@ class Nemesis:
 
     def fault_low_space(self) -> Undo | None:
         """Reduce a disk's free space to just below the reserve, without filling it."""
-        machine = self._often_leader()
+        machine = self._pick_leader_or_random()
         if machine is None:
             return None
         disk = machine.disk
@@ -380,40 +382,40 @@ class Nemesis:
         return undo
 
     def fault_clock_step(self) -> Undo | None:
-        machine = self._often_leader()
+        machine = self._pick_leader_or_random()
         if machine is None:
             return None
         machine.clock.step_wall(self._random.choice((-3.0, -1.0, 1.0, 3.0)))
-        return nothing
+        return no_undo
 
     # -- Operator actions --------------------------------------------------------------
 
     def fault_transfer(self) -> Undo | None:
-        return nothing if self.operator.transfer() else None
+        return no_undo if self.operator.transfer() else None
 
     def fault_reconfigure(self) -> Undo | None:
-        return nothing if self.operator.reconfigure() else None
+        return no_undo if self.operator.reconfigure() else None
 
     def fault_remove_leader(self) -> Undo | None:
-        return nothing if self.operator.remove_leader() else None
+        return no_undo if self.operator.remove_leader() else None
 
     def fault_add_member(self) -> Undo | None:
-        return nothing if self.operator.add_member() else None
+        return no_undo if self.operator.add_member() else None
 
     def fault_replace(self) -> Undo | None:
-        return nothing if self.operator.replace() else None
+        return no_undo if self.operator.replace() else None
 
     def fault_lost_disk(self) -> Undo | None:
-        return nothing if self.operator.lose_disk() else None
+        return no_undo if self.operator.lose_disk() else None
 
     def fault_force_survivor(self) -> Undo | None:
-        return nothing if self.operator.force_survivor() else None
+        return no_undo if self.operator.force_survivor() else None
 
     def fault_force_by_mistake(self) -> Undo | None:
-        return nothing if self.operator.force_by_mistake() else None
+        return no_undo if self.operator.force_by_mistake() else None
 
     def fault_force_backup(self) -> Undo | None:
-        return nothing if self.operator.force_backup() else None
+        return no_undo if self.operator.force_backup() else None
 
 
 FORCED = ("force_survivor", "force_by_mistake", "force_backup")
@@ -425,7 +427,7 @@ NAMES = tuple(
     if name.startswith("fault_") and name.removeprefix("fault_") not in FORCED
 )
 
-ALONE = tuple(
+SINGLE_MEMBER_FAULTS = tuple(
     name
     for name in NAMES
     if name
@@ -445,4 +447,4 @@ ALONE = tuple(
 )
 """The faults that apply to a single-member cluster."""
 
-FORCED_ALONE = ("force_backup",)
+SINGLE_MEMBER_FORCED = ("force_backup",)

@@ -103,11 +103,11 @@ class DurableLog:
             self._known = True
             self._adopt(hard_state, snapshot, entries)
             return
-        mine = self.hard_state
-        if (hard_state.term, hard_state.commit) < (mine.term, 0) or (
-            hard_state.term == mine.term and mine.vote and hard_state.vote != mine.vote
+        own = self.hard_state
+        if (hard_state.term, hard_state.commit) < (own.term, 0) or (
+            hard_state.term == own.term and own.vote and hard_state.vote != own.vote
         ):
-            raise Violated(f"restart forgot {mine}: it found {hard_state}")
+            raise Violated(f"restart forgot {own}: it found {hard_state}")
         base = snapshot.index if snapshot is not None else 0
         found = {entry.index: entry.term for entry in entries}
         replaced = self._replaced_from()
@@ -131,8 +131,8 @@ class DurableLog:
                 self.volatile_term(index),
             ):
                 raise Violated(f"restart made up entry {index} of term {term}")
-        if mine.commit > max([base, *found]):
-            raise Violated(f"restart forgot entries up to the commit of {mine}")
+        if own.commit > max([base, *found]):
+            raise Violated(f"restart forgot entries up to the commit of {own}")
         self._adopt(hard_state, snapshot, entries)
 
     def _replaced_from(self) -> int:
@@ -257,8 +257,8 @@ class Invariants:
         # Log matching: an index and term identify an entry and its predecessor.
         previous = log.volatile_term(entries[0].index - 1)
         for entry in entries:
-            mine = (previous, entry.data)
-            if self._entries.setdefault((entry.index, entry.term), mine) != mine:
+            own = (previous, entry.data)
+            if self._entries.setdefault((entry.index, entry.term), own) != own:
                 raise Violated(
                     f"log matching: {member_id} has another entry {entry.index} "
                     f"of term {entry.term}"
@@ -273,7 +273,7 @@ class Invariants:
     def started(self, member_id: int) -> None:
         self._run_states[member_id] = _RunState()
 
-    def turned(
+    def after_iteration(
         self,
         member_id: int,
         *,
@@ -295,13 +295,15 @@ class Invariants:
             seen.term = term
             seen.leads = False
         if commit != seen.commit:
-            self._commits(member_id, seen.commit, commit, term, term_at)
+            self._check_commit(member_id, seen.commit, commit, term, term_at)
             seen.commit = commit
         if role is Role.LEADER and not seen.leads:
             seen.leads = True
-            self._leads(member_id, term, term_at)
+            self._check_new_leader(member_id, term, term_at)
 
-    def _leads(self, member_id: int, term: int, term_at: Callable[[int], int]) -> None:
+    def _check_new_leader(
+        self, member_id: int, term: int, term_at: Callable[[int], int]
+    ) -> None:
         other = self.leaders.setdefault(term, member_id)
         if other != member_id:
             raise Violated(
@@ -310,8 +312,8 @@ class Invariants:
         for index, in_term in reversed(self._commit_moments):
             if in_term < term:
                 must = self._committed.get(index, 0)
-                mine = term_at(index)
-                if mine != must and index > self._compacted(member_id, term_at):
+                own = term_at(index)
+                if own != must and index > self._compacted(member_id, term_at):
                     raise Violated(
                         f"leader completeness: {member_id} leads term {term} without "
                         f"entry {index} of term {must}, committed in term {in_term}"
@@ -327,7 +329,7 @@ class Invariants:
             seen.compacted += 1
         return seen.compacted
 
-    def _commits(
+    def _check_commit(
         self,
         member_id: int,
         before: int,
@@ -338,10 +340,10 @@ class Invariants:
         if commit < before:
             raise Violated(f"{member_id} took its commit back: {before} to {commit}")
         for index in range(before + 1, commit + 1):
-            mine = term_at(index)
-            if mine > 0 and self._committed.setdefault(index, mine) != mine:
+            own = term_at(index)
+            if own > 0 and self._committed.setdefault(index, own) != own:
                 raise Violated(
-                    f"{member_id} commits entry {index} of term {mine}, others "
+                    f"{member_id} commits entry {index} of term {own}, others "
                     f"committed that of term {self._committed[index]}"
                 )
         if commit > self._commit_moments[-1][0]:
@@ -349,7 +351,7 @@ class Invariants:
 
     # -- applying -------------------------------------------------------------
 
-    def applies(
+    def check_apply(
         self, member_id: int, entry: Entry, before: int, outcome: object
     ) -> bool:
         """
@@ -361,20 +363,20 @@ class Invariants:
             raise Violated(
                 f"{member_id} applies entry {entry.index} after entry {before}"
             )
-        mine = (entry.term, entry.data, repr(outcome))
+        own = (entry.term, entry.data, repr(outcome))
         known = self.applied.get(entry.index)
         if known is None:
-            self.applied[entry.index] = mine
+            self.applied[entry.index] = own
             return True
-        if known[:2] != mine[:2]:
+        if known[:2] != own[:2]:
             raise Violated(
                 f"state machine safety: {member_id} applies another entry "
                 f"{entry.index}, of term {entry.term} instead of {known[0]}"
             )
-        if known[2] != mine[2]:
+        if known[2] != own[2]:
             raise Violated(
                 f"{member_id} has another outcome of entry {entry.index}: "
-                f"{mine[2]} instead of {known[2]}"
+                f"{own[2]} instead of {known[2]}"
             )
         return False
 

@@ -19,13 +19,13 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import member_request
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.service_context import service_context
-from tests.simulator.cluster import JudgedCluster
+from tests.simulator.cluster import CheckedCluster
 from tests.simulator.disks import FaultyDisk
 from tests.simulator.invariants import Violated
-from tests.simulator.member import JudgedRun
+from tests.simulator.member import CheckedRun
 from tests.simulator.simulated_member import record_of
 
-PATIENCE_SECONDS: Final = 10.0
+TIMEOUT_SECONDS: Final = 10.0
 PAUSE_SECONDS: Final = 2.0  # long enough for peers to drop their connections
 _LEASE: Final = 1 << 40
 _TTL: Final = 60
@@ -39,11 +39,11 @@ _LEADER_CHANGES: Final = {
 }
 
 
-Ask: TypeAlias = Callable[[JudgedRun], Deferred[Any]]
+SendRequest: TypeAlias = Callable[[CheckedRun], Deferred[Any]]
 """A function that sends one request to a member and returns its Deferred."""
 
 
-def _propose(machine: str, body: bytes) -> Ask:
+def _propose(machine: str, body: bytes) -> SendRequest:
     return lambda run: run.node.propose(machine, body)
 
 
@@ -52,7 +52,7 @@ _PUT: Final = _propose(
 )
 
 
-def _marked_lease() -> list[pb.Request]:
+def _lease_with_checkpoint() -> list[pb.Request]:
     """Build the requests for a lease with a checkpoint, which a renewal must clear."""
     mark = pb.LeaseCheckpoint(ID=_LEASE, remaining_TTL=_TTL - 1)
     return [
@@ -61,26 +61,26 @@ def _marked_lease() -> list[pb.Request]:
     ]
 
 
-def _is_revoked(run: JudgedRun, lease_id: int) -> bool:
+def _is_revoked(run: CheckedRun, lease_id: int) -> bool:
     """True if a member has a lease's revocation in its log, applied or not."""
     revoke = member_request(pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=lease_id)))
     unapplied = run.node.unapplied_requests("v3", revoke[:1], after=0)
     return lease_id not in run.v3.leases or any(body == revoke for _, body in unapplied)
 
 
-def _reconfigure(run: JudgedRun, change: ConfigChange) -> Deferred[Any]:
+def _reconfigure(run: CheckedRun, change: ConfigChange) -> Deferred[Any]:
     """Change the membership, retrying if a leader change causes a rejection."""
 
-    def ask_again(failure: Failure) -> Failure | Deferred[Any]:
+    def retry(failure: Failure) -> Failure | Deferred[Any]:
         failure.trap(ReconfigurationRejected)
         if ChangeRejection(str(failure.value)) not in _LEADER_CHANGES:
             return failure
         return deferLater(run.process, 0.1, _reconfigure, run, change)
 
-    return run.node.reconfigure(change).addErrback(ask_again)
+    return run.node.reconfigure(change).addErrback(retry)
 
 
-class LastingFaults:
+class AvailabilityChecker:
     """
     Injects one fault at a time, and checks availability while it is active.
 
@@ -88,13 +88,13 @@ class LastingFaults:
     request.
     """
 
-    def __init__(self, cluster: JudgedCluster, random: Random) -> None:
+    def __init__(self, cluster: CheckedCluster, random: Random) -> None:
         self._cluster = cluster
         self._random = random
         self._fault = ""
         self._full: list[FaultyDisk] = []
 
-    def judge(self) -> None:
+    def check(self) -> None:
         """
         Check availability under clock jumps, a hung member and full disks.
 
@@ -112,15 +112,17 @@ class LastingFaults:
             # A removed member may wait forever for a quorum of its former peers.
             if member_id in leader.cluster.removed:
                 self._cluster.destroy(machine)
-        for request in _marked_lease():
-            self._ask("a write", leader, _propose("v3", member_request(request)))
-        self._judge_clocks(leader)
+        for request in _lease_with_checkpoint():
+            self._expect_success(
+                "a write", leader, _propose("v3", member_request(request))
+            )
+        self._check_clock_jumps(leader)
         if len(leader.raft.status().configuration.voters) > 2:
-            self._judge_absence(self._random.choice(self._cluster.serving()))
-        self._judge_full_disks()
+            self._check_hung_member(self._random.choice(self._cluster.serving()))
+        self._check_full_disks()
         self._cluster.counts["judged_meanwhile"] += 1
 
-    def judge_delays(self) -> None:
+    def check_delays(self) -> None:
         """
         Check leases under slow disks, and requests that queue at a paused member.
 
@@ -139,13 +141,13 @@ class LastingFaults:
             "members to see that their disks have free space again",
             lambda: all(run.node.room.fits(floor) for run in runs),
         )
-        renewals = {run: ask for run, ask in self._count_leases() if run in runs}
-        self._judge_slow_disks(leader, renewals)
-        self._judge_pause(self._random.choice(runs), renewals)
+        renewals = {run: ask for run, ask in self._start_lease_clocks() if run in runs}
+        self._check_slow_disks(leader, renewals)
+        self._check_pause(self._random.choice(runs), renewals)
         cluster.counts["judged_delays"] += 1
 
-    def _judge_slow_disks(
-        self, leader: JudgedRun, renewals: dict[JudgedRun, LeaseRequestBatcher]
+    def _check_slow_disks(
+        self, leader: CheckedRun, renewals: dict[CheckedRun, LeaseRequestBatcher]
     ) -> None:
         """Keep-alives succeed promptly, and an abandoned lease expires on time."""
         self._fault = "slow disks"
@@ -153,7 +155,9 @@ class LastingFaults:
         election = cluster.sizes.election_seconds
         for lease_id, ttl in ((_LEASE, _TTL), (_ABANDONED, _SHORT_TTL)):
             grant = pb.Request(lease_grant=pb.LeaseGrantRequest(ID=lease_id, TTL=ttl))
-            self._ask("a grant", leader, _propose("v3", member_request(grant)))
+            self._expect_success(
+                "a grant", leader, _propose("v3", member_request(grant))
+            )
         self._wait(
             "the grant", lambda: all(_ABANDONED in run.v3.leases for run in runs)
         )
@@ -167,7 +171,7 @@ class LastingFaults:
             run, sent = self._random.choice(runs), cluster.timeline.now
             if sent > since + _SHORT_TTL + 2 * election:
                 raise Violated("slow disks: an abandoned lease does not expire")
-            self._begin(run, _PUT)
+            self._start_request(run, _PUT)
             self._keep_alive(run, renewals[run])
             if cluster.timeline.now > sent + election:
                 raise Violated("slow disks: a keep-alive waited for a disk")
@@ -185,16 +189,16 @@ class LastingFaults:
             ),
         )
 
-    def _judge_pause(
-        self, paused: JudgedRun, renewals: dict[JudgedRun, LeaseRequestBatcher]
+    def _check_pause(
+        self, paused: CheckedRun, renewals: dict[CheckedRun, LeaseRequestBatcher]
     ) -> None:
         """Requests that queue at a paused member succeed when it resumes."""
         self._fault = "a paused member"
         resume = paused.pause()
         queued = {
-            "a write": self._begin(paused, _PUT),
-            "a read": self._begin(paused, lambda run: run.node.read_index()),
-            "a keep-alive": self._begin(
+            "a write": self._start_request(paused, _PUT),
+            "a read": self._start_request(paused, lambda run: run.node.read_index()),
+            "a keep-alive": self._start_request(
                 paused, lambda _: renewals[paused].request(_LEASE)
             ),
         }
@@ -205,11 +209,14 @@ class LastingFaults:
             if isinstance(result, BaseException):
                 raise Violated(f"a paused member: {what} that queued failed: {result}")
 
-    def _keep_alive(self, run: JudgedRun, renewals: LeaseRequestBatcher) -> None:
-        if self._ask("a keep-alive", run, lambda _: renewals.ask(_LEASE)) != _TTL:
+    def _keep_alive(self, run: CheckedRun, renewals: LeaseRequestBatcher) -> None:
+        if (
+            self._expect_success("a keep-alive", run, lambda _: renewals.ask(_LEASE))
+            != _TTL
+        ):
             raise Violated(f"{self._fault}: a lease cannot be kept alive")
 
-    def _judge_clocks(self, leader: JudgedRun) -> None:
+    def _check_clock_jumps(self, leader: CheckedRun) -> None:
         """Check that changing the wall clocks does not cause an election."""
         self._fault = "other wall clocks"
         term = leader.raft.term
@@ -218,9 +225,9 @@ class LastingFaults:
         self._cluster.run(3 * self._cluster.sizes.election_seconds)
         if self._cluster.leader() is not leader or leader.raft.term != term:
             raise Violated("the leadership changed when the wall clocks were set")
-        self._ask("a write", leader, _PUT)
+        self._expect_success("a write", leader, _PUT)
 
-    def _judge_absence(self, absent: JudgedRun) -> None:
+    def _check_hung_member(self, absent: CheckedRun) -> None:
         """
         Check that the other members serve reads and writes while one member hangs.
         """
@@ -235,11 +242,11 @@ class LastingFaults:
             ),
         )
         for run in others:
-            self._ask("a write", run, _PUT)
-            self._ask("a read", run, lambda run: run.node.read_index())
+            self._expect_success("a write", run, _PUT)
+            self._expect_success("a read", run, lambda run: run.node.read_index())
         absent.process.resume()
 
-    def _judge_full_disks(self) -> None:
+    def _check_full_disks(self) -> None:
         """Check restarts, requests and a new member while all disks are nearly full."""
         self._fault = "full disks"
         cluster = self._cluster
@@ -261,19 +268,19 @@ class LastingFaults:
                 for machine in members
             ),
         )
-        for run, renewals in self._count_leases():
-            self._judge_member(run, renewals)
-        self._judge_newcomer(self._random.choice(cluster.serving()))
+        for run, renewals in self._start_lease_clocks():
+            self._check_member(run, renewals)
+        self._check_new_member(self._random.choice(cluster.serving()))
 
-    def _judge_member(self, run: JudgedRun, renewals: LeaseRequestBatcher) -> None:
+    def _check_member(self, run: CheckedRun, renewals: LeaseRequestBatcher) -> None:
         login = pb.Request(issue_token=pb.IssueTokenRequest(user="root"))
         deletion = encode_command(Command(Op.DELETE, "/nothing"))
-        self._ask("a read", run, lambda run: run.node.read_index())
-        self._ask("a deletion", run, _propose("v2", deletion))
-        self._ask("a login", run, _propose("v3", member_request(login)))
+        self._expect_success("a read", run, lambda run: run.node.read_index())
+        self._expect_success("a deletion", run, _propose("v2", deletion))
+        self._expect_success("a login", run, _propose("v3", member_request(login)))
         self._keep_alive(run, renewals)
 
-    def _judge_newcomer(self, asked: JudgedRun) -> None:
+    def _check_new_member(self, asked: CheckedRun) -> None:
         """
         Check that a new member with free space becomes a voter and then the leader.
         """
@@ -281,14 +288,16 @@ class LastingFaults:
         machine = self._cluster.add_machine(member_id)
         record = encode_record(record_of(member_id, learner=True))
         change = ConfigChange(ChangeKind.ADD_LEARNER, member_id, record)
-        self._ask("a new member", asked, lambda run: _reconfigure(run, change))
+        self._expect_success(
+            "a new member", asked, lambda run: _reconfigure(run, change)
+        )
         self._cluster.start(machine)
         self._wait(
             "the member with room to lead",
             lambda: machine.run is not None and machine.run is self._cluster.leader(),
         )
 
-    def _count_leases(self) -> list[tuple[JudgedRun, LeaseRequestBatcher]]:
+    def _start_lease_clocks(self) -> list[tuple[CheckedRun, LeaseRequestBatcher]]:
         """Start lease expiry on all members, and return each one's renewal client."""
         election_timeout = round(self._cluster.sizes.election_seconds * 1000)
         counting = []
@@ -309,42 +318,42 @@ class LastingFaults:
 
     # -- Requests ----------------------------------------------------------------------
 
-    def _ask(self, what: str, run: JudgedRun, ask: Ask) -> object:
+    def _expect_success(self, what: str, run: CheckedRun, ask: SendRequest) -> object:
         term = run.raft.term
-        answer = self._answer(what, run, ask)
+        answer = self._request_once(what, run, ask)
         if isinstance(answer, Unavailable) and run.raft.term != term:
             # Leadership moved to a member that briefly had free space, and the request
             # that was forwarded to the old leader was lost.
-            answer = self._answer(what, run, ask)
+            answer = self._request_once(what, run, ask)
         if isinstance(answer, BaseException):
             raise Violated(f"{self._fault}: {what} by {run.member_id}: {answer}")
         return answer
 
-    def _answer(self, what: str, run: JudgedRun, ask: Ask) -> object:
+    def _request_once(self, what: str, run: CheckedRun, ask: SendRequest) -> object:
         """Send a request once, and return its result or its error."""
-        answers = self._begin(run, ask)
-        self._wait(f"{what} by {run.member_id}", lambda: bool(answers))
-        return answers[0]
+        results = self._start_request(run, ask)
+        self._wait(f"{what} by {run.member_id}", lambda: bool(results))
+        return results[0]
 
-    def _begin(self, run: JudgedRun, ask: Ask) -> list[object]:
+    def _start_request(self, run: CheckedRun, ask: SendRequest) -> list[object]:
         """Start a request; returns a list that will hold its result or error."""
-        answers: list[object] = []
+        results: list[object] = []
 
         def begin() -> None:
             answer = maybeDeferred(ask, run)
             answer.addErrback(lambda failure: failure.value)
-            answer.addCallback(answers.append)
+            answer.addCallback(results.append)
 
         run.process.after(0, begin)
-        return answers
+        return results
 
     def _wait(self, for_what: str, condition: Callable[[], bool]) -> None:
-        def goes_on() -> bool:
+        def keep_waiting() -> bool:
             self._fill()
             return not condition()
 
-        if not self._cluster.run_while(goes_on, PATIENCE_SECONDS):
-            raise Violated(f"{self._fault}: waited {PATIENCE_SECONDS} s for {for_what}")
+        if not self._cluster.run_while(keep_waiting, TIMEOUT_SECONDS):
+            raise Violated(f"{self._fault}: waited {TIMEOUT_SECONDS} s for {for_what}")
 
     def _fill(self) -> None:
         """Refill the space that members free by deleting old files."""

@@ -17,8 +17,8 @@ from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient
 
 if TYPE_CHECKING:
-    from tests.simulator.cluster import JudgedCluster
-    from tests.simulator.member import JudgedRun
+    from tests.simulator.cluster import CheckedCluster
+    from tests.simulator.member import CheckedRun
 
 OLD: Final = NEWEST
 NEW: Final = NEWEST + 1
@@ -82,12 +82,12 @@ class LedgerClient(RandomClient):
 
     think_seconds = 0.2
 
-    def __init__(self, number: int, cluster: JudgedCluster, random: Random) -> None:
+    def __init__(self, number: int, cluster: CheckedCluster, random: Random) -> None:
         super().__init__(number, cluster, random)
         self.written: dict[str, int] = {}
         self._never: set[str] = set()
 
-    def _ask(self, run: JudgedRun) -> None:
+    def _send_request(self, run: CheckedRun) -> None:
         self._count += 1
         line = f"{self._number}.{self._count}"
         run.node.propose(Ledger.name, line.encode()).addCallbacks(
@@ -106,11 +106,11 @@ class LedgerClient(RandomClient):
     def _failed(self, failure: Failure, line: str) -> None:
         error = failure.value
         if not isinstance(error, Unavailable):
-            self._cluster.failed_elsewhere(error)
+            self._cluster.report_problem(error)
         elif not error.may_take_effect:
             self._never.add(line)
 
-    def judge(self, runs: Sequence[JudgedRun]) -> None:
+    def check(self, runs: Sequence[CheckedRun]) -> None:
         """Check that all members have every acknowledged line and no rejected one."""
         for run in runs:
             lines = run.ledger.lines

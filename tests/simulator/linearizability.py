@@ -132,14 +132,14 @@ def step_key(state: KeyState | str, operation: Operation) -> KeyState | str | No
     outcome = operation.outcome
     present = None if isinstance(state, str) else state
     if outcome is None:
-        return _unknown(state, present, operation)
+        return _step_unknown(state, present, operation)
     if outcome.code:
-        refused = _refused(present, operation, outcome.code)
+        refused = _may_fail_with(present, operation, outcome.code)
         return state if refused else None
     if operation.name == "get":
         shown = KeyState(outcome.value or "", outcome.modified)
         return shown if present is not None and _same(present, shown) else None
-    if not _accepted(present, operation):
+    if not _may_succeed(present, operation):
         return None
     if present is None:
         if outcome.prev_modified:
@@ -151,11 +151,11 @@ def step_key(state: KeyState | str, operation: Operation) -> KeyState | str | No
     return _after(operation, outcome.modified)
 
 
-def _unknown(
+def _step_unknown(
     state: KeyState | str, present: KeyState | None, operation: Operation
 ) -> KeyState | str:
     """Apply an operation with an unknown outcome, if it can succeed in this state."""
-    if operation.name == "get" or not _accepted(present, operation):
+    if operation.name == "get" or not _may_succeed(present, operation):
         return state
     return _after(operation, 0)
 
@@ -181,7 +181,7 @@ def _matches(present: KeyState, operation: Operation) -> bool | None:
     return True
 
 
-def _accepted(present: KeyState | None, operation: Operation) -> bool:
+def _may_succeed(present: KeyState | None, operation: Operation) -> bool:
     """True if the operation may succeed on this state."""
     if operation.name == "set":
         return True
@@ -192,7 +192,7 @@ def _accepted(present: KeyState | None, operation: Operation) -> bool:
     return _matches(present, operation) is not False
 
 
-def _refused(present: KeyState | None, operation: Operation, code: int) -> bool:
+def _may_fail_with(present: KeyState | None, operation: Operation, code: int) -> bool:
     """True if the operation may get this error code on this state."""
     if code == NOT_FOUND:
         return present is None and operation.name not in {"set", "create"}
@@ -221,11 +221,13 @@ def keys_not_linearizable(
     return sorted(
         key
         for key, history in by_key.items()
-        if not linearizable(_mentioned(history), initial.get(key, ""), step_key)
+        if not linearizable(
+            _without_unknown_reads(history), initial.get(key, ""), step_key
+        )
     )
 
 
-def _mentioned(history: Sequence[Operation]) -> Sequence[Operation]:
+def _without_unknown_reads(history: Sequence[Operation]) -> Sequence[Operation]:
     """Drop the reads that got no response, since they constrain nothing."""
     return [op for op in history if op.outcome is not None or op.name != "get"]
 
@@ -237,7 +239,11 @@ def check_indexes(operations: Iterable[Operation]) -> list[str]:
     :returns: a description of each contradiction.
     """
     known = [op for op in operations if op.outcome is not None]
-    return [*_unique(known), *_real_time(known), *_reads(known)]
+    return [
+        *_duplicate_indexes(known),
+        *_real_time_violations(known),
+        *_read_violations(known),
+    ]
 
 
 def _is_write(operation: Operation) -> bool:
@@ -245,7 +251,7 @@ def _is_write(operation: Operation) -> bool:
     return operation.name in WRITES and outcome is not None and not outcome.code
 
 
-def _unique(known: Sequence[Operation]) -> Iterable[str]:
+def _duplicate_indexes(known: Sequence[Operation]) -> Iterable[str]:
     seen: dict[int, Operation] = {}
     for operation in known:
         if operation.outcome is not None and _is_write(operation):
@@ -254,7 +260,7 @@ def _unique(known: Sequence[Operation]) -> Iterable[str]:
                 yield f"two writes with one index: {other} and {operation}"
 
 
-def _real_time(known: Sequence[Operation]) -> Iterable[str]:
+def _real_time_violations(known: Sequence[Operation]) -> Iterable[str]:
     moments = sorted(
         [(op.returned, 1, op) for op in known] + [(op.invoked, 0, op) for op in known],
         key=lambda moment: moment[:2],
@@ -279,7 +285,7 @@ def _real_time(known: Sequence[Operation]) -> Iterable[str]:
         newest = max(newest, outcome.etcd_index)
 
 
-def _reads(known: Sequence[Operation]) -> Iterable[str]:
+def _read_violations(known: Sequence[Operation]) -> Iterable[str]:
     written: defaultdict[str, list[int]] = defaultdict(list)
     for operation in known:
         if operation.outcome is not None and _is_write(operation):

@@ -33,13 +33,13 @@ from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import StateMachine
 from kvd.testing.clock import Timer
 from tests.simulator import simulated_member
-from tests.simulator.disks import FaultyDisk, take_over
+from tests.simulator.disks import FaultyDisk, copy_disk
 from tests.simulator.ledger import NEW, Ledger
 from tests.simulator.network import SimulatedTransport
 from tests.simulator.observed import ObservedApplier, ObservedPersistence
 from tests.simulator.peerport import PeerPort
 from tests.simulator.simulated_member import (
-    DATA_FOLDER,
+    DATA_DIRECTORY,
     Machine,
     Run,
     member_id_at,
@@ -49,7 +49,7 @@ from tests.simulator.simulated_member import (
 from tests.simulator.transport import DialingTransport
 
 if TYPE_CHECKING:
-    from tests.simulator.cluster import JudgedCluster
+    from tests.simulator.cluster import CheckedCluster
 
 UNTAKEN_LOOKS = 2
 """
@@ -61,8 +61,8 @@ Two are needed, because clock drift can make one check run just before the next.
 TOKEN_SECONDS = 1
 """The TTL of v3 auth tokens in the simulation."""
 
-BACKUP_FOLDER = "/backup"
-WRONG = 255  # a subnet that contains no member
+BACKUP_DIRECTORY = "/backup"
+WRONG_SUBNET = 255  # a subnet that contains no member
 
 
 @attrs.frozen(kw_only=True)
@@ -86,12 +86,12 @@ class OperatedMachine(Machine):
     :ivar image: the disk that replacement disks are cloned from, or None for empty
         disks.
     :ivar options: the configuration of its last start, kept until it is rejected.
-    :ivar refusals: how often the cluster has rejected its join.
+    :ivar rejections: how often the cluster has rejected its join.
     :ivar removed: it was removed or destroyed, and is not restarted.
     :ivar storage_may_fail: a disk fault was injected, so a StorageError is expected.
     """
 
-    def __init__(self, member_id: int, cluster: JudgedCluster) -> None:
+    def __init__(self, member_id: int, cluster: CheckedCluster) -> None:
         super().__init__(member_id, cluster)
         self.addresses = set(record_of(member_id).peer_urls)
         self.founders: tuple[MemberRecord, ...] = ()
@@ -102,7 +102,7 @@ class OperatedMachine(Machine):
         self.disks = 1
         self.has_lost_its_data = False
         self.restart: Timer | None = None
-        self.refusals = 0
+        self.rejections = 0
         self.runs = 0
         self.forced = False
         self.removed = False
@@ -114,16 +114,16 @@ class OperatedMachine(Machine):
         seed = f"{self._seed} disk {self.disks} of {self.member_id}"
         self.disk = self._make_disk(Random(seed))
         if self.image is not None:
-            take_over(self.disk, self.image)
+            copy_disk(self.disk, self.image)
 
     def restore_backup(self, other: FaultyDisk) -> None:
         """Restore a backup of another disk, for a member of a new cluster."""
-        take_over(self.disk, other)
-        self.data_dir = BACKUP_FOLDER
+        copy_disk(self.disk, other)
+        self.data_dir = BACKUP_DIRECTORY
         steps = back_up(
             self.disk,
-            member=StorageSettings(data_dir=DATA_FOLDER),
-            backup=StorageSettings(data_dir=BACKUP_FOLDER),
+            member=StorageSettings(data_dir=DATA_DIRECTORY),
+            backup=StorageSettings(data_dir=BACKUP_DIRECTORY),
             identity=Identity(self.member_id, self.member_id),
             random_bytes=self.random.randbytes,
             pause=lambda _: None,
@@ -131,7 +131,7 @@ class OperatedMachine(Machine):
         for _ in steps:
             pass
 
-    def _calls(self, member_id: int) -> str:
+    def _configured_name(self, member_id: int) -> str:
         """Return a member's name in this machine's configuration. Names may differ."""
         own = member_id == self.member_id
         return name_of(member_id) + ("" if own else f"-of-{self.member_id}")
@@ -152,7 +152,7 @@ class OperatedMachine(Machine):
             return kept
         name = name_of(self.member_id)
         known = {
-            self._calls(record.member_id): record.peer_urls
+            self._configured_name(record.member_id): record.peer_urls
             for record in (self.founders or members)
         }
         if self.addresses.isdisjoint(known.get(name, ())):
@@ -168,7 +168,7 @@ class OperatedMachine(Machine):
         return self.options
 
 
-class JudgedRun(Run):
+class CheckedRun(Run):
     """A member process that reports what it applies and saves to the checkers."""
 
     rpcs: Rpcs
@@ -176,7 +176,7 @@ class JudgedRun(Run):
     ledger: Ledger
 
     def __init__(
-        self, machine: OperatedMachine, owner: JudgedCluster, config: Config
+        self, machine: OperatedMachine, owner: CheckedCluster, config: Config
     ) -> None:
         super().__init__(machine, owner, config)
         machine.runs += 1
@@ -185,7 +185,9 @@ class JudgedRun(Run):
         self.invariants.started(self.member_id)
         self.restored_index = 0
         self.has_joined = False  # whether an earlier process had already joined
-        self.told_of: set[int] = set()  # the member IDs that it learned when joining
+        self.known_at_join: set[int] = (
+            set()
+        )  # the member IDs that it learned when joining
         self._compared = 0
         self._port = PeerPort(
             self._network_samples,
@@ -222,7 +224,7 @@ class JudgedRun(Run):
             feature_level_max=self.machine.feature_level_max,
         )
         begun = await self._beginning.begin(opened, read_seconds=0.0)
-        self.told_of = {record.member_id for record in begun[1].remotes}
+        self.known_at_join = {record.member_id for record in begun[1].remotes}
         self._folder = await self._read_folder()
         self.directory_id = self._folder.directory_id
         return begun
@@ -248,7 +250,7 @@ class JudgedRun(Run):
             own_id=identity.member_id,
             cluster=self.cluster,
         )
-        self._listener = self._receive(log, persistence)
+        self._listener = self._start_listener(log, persistence)
         self._port.accept(self._listener.factory)
         self._beginning.finish()
 
@@ -280,7 +282,9 @@ class JudgedRun(Run):
         GarbageCollector(context, untaken_looks=UNTAKEN_LOOKS).start()
         return api.authorization.protect(api.key_rpcs())
 
-    def _receive(self, log: InitialLog, persistence: Persistence) -> PeerListener:
+    def _start_listener(
+        self, log: InitialLog, persistence: Persistence
+    ) -> PeerListener:
         """Start the listener that handles requests from peers."""
         raft, cluster, identity = self.raft, self.cluster, self._identity
         settings = PeerSettings()
@@ -321,7 +325,7 @@ class JudgedRun(Run):
     def addresses(self) -> set[str]:
         return self.machine.addresses
 
-    def introduction(self, member_id: int) -> HelloFields:
+    def hello_for(self, member_id: int) -> HelloFields:
         """The hello that this member sends first on a connection to another one."""
         own = self._identity
         return HelloFields(
@@ -344,7 +348,7 @@ class JudgedRun(Run):
         problem = self._listener.check_hello(hello)
         return problem is None or problem.refusal is RejectionCode.REMOVED
 
-    def disowns(self, hello: HelloFields) -> str:
+    def replaced_disk_reason(self, hello: HelloFields) -> str:
         """Return why a member with a replaced data directory is rejected, or ``""``."""
         problem = self._listener.check_hello(hello)
         if problem is None or problem.refusal is not RejectionCode.BOOTSTRAPPED:
@@ -363,10 +367,10 @@ class JudgedRun(Run):
         streams = self._network_samples._streams.items()
         return any(to == self.member_id and not each.ended for (_, to), each in streams)
 
-    def turned(self) -> None:
+    def after_iteration(self) -> None:
         if self.ready:
             raft = self.raft
-            self.invariants.turned(
+            self.invariants.after_iteration(
                 self.member_id,
                 term=raft.term,
                 role=raft.role,
@@ -376,8 +380,8 @@ class JudgedRun(Run):
             compared = self.node.comparison.index
             if compared != self._compared:
                 self._compared = compared
-                self.owner.happened("states_compared")
-        self.owner.turned(self)
+                self.owner.count_event("states_compared")
+        self.owner.after_iteration(self)
 
     def membership(self) -> Configuration:
         """Return the cluster state machine's membership, which must match Raft's."""

@@ -14,7 +14,7 @@ from kvd.errors import PeerError
 from kvd.raft.messages import InstallSnapshot, Message
 from kvd.replica.node.interfaces import Persistence, TransportEvents
 from kvd.testing.clock import SimulatedProcess, Timeline
-from tests.simulator.questions import SILENCE_SECONDS, SimulatedQuestion
+from tests.simulator.questions import SILENCE_SECONDS, SimulatedRpc
 from tests.simulator.snapshot_streams import Stream
 
 RESET_SECONDS = 0.01
@@ -69,7 +69,7 @@ class Endpoint(Protocol):
     after_reading: AfterReading
     transport: SimulatedTransport
 
-    def refuses(self, member_id: int) -> str:
+    def rejection_reason(self, member_id: int) -> str:
         """Return why messages from this member are rejected, or ``""``."""
         ...
 
@@ -176,7 +176,7 @@ class SimulatedTransport:
         self._member_id = member_id
         self.process = process
         self.peers: Collection[int] = ()
-        self._told: set[int] = set()
+        self._pending_unreachable: set[int] = set()
         self._dead_until = 0.0
 
     def resumed(self, paused_seconds: float) -> None:
@@ -205,7 +205,7 @@ class SimulatedTransport:
         """True if the member would take a connection from this one."""
         return member_id in self._network.endpoints
 
-    def has_way(self, member_id: int) -> bool:
+    def has_route(self, member_id: int) -> bool:
         """
         Return True if there is a connection that can carry messages to the member.
         """
@@ -216,7 +216,7 @@ class SimulatedTransport:
             peer
             for peer in self.peers
             if self.reaches(peer)
-            and not self._network.endpoints[peer].refuses(self._member_id)
+            and not self._network.endpoints[peer].rejection_reason(self._member_id)
             and self._works_both_ways(peer)
         )
 
@@ -225,20 +225,20 @@ class SimulatedTransport:
             if type(message) is InstallSnapshot:
                 if self.knows(message.to):
                     self._network.stream(self, message)
-            elif self.has_way(message.to):
+            elif self.has_route(message.to):
                 self._send(message)
             elif self.knows(message.to):
                 self._network.counts.cut += 1
                 self._unreachable(message.to)
 
     def ask(self, member_id: int, kind: bytes, body: bytes) -> Deferred[bytes]:
-        """See :class:`SimulatedQuestion`."""
-        if not self.has_way(member_id):
+        """See :class:`SimulatedRpc`."""
+        if not self.has_route(member_id):
             missing = PeerError("there is no connection to the member")
             answer: Deferred[bytes] = Deferred()
             self.process.callLater(0, answer.errback, missing)
             return answer
-        question = SimulatedQuestion(
+        question = SimulatedRpc(
             self._network,
             self,
             self._network.endpoints[member_id],
@@ -271,10 +271,10 @@ class SimulatedTransport:
         if network.link(message.sender, message.to).cut:
             network.counts.cut += 1
             return
-        refusal = target.refuses(message.sender)
+        refusal = target.rejection_reason(message.sender)
         if refusal:
             if not network.link(message.to, message.sender).cut:
-                self.process.run(self._tell_removed, message.to, refusal)
+                self.process.run(self._report_removed, message.to, refusal)
             return
         network.counts.delivered += 1
         if network.observer is not None:
@@ -284,13 +284,13 @@ class SimulatedTransport:
 
     def _unreachable(self, member_id: int) -> None:
         """Report an unreachable peer after a delay, once for a burst of messages."""
-        if member_id not in self._told:
-            self._told.add(member_id)
-            self.process.after(0.05, self._tell_unreachable, member_id)
+        if member_id not in self._pending_unreachable:
+            self._pending_unreachable.add(member_id)
+            self.process.after(0.05, self._report_unreachable, member_id)
 
-    def _tell_unreachable(self, member_id: int) -> None:
-        self._told.discard(member_id)
+    def _report_unreachable(self, member_id: int) -> None:
+        self._pending_unreachable.discard(member_id)
         self.owner.events.unreachable(member_id)
 
-    def _tell_removed(self, member_id: int, reason: str) -> None:
+    def _report_removed(self, member_id: int, reason: str) -> None:
         self.owner.events.removed(member_id, reason)

@@ -16,13 +16,13 @@ from kvd.replica.node.interfaces import Persistence, SnapshotReader, SnapshotWri
 from kvd.store.state_machine import IncrementalApply, RestoreSteps
 
 if TYPE_CHECKING:
-    from tests.simulator.member import JudgedRun
+    from tests.simulator.member import CheckedRun
 
 
 class ObservedApplier:
     """Wraps a member's applier, and reports each applied entry to the checker."""
 
-    def __init__(self, inner: Applier, run: JudgedRun, start: int) -> None:
+    def __init__(self, inner: Applier, run: CheckedRun, start: int) -> None:
         self._inner = inner
         self._run = run
         self.index = start
@@ -41,7 +41,7 @@ class ObservedApplier:
     def _apply_in_steps(
         self, entry: Entry, request: RequestId | None, applying: IncrementalApply
     ) -> Generator[None, None, object]:
-        self._run.owner.happened("long_request")
+        self._run.owner.count_event("long_request")
         value = yield from applying.steps
         self._applied(entry, ApplyResult(request, value))
         return value
@@ -62,11 +62,11 @@ class ObservedApplier:
     def _applied(self, entry: Entry, outcome: ApplyResult) -> None:
         before, self.index = self.index, entry.index
         run = self._run
-        if run.invariants.applies(run.member_id, entry, before, outcome.value):
+        if run.invariants.check_apply(run.member_id, entry, before, outcome.value):
             run.owner.first_applied(entry, outcome.value)
 
     def snapshot(self) -> Iterator[bytes]:
-        self._run.owner.happened("snapshot_made")
+        self._run.owner.count_event("snapshot_made")
         return self._inner.snapshot()
 
     def restoring(self, chunks: Iterable[bytes]) -> RestoreSteps:
@@ -75,7 +75,7 @@ class ObservedApplier:
         def replaced() -> None:
             replace()
             self.index = self._run.restored_index
-            self._run.owner.happened("snapshot_restored")
+            self._run.owner.count_event("snapshot_restored")
 
         return replaced
 
@@ -87,7 +87,7 @@ class ObservedPersistence:
     Calls that are used only during startup are forwarded unchanged.
     """
 
-    def __init__(self, inner: Persistence, run: JudgedRun) -> None:
+    def __init__(self, inner: Persistence, run: CheckedRun) -> None:
         self._inner = inner
         self._run = run
         self.create_snapshot: Callable[[SnapshotMeta], SnapshotWriter] = (

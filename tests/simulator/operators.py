@@ -16,13 +16,13 @@ from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord, RejectedChange
-from tests.simulator.cluster import JudgedCluster
-from tests.simulator.member import WRONG, JudgedRun, OperatedMachine
+from tests.simulator.cluster import CheckedCluster
+from tests.simulator.member import WRONG_SUBNET, CheckedRun, OperatedMachine
 from tests.simulator.simulated_member import peer_url_of, record_of
 
 MEMBERS_MAX = 8
-AGAIN_SECONDS = 0.5
-PATIENCE_SECONDS = 5.0
+RETRY_SECONDS = 0.5
+TIMEOUT_SECONDS = 5.0
 PROMOTION_SECONDS_MAX = 4.0
 LAGGING_SHARE = 0.9
 WIPE_SECONDS_MAX = 0.02
@@ -39,7 +39,7 @@ class Operator:
         member or correcting a peer URL.
     """
 
-    def __init__(self, cluster: JudgedCluster, random: Random) -> None:
+    def __init__(self, cluster: CheckedCluster, random: Random) -> None:
         self._cluster = cluster
         self._random = random
         self._removals = 0  # removals in flight or with an unknown outcome
@@ -57,7 +57,7 @@ class Operator:
             return False
         target = self._random.choice(sorted(others))
 
-        def transfer(run: JudgedRun) -> None:
+        def transfer(run: CheckedRun) -> None:
             run.node.transfer_leadership(target).addCallback(self._transferred)
 
         leader.process.after(0, transfer, leader)
@@ -105,12 +105,12 @@ class Operator:
 
     def replace(self) -> bool:
         """Destroy a follower, remove it from the cluster and add a replacement."""
-        found = [run for run in self._dispensable() if not run.node.is_leader]
+        found = [run for run in self._expendable_voters() if not run.node.is_leader]
         if not found:
             return False
         dead = self._random.choice(found).machine
         self._cluster.destroy(dead)
-        self._bury(dead)
+        self._replace_dead(dead)
         return True
 
     def lose_disk(self) -> bool:
@@ -119,7 +119,7 @@ class Operator:
 
         Half of the time, all members also lose power at that moment.
         """
-        found = self._dispensable()
+        found = self._expendable_voters()
         if not found:
             return False
         machine = self._random.choice(found).machine
@@ -130,20 +130,20 @@ class Operator:
         self._cluster.lose_disk(machine)
         what = f"start {machine.member_id}"
         self.unfinished.add(what)
-        until = self._cluster.timeline.now + PATIENCE_SECONDS
+        until = self._cluster.timeline.now + TIMEOUT_SECONDS
 
-        def look() -> None:
+        def poll() -> None:
             if self._cluster.timeline.now > until:
                 self._cluster.destroy(machine)  # all peers that it knows may be gone
             if machine.removed:
                 self.unfinished.discard(what)
-                self._bury(machine)
+                self._replace_dead(machine)
             elif machine.run is not None and _has_data(machine.run):
                 self.unfinished.discard(what)
             else:
-                self._cluster.timeline.after(AGAIN_SECONDS, look)
+                self._cluster.timeline.after(RETRY_SECONDS, poll)
 
-        look()
+        poll()
         return True
 
     # -- force-new-cluster -------------------------------------------------------------
@@ -179,23 +179,23 @@ class Operator:
         """
         Force a new cluster on one member while the others continue and replace it.
         """
-        found = [run for run in self._dispensable() if _has_data(run)]
+        found = [run for run in self._expendable_voters() if _has_data(run)]
         if not found:
             return False
         machine = self._random.choice(found).machine
         self._cluster.force(machine)
         self._cluster.leaving = partial(self._start_misled, machine)
-        self._bury(machine)
+        self._replace_dead(machine)
         return True
 
-    def _start_misled(self, forced: OperatedMachine, run: JudgedRun) -> None:
+    def _start_misled(self, forced: OperatedMachine, run: CheckedRun) -> None:
         """
         Restart a joining member that mistook the forced member for its cluster.
 
         The forced member is removed from its ``initial-cluster``
         (``docs/recovery.rst``, Split brain).
         """
-        heard_of = run.told_of & self._cluster.machines.keys()
+        heard_of = run.known_at_join & self._cluster.machines.keys()
         if heard_of != {forced.member_id} or _has_data(run):
             return
         others = tuple(
@@ -205,7 +205,7 @@ class Operator:
         )
         run.machine.options = attrs.evolve(run.config, initial_cluster=others)
         run.machine.removed = False
-        self._cluster.start_after(AGAIN_SECONDS, run.machine)
+        self._cluster.start_after(RETRY_SECONDS, run.machine)
 
     def force_backup(self) -> bool:
         """Force a new cluster from a backup while the original keeps running."""
@@ -215,7 +215,7 @@ class Operator:
         self._cluster.force_backup(self._random.choice(runs))
         return True
 
-    def _dispensable(self) -> list[JudgedRun]:
+    def _expendable_voters(self) -> list[CheckedRun]:
         """
         Return the voters if all are up and losing any one keeps a quorum, else none.
         """
@@ -226,17 +226,19 @@ class Operator:
         runs = [run for run in self._cluster.serving() if run.member_id in voters]
         return runs if len(runs) == len(voters) >= 3 else []
 
-    def _bury(self, dead: OperatedMachine) -> None:
+    def _replace_dead(self, dead: OperatedMachine) -> None:
         """Remove a dead member from the cluster, and add a replacement."""
         change = ConfigChange(ChangeKind.REMOVE, dead.member_id)
-        self._insist(f"remove dead {dead.member_id}", change, self._replaced)
+        self._retry_until_applied(
+            f"remove dead {dead.member_id}", change, self._replaced
+        )
 
     def _replaced(self, _: AppliedResult) -> None:
         runs = self._cluster.serving()
         if runs and not self.stopped:
             self._add(self._random.choice(runs))
 
-    def _remove(self, run: JudgedRun, member_id: int) -> None:
+    def _remove(self, run: CheckedRun, member_id: int) -> None:
         self._removals += 1
 
         def known(_: object) -> None:
@@ -249,14 +251,14 @@ class Operator:
                 self._cluster.timeline.after(seconds, self._wipe, member_id)
 
         change = ConfigChange(ChangeKind.REMOVE, member_id)
-        self._ask(run, change, "remove", applied=applied, refused=known)
+        self._request_change(run, change, "remove", applied=applied, refused=known)
 
     def _wipe(self, member_id: int) -> None:
         """Stop and erase a member whose removal was acknowledged."""
         self._cluster.destroy(self._cluster.machines[member_id])
         self._cluster.counts["wipe"] += 1
 
-    def _add(self, run: JudgedRun) -> None:
+    def _add(self, run: CheckedRun) -> None:
         """Add a member, usually as a learner and sometimes with a wrong peer URL."""
         member_id = self._cluster.free_id()
         learner = self._random.random() < 0.7
@@ -266,7 +268,7 @@ class Operator:
             record = attrs.evolve(record, stays_learner=True)
         if learner and self._random.random() < 0.25:
             record = attrs.evolve(
-                record, peer_urls=(peer_url_of(member_id, network=WRONG),)
+                record, peer_urls=(peer_url_of(member_id, network=WRONG_SUBNET),)
             )
         self._cluster.start_after(self._random.random(), machine)
         kind = ChangeKind.ADD_LEARNER if learner else ChangeKind.ADD_VOTER
@@ -281,22 +283,24 @@ class Operator:
             right = ConfigChange(
                 ChangeKind.UPDATE, member_id, encode_record(record_of(member_id))
             )
-            self._insist(f"put right {member_id}", right, lambda _: None)
+            self._retry_until_applied(f"put right {member_id}", right, lambda _: None)
 
         def refused(_: object) -> None:
             self._cluster.destroy(machine)  # the member was not added
 
         name = "add_learner" if learner else "add_voter"
         # After an unknown outcome, the member may have been added.
-        self._ask(run, change, name, applied=added, unknown=added, refused=refused)
+        self._request_change(
+            run, change, name, applied=added, unknown=added, refused=refused
+        )
 
     def _promote(self, member_id: int) -> None:
         runs = self._cluster.serving()
         if runs:
             change = ConfigChange(ChangeKind.ADD_VOTER, member_id)
-            self._ask(self._random.choice(runs), change, "promote_asked")
+            self._request_change(self._random.choice(runs), change, "promote_asked")
 
-    def _move(self, run: JudgedRun, member_id: int) -> None:
+    def _move(self, run: CheckedRun, member_id: int) -> None:
         """Change the address at which a member listens."""
         machine = self._cluster.machines[member_id]
         if any(str(member_id) in what.split() for what in self.unfinished):
@@ -320,20 +324,20 @@ class Operator:
             maybe_at.update(machine.addresses)
 
         change = ConfigChange(ChangeKind.UPDATE, member_id, encode_record(record))
-        self._ask(
+        self._request_change(
             run, change, "update", applied=moved, refused=not_moved, unknown=unknown
         )
 
     # -- Requests ----------------------------------------------------------------------
 
-    def _insist(
+    def _retry_until_applied(
         self, what: str, change: ConfigChange, done: Callable[[AppliedResult], None]
     ) -> None:
         """Retry a membership change at random members until it is applied."""
         self.unfinished.add(what)
 
         def again(_: object = None) -> None:
-            self._cluster.timeline.after(AGAIN_SECONDS, ask)
+            self._cluster.timeline.after(RETRY_SECONDS, ask)
 
         def ask() -> None:
             runs = self._cluster.serving()
@@ -341,7 +345,7 @@ class Operator:
                 again()
                 return
             run = self._random.choice(runs)
-            self._ask(
+            self._request_change(
                 run,
                 change,
                 what.partition(" ")[0],
@@ -357,9 +361,9 @@ class Operator:
 
         again()
 
-    def _ask(
+    def _request_change(
         self,
-        run: JudgedRun,
+        run: CheckedRun,
         change: ConfigChange,
         name: str,
         *,
@@ -376,11 +380,11 @@ class Operator:
         """
         over = False
 
-        def once(tell: Callable[[], None]) -> None:
+        def once(callback: Callable[[], None]) -> None:
             nonlocal over
             if not over:
                 over = True
-                tell()
+                callback()
 
         def begin() -> None:
             answer: Deferred[AppliedResult] = run.node.reconfigure(change)
@@ -398,10 +402,10 @@ class Operator:
                 self._cluster.counts["change_refused"] += 1
                 once(lambda: refused(error))
             elif isinstance(error, Unavailable):
-                tell = unknown if error.may_take_effect else refused
-                once(lambda: tell(error))
+                callback = unknown if error.may_take_effect else refused
+                once(lambda: callback(error))
             else:
-                self._cluster.failed_elsewhere(error)
+                self._cluster.report_problem(error)
 
         gone = ended or unknown
         run.ended.append(lambda: once(lambda: gone(None)))
@@ -409,6 +413,6 @@ class Operator:
         run.process.after(0, begin)
 
 
-def _has_data(run: JudgedRun) -> bool:
+def _has_data(run: CheckedRun) -> bool:
     """Return True once a member has applied an entry, which takes a joiner a while."""
     return run.ready and run.node.applied_index > 0

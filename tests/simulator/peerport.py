@@ -26,7 +26,7 @@ from kvd.testing.clock import SimulatedProcess, Timeline
 from kvd.testing.pipes import OrderedLink, Pipe
 from tests.simulator.network import Link, Network
 
-AGAIN_SECONDS = 0.2
+RETRANSMIT_SECONDS = 0.2
 """The TCP retransmission delay on a cut link."""
 
 
@@ -48,7 +48,7 @@ class Wire(OrderedLink):
 
     def _arrive(self) -> None:
         if self._link.cut:
-            self._timeline.after(AGAIN_SECONDS, self._arrive)
+            self._timeline.after(RETRANSMIT_SECONDS, self._arrive)
             return
         self._waiting.popleft()()
         if self._waiting:
@@ -94,7 +94,7 @@ class PeerPort:
     def reject(self) -> None:
         """Close incoming connections, until :meth:`accept`."""
         self._accepts = True
-        self._answer()
+        self._accept_waiting()
 
     def accept(self, factory: Factory) -> None:
         """Accept the connections that wait, and new ones."""
@@ -133,9 +133,9 @@ class PeerPort:
         """Handle an incoming connection attempt."""
         self._waiting.append(attempt)
         if self._accepts:
-            self._answer()
+            self._accept_waiting()
 
-    def _answer(self) -> None:
+    def _accept_waiting(self) -> None:
         waiting, self._waiting = self._waiting, []
         for attempt in waiting:
             there, back = attempt.lines

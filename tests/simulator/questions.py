@@ -16,7 +16,7 @@ SILENCE_SECONDS = 1.5
 """The idle time after which a member considers a peer connection lost."""
 
 
-class SimulatedQuestion:
+class SimulatedRpc:
     """
     One RPC to another member, from the request to the response.
 
@@ -39,16 +39,16 @@ class SimulatedQuestion:
         self._target = target
         self._there = network.link(*pair)
         self._back = network.link(*reversed(pair))
-        self._is_lost = self._is_over = False
+        self._is_lost = self._is_finished = False
         self.answer: Deferred[bytes] = Deferred()
 
     def start(self, kind: bytes, body: bytes) -> None:
         """Send the request over the link."""
-        self._process.after(SILENCE_SECONDS, self._watch)
-        if not self._loses(back=False):
+        self._process.after(SILENCE_SECONDS, self._check_connection)
+        if not self._is_dropped(back=False):
             self._network.deliver_after(self._there, self._arrived, kind, body)
 
-    def _loses(self, *, back: bool) -> bool:
+    def _is_dropped(self, *, back: bool) -> bool:
         link = self._back if back else self._there
         self._is_lost = self._is_lost or (
             link.cut or (link.drop > 0 and self._network.random.random() < link.drop)
@@ -59,32 +59,32 @@ class SimulatedQuestion:
         if self._there.cut:
             self._is_lost = True
         else:
-            self._target.process.run(self._asked, kind, body)
+            self._target.process.run(self._handle_request, kind, body)
 
-    def _asked(self, kind: bytes, body: bytes) -> None:
-        self._target.events.asked(kind, body).addBoth(self._answered)
+    def _handle_request(self, kind: bytes, body: bytes) -> None:
+        self._target.events.asked(kind, body).addBoth(self._send_response)
 
-    def _answered(self, result: bytes | Failure) -> None:
-        if not self._loses(back=True):
-            self._network.deliver_after(self._back, self._came_back, result)
+    def _send_response(self, result: bytes | Failure) -> None:
+        if not self._is_dropped(back=True):
+            self._network.deliver_after(self._back, self._on_response, result)
 
-    def _came_back(self, result: bytes | Failure) -> None:
+    def _on_response(self, result: bytes | Failure) -> None:
         if self._back.cut:
             self._is_lost = True
         else:
             self._process.run(self._end, result)
 
-    def _watch(self) -> None:
+    def _check_connection(self) -> None:
         broken = self._is_lost or self._there.cut or self._back.cut
         if broken or not self._target.process.runs:
             self._end(None)
-        elif not self._is_over:
-            self._process.after(SILENCE_SECONDS, self._watch)
+        elif not self._is_finished:
+            self._process.after(SILENCE_SECONDS, self._check_connection)
 
     def _end(self, result: bytes | Failure | None) -> None:
-        if self._is_over:
+        if self._is_finished:
             return
-        self._is_over = True
+        self._is_finished = True
         if isinstance(result, bytes):
             self.answer.callback(result)
         else:

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, ClassVar
 from tests.simulator.chronicle import HOP_SECONDS
 
 if TYPE_CHECKING:
-    from tests.simulator.cluster import JudgedCluster
-    from tests.simulator.member import JudgedRun
+    from tests.simulator.cluster import CheckedCluster
+    from tests.simulator.member import CheckedRun
 
 
 class RandomClient:
@@ -21,7 +21,7 @@ class RandomClient:
 
     think_seconds: ClassVar[float]
 
-    def __init__(self, number: int, cluster: JudgedCluster, random: Random) -> None:
+    def __init__(self, number: int, cluster: CheckedCluster, random: Random) -> None:
         self._number = number
         self._cluster = cluster
         self._random = random
@@ -29,12 +29,12 @@ class RandomClient:
         self.stopped = False
 
     def start(self) -> None:
-        self._think()
+        self._schedule_next()
 
     def stop(self) -> None:
         self.stopped = True
 
-    def _think(self) -> None:
+    def _schedule_next(self) -> None:
         seconds = self._random.expovariate(1 / self.think_seconds)
         self._cluster.timeline.after(seconds, self._next)
 
@@ -44,8 +44,8 @@ class RandomClient:
         runs = self._cluster.serving()
         if runs:
             run = self._random.choice(runs)
-            run.process.after(HOP_SECONDS, self._ask, run)
-        self._think()
+            run.process.after(HOP_SECONDS, self._send_request, run)
+        self._schedule_next()
 
-    def _ask(self, run: JudgedRun) -> None:
+    def _send_request(self, run: CheckedRun) -> None:
         raise NotImplementedError

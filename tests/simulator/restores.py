@@ -15,8 +15,8 @@ from tests.simulator.v3_clients import PREFIX, PREFIX_END, SimulatedOutlet
 from tests.simulator.wandering_client import WanderingClient
 
 if TYPE_CHECKING:
-    from tests.simulator.cluster import JudgedCluster
-    from tests.simulator.member import JudgedRun
+    from tests.simulator.cluster import CheckedCluster
+    from tests.simulator.member import CheckedRun
 
 
 class ReconnectingClient(WanderingClient):
@@ -32,8 +32,8 @@ class ReconnectingClient(WanderingClient):
 
     def __init__(
         self,
-        old: JudgedCluster,
-        restored: JudgedCluster,
+        old: CheckedCluster,
+        restored: CheckedCluster,
         random: Random,
         positions: Callable[[], tuple[int, int]],
     ) -> None:
@@ -41,16 +41,16 @@ class ReconnectingClient(WanderingClient):
         self._old = old
         self._positions = positions
 
-    def _leave(self) -> None:
+    def _cancel_watch(self) -> None:
         """Do nothing, because each watch is canceled as soon as it has been checked."""
 
-    def _begin(self, run: JudgedRun, turn: int) -> None:
-        del turn
+    def _start_watch(self, run: CheckedRun, generation: int) -> None:
+        del generation
         # A real member accepts clients only once it is ready.
         ready = run.node.when_ready().addCallback(lambda _: self._check(run))
-        ready.addErrback(lambda failure: self._cluster.failed_elsewhere(failure.value))
+        ready.addErrback(lambda failure: self._cluster.report_problem(failure.value))
 
-    def _check(self, run: JudgedRun) -> None:
+    def _check(self, run: CheckedRun) -> None:
         next_index, next_revision = self._positions()
         self._resume_v2(run, next_index)
         self._resume_v3(run, next_revision)
@@ -64,7 +64,7 @@ class ReconnectingClient(WanderingClient):
             )
         self._cluster.counts["watch_resumed"] += 1
 
-    def _resume_v2(self, run: JudgedRun, since: int) -> None:
+    def _resume_v2(self, run: CheckedRun, since: int) -> None:
         try:
             run.v2.watch(
                 "/", recursive=True, stream=False, since=since, callback=lambda _: None
@@ -80,11 +80,11 @@ class ReconnectingClient(WanderingClient):
         if seen != kept:
             raise Violated(f"restore: a v2 watch from {since} resumes another history")
 
-    def _resume_v3(self, run: JudgedRun, start: int) -> None:
+    def _resume_v3(self, run: CheckedRun, start: int) -> None:
         responses: list[WatchResponse] = []
         caller = Caller()
         caller.principal = AS_ROOT
-        outlet = SimulatedOutlet(responses.append, self._cluster.failed_elsewhere)
+        outlet = SimulatedOutlet(responses.append, self._cluster.report_problem)
         call = run.rpcs["/etcdserverpb.Watch/Watch"].open(caller, outlet)
         create = WatchCreateRequest(
             key=PREFIX, range_end=PREFIX_END, start_revision=start

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from tests.simulator.simulated_cluster import SimulatedCluster
 
 EPOCH_NS = 1_700_000_000 * 1_000_000_000
-DATA_FOLDER = "/data"
+DATA_DIRECTORY = "/data"
 CLIENT_PORT = 2379
 
 
@@ -104,7 +104,7 @@ class Machine:
     def __init__(self, member_id: int, cluster: SimulatedCluster) -> None:
         seed = cluster.seed
         self.member_id = member_id
-        self.data_dir = DATA_FOLDER
+        self.data_dir = DATA_DIRECTORY
         self.disk = cluster.parts.disk(Random(f"{seed} disk 1 of {member_id}"))
         self.random = Random(f"{seed} member {member_id}")
         self.clock = DriftingClock(cluster.timeline, epoch_ns=EPOCH_NS)
@@ -178,11 +178,11 @@ class Run:
             owner.timeline,
             machine.clock,
             crashed=lambda: owner.crashed(self),
-            after_iteration=self.turned,
+            after_iteration=self.after_iteration,
         )
         self.after_reading = AfterReading(self.process)
 
-    def turned(self) -> None:
+    def after_iteration(self) -> None:
         """Run after each reactor iteration. Subclasses check invariants here."""
 
     # -- Startup -----------------------------------------------------------------------
@@ -317,7 +317,7 @@ class Run:
         )
         self.events = self.node
 
-    def refuses(self, member_id: int) -> str:
+    def rejection_reason(self, member_id: int) -> str:
         """
         Return why a removed member's messages are rejected, or ``""``.
 

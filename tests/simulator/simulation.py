@@ -7,8 +7,13 @@ from random import Random
 
 import attrs
 
-from tests.simulator.cluster import JudgedCluster
-from tests.simulator.faults import ALONE, FORCED, FORCED_ALONE, NAMES
+from tests.simulator.cluster import CheckedCluster
+from tests.simulator.faults import (
+    FORCED,
+    NAMES,
+    SINGLE_MEMBER_FAULTS,
+    SINGLE_MEMBER_FORCED,
+)
 from tests.simulator.lasting_faults import PAUSE_SECONDS
 from tests.simulator.member import Parts
 from tests.simulator.restores import ReconnectingClient
@@ -20,7 +25,7 @@ from tests.simulator.triggers import TRIGGERS
 KINDS_MIN, KINDS_MAX = 3, 7
 FORCED_SHARE = 0.3
 
-OFTEN = {
+EXTRA_FAULT_SHARES = {
     "reconfigure": 0.35,
     "replace": 0.1,
     "lost_disk": 0.1,
@@ -79,15 +84,15 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
     random = Random(f"{seed} plan")
     drawn = random.choices((1, 2, 3, 4, 5), weights=(8, 15, 45, 12, 20))[0]
     count = members or drawn
-    names = ALONE if count == 1 else NAMES
+    names = SINGLE_MEMBER_FAULTS if count == 1 else NAMES
     kinds = set(random.sample(names, random.randint(KINDS_MIN, KINDS_MAX)))
-    for name, share in OFTEN.items():
+    for name, share in EXTRA_FAULT_SHARES.items():
         if name in names and random.random() < share:
             kinds.add(name)
     kinds.update(random.sample(tuple(TRIGGERS), random.choice((0, 1, 2, 3))))
     forced = ""
     if random.random() < FORCED_SHARE:
-        forced = random.choice(FORCED if count > 1 else FORCED_ALONE)
+        forced = random.choice(FORCED if count > 1 else SINGLE_MEMBER_FORCED)
     plan = SeedPlan(
         seed=seed,
         members=count,
@@ -155,7 +160,7 @@ class Simulation:
         trace: list[str] | None = None,
     ) -> None:
         self.plan = plan
-        self.cluster = JudgedCluster(
+        self.cluster = CheckedCluster(
             str(plan.seed), plan.members, sizes=plan.sizes, parts=parts, trace=trace
         )
         if plan.wire:
@@ -163,7 +168,7 @@ class Simulation:
         self.cluster.branched = self._branched
         self.trials = [Trial(self.cluster, plan, forced=plan.forced)]
 
-    def _branched(self, cluster: JudgedCluster) -> None:
+    def _branched(self, cluster: CheckedCluster) -> None:
         """Start a trial and reconnecting watchers for a forced new cluster."""
         trial = Trial(cluster, self.plan, len(self.trials))
         self.trials.append(trial)
@@ -208,7 +213,7 @@ class Simulation:
             trial.heal()
         for trial in self.trials:
             trial.settle()
-            trial.judge()
+            trial.check()
 
 
 def simulate(

@@ -80,7 +80,7 @@ class Stream:
     async def _copy(self) -> None:
         message, target = self._message, self._target
         await self._hop(there=True)
-        if target is None or target.refuses(message.sender) or self._broken():
+        if target is None or target.rejection_reason(message.sender) or self._broken():
             self.end(ok=False)
             return
         sender = self._transport.owner

@@ -5,13 +5,13 @@ import pytest
 from kvd.errors import RequestError
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
-from tests.simulator.chronicle import Chronicle, Glance, OpenWatch, glance
+from tests.simulator.chronicle import EventLog, LocalRead, OpenWatch, read_locally
 from tests.simulator.invariants import Violated
 
 
 @pytest.fixture
 def chronicle():
-    return Chronicle()
+    return EventLog()
 
 
 def member(chronicle, name):
@@ -65,41 +65,41 @@ def test_watch_response_must_be_the_next_event(chronicle):
     one = member(chronicle, "one")
     for value in "abc":
         do(one, Op.SET, "/k", value)
-    chronicle.check_answer(2, 2, who="me")
+    chronicle.check_next_event(2, 2, who="me")
     with pytest.raises(Violated, match="due was"):
-        chronicle.check_answer(1, 2, who="me")
+        chronicle.check_next_event(1, 2, who="me")
     with pytest.raises(Violated, match="due was"):
-        chronicle.check_answer(4, 4, who="me")
-    chronicle.check_silence(3, 2, who="me")
+        chronicle.check_next_event(4, 4, who="me")
+    chronicle.check_no_event(3, 2, who="me")
     with pytest.raises(Violated, match="not told"):
-        chronicle.check_silence(3, 3, who="me")
+        chronicle.check_no_event(3, 3, who="me")
 
 
 def test_local_read_must_match_a_past_state(chronicle):
     one = member(chronicle, "one")
-    seen = [glance(one, "/k")]
+    seen = [read_locally(one, "/k")]
     do(one, Op.SET, "/k", "a")
-    seen.append(glance(one, "/k"))
+    seen.append(read_locally(one, "/k"))
     do(one, Op.DELETE, "/k")
-    seen.append(glance(one, "/k"))
+    seen.append(read_locally(one, "/k"))
     assert [look.value for look in seen] == [None, "a", None]
     for look in seen:
-        chronicle.check_glance(look)
+        chronicle.check_local_read(look)
     for wrong in (
-        Glance("/k", 1, 0, None),
-        Glance("/k", 1, 1, "b"),
-        Glance("/k", 2, 1, "a"),
-        Glance("/never", 2, 1, "a"),
+        LocalRead("/k", 1, 0, None),
+        LocalRead("/k", 1, 1, "b"),
+        LocalRead("/k", 2, 1, "a"),
+        LocalRead("/never", 2, 1, "a"),
     ):
         with pytest.raises(Violated, match="never was true"):
-            chronicle.check_glance(wrong)
+            chronicle.check_local_read(wrong)
 
 
 def test_local_read_propagates_unexpected_errors(chronicle):
     one = member(chronicle, "one")
     do(one, Op.SET, "/k", "a")
     with pytest.raises(RequestError):
-        glance(one, "/k/below")
+        read_locally(one, "/k/below")
 
 
 def test_watch_from_past_index_finishes_immediately_and_future_one_waits(chronicle):
@@ -112,8 +112,8 @@ def test_watch_from_past_index_finishes_immediately_and_future_one_waits(chronic
     future = OpenWatch(
         one, since=2, stream=False, told=lambda _, event: told.append(event)
     )
-    assert past.over
-    assert not future.over
+    assert past.finished
+    assert not future.finished
     do(one, Op.SET, "/k", "b")
-    assert future.over
+    assert future.finished
     assert [event.node.value for event in told] == ["a", "b"]

@@ -33,18 +33,18 @@ def save(invariants, member_id, entries=(), hard_state=None, snapshot=None):
     invariants.saved(member_id)
 
 
-def turn(invariants, member_id, term, commit=0, role=Role.FOLLOWER):
+def finish_iteration(invariants, member_id, term, commit=0, role=Role.FOLLOWER):
     log = invariants.logs[member_id]
-    invariants.turned(
+    invariants.after_iteration(
         member_id, term=term, role=role, commit=commit, term_at=log.volatile_term
     )
 
 
 def test_two_leaders_in_one_term_are_detected(invariants):
-    turn(invariants, 1, 2, role=Role.LEADER)
-    turn(invariants, 2, 3, role=Role.LEADER)
+    finish_iteration(invariants, 1, 2, role=Role.LEADER)
+    finish_iteration(invariants, 2, 3, role=Role.LEADER)
     with pytest.raises(Violated, match="election safety"):
-        turn(invariants, 3, 2, role=Role.LEADER)
+        finish_iteration(invariants, 3, 2, role=Role.LEADER)
 
 
 def test_different_entries_with_same_index_and_term_are_detected(invariants):
@@ -81,50 +81,50 @@ def test_same_entry_with_different_predecessor_is_detected(invariants):
 
 def test_leader_missing_a_committed_entry_is_detected(invariants):
     save(invariants, 1, [entry(1, 1), entry(2, 1)])
-    turn(invariants, 1, 1, commit=2, role=Role.LEADER)
+    finish_iteration(invariants, 1, 1, commit=2, role=Role.LEADER)
     save(invariants, 2, [entry(1, 1)])
     with pytest.raises(Violated, match="leader completeness"):
-        turn(invariants, 2, 2, role=Role.LEADER)
+        finish_iteration(invariants, 2, 2, role=Role.LEADER)
 
 
 def test_leader_of_older_term_may_lack_entries_committed_later(invariants):
     save(invariants, 1, [entry(1, 3)])
-    turn(invariants, 1, 3, commit=1, role=Role.LEADER)
-    turn(invariants, 2, 2, role=Role.LEADER)
+    finish_iteration(invariants, 1, 3, commit=1, role=Role.LEADER)
+    finish_iteration(invariants, 2, 2, role=Role.LEADER)
 
 
 def test_decreasing_commit_index_is_detected(invariants):
     save(invariants, 1, [entry(1, 1), entry(2, 1)])
-    turn(invariants, 1, 1, commit=2)
+    finish_iteration(invariants, 1, 1, commit=2)
     with pytest.raises(Violated, match="commit back"):
-        turn(invariants, 1, 1, commit=1)
+        finish_iteration(invariants, 1, 1, commit=1)
 
 
 def test_decreasing_term_is_detected(invariants):
-    turn(invariants, 1, 5)
+    finish_iteration(invariants, 1, 5)
     with pytest.raises(Violated, match="back from term"):
-        turn(invariants, 1, 4)
+        finish_iteration(invariants, 1, 4)
 
 
 def test_two_committed_entries_at_one_index_are_detected(invariants):
     save(invariants, 1, [entry(1, 1)])
-    turn(invariants, 1, 1, commit=1)
+    finish_iteration(invariants, 1, 1, commit=1)
     save(invariants, 2, [entry(1, 2)])
     with pytest.raises(Violated, match="others committed"):
-        turn(invariants, 2, 2, commit=1)
+        finish_iteration(invariants, 2, 2, commit=1)
 
 
 def test_entries_must_be_applied_once_in_order_with_identical_results(invariants):
-    assert invariants.applies(1, entry(1, 1), 0, "said")
-    assert not invariants.applies(2, entry(1, 1), 0, "said")
+    assert invariants.check_apply(1, entry(1, 1), 0, "said")
+    assert not invariants.check_apply(2, entry(1, 1), 0, "said")
     with pytest.raises(Violated, match="state machine safety"):
-        invariants.applies(3, entry(1, 2), 0, "said")
+        invariants.check_apply(3, entry(1, 2), 0, "said")
     with pytest.raises(Violated, match="another outcome"):
-        invariants.applies(3, entry(1, 1), 0, "other")
+        invariants.check_apply(3, entry(1, 1), 0, "other")
     with pytest.raises(Violated, match="after entry"):
-        invariants.applies(1, entry(1, 1), 1, "said")
+        invariants.check_apply(1, entry(1, 1), 1, "said")
     with pytest.raises(Violated, match="after entry"):
-        invariants.applies(1, entry(3, 1), 1, "said")
+        invariants.check_apply(1, entry(3, 1), 1, "said")
 
 
 def test_an_acknowledged_entry_must_be_on_a_quorum(invariants):
@@ -223,21 +223,21 @@ class TestRecovery:
 
 def applied(invariants, member_id, *entries):
     for place, each in enumerate(entries):
-        invariants.applies(member_id, each, each.index - 1, place)
+        invariants.check_apply(member_id, each, each.index - 1, place)
 
 
 def test_forced_cluster_must_keep_the_survivors_committed_entries(invariants):
     committed = [entry(1, 1), entry(2, 1), entry(3, 2)]
     applied(invariants, 1, *committed)
     save(invariants, 2, committed[:2], HardState(term=1, commit=1))
-    turn(invariants, 1, 1, role=Role.LEADER)
-    turn(invariants, 3, 2, role=Role.LEADER)
+    finish_iteration(invariants, 1, 1, role=Role.LEADER)
+    finish_iteration(invariants, 3, 2, role=Role.LEADER)
     branch = invariants.branch(2)
     assert branch.leaders == {1: 1}
     with pytest.raises(Violated, match="state machine safety"):
-        branch.applies(2, entry(2, 1, b"another"), 1, 1)
+        branch.check_apply(2, entry(2, 1, b"another"), 1, 1)
     # the survivor never had the old entry 3
-    assert branch.applies(2, entry(3, 9), 2, 0)
+    assert branch.check_apply(2, entry(3, 9), 2, 0)
 
 
 def test_unknown_disk_is_adopted_at_first_recovery():
@@ -261,12 +261,12 @@ def test_member_with_lost_disk_may_recover_an_empty_log(invariants):
 def test_cluster_restored_from_backup_may_reuse_later_terms(invariants):
     # Seed 102713: the member knew a later term than that of its last entry.
     save(invariants, 1, [entry(1, 2)], HardState(term=3))
-    turn(invariants, 2, 3, role=Role.LEADER)
+    finish_iteration(invariants, 2, 3, role=Role.LEADER)
     for backup in (True, False):
         branch = invariants.branch(1, backup=backup)
         branch.started(4)
         if backup:
-            turn(branch, 4, 3, role=Role.LEADER)
+            finish_iteration(branch, 4, 3, role=Role.LEADER)
         else:
             with pytest.raises(Violated, match="election safety"):
-                turn(branch, 4, 3, role=Role.LEADER)
+                finish_iteration(branch, 4, 3, role=Role.LEADER)

@@ -39,28 +39,28 @@ def saw(value, modified, etcd_index=None):
     return Outcome(0, etcd_index or modified, modified, value)
 
 
-def refused(code, etcd_index=1):
+def failed_with(code, etcd_index=1):
     return Outcome(code, etcd_index)
 
 
-def fine(history):
+def is_linearizable(history):
     return keys_not_linearizable(history) == []
 
 
 def test_sequential_history_is_linearizable():
-    assert fine(
+    assert is_linearizable(
         [
-            op("get", 0, 1, refused(NOT_FOUND)),
+            op("get", 0, 1, failed_with(NOT_FOUND)),
             op("set", 2, 3, wrote(5), value="a"),
             op("get", 4, 5, saw("a", 5)),
             op("delete", 6, 7, wrote(6, (5, "a"))),
-            op("get", 8, 9, refused(NOT_FOUND)),
+            op("get", 8, 9, failed_with(NOT_FOUND)),
         ]
     )
 
 
 def test_a_read_after_a_write_must_see_it():
-    assert not fine(
+    assert not is_linearizable(
         [
             op("set", 0, 1, wrote(5), value="a"),
             op("set", 2, 3, wrote(6, (5, "a")), value="b"),
@@ -74,12 +74,12 @@ def test_read_concurrent_with_a_write_may_see_either_value():
         op("set", 0, 1, wrote(5), value="a"),
         op("set", 2, 6, wrote(6, (5, "a")), value="b"),
     ]
-    assert fine([*write, op("get", 3, 4, saw("a", 5))])
-    assert fine([*write, op("get", 3, 4, saw("b", 6))])
+    assert is_linearizable([*write, op("get", 3, 4, saw("a", 5))])
+    assert is_linearizable([*write, op("get", 3, 4, saw("b", 6))])
 
 
 def test_reads_never_go_back_in_time():
-    assert not fine(
+    assert not is_linearizable(
         [
             op("set", 0, 1, wrote(5), value="a"),
             op("set", 2, 9, wrote(6, (5, "a")), value="b"),
@@ -91,25 +91,25 @@ def test_reads_never_go_back_in_time():
 
 def test_write_with_unknown_outcome_may_apply_late_or_never():
     unknown = op("set", 0, math.inf, None, value="a")
-    assert fine([unknown, op("get", 1, 2, refused(NOT_FOUND))])
-    assert fine(
+    assert is_linearizable([unknown, op("get", 1, 2, failed_with(NOT_FOUND))])
+    assert is_linearizable(
         [
             unknown,
-            op("get", 1, 2, refused(NOT_FOUND)),
+            op("get", 1, 2, failed_with(NOT_FOUND)),
             op("get", 3, 4, saw("a", 7)),
         ]
     )
-    assert not fine(
+    assert not is_linearizable(
         [
             unknown,
             op("get", 1, 2, saw("a", 7)),
-            op("get", 3, 4, refused(NOT_FOUND)),
+            op("get", 3, 4, failed_with(NOT_FOUND)),
         ]
     )
 
 
 def test_write_with_unknown_outcome_applies_at_most_once():
-    assert not fine(
+    assert not is_linearizable(
         [
             op("set", 0, math.inf, None, value="a"),
             op("get", 1, 2, saw("a", 4)),
@@ -120,13 +120,13 @@ def test_write_with_unknown_outcome_applies_at_most_once():
 
 
 def test_only_one_of_two_concurrent_creates_succeeds():
-    assert fine(
+    assert is_linearizable(
         [
             op("create", 0, 5, wrote(3), value="a"),
-            op("create", 1, 4, refused(EXISTS), value="b"),
+            op("create", 1, 4, failed_with(EXISTS), value="b"),
         ]
     )
-    assert not fine(
+    assert not is_linearizable(
         [
             op("create", 0, 5, wrote(3), value="a"),
             op("create", 1, 4, wrote(4), value="b"),
@@ -137,35 +137,39 @@ def test_only_one_of_two_concurrent_creates_succeeds():
 def test_compare_and_swap_takes_effect_once():
     first = op("set", 0, 1, wrote(3), value="a")
     swap = op("cas", 2, 5, wrote(4, (3, "a")), value="b", compare="a")
-    assert fine([first, swap])
+    assert is_linearizable([first, swap])
     again = op("cas", 2, 5, wrote(5, (3, "a")), value="c", compare="a")
-    assert not fine([first, swap, again])
-    late = op("cas", 2, 5, refused(COMPARE_FAILED), value="c", compare="a")
-    assert fine([first, swap, late])
-    assert not fine([first, late])
+    assert not is_linearizable([first, swap, again])
+    late = op("cas", 2, 5, failed_with(COMPARE_FAILED), value="c", compare="a")
+    assert is_linearizable([first, swap, late])
+    assert not is_linearizable([first, late])
 
 
 def test_compare_and_delete_checks_the_modified_index():
     first = op("set", 0, 1, wrote(3), value="a")
-    assert fine([first, op("cad", 2, 3, wrote(4, (3, "a")), index=3)])
-    assert not fine([first, op("cad", 2, 3, wrote(4, (3, "a")), index=2)])
-    assert fine([first, op("cad", 2, 3, refused(COMPARE_FAILED), index=2)])
-    assert not fine([first, op("cad", 2, 3, refused(NOT_FOUND), index=3)])
+    assert is_linearizable([first, op("cad", 2, 3, wrote(4, (3, "a")), index=3)])
+    assert not is_linearizable([first, op("cad", 2, 3, wrote(4, (3, "a")), index=2)])
+    assert is_linearizable(
+        [first, op("cad", 2, 3, failed_with(COMPARE_FAILED), index=2)]
+    )
+    assert not is_linearizable(
+        [first, op("cad", 2, 3, failed_with(NOT_FOUND), index=3)]
+    )
 
 
 def test_update_of_missing_key_must_fail():
-    assert not fine([op("update", 0, 1, wrote(3), value="a")])
-    assert fine([op("update", 0, 1, refused(NOT_FOUND), value="a")])
+    assert not is_linearizable([op("update", 0, 1, wrote(3), value="a")])
+    assert is_linearizable([op("update", 0, 1, failed_with(NOT_FOUND), value="a")])
 
 
 def test_write_with_wrong_previous_value_is_detected():
-    assert not fine(
+    assert not is_linearizable(
         [
             op("set", 0, 1, wrote(3), value="a"),
             op("set", 2, 3, wrote(4, (2, "z")), value="b"),
         ]
     )
-    assert not fine([op("set", 2, 3, wrote(4, (2, "z")), value="b")])
+    assert not is_linearizable([op("set", 2, 3, wrote(4, (2, "z")), value="b")])
 
 
 def test_each_key_is_checked_independently():
@@ -201,7 +205,7 @@ def test_stale_and_future_reads_are_detected_by_index():
     assert "future" in check_indexes([ahead])[0]
 
 
-def _obvious(history):
+def _brute_force(history):
     """Check linearizability by brute force, trying every order and subset."""
     known = [one for one in history if one.outcome is not None]
     unknown = [one for one in history if one.outcome is None]
@@ -237,7 +241,11 @@ def _operations(draw):
         outcome = draw(
             st.one_of(
                 st.sampled_from(
-                    [refused(NOT_FOUND), refused(EXISTS), refused(COMPARE_FAILED)]
+                    [
+                        failed_with(NOT_FOUND),
+                        failed_with(EXISTS),
+                        failed_with(COMPARE_FAILED),
+                    ]
                 ),
                 st.builds(
                     Outcome,
@@ -256,21 +264,21 @@ def _operations(draw):
 @settings(max_examples=60, deadline=None)
 @given(st.lists(_operations(), max_size=5))
 def test_search_agrees_with_brute_force(history):
-    assert linearizable(history, "", step_key) == _obvious(history)
+    assert linearizable(history, "", step_key) == _brute_force(history)
 
 
 def test_search_raises_when_it_exceeds_the_state_limit(monkeypatch):
     monkeypatch.setattr(linearizability, "STATES_MAX", 50)
     unknown = [op("set", i, math.inf, None, value=str(i)) for i in range(9)]
     with pytest.raises(linearizability.TooManyOrders):
-        fine([*unknown, op("get", 100, 101, saw("never", 5))])
+        is_linearizable([*unknown, op("get", 100, 101, saw("never", 5))])
 
 
 @pytest.mark.parametrize("count", [12])
 def test_many_unknown_writes_stay_within_the_state_limit(count):
     unknown = [op("set", i, math.inf, None, value=str(i)) for i in range(count)]
-    reads = [op("get", 100 + i, 101 + i, refused(NOT_FOUND)) for i in range(40)]
-    assert fine([*unknown, *reads])
+    reads = [op("get", 100 + i, 101 + i, failed_with(NOT_FOUND)) for i in range(40)]
+    assert is_linearizable([*unknown, *reads])
 
 
 @pytest.mark.parametrize(("asked", "late"), [(5.0, 0), (5.9, 0), (6.1, 1)])

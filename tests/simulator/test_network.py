@@ -57,11 +57,11 @@ class Writer:
         return succeed(None)
 
 
-class End:
+class FakeMember:
     """A fake member that acts as its own persistence and event handler."""
 
     def __init__(self, network, member_id):
-        self.said = []
+        self.recorded = []
         self.member_id = member_id
         self.refusal = ""
         self.addresses = {url(member_id)}
@@ -76,13 +76,13 @@ class End:
         self.transport.owner = self
         network.endpoints[member_id] = self
 
-    def refuses(self, member_id):
+    def rejection_reason(self, member_id):
         return self.refusal
 
-    def disowns(self, hello):
+    def replaced_disk_reason(self, hello):
         return ""
 
-    def introduction(self, member_id):
+    def hello_for(self, member_id):
         return self.member_id
 
     def admits(self, hello):
@@ -98,24 +98,24 @@ class End:
         return self.writers[-1]
 
     def received(self, message):
-        self.said.append(message)
+        self.recorded.append(message)
 
     def unreachable(self, member_id):
-        self.said.append(("unreachable", member_id))
+        self.recorded.append(("unreachable", member_id))
 
     def snapshot_sent(self, member_id, *, ok):
-        self.said.append(("sent", member_id, ok))
+        self.recorded.append(("sent", member_id, ok))
 
     def removed(self, member_id, reason):
-        self.said.append(("removed", member_id, reason))
+        self.recorded.append(("removed", member_id, reason))
 
 
 class World:
     def __init__(self, seed=1):
         self.timeline = Timeline()
         self.network = Network(self.timeline, Random(seed))
-        self.one = End(self.network, 1)
-        self.two = End(self.network, 2)
+        self.one = FakeMember(self.network, 1)
+        self.two = FakeMember(self.network, 2)
         for end in (self.one, self.two):
             end.transport.set_peers({1: (url(1),), 2: (url(2),)})
 
@@ -139,9 +139,9 @@ def world():
 
 def test_messages_arrive_later_and_in_order(world):
     world.beat(*range(20))
-    assert world.two.said == []
+    assert world.two.recorded == []
     world.timeline.run(1)
-    assert world.two.said == [beat(number) for number in range(20)]
+    assert world.two.recorded == [beat(number) for number in range(20)]
     assert world.network.counts.delivered == 20
 
 
@@ -150,11 +150,11 @@ def test_link_cut_is_one_way_and_reported_once(world):
     assert world.one.transport.connected() == frozenset()
     world.beat(1, 2, 3)
     world.timeline.run(1)
-    assert world.two.said == []
-    assert world.one.said == [("unreachable", 2)]
+    assert world.two.recorded == []
+    assert world.one.recorded == [("unreachable", 2)]
     world.two.transport.send([Heartbeat(1, 2, 1, 0, 9)])
     world.timeline.run(2)
-    assert world.one.said[1:] == [Heartbeat(1, 2, 1, 0, 9)]
+    assert world.one.recorded[1:] == [Heartbeat(1, 2, 1, 0, 9)]
     world.network.heal()
     assert world.one.transport.connected() == {2}
 
@@ -163,7 +163,7 @@ def test_link_cut_drops_messages_in_flight(world):
     world.beat(1)
     world.network.cut(1, 2)
     world.timeline.run(1)
-    assert world.two.said == []
+    assert world.two.recorded == []
     assert world.network.counts.cut == 1
 
 
@@ -172,25 +172,25 @@ def test_messages_to_unknown_members_are_dropped(world):
     world.network.left(2)
     world.beat(1)
     world.timeline.run(1)
-    assert world.one.said == [("unreachable", 2)]
+    assert world.one.recorded == [("unreachable", 2)]
     assert world.network.counts.cut == 1
 
 
 def test_member_can_respond_over_an_inbound_connection(world):
-    newcomer = End(world.network, 3)
+    newcomer = FakeMember(world.network, 3)
     newcomer.transport.set_peers({})
     answer = Heartbeat(1, 3, 1, 0, 1)
     newcomer.transport.send([answer])
     world.one.transport.set_peers({3: (url(3),)})
     newcomer.transport.send([answer])
     world.timeline.run(1)
-    assert world.one.said == [], "it lets nobody in whom it does not know"
+    assert world.one.recorded == [], "it lets nobody in whom it does not know"
     newcomer.strangers = True
     newcomer.transport.send([answer])
     world.one.transport.send([beat(2, to=3)])
     world.timeline.run(2)
-    assert world.one.said == [answer]
-    assert newcomer.said == [beat(2, to=3)]
+    assert world.one.recorded == [answer]
+    assert newcomer.recorded == [beat(2, to=3)]
 
 
 def test_member_is_reachable_only_at_its_current_address(world):
@@ -198,26 +198,26 @@ def test_member_is_reachable_only_at_its_current_address(world):
     world.beat(1)
     assert world.one.transport.connected() == frozenset()
     world.timeline.run(1)
-    assert world.two.said == [beat(1)], "it has reached us, and is answered"
+    assert world.two.recorded == [beat(1)], "it has reached us, and is answered"
     world.two.transport.set_peers({1: ("http://wrong:2380",)})
     world.beat(2)
     world.timeline.run(2)
-    assert world.two.said == [beat(1)]
-    assert world.one.said == [("unreachable", 2)]
+    assert world.two.recorded == [beat(1)]
+    assert world.one.recorded == [("unreachable", 2)]
     world.one.transport.set_peers({2: ("http://elsewhere:2380",)})
     world.beat(3)
     world.timeline.run(3)
-    assert world.two.said == [beat(1), beat(3)]
+    assert world.two.recorded == [beat(1), beat(3)]
 
 
 def test_message_in_flight_is_lost_when_receiver_restarts(world):
     world.beat(1)
     world.two.process.end()
     world.network.left(2)
-    again = End(world.network, 2)
+    again = FakeMember(world.network, 2)
     world.timeline.run(1)
-    assert again.said == []
-    assert world.two.said == []
+    assert again.recorded == []
+    assert world.two.recorded == []
 
 
 def test_links_drop_and_duplicate_at_the_configured_rates(world):
@@ -225,12 +225,12 @@ def test_links_drop_and_duplicate_at_the_configured_rates(world):
     link.drop = 0.5
     world.beat(*range(200))
     world.timeline.run(1)
-    assert 60 < len(world.two.said) < 140
+    assert 60 < len(world.two.recorded) < 140
     link.drop, link.repeat = 0.0, 1.0
-    world.two.said.clear()
+    world.two.recorded.clear()
     world.beat(7)
     world.timeline.run(2)
-    assert world.two.said == [beat(7), beat(7)]
+    assert world.two.recorded == [beat(7), beat(7)]
 
 
 def test_link_with_swap_probability_reorders_messages(world):
@@ -238,7 +238,7 @@ def test_link_with_swap_probability_reorders_messages(world):
     link.swap, link.jitter = 0.5, 0.1
     world.beat(*range(50))
     world.timeline.run(9)
-    rounds = [message.round for message in world.two.said]
+    rounds = [message.round for message in world.two.recorded]
     assert sorted(rounds) == list(range(50))
     assert rounds != sorted(rounds)
     assert world.network.counts.reordered > 0
@@ -248,9 +248,9 @@ def test_removed_member_is_notified_and_its_messages_are_dropped(world):
     world.two.refusal = "you were removed"
     world.beat(1)
     world.timeline.run(1)
-    assert world.two.said == []
+    assert world.two.recorded == []
     # The notification repeats, because the member keeps reconnecting.
-    assert set(world.one.said) == {("removed", 2, "you were removed")}
+    assert set(world.one.recorded) == {("removed", 2, "you were removed")}
 
 
 def test_observer_and_codec_hook_see_every_message(world):
@@ -259,7 +259,7 @@ def test_observer_and_codec_hook_see_every_message(world):
     world.network.wire = encode_and_decode
     world.beat(5)
     world.timeline.run(1)
-    assert seen == world.two.said == [beat(5)]
+    assert seen == world.two.recorded == [beat(5)]
 
 
 def test_snapshot_is_copied_before_its_message_is_delivered(world):
@@ -270,8 +270,8 @@ def test_snapshot_is_copied_before_its_message_is_delivered(world):
     (writer,) = world.two.writers
     assert writer.content == content
     assert writer.state == "committed"
-    assert world.two.said == [InstallSnapshot(2, 1, 2, META)]
-    assert world.one.said == [("sent", 2, True)]
+    assert world.two.recorded == [InstallSnapshot(2, 1, 2, META)]
+    assert world.one.recorded == [("sent", 2, True)]
     assert world.one.reader.closed
 
 
@@ -283,7 +283,7 @@ def test_snapshot_transfer_fails_when_receiver_exits(world):
     world.two.process.end()
     world.network.left(2)
     world.timeline.run(9)
-    assert world.one.said == [("sent", 2, False)]
+    assert world.one.recorded == [("sent", 2, False)]
     assert world.one.reader.closed
 
 
@@ -296,7 +296,7 @@ def test_snapshot_transfer_is_aborted_when_sender_exits(world):
     world.network.left(1)
     world.timeline.run(9)
     assert world.two.writers[0].state == "aborted"
-    assert world.two.said == []
+    assert world.two.recorded == []
 
 
 def test_snapshot_transfer_fails_on_link_cut_and_can_be_retried(world):
@@ -307,7 +307,7 @@ def test_snapshot_transfer_fails_on_link_cut_and_can_be_retried(world):
     world.network.cut(2, 1)
     world.timeline.run(9)
     assert world.two.writers[0].state == "aborted"
-    assert world.one.said == [("sent", 2, False)]
+    assert world.one.recorded == [("sent", 2, False)]
     world.network.heal()
     world.one.reader = Reader(b"again")
     world.one.transport.send([install()])
@@ -326,20 +326,20 @@ def test_snapshot_that_fails_at_its_last_read_is_not_committed(world):
     last.callback(b"")
     world.timeline.run(2)
     assert world.two.writers[0].state == "open"
-    assert world.one.said == [("sent", 2, False)]
+    assert world.one.recorded == [("sent", 2, False)]
 
 
 def test_missing_snapshot_is_reported_as_a_failed_transfer(world):
     world.one.transport.send([install()])
     world.timeline.run(1)
-    assert world.one.said == [("sent", 2, False)]
+    assert world.one.recorded == [("sent", 2, False)]
 
 
 def test_snapshot_to_stopped_member_is_reported_as_failed(world):
     world.network.left(2)
     world.one.transport.send([install()])
     world.timeline.run(1)
-    assert world.one.said == [("sent", 2, False)]
+    assert world.one.recorded == [("sent", 2, False)]
 
 
 def test_slow_receiver_delays_a_snapshot_without_failing_it(world):
@@ -350,7 +350,7 @@ def test_slow_receiver_delays_a_snapshot_without_failing_it(world):
     writer.commit = lambda: waiting
     world.one.transport.send([install()])
     world.timeline.run(5)
-    assert world.one.said == []
+    assert world.one.recorded == []
     waiting.callback(None)
     world.timeline.run(6)
-    assert world.one.said == [("sent", 2, True)]
+    assert world.one.recorded == [("sent", 2, True)]

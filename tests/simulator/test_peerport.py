@@ -16,7 +16,7 @@ class Echo(Protocol):
         self.transport.write(data.upper())
 
 
-class Asking(Protocol):
+class HelloClient(Protocol):
     def __init__(self):
         self.heard = b""
         self.lost = False
@@ -53,7 +53,7 @@ class World:
 
     def dial(self, url=2):
         """Connect, and return the Deferred and a list that collects its outcome."""
-        attempt = self.asks.connect(url).connect(Factory.forProtocol(Asking))
+        attempt = self.asks.connect(url).connect(Factory.forProtocol(HelloClient))
         outcomes = []
         attempt.addBoth(outcomes.append)
         return attempt, outcomes

@@ -61,9 +61,9 @@ class DialingTransport(SimulatedTransport):
                 and not target.addresses.isdisjoint(known.urls)
                 and self._works_both_ways(peer)
             ):
-                if refusal := target.refuses(self._member_id):
+                if refusal := target.rejection_reason(self._member_id):
                     self.owner.events.removed(peer, refusal)
-                elif refusal := target.disowns(self.owner.introduction(peer)):
+                elif refusal := target.replaced_disk_reason(self.owner.hello_for(peer)):
                     self.owner.events.bootstrapped(refusal)
 
     def _urls(self, member_id: int) -> tuple[str, ...]:
@@ -76,19 +76,19 @@ class DialingTransport(SimulatedTransport):
         return (
             target is not None
             and not target.addresses.isdisjoint(self._urls(member_id))
-            and target.admits(self.owner.introduction(member_id))
+            and target.admits(self.owner.hello_for(member_id))
         )
 
-    def has_way(self, member_id: int) -> bool:
-        return self.reaches(member_id) or self.has_way_back(member_id)
+    def has_route(self, member_id: int) -> bool:
+        return self.reaches(member_id) or self.has_inbound_route(member_id)
 
-    def has_way_back(self, member_id: int) -> bool:
+    def has_inbound_route(self, member_id: int) -> bool:
         """Return True if an inbound connection from the member can carry responses."""
         target = self._network_samples.endpoints.get(member_id)
         return (
             target is not None
             and target.transport.reaches(self._member_id)
-            and not self.owner.refuses(member_id)
+            and not self.owner.rejection_reason(member_id)
         )
 
 

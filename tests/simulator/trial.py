@@ -11,12 +11,12 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from tests.simulator.auth_client import AuthClient
-from tests.simulator.chronicle import glance
+from tests.simulator.chronicle import read_locally
 from tests.simulator.clients import KEYS, TREES, SimulatedClient, WatchingClient
-from tests.simulator.cluster import JudgedCluster
+from tests.simulator.cluster import CheckedCluster
 from tests.simulator.faults import Nemesis
 from tests.simulator.invariants import Violated
-from tests.simulator.lasting_faults import LastingFaults
+from tests.simulator.lasting_faults import AvailabilityChecker
 from tests.simulator.ledger import NEW, LedgerClient
 from tests.simulator.linearizability import (
     KeyState,
@@ -24,7 +24,7 @@ from tests.simulator.linearizability import (
     check_late_writes,
     keys_not_linearizable,
 )
-from tests.simulator.member import JudgedRun
+from tests.simulator.member import CheckedRun
 from tests.simulator.upgrades import Upgrades
 from tests.simulator.v3_auth_client import V3AuthClient
 from tests.simulator.v3_clients import V3Client, V3WatchingClient
@@ -57,7 +57,7 @@ class Trial:
 
     def __init__(
         self,
-        cluster: JudgedCluster,
+        cluster: CheckedCluster,
         plan: SeedPlan,
         number: int = 0,
         *,
@@ -66,7 +66,7 @@ class Trial:
         self.cluster = cluster
         self._plan = plan
         self._seed = f"{plan.seed} trial {number}"
-        self._begun = False
+        self._started = False
         first_client = number * CLIENTS_MAX
         self.nemesis = Nemesis(
             cluster,
@@ -110,7 +110,7 @@ class Trial:
 
     def start(self) -> None:
         """Start the clients and the nemesis."""
-        self._begun = True
+        self._started = True
         for client in self._clients:
             client.start()
         for watcher in self._watchers:
@@ -140,7 +140,7 @@ class Trial:
             cluster.timeline.after(0.05, self.start_when_it_serves)
             return
         for key in KEYS:
-            found = glance(leader.v2, key)
+            found = read_locally(leader.v2, key)
             if found.value is not None:
                 cluster.histories.initial[key] = KeyState(found.value, found.modified)
         self.start()
@@ -168,7 +168,7 @@ class Trial:
         cluster = self.cluster
         if cluster.is_lost:
             return
-        self._wait("a member that was started by force", lambda: not self._begun)
+        self._wait("a member that was started by force", lambda: not self._started)
         election = cluster.sizes.election_seconds
         probe = SimulatedClient(
             FINAL_READER,
@@ -177,7 +177,9 @@ class Trial:
             think_seconds=0.1,
         )
         probe.stop()
-        if not self._ask(probe, "set", KEYS[0], SETTLE_ELECTIONS * election):
+        if not self._retry_at_leader(
+            probe, "set", KEYS[0], SETTLE_ELECTIONS * election
+        ):
             raise Violated(
                 f"liveness: no write in {SETTLE_ELECTIONS} election timeouts after "
                 f"everything was healed"
@@ -187,7 +189,7 @@ class Trial:
         for v3_client in self._v3_clients:
             v3_client.stop()
         if self._plan.upgrades:
-            self._wait("the new feature level", self._lack_level)
+            self._wait("the new feature level", self._is_below_new_level)
             self._wait("a line in the ledger", lambda: not self._ledger.written)
             self._ledger.stop()
         for client in self._clients:
@@ -195,23 +197,25 @@ class Trial:
         self._wait("an answer", lambda: any(client.busy for client in self._clients))
         self._wait("the end of every TTL", lambda: bool(self._ttl_left()))
         for key in KEYS:
-            if not self._ask(probe, "get", key, 10.0):
+            if not self._retry_at_leader(probe, "get", key, 10.0):
                 raise Violated(f"no quorum read of {key} after healing")
         for watcher in self._watchers:
             watcher.stop()
         for v3_watcher in self._v3_watchers:
             v3_watcher.stop()
         self._wait("operators", lambda: bool(self.nemesis.operator.unfinished))
-        self._wait("members to catch up", self._differ)
+        self._wait("members to catch up", self._members_lag)
         if self._plan.lasting:
-            LastingFaults(cluster, Random(f"{self._seed} lasting")).judge()
+            AvailabilityChecker(cluster, Random(f"{self._seed} lasting")).check()
             cluster.heal()
-            self._wait("members to catch up", self._differ)
+            self._wait("members to catch up", self._members_lag)
         elif self._plan.delays:
-            LastingFaults(cluster, Random(f"{self._seed} delays")).judge_delays()
-            self._wait("members to catch up", self._differ)
+            AvailabilityChecker(cluster, Random(f"{self._seed} delays")).check_delays()
+            self._wait("members to catch up", self._members_lag)
 
-    def _ask(self, probe: SimulatedClient, name: str, key: str, seconds: float) -> bool:
+    def _retry_at_leader(
+        self, probe: SimulatedClient, name: str, key: str, seconds: float
+    ) -> bool:
         """Retry a request at the leader until it gets a definite response."""
         cluster = self.cluster
         until = cluster.timeline.now + seconds
@@ -248,11 +252,11 @@ class Trial:
                     left.add(key)
         return left
 
-    def _lack_level(self) -> bool:
+    def _is_below_new_level(self) -> bool:
         leader = self.cluster.leader()
         return leader is None or leader.cluster.feature_level < NEW
 
-    def _voices(self) -> list[JudgedRun]:
+    def _configured_members(self) -> list[CheckedRun]:
         """Return all members in the leader's configuration, or none if any is down."""
         leader = self.cluster.leader()
         if leader is None:
@@ -261,22 +265,22 @@ class Trial:
         runs = [run for run in self.cluster.serving() if run.member_id in ids]
         return runs if len(runs) == len(ids) else []
 
-    def _differ(self) -> bool:
-        voices = self._voices()
-        return not voices or len({run.node.applied_index for run in voices}) > 1
+    def _members_lag(self) -> bool:
+        members = self._configured_members()
+        return not members or len({run.node.applied_index for run in members}) > 1
 
     # -- Final checks ------------------------------------------------------------------
 
-    def judge(self) -> None:
+    def check(self) -> None:
         if not self.cluster.is_lost:
-            self._judge_members()
+            self._check_members()
         histories, chronicle = self.cluster.histories, self.cluster.chronicle
         for who, since, index in histories.answers:
-            chronicle.check_answer(since, index, who=who)
-        for one in histories.glances:
-            chronicle.check_glance(one)
-        self._judge_writes()
-        self.cluster.v3_history.judge()
+            chronicle.check_next_event(since, index, who=who)
+        for one in histories.local_reads:
+            chronicle.check_local_read(one)
+        self._check_writes()
+        self.cluster.v3_history.check()
         broken = keys_not_linearizable(histories.operations, histories.initial)
         if broken:
             raise Violated(f"not linearizable: {broken}")
@@ -284,29 +288,29 @@ class Trial:
         if contradictions:
             raise Violated(contradictions[0])
 
-    def _judge_members(self) -> None:
+    def _check_members(self) -> None:
         """Check that all members are running and have identical state."""
-        voices = self._voices()
-        if len({state_of(run.v2) + state_of(run.auth) for run in voices}) != 1:
+        members = self._configured_members()
+        if len({state_of(run.v2) + state_of(run.auth) for run in members}) != 1:
             raise Violated("members differ although they applied the same")
-        revision = min(run.v3.revision for run in voices)
-        if len({hashes(run, revision) for run in voices}) != 1:
+        revision = min(run.v3.revision for run in members)
+        if len({hashes(run, revision) for run in members}) != 1:
             raise Violated("members differ in their v3 stores")
-        accounts = [run.v3.accounts for run in voices]
+        accounts = [run.v3.accounts for run in members]
         if (
             len({(each.revision, each.enabled, each.checksum) for each in accounts})
             != 1
         ):
             raise Violated("members differ in their users of v3")
-        if len({run.cluster.members() for run in voices}) != 1:
+        if len({run.cluster.members() for run in members}) != 1:
             raise Violated("members differ in their lists of members")
         if self._plan.upgrades:
-            self._ledger.judge(voices)
-        for run in voices:
+            self._ledger.check(members)
+        for run in members:
             if run.raft.status().configuration != run.membership():
                 raise Violated(f"core and cluster machine of {run.member_id} differ")
 
-    def _judge_writes(self) -> None:
+    def _check_writes(self) -> None:
         """
         Check that acknowledged writes applied once and rejected writes never.
 

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 import attrs
 
 from kvd.raft.messages import Role
-from tests.simulator.member import JudgedRun, OperatedMachine
+from tests.simulator.member import CheckedRun, OperatedMachine
 
 if TYPE_CHECKING:
-    from tests.simulator.cluster import JudgedCluster
+    from tests.simulator.cluster import CheckedCluster
 
 
 @attrs.frozen
@@ -23,57 +23,57 @@ class Trigger:
     :ivar cause: the fault that provokes the state, or empty if it occurs naturally.
     """
 
-    holds: Callable[[JudgedRun], bool]
+    holds: Callable[[CheckedRun], bool]
     cause: str = ""
 
 
-def _begins(run: JudgedRun) -> bool:
+def _is_starting(run: CheckedRun) -> bool:
     return not run.ready
 
 
-def _restores(run: JudgedRun) -> bool:
+def _is_restoring(run: CheckedRun) -> bool:
     """Return True while a member is receiving or installing a snapshot."""
     return run.ready and (run.core.is_installing or run.receives_snapshot)
 
 
-def _leaves(run: JudgedRun) -> bool:
+def _is_leaving(run: CheckedRun) -> bool:
     return run.ready and run.core.leaving_at > 0
 
 
-def _changes(run: JudgedRun) -> bool:
+def _has_pending_change(run: CheckedRun) -> bool:
     return run.ready and run.core.has_unapplied_change
 
 
-def _hands_over(run: JudgedRun) -> bool:
+def _is_transferring(run: CheckedRun) -> bool:
     return run.ready and run.raft.is_transferring
 
 
-def _holds_requests(run: JudgedRun) -> bool:
+def _holds_requests(run: CheckedRun) -> bool:
     """Return True if a member is holding requests for the next leader."""
     return run.ready and not run.raft.leader and run.node.proposals.has_outgoing
 
 
-def _campaigns(run: JudgedRun) -> bool:
+def _is_campaigning(run: CheckedRun) -> bool:
     return run.ready and run.raft.role is Role.CANDIDATE
 
 
-def _saves(run: JudgedRun) -> bool:
+def _is_saving(run: CheckedRun) -> bool:
     return run.ready and run.machine.disk.job is not None
 
 
 TRIGGERS: Mapping[str, Trigger] = {
-    "while_beginning": Trigger(_begins, "kill"),
-    "while_restoring": Trigger(_restores, "add_member"),
-    "while_leaving": Trigger(_leaves, "remove_leader"),
-    "while_changing": Trigger(_changes, "reconfigure"),
-    "while_transferring": Trigger(_hands_over, "transfer"),
+    "while_beginning": Trigger(_is_starting, "kill"),
+    "while_restoring": Trigger(_is_restoring, "add_member"),
+    "while_leaving": Trigger(_is_leaving, "remove_leader"),
+    "while_changing": Trigger(_has_pending_change, "reconfigure"),
+    "while_transferring": Trigger(_is_transferring, "transfer"),
     "while_holding": Trigger(_holds_requests, "transfer"),
-    "while_campaigning": Trigger(_campaigns, "kill"),
-    "while_saving": Trigger(_saves),
+    "while_campaigning": Trigger(_is_campaigning, "kill"),
+    "while_saving": Trigger(_is_saving),
 }
 
 
-class Armed:
+class ArmedTriggers:
     """
     The triggers that the fault injector is currently waiting for.
 
@@ -82,7 +82,7 @@ class Armed:
     """
 
     def __init__(
-        self, cluster: JudgedCluster, reached: Callable[[str, OperatedMachine], object]
+        self, cluster: CheckedCluster, reached: Callable[[str, OperatedMachine], object]
     ) -> None:
         self._cluster = cluster
         self._reached = reached
@@ -91,14 +91,14 @@ class Armed:
     def add(self, name: str) -> None:
         """Arm the trigger with this name."""
         self._names.add(name)
-        self._cluster.observer = self._look
+        self._cluster.observer = self._check_triggers
 
     def clear(self) -> None:
         """Disarm all triggers."""
         self._names.clear()
         self._cluster.observer = None
 
-    def _look(self, run: JudgedRun) -> None:
+    def _check_triggers(self, run: CheckedRun) -> None:
         for name in sorted(self._names):
             if TRIGGERS[name].holds(run):
                 self._names.discard(name)

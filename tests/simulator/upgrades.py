@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from tests.simulator.ledger import NEW, OLD
 
 if TYPE_CHECKING:
-    from tests.simulator.cluster import JudgedCluster
+    from tests.simulator.cluster import CheckedCluster
     from tests.simulator.member import OperatedMachine
 
 PAUSE_SECONDS = 0.4
@@ -20,10 +20,10 @@ class Upgrades:
     Upgrades one machine after the other, and now and then downgrades one.
 
     A member that finds out that its release is too old is given the newer one by
-    :meth:`JudgedCluster.failed`.
+    :meth:`CheckedCluster.failed`.
     """
 
-    def __init__(self, cluster: JudgedCluster, random: Random) -> None:
+    def __init__(self, cluster: CheckedCluster, random: Random) -> None:
         self._cluster = cluster
         self._random = random
         self.stopped = False

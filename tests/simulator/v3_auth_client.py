@@ -17,7 +17,7 @@ from tests.simulator.member import TOKEN_SECONDS
 from tests.simulator.random_client import RandomClient
 
 if TYPE_CHECKING:
-    from tests.simulator.member import JudgedRun
+    from tests.simulator.member import CheckedRun
 
 AS_ROOT: Final = Principal(ROOT, 1 << 62)
 """The root user, with an auth revision that is never outdated."""
@@ -46,7 +46,7 @@ def _permit(role: str, key: bytes, range_end: bytes, kind: int) -> pb.Request:
 
 
 _ENABLE: Final = pb.Request(auth_enable=pb.AuthEnableRequest())
-_BEGINNING: Final = (
+_SETUP_REQUESTS: Final = (
     _user(ROOT),
     _grant(ROOT, ROOT),
     *(
@@ -76,12 +76,12 @@ class V3AuthClient(RandomClient):
     _token = ""
     _issued_at = -inf
 
-    def _ask(self, run: JudgedRun) -> None:
+    def _send_request(self, run: CheckedRun) -> None:
         random = self._random
         self._count += 1
         self._has_begun |= run.v3.accounts.enabled
         if not self._has_begun:
-            for request in _BEGINNING:
+            for request in _SETUP_REQUESTS:
                 self._propose(run, request, AS_ROOT)
             return
         self._check_token(run)
@@ -93,11 +93,11 @@ class V3AuthClient(RandomClient):
         else:
             self._propose(run, self._change(), AS_ROOT)
 
-    def _propose(self, run: JudgedRun, request: pb.Request, by: Principal) -> None:
+    def _propose(self, run: CheckedRun, request: pb.Request, by: Principal) -> None:
         body = request.SerializeToString() + by.entry_field()
-        run.node.propose("v3", body).addErrback(self._nobody_waits)
+        run.node.propose("v3", body).addErrback(self._ignore_unavailable)
 
-    def _check_token(self, run: JudgedRun) -> None:
+    def _check_token(self, run: CheckedRun) -> None:
         """
         Issue a token periodically, and check that members reject it after it expires.
         """
@@ -107,11 +107,11 @@ class V3AuthClient(RandomClient):
             self._issued("")
             issuing = run.tokens.issue(Principal(ROOT, run.v3.accounts.revision))
             issued = Deferred.fromCoroutine(issuing).addCallback(self._issued)
-            issued.addErrback(self._nobody_waits)
+            issued.addErrback(self._ignore_unavailable)
         elif age > TOKEN_SECONDS and run.tokens.find(self._token) is not None:
             clocks_are_right = not any(cluster.counts[each] for each in _CLOCK_FAULTS)
             if clocks_are_right:
-                cluster.failed_elsewhere(Violated("a token that has ended is known"))
+                cluster.report_problem(Violated("a token that has ended is known"))
 
     def _issued(self, token: str) -> None:
         self._token, self._issued_at = token, self._cluster.timeline.now
@@ -161,6 +161,6 @@ class V3AuthClient(RandomClient):
         )
         return random.choice(changes)
 
-    def _nobody_waits(self, failure: Failure) -> None:
+    def _ignore_unavailable(self, failure: Failure) -> None:
         if not isinstance(failure.value, RequestRejected | Unavailable):
-            self._cluster.failed_elsewhere(failure.value)
+            self._cluster.report_problem(failure.value)

@@ -33,12 +33,12 @@ from tests.simulator.chronicle import BUMPED_MIN
 from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient
 from tests.simulator.v3_auth_client import AS_ROOT
-from tests.simulator.v3_history import Answer, Session, State
+from tests.simulator.v3_history import RecordedResponse, State, WatchSession
 from tests.simulator.wandering_client import WanderingClient
 
 if TYPE_CHECKING:
-    from tests.simulator.cluster import JudgedCluster
-    from tests.simulator.member import JudgedRun
+    from tests.simulator.cluster import CheckedCluster
+    from tests.simulator.member import CheckedRun
 
 KEYS = (b"k/a", b"k/b", b"k/c", b"l")
 PREFIX, PREFIX_END = b"k/", b"k0"
@@ -67,7 +67,7 @@ class V3Client(RandomClient):
     think_seconds = 0.12
 
     def __init__(
-        self, number: int, cluster: JudgedCluster, random: Random, *, as_root: bool
+        self, number: int, cluster: CheckedCluster, random: Random, *, as_root: bool
     ) -> None:
         super().__init__(number, cluster, random)
         self._caller = _CALLER if as_root else Caller()
@@ -78,15 +78,15 @@ class V3Client(RandomClient):
             *(self._put, self._put, self._txn, self._txn, self._get, self._get),
             *(
                 self._list,
-                self._several,
+                self._put_all,
                 self._delete,
-                self._old,
+                self._read_old_revision,
                 self._compact,
                 self._burst,
             ),
         )
 
-    def _ask(self, run: JudgedRun) -> None:
+    def _send_request(self, run: CheckedRun) -> None:
         self._count += 1
         self._random.choice(self._asks)(run)
 
@@ -95,7 +95,7 @@ class V3Client(RandomClient):
 
     def _call(
         self,
-        run: JudgedRun,
+        run: CheckedRun,
         name: str,
         request: Message,
         agrees: Callable[[Response, State, State], bool],
@@ -110,7 +110,7 @@ class V3Client(RandomClient):
             return
         self.waiting += 1
 
-        def answered(encoded: Encoded) -> None:
+        def on_success(encoded: Encoded) -> None:
             self.waiting -= 1
             response: Response = rpc.method.response.FromString(join_chunks(encoded))
             revision: int = response.header.revision
@@ -120,7 +120,7 @@ class V3Client(RandomClient):
                 for found in response.kvs:
                     self._seen[found.key] = found.mod_revision
             self._cluster.v3_history.answers.append(
-                Answer(
+                RecordedResponse(
                     f"{name} {request} {response}",
                     began,
                     self._cluster.timeline.now,
@@ -138,13 +138,13 @@ class V3Client(RandomClient):
                 error.refusal.status in _UNKNOWN or name in {"Range", "Compact"}
             )
             if not expected:
-                self._cluster.failed_elsewhere(error)
+                self._cluster.report_problem(error)
 
-        rpc.invoke(self._caller, request).addCallbacks(answered, failed)
+        rpc.invoke(self._caller, request).addCallbacks(on_success, failed)
 
     # -- requests -----------------------------------------------------------------------
 
-    def _put(self, run: JudgedRun) -> None:
+    def _put(self, run: CheckedRun) -> None:
         key, value = self._random.choice(KEYS), self._value()
         request = PutRequest(key=key, value=value, prev_kv=True)
 
@@ -155,7 +155,7 @@ class V3Client(RandomClient):
 
         self._call(run, "Put", request, agrees, writes=True)
 
-    def _txn(self, run: JudgedRun) -> None:
+    def _txn(self, run: CheckedRun) -> None:
         """Send a transaction that writes a key if it is unchanged, or else reads it."""
         key, value = self._random.choice(KEYS), self._value()
         seen = self._seen.get(key, 0)
@@ -190,7 +190,7 @@ class V3Client(RandomClient):
 
         self._call(run, "Txn", request, agrees, writes=True)
 
-    def _several(self, run: JudgedRun) -> None:
+    def _put_all(self, run: CheckedRun) -> None:
         """Put all keys at once."""
         value = self._value()
         request = TxnRequest(
@@ -204,7 +204,7 @@ class V3Client(RandomClient):
 
         self._call(run, "Txn", request, agrees, writes=True)
 
-    def _delete(self, run: JudgedRun) -> None:
+    def _delete(self, run: CheckedRun) -> None:
         request = DeleteRangeRequest(key=self._random.choice(KEYS), prev_kv=True)
         if self._random.random() < 0.3:
             request = DeleteRangeRequest(key=PREFIX, range_end=PREFIX_END, prev_kv=True)
@@ -219,7 +219,7 @@ class V3Client(RandomClient):
 
         self._call(run, "DeleteRange", request, agrees, writes=True)
 
-    def _get(self, run: JudgedRun) -> None:
+    def _get(self, run: CheckedRun) -> None:
         key = self._random.choice(KEYS)
         stale = self._random.random() < 0.3
         request = RangeRequest(key=key, serializable=stale)
@@ -230,7 +230,7 @@ class V3Client(RandomClient):
 
         self._call(run, "Range", request, agrees, linearizable=not stale)
 
-    def _list(self, run: JudgedRun) -> None:
+    def _list(self, run: CheckedRun) -> None:
         limit = self._random.choice((0, 0, 1, 2))
         request = RangeRequest(key=PREFIX, range_end=PREFIX_END, limit=limit)
 
@@ -242,7 +242,7 @@ class V3Client(RandomClient):
 
         self._call(run, "Range", request, agrees)
 
-    def _old(self, run: JudgedRun) -> None:
+    def _read_old_revision(self, run: CheckedRun) -> None:
         """Read the keys at an older revision, which must match the history."""
         revision = max(1, self._revision - self._random.randrange(12))
         request = RangeRequest(
@@ -259,21 +259,21 @@ class V3Client(RandomClient):
 
         self._call(run, "Range", request, agrees, linearizable=False)
 
-    def _burst(self, run: JudgedRun) -> None:
+    def _burst(self, run: CheckedRun) -> None:
         """
         Write and compact immediately, so that compaction races with watch delivery.
         """
         revision = self._revision
         for _ in range(4):
             self._count += 1
-            self._several(run)
+            self._put_all(run)
         self._compact_at(run, revision + self._random.randint(1, 4))
 
-    def _compact(self, run: JudgedRun) -> None:
+    def _compact(self, run: CheckedRun) -> None:
         if self._random.random() < 0.5:
             self._compact_at(run, max(1, self._revision - self._random.randrange(5)))
 
-    def _compact_at(self, run: JudgedRun, revision: int) -> None:
+    def _compact_at(self, run: CheckedRun, revision: int) -> None:
         request = CompactionRequest(revision=revision)
         self._call(run, "Compact", request, lambda *_: True)
 
@@ -326,15 +326,15 @@ class SimulatedOutlet:
 
     def __init__(
         self,
-        hear: Callable[[WatchResponse], None],
+        on_response: Callable[[WatchResponse], None],
         failed: Callable[[BaseException | None], None],
     ) -> None:
-        self._hear = hear
+        self._on_response = on_response
         self._failed = failed
         self.blocked = False
 
     def send(self, response: Encoded) -> None:
-        self._hear(WatchResponse.FromString(join_chunks(response)))
+        self._on_response(WatchResponse.FromString(join_chunks(response)))
 
     def end(self, refusal: Rejection | None = None) -> None:
         if refusal == rpc_errors.INTERNAL_ERROR:
@@ -346,34 +346,34 @@ class V3WatchingClient(WanderingClient):
     Watches a prefix, and resumes after its last event at one member after another.
     """
 
-    def __init__(self, number: int, cluster: JudgedCluster, random: Random) -> None:
+    def __init__(self, number: int, cluster: CheckedCluster, random: Random) -> None:
         super().__init__(cluster, random)
         self._name = f"v3 watcher {number}"
         self.next_revision = 2
         self._stop_call: Callable[[], None] | None = None
 
-    def _leave(self) -> None:
+    def _cancel_watch(self) -> None:
         stop_call, self._stop_call = self._stop_call, None
         if stop_call is not None:
             stop_call()
 
-    def _begin(self, run: JudgedRun, turn: int) -> None:
+    def _start_watch(self, run: CheckedRun, generation: int) -> None:
         open_ = run.rpcs["/etcdserverpb.Watch/Watch"].open
-        if turn != self._turn or open_ is None:
+        if generation != self._generation or open_ is None:
             return
         # Sometimes start at the current revision, as a new client does.
         start = 0 if self._random.random() < 0.2 else self.next_revision
-        session = Session(self._name, start, PREFIX, [], [])
+        session = WatchSession(self._name, start, PREFIX, [], [])
 
-        def hear(response: WatchResponse) -> None:
+        def on_response(response: WatchResponse) -> None:
             nonlocal session
-            if turn == self._turn:
+            if generation == self._generation:
                 if response.compact_revision:
                     self._check_end(run, session, restored_index)
-                session = self._hear(response, session)
+                session = self._on_response(response, session)
 
         restored_index = run.restored_index
-        outlet = SimulatedOutlet(hear, self._cluster.failed_elsewhere)
+        outlet = SimulatedOutlet(on_response, self._cluster.report_problem)
         call = open_(_CALLER, outlet)
         create = WatchCreateRequest(
             key=PREFIX, range_end=PREFIX_END, start_revision=start, prev_kv=True
@@ -387,18 +387,20 @@ class V3WatchingClient(WanderingClient):
             run.process.after(0.15, call.received, progress)
 
     def _pause(
-        self, outlet: SimulatedOutlet, resume: Callable[[], None], run: JudgedRun
+        self, outlet: SimulatedOutlet, resume: Callable[[], None], run: CheckedRun
     ) -> None:
         outlet.blocked = True
         self._cluster.counts["v3_watch_paused"] += 1
 
-        def go_on() -> None:
+        def unblock() -> None:
             outlet.blocked = False
             resume()
 
-        run.process.after(self._random.random() * 0.3, go_on)
+        run.process.after(self._random.random() * 0.3, unblock)
 
-    def _check_end(self, run: JudgedRun, session: Session, restored_index: int) -> None:
+    def _check_end(
+        self, run: CheckedRun, session: WatchSession, restored_index: int
+    ) -> None:
         """
         Check that compaction never cancels an up-to-date watcher, except by snapshot.
         """
@@ -407,7 +409,9 @@ class V3WatchingClient(WanderingClient):
         if heard and run.restored_index == restored_index and not is_bumped:
             raise Violated(f"v3: {session.name} was told that it is behind")
 
-    def _hear(self, response: WatchResponse, session: Session) -> Session:
+    def _on_response(
+        self, response: WatchResponse, session: WatchSession
+    ) -> WatchSession:
         revision = response.header.revision
         if response.created:
             if not session.start:

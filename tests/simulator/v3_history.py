@@ -22,13 +22,13 @@ from tests.simulator.chronicle import BUMPED_MIN
 from tests.simulator.invariants import Violated
 
 if TYPE_CHECKING:
-    from tests.simulator.member import JudgedRun
+    from tests.simulator.member import CheckedRun
 
 State: TypeAlias = dict[bytes, bytes]
 """The encoded key-value records of the store, by key."""
 
 
-class Answer(NamedTuple):
+class RecordedResponse(NamedTuple):
     """
     A v3 response that a client received.
 
@@ -46,7 +46,7 @@ class Answer(NamedTuple):
     agrees: Callable[[State, State], bool]
 
 
-class Session(NamedTuple):
+class WatchSession(NamedTuple):
     """
     What one watcher received from one member.
 
@@ -74,8 +74,8 @@ class V3History:
         self.first = 2
         self._base: State = {}  # the state before revision ``first``
         self.changes: dict[int, list[bytes]] = {}
-        self.answers: list[Answer] = []
-        self.sessions: list[Session] = []
+        self.answers: list[RecordedResponse] = []
+        self.sessions: list[WatchSession] = []
         # by revision, filled during the final check
         self._states: dict[int, State] = {}
 
@@ -94,18 +94,18 @@ class V3History:
             if isinstance(past, MissedChanges) and self.last < BUMPED_MIN <= past.last:
                 self.changes[past.last] = []  # the bump leaves every key as it is
             elif isinstance(past, MissedChanges):
-                self._begin_after(v3)
+                self._start_at_compaction(v3)
             else:
                 changes = [change for _, change, _ in past.changes]
                 self._check(past.revision, changes, name)
 
-        def told(changes: list[bytes], up_to: int) -> bool:
+        def delivered(changes: list[bytes], up_to: int) -> bool:
             nonlocal next_revision
             if up_to == FAILED:
                 return True
             if not changes:  # a snapshot replaced the history that the watch needed
                 next_revision = v3.revision + 1
-                v3.watch(EVERYTHING, position=next_revision, callback=told)
+                v3.watch(EVERYTHING, position=next_revision, callback=delivered)
                 return True
             for revision, group in _by_revision(changes):
                 if revision != next_revision:
@@ -117,9 +117,9 @@ class V3History:
             return True
 
         v3.observe_changes(noted)
-        v3.watch(EVERYTHING, position=2, callback=told)
+        v3.watch(EVERYTHING, position=2, callback=delivered)
 
-    def _begin_after(self, v3: V3) -> None:
+    def _start_at_compaction(self, v3: V3) -> None:
         """Start the history at the compacted revision of a restored cluster."""
         revision = v3.compacted_revision
         if revision > self.last and not self.changes:
@@ -163,13 +163,13 @@ class V3History:
 
     # -- Final checks ------------------------------------------------------------------
 
-    def judge(self) -> None:
+    def check(self) -> None:
         """
         Check all recorded responses and watch sessions against the history.
 
         :raises Violated: one of them contradicts the history.
         """
-        self._judge_order()
+        self._check_order()
         waiting = sorted(self.answers, key=attrgetter("revision"), reverse=True)
         states = self._states
         for revision, before, state in self.states():
@@ -183,9 +183,9 @@ class V3History:
                 f"v3: an answer from a revision that never was: {waiting[-1]}"
             )
         for session in self.sessions:
-            self._judge_session(session, states)
+            self._check_session(session, states)
 
-    def _judge_order(self) -> None:
+    def _check_order(self) -> None:
         """Check that no response is older than one that returned before its request."""
         returned = sorted(self.answers, key=attrgetter("returned"))
         newest = at = 0
@@ -198,7 +198,7 @@ class V3History:
                     f"v3: not linearizable: {answer}, but {newest} was known"
                 )
 
-    def _judge_session(self, session: Session, states: dict[int, State]) -> None:
+    def _check_session(self, session: WatchSession, states: dict[int, State]) -> None:
         due = [
             change
             for revision, changes in self.changes.items()
@@ -209,12 +209,12 @@ class V3History:
         events = [
             event for event in session.events if mod_revision_of(event[0]) >= self.first
         ]
-        told = [change for change, _ in events]
-        if told != due[: len(told)]:
-            raise Violated(f"v3: {session.name} was told {told}, due was {due}")
-        if told and len(told) < len(due):
-            last = mod_revision_of(told[-1])
-            if mod_revision_of(due[len(told)]) == last:
+        delivered = [change for change, _ in events]
+        if delivered != due[: len(delivered)]:
+            raise Violated(f"v3: {session.name} was told {delivered}, due was {due}")
+        if delivered and len(delivered) < len(due):
+            last = mod_revision_of(delivered[-1])
+            if mod_revision_of(due[len(delivered)]) == last:
                 raise Violated(f"v3: {session.name} was told a part of revision {last}")
         for revision, count in session.promises:
             heard = sum(mod_revision_of(change) <= revision for change in due)
@@ -240,6 +240,6 @@ def _by_revision(changes: Iterable[bytes]) -> Iterator[tuple[int, list[bytes]]]:
         yield mod_revision_of(group[0]), group
 
 
-def hashes(run: JudgedRun, revision: int) -> tuple[int, int]:
+def hashes(run: CheckedRun, revision: int) -> tuple[int, int]:
     """Return a member's HashKV hash at a revision, and its compacted revision."""
     return run_to_completion(run.v3.hash_kv(revision))

@@ -8,17 +8,19 @@ from typing import TYPE_CHECKING
 from tests.simulator.chronicle import HOP_SECONDS
 
 if TYPE_CHECKING:
-    from tests.simulator.cluster import JudgedCluster
-    from tests.simulator.member import JudgedRun
+    from tests.simulator.cluster import CheckedCluster
+    from tests.simulator.member import CheckedRun
 
 
 class WanderingClient:
     """The base class of watching clients that move to another member periodically."""
 
-    def __init__(self, cluster: JudgedCluster, random: Random) -> None:
+    def __init__(self, cluster: CheckedCluster, random: Random) -> None:
         self._cluster = cluster
         self._random = random
-        self._turn = 0  # identifies the current watch, so that stale events are ignored
+        self._generation = (
+            0  # identifies the current watch, so that stale events are ignored
+        )
         self.stopped = False
 
     def start(self) -> None:
@@ -29,20 +31,20 @@ class WanderingClient:
 
     def _hop(self) -> None:
         """Cancel the current watch, and start one at a random member."""
-        self._turn += 1
-        self._leave()
+        self._generation += 1
+        self._cancel_watch()
         if self.stopped:
             return
         runs = self._cluster.serving()
         if runs:
             run = self._random.choice(runs)
-            run.process.after(HOP_SECONDS, self._begin, run, self._turn)
+            run.process.after(HOP_SECONDS, self._start_watch, run, self._generation)
         self._cluster.timeline.after(0.2 + self._random.random(), self._hop)
 
-    def _leave(self) -> None:
+    def _cancel_watch(self) -> None:
         """Cancel the current watch, if there is one."""
         raise NotImplementedError
 
-    def _begin(self, run: JudgedRun, turn: int) -> None:
+    def _start_watch(self, run: CheckedRun, generation: int) -> None:
         """Start a watch at a member, unless the client has already moved on."""
         raise NotImplementedError

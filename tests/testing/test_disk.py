@@ -7,7 +7,7 @@ import pytest
 
 from kvd.replica.storage.tail import SECTOR_BYTES
 from kvd.testing.clock import SimulatedCrash
-from tests.simulator.disks import FaultyDisk, take_over
+from tests.simulator.disks import FaultyDisk, copy_disk
 
 
 @pytest.fixture
@@ -366,7 +366,7 @@ def test_a_copy_has_everything_and_outlives_a_power_cut():
     one, other = FaultyDisk(Random(1)), FaultyDisk(Random(2))
     one.make_directory("/d")
     one.create("/d/f").append(b"not synced")
-    take_over(other, one)
+    copy_disk(other, one)
     other.power_cut()
     assert other.read("/d/f", 0, 99) == b"not synced"
     assert other.used == len(b"not synced")
@@ -379,7 +379,7 @@ def test_the_power_goes_before_a_change_of_a_folder_is_durable():
     for seed in range(20):
         disk = FaultyDisk(Random(seed))
         disk.make_directory("/d")
-        disk.crash_in_folder = True
+        disk.crash_in_directory = True
         disk.sync_directory("/d")  # nothing has changed
         disk.create("/d/f")
         with pytest.raises(SimulatedCrash):
