@@ -1,19 +1,19 @@
 """
-The audit log: a line of JSON for each request that changes something, or is refused.
+The audit log, which has one JSON line for each write and each denied request.
 
 ::
 
-    line --> waiting lines --ten times a second--> thread --> file
+    line --> buffer --ten times a second--> thread --> file
                |
-               v  there is no room: the disk is full, or hangs
-             lost, and counted
+               v  buffer full (the disk is full or hangs)
+             dropped and counted
 
-Lines of unsuccessful requests have a buffer of their own and a rate limit per client,
-so they never displace the record of a change. Those above the limit are counted in
-summary lines.
+Lines for unsuccessful requests have a separate buffer and a per-client rate limit, so
+they never displace the record of a change. Those above the limit are counted in summary
+lines.
 
-No request ever waits for the disk. :mod:`kvd.frontend.v2.audit` and :mod:`kvd.frontend.v3.audit` make
-the lines.
+No request ever waits for the disk. :mod:`kvd.frontend.v2.audit` and
+:mod:`kvd.frontend.v3.audit` format the lines.
 """
 
 from __future__ import annotations
@@ -56,30 +56,30 @@ ERROR_CLIENTS_MAX: Final = 64
 SUMMARY_SECONDS: Final = 1.0
 
 TEXT_MAX: Final = 1000
-"""Characters of a key or a name that are written; a longer one ends with ``...``."""
+"""Keys and names are truncated to this many characters, followed by ``...``."""
 
 NAMES_BYTES_MAX: Final = 8 << 10
-"""Size from which on a line names no more keys, but says that there are more."""
+"""Once a line's key list reaches this size, further keys are replaced by ``more``."""
 
 CLIENTS_MIN: Final = 16_384
-"""Number of revisions whose clients are remembered, at least; at most twice as many are."""
+"""The writers of at least this many revisions are kept, and at most twice as many."""
 
 CLIENT_CHARACTERS_MAX: Final = 64
-"""Characters of a user's name, and of an address, that are remembered; all take 32 MiB at most."""
+"""Stored user names and addresses are cut to this length, to stay within 32 MiB."""
 
 LINE_BYTES_MAX: Final = 48 << 10
-"""Maximum size of a line, which follows from the other limits; the journal takes no longer one."""
+"""Maximum line size that the other limits allow. journald accepts no longer lines."""
 
-_LINE_BYTES: Final = 49  # memory of a line beside its characters
-_OTHER_FIELDS_BYTES: Final = 100  # of a line, besides its facts and its user
+_LINE_BYTES: Final = 49  # memory overhead of a buffered line
+_OTHER_FIELDS_BYTES: Final = 100  # size of a line without request fields and user
 _FLUSH_BYTES: Final = 1 << 20
 _DRAIN_SECONDS: Final = 0.005
 WRITE_SECONDS: Final = 0.1
 RETRY_SECONDS: Final = 1.0
 CLOSE_SECONDS: Final = 2.0
-"""Time that a member which stops gives to the last lines."""
+"""How long a stopping member waits for the last lines to be written."""
 
-# Beyond ASCII, characters that end a line for some readers, command a terminal, or turn text.
+# Escapes for non-ASCII line separators, terminal controls and bidirectional overrides.
 _UNSAFE_CHARACTER_ESCAPES: Final = {
     code: f"\\u{code:04x}"
     for code in (*range(0x80, 0xA0), *range(0x200B, 0x2010), *range(0x2028, 0x2070))
@@ -89,13 +89,16 @@ _MODE: Final = 0o640
 
 AuditResult: TypeAlias = Literal["ok", "refused", "failed", "unknown"]
 """
-The outcome of a request: it was carried out; its client may not do this; nothing was changed for
-another reason; or no answer came in time, so that it may have been carried out or not.
+The outcome of an audited request.
+
+``ok``: it was applied. ``refused``: permission was denied. ``failed``: it changed
+nothing for another reason. ``unknown``: it timed out and may or may not have been
+applied.
 """
 
 
 def json_string(text: str | bytes) -> str:
-    """Make a JSON string of a key or a name, at most ``TEXT_MAX`` characters of it."""
+    """Encode a key or name as a JSON string, truncated to ``TEXT_MAX`` characters."""
     if isinstance(text, bytes):
         text = text[: 4 * TEXT_MAX + 1].decode("utf-8", "backslashreplace")
     if len(text) > TEXT_MAX:
@@ -105,7 +108,9 @@ def json_string(text: str | bytes) -> str:
 
 
 def key_list_field(field: str, keys: Iterable[str | bytes]) -> str:
-    """Make a field with a list of keys, as many as there is room for; empty if there is none."""
+    """
+    Format a JSON field with a size-limited list of keys; empty if there are no keys.
+    """
     shown: list[str] = []
     size = 0
     more = ""
@@ -129,17 +134,17 @@ class _ErrorAllowance:
     """The unsuccessful requests of one client since the last summary."""
 
     def __init__(self) -> None:
-        self.size = 0  # of the lines that were written
+        self.size = 0  # bytes logged since the last summary
         self.suppressed = 0
 
 
 class AuditLog:
     """
-    Writes lines to a file, or to a stream of the process, and remembers whose the last ones were.
+    Writes audit lines to a file or stream, and tracks who wrote recent v3 revisions.
 
-    :param output: ``stdout``, ``stderr`` or the path of a file.
-    :param worker: runs what waits for the disk, and nothing else.
-    :ivar lost: number of lines that were not written.
+    :param output: ``stdout``, ``stderr`` or a file path.
+    :param worker: a thread that is used only for the audit log's blocking I/O.
+    :ivar lost: the number of lines that were dropped.
     """
 
     def __init__(
@@ -158,8 +163,8 @@ class AuditLog:
         self._waiting_bytes_max = waiting_bytes_max
         self._descriptor = _STREAMS.get(output, -1)
         self._lines: list[bytes] = []
-        self._new_bytes = 0  # of these lines
-        self._batch = b""  # what is being written
+        self._new_bytes = 0  # size of self._lines
+        self._batch = b""  # the lines that are being written
         # Bytes of successful and of unsuccessful requests: in the batch, and in total.
         self._batch_bytes = self._batch_error_bytes = 0
         self._waiting_bytes = self._error_bytes = 0
@@ -172,7 +177,7 @@ class AuditLog:
         self._call: IDelayedCall | None = None
         self._is_writing = False
         self._is_failing = self._is_closed = False
-        # Many lines in a row have the same time, and the same end.
+        # Consecutive lines often share their timestamp and suffix, so both are cached.
         self._second = self._now_ms = -1
         self._second_text = self._now = ""
         self._user = self._address = self._result = self._end = ""
@@ -180,12 +185,12 @@ class AuditLog:
         self.lost = 0
         # Bytes of the batch that were written before an error; a stream gets the rest later.
         self._taken_bytes = 0
-        # User and address by revision; the older ones are forgotten together.
+        # User and address by revision, in two generations; the older is dropped whole.
         self._clients: dict[int, tuple[str, str]] = {}
         self._older_clients: dict[int, tuple[str, str]] = {}
 
     def open(self) -> None:
-        """:raises ConfigError: the file cannot be written."""
+        """Open the output file, raising ``ConfigError`` if it is not writable."""
         if self._output in _STREAMS:
             return
         try:
@@ -198,7 +203,9 @@ class AuditLog:
             raise ConfigError([problem]) from error
 
     def reopen(self) -> None:
-        """Open the file anew after logrotate has renamed it, behind the lines before."""
+        """
+        Reopen the file after log rotation, once the writes in flight have finished.
+        """
         if self._output not in _STREAMS:
             self._worker.call(self._open_again).addErrback(self._on_reopen_failed)
 
@@ -337,7 +344,7 @@ class AuditLog:
         self._drain_backlog()
 
     def record_client(self, revision: int, user: str, address: str) -> None:
-        """Remember who has made a revision of v3 that no request has made."""
+        """Record who caused a v3 revision that was not created by a client request."""
         self._record_client(revision, _truncate_client(user, address))
 
     def _record_client(self, revision: int, client: tuple[str, str]) -> None:
@@ -346,21 +353,23 @@ class AuditLog:
         self._clients[revision] = client
 
     def client_of(self, revision: int) -> str:
-        """Name the user and the address behind a revision of v3; empty if they are not known."""
+        """Return the user and address that wrote a v3 revision, or an empty string."""
         client = self._clients.get(revision) or self._older_clients.get(revision)
         return " from ".join(filter(None, client or ()))
 
     async def close(self) -> None:
-        """Write what waits, unless the disk hangs."""
+        """
+        Flush all buffered lines, giving up after ``CLOSE_SECONDS`` if the disk hangs.
+        """
         self._is_closed = True
         for timer in (self._summary_call, self._drain_call):
             if timer is not None:
                 timer.cancel()
         self._summarize()
-        self._waiting_bytes_max += 2 * BACKLOG_BYTES_MAX  # this is the last chance
+        self._waiting_bytes_max += 2 * BACKLOG_BYTES_MAX  # let the whole backlog in
         self._drain_backlog()
         last = b"".join(self._lines)
-        if self._call is not None:  # else a thread has the batch
+        if self._call is not None:  # otherwise the worker is writing the batch
             self._call.cancel()
             last = self._batch + last
         if last:
@@ -370,7 +379,7 @@ class AuditLog:
         with suppress(CancelledError, DeferredTimeoutError):
             await stopped
 
-    # -- what is written --------------------------------------------------------------------
+    # -- Flushing ----------------------------------------------------------------------
 
     def _schedule_write(self, seconds: float) -> None:
         if not self._is_closed:
@@ -405,7 +414,7 @@ class AuditLog:
             )
 
     def _on_write_failed(self, failure: Failure) -> None:
-        """Keep the lines, and try again: a disk may have room in a while."""
+        """Keep the batch and retry later, since disk space may become available."""
         self._log_write_error(failure.getErrorMessage())
         self._schedule_write(RETRY_SECONDS)
 
@@ -427,7 +436,7 @@ class AuditLog:
             why=failure.getErrorMessage(),
         )
 
-    # -- in the worker's thread -------------------------------------------------------------
+    # -- Methods that run in the worker thread -----------------------------------------
 
     def _open(self) -> int:
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
@@ -439,7 +448,9 @@ class AuditLog:
         os.close(new)
 
     def _append(self, lines: bytes) -> None:
-        """Append all or nothing: half a line would make the next one unreadable, too."""
+        """
+        Append lines all or nothing, because a partial line would corrupt the next one.
+        """
         before = os.fstat(self._descriptor).st_size
         left = memoryview(lines)
         try:
@@ -450,9 +461,9 @@ class AuditLog:
                 left = left[written_bytes:]
             self._taken_bytes = 0
         except OSError:
-            # Cut a partial batch off a file, but not off a stream, which has others' lines too.
+            # Truncate a partial batch in a file. A stream may have other writers.
             if self._output not in _STREAMS:
                 self._taken_bytes = 0
-                with suppress(OSError):  # it may be no file but a pipe
+                with suppress(OSError):  # the path may be a pipe
                     os.ftruncate(self._descriptor, before)
             raise

@@ -1,4 +1,4 @@
-"""``/debug/vars``: variables as Go's ``expvar`` shows them."""
+"""The ``/debug/vars`` endpoint, in the format of Go's ``expvar``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _JSON = b"Content-Type: application/json; charset=utf-8\r\n"
 
 
 def handle_debug_vars(member: ServedMember) -> Response:
-    """Handle ``/debug/vars``: one JSON object of all variables, one a line."""
+    """Respond with a JSON object that has one debug variable per line."""
     diagnosis = member.diagnostics
     words = ",".join(quoted(word) for word in diagnosis.command_line)
     memory = json.dumps(dict(diagnosis.memory()), separators=(",", ":"))

@@ -1,4 +1,4 @@
-"""Changes of the cluster's members, as both APIs ask for them."""
+"""Cluster membership changes, shared by the v2 and v3 APIs."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ from kvd.store.membership.members import (
 _SECOND_NS: Final = 1_000_000_000
 
 MembershipResult: TypeAlias = MemberRecord | RejectedChange
-"""The member after the change, or before its removal; or the reason for a refusal."""
+"""The member after the change (or before its removal), or why it was rejected."""
 
 
 @attrs.frozen(kw_only=True)
 class Membership:
     """
-    Adds, moves, promotes and removes members; each change is proposed once.
+    Adds, updates, promotes and removes members. Proposals are never retried.
 
-    What is returned fires once the change is applied here. It fails with
-    ``ReconfigurationRejected`` or ``Unavailable``.
+    Each method's Deferred fires once this member has applied the change. It fails if
+    the leader rejects the reconfiguration, or with ``Unavailable``.
 
-    :param join_as_voter: true if a new member votes at once; else it is a learner first.
-    :param observer: observes the changes; see :meth:`observed_by`.
+    :param join_as_voter: if false, a new member joins as a learner first.
+    :param observer: see :meth:`observed_by`.
     """
 
     _member: Node
@@ -51,10 +51,10 @@ class Membership:
         self, peer_urls: tuple[str, ...], *, stays_learner: bool = False
     ) -> Deferred[MembershipResult]:
         """
-        Add a member; its id depends on its URLs and the second, as in etcd.
+        Add a member. As in etcd, its ID is derived from its URLs and the current time.
 
-        :param stays_learner: the member stays a learner until it is promoted; only from the
-            feature level ``STAYING_LEARNERS`` on.
+        :param stays_learner: keep the member a learner until it is promoted explicitly.
+            Requires feature level ``STAYING_LEARNERS``.
         """
         seconds = self._wall_time_ns() // _SECOND_NS
         member_id = member_id_of(peer_urls, str(seconds))
@@ -66,23 +66,23 @@ class Membership:
     def move(
         self, member_id: int, peer_urls: tuple[str, ...]
     ) -> Deferred[MembershipResult]:
-        """Give a member other peer URLs."""
+        """Update a member's peer URLs."""
         return self._change(
             ChangeKind.UPDATE, MemberRecord(member_id, "", peer_urls, ())
         )
 
     def remove(self, member_id: int) -> Deferred[MembershipResult]:
-        """Remove a member; its id is never used again."""
+        """Remove a member. Its ID is never reused."""
         return self._change(ChangeKind.REMOVE, MemberRecord(member_id, "", (), ()))
 
     def promote(self, member_id: int) -> Deferred[MembershipResult]:
-        """Give a vote to a member that is known to learn."""
+        """Promote a learner to a voting member."""
         return self._change(ChangeKind.ADD_VOTER, MemberRecord(member_id, "", (), ()))
 
     def _change(
         self, kind: ChangeKind, record: MemberRecord
     ) -> Deferred[MembershipResult]:
-        """:param record: goes into the log if it has peer URLs."""
+        """Propose a configuration change, including ``record`` if it has peer URLs."""
         if not record.member_id:  # no member has the id 0
             return succeed(RejectedChange(RejectionReason.NOT_FOUND, 0))
         context = encode_record(record) if record.peer_urls else b""

@@ -15,11 +15,11 @@ from kvd.net.http.request_line import RequestLine
 
 PATHS = frozenset(("/metrics", "/health", "/livez", "/readyz"))
 _CHECKS = ("/livez/", "/readyz/")
-_CONNECTIONS_MAX = 100  # they use descriptors that a member reserves for itself
+_CONNECTIONS_MAX = 100  # these come out of the member's reserved file descriptors
 
 
 def metrics_settings(config: Config) -> Config:
-    """Options of the metrics port: no CORS, and no check of hosts, as in etcd."""
+    """Return the metrics port's settings: no CORS and no host whitelist, as in etcd."""
     return attrs.evolve(
         config,
         cors=(),
@@ -49,7 +49,7 @@ class MetricsPort(HttpPort):
         self._handler = handler
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:  # noqa: ARG002 -- no header counts
-        """Find the clean path and the handler; the body may have 0 bytes."""
+        """Return the request's path, its handler, and a body size limit of 0."""
         path = line.path
         elsewhere = self.unclean_path_handler(line)
         if elsewhere is not None:

@@ -1,7 +1,4 @@
-"""
-Queue for password checks: few run at a time, clients take turns, wrong passwords go
-last.
-"""
+"""A fair queue that limits concurrent bcrypt checks and deprioritizes failed logins."""
 
 from __future__ import annotations
 
@@ -20,16 +17,16 @@ from kvd.base.reactor import Reactor
 from kvd.errors import Unavailable, UnavailableReason
 
 _NICENESS = 10
-_NAME_MAX = 256  # characters of a name by which checks of one user are known
-_SUSPECTS_MAX = 4096  # addresses and users that had a wrong password lately
+_NAME_MAX = 256  # user names are truncated to this length in queue keys
+_SUSPECTS_MAX = 4096  # limit on tracked addresses and users with a failed login
 _T = TypeVar("_T")
 
 
 class LowPriorityThreads:
     """
-    Threads at a lower priority than the reactor's; one begins with the first call for it.
+    A pool of threads with a lower priority than the reactor's, started on demand.
 
-    :param threads_max: maximum number of threads.
+    :param threads_max: the maximum number of threads.
     """
 
     def __init__(self, reactor: Reactor, threads_max: int) -> None:
@@ -41,11 +38,13 @@ class LowPriorityThreads:
         self._pool.start()
 
     def stop(self) -> None:
-        """Stop the threads, once the calls that run have ended."""
+        """Stop the threads after their current calls have returned."""
         self._pool.stop()
 
     def run(self, call: Callable[[], _T]) -> Deferred[_T]:
-        """Run a call in a thread; fires in the reactor's thread, in a later turn."""
+        """
+        Run a function in a thread. The Deferred fires later, in the reactor thread.
+        """
         done: Deferred[_T] = deferToThreadPool(
             self._reactor, self._pool, self._run_at_low_priority, call
         )
@@ -54,43 +53,43 @@ class LowPriorityThreads:
     def _run_at_low_priority(self, call: Callable[[], _T]) -> _T:
         if not hasattr(self._lowered, "done"):
             self._lowered.done = True
-            # On Linux this lowers the priority of this thread alone; elsewhere it may fail.
+            # On Linux, this affects only the current thread. Elsewhere it may fail.
             with contextlib.suppress(OSError):
                 os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), _NICENESS)
         return call()
 
 
 class QueueKey(NamedTuple):
-    """A queue of checks: those from one address for one user name."""
+    """Identifies the queue of password checks for one client address and user name."""
 
     address: str
     user: str
 
 
 def queue_key_for(address: str, user: str) -> QueueKey:
-    """Find the lane of a user, whose name may be as long as a request."""
+    """Return the queue key for a login, truncating very long user names."""
     return QueueKey(address, user[:_NAME_MAX])
 
 
 class _PendingCheck(NamedTuple):
-    call: Callable[[], Any]  # whatever the call returns
+    call: Callable[[], Any]  # checks have different result types
     deferred: Deferred[Any]
 
 
 class PasswordChecks:
     """
-    Runs password checks in threads, in turns by address and user.
+    Runs password checks in threads, round-robin by client address and user.
 
     ::
 
-        lanes without a wrong password      --+
-                                              +--> running_max threads
-        lanes of suspects                   --+   (only while no other lane waits)
+        queues without a recent failed login --+
+                                               +--> running_max threads
+        queues with one (suspects)           --+    (only if no other queue waits)
 
-    The lanes of each kind take turns. When there is no room, the newest of the lane
-    that is worst makes way: a suspect's, then one of the address or user that has most.
+    When too many checks are waiting, the newest check of the worst queue is dropped.
+    Suspects rank worst, followed by the address or user with the most waiting checks.
 
-    :param waiting_max: maximum number of checks that wait.
+    :param waiting_max: the maximum number of waiting checks.
     """
 
     def __init__(
@@ -107,14 +106,14 @@ class PasswordChecks:
         self._suspects: OrderedDict[tuple[str, str], None] = OrderedDict()
 
     def __len__(self) -> int:
-        """Number of checks that wait."""
+        """Return the number of waiting checks."""
         return self._waiting
 
     def run(self, call: Callable[[], _T], key: QueueKey) -> Deferred[_T]:
         """
-        Queue a check; fires with its result. Cancelling takes back one that waits.
+        Queue a check and fire with its result. Canceling removes a waiting check.
 
-        :raises Unavailable: there is no room.
+        :raises Unavailable: the queue is full.
         """
         dropped = None
         if self._waiting >= self._waiting_max:
@@ -133,12 +132,12 @@ class PasswordChecks:
         self._shares.update(_identities(key))
         self._start_pending_checks()
         if dropped is not None:
-            # Last: the errback may queue another check at once.
+            # Do this last, because the errback may queue another check.
             dropped.deferred.errback(_queue_full_error())
         return deferred
 
     def record_result(self, key: QueueKey, *, right: bool) -> None:
-        """Note whether a password was right; lanes with a wrong one go last."""
+        """Record a login's result. A failure deprioritizes its address and its user."""
         for identity in _identities(key):
             self._suspects.pop(identity, None)
             if not right:
@@ -151,7 +150,7 @@ class PasswordChecks:
 
     def _start_pending_checks(self) -> None:
         while self._running < self._running_max and self._queues:
-            # The first lane that is not suspected, or else the first of all.
+            # Pick the first queue without a failed login, or else the first queue.
             key = min(self._queues, key=self._had_recent_failure)
             waiting = self._queues[key][0]
             self._dequeue(key, waiting)
@@ -165,7 +164,7 @@ class PasswordChecks:
     def _on_check_finished(self, result: object, deferred: Deferred[Any]) -> None:
         self._running -= 1
         if not deferred.called:
-            deferred.callback(result)  # a failure, too: it goes to the errbacks
+            deferred.callback(result)  # a Failure goes to the errbacks
         self._start_pending_checks()
 
     def _dequeue(self, key: QueueKey, waiting: _PendingCheck) -> None:
@@ -177,16 +176,16 @@ class PasswordChecks:
             del self._queues[key]
 
     def _eviction_rank(self, key: QueueKey) -> tuple[bool, int]:
-        """Order in which lanes lose a waiting check, the highest first."""
+        """Return a queue's sort key for eviction. The highest loses a check first."""
         return self._had_recent_failure(key), max(
             self._shares[identity] for identity in _identities(key)
         )
 
     def _evict_pending_check(self, key: QueueKey) -> _PendingCheck | None:
-        """Drop a waiting check of the worst lane, unless the new lane is no better."""
+        """Remove a check from the worst queue, unless the new check ranks no better."""
         suspected, share = self._eviction_rank(key)
         if suspected and share + 1 >= max(self._shares.values()):
-            return None  # no lane can be worse: a flood is not looked at lane by lane
+            return None  # no queue ranks worse; this avoids a scan during a flood
         worst = max(self._queues, key=self._eviction_rank)
         if self._eviction_rank(worst) <= (suspected, share + 1):
             return None
@@ -196,7 +195,9 @@ class PasswordChecks:
 
 
 def _identities(key: QueueKey) -> tuple[tuple[str, str], tuple[str, str]]:
-    """Address and user of a lane, told apart: the same name may be both."""
+    """
+    Return a queue's address and user, tagged so that equal strings do not collide.
+    """
     return ("address", key.address), ("user", key.user)
 
 

@@ -1,4 +1,4 @@
-"""Hashes passwords with bcrypt, and compares them; both take long, and run in threads."""
+"""Hashes and verifies passwords with bcrypt. Both are slow and must run in threads."""
 
 from __future__ import annotations
 
@@ -9,20 +9,18 @@ from typing import Final
 import bcrypt
 
 _KEY_BYTES: Final = 32
-_BYTES_MAX: Final = 72  # bcrypt looks at no more, as etcd's
+_BYTES_MAX: Final = 72  # bcrypt ignores further bytes, in etcd too
 
 
 class PasswordCache:
     """
-    Remembers passwords that were right, or others that were wrong, so that they need no second
-    comparison.
+    An LRU set of (password, bcrypt hash) pairs, which avoids repeating slow checks.
 
-    A password is remembered together with the bcrypt hash that it was compared with, so that
-    nothing that is remembered holds for a new password.
+    One instance holds either correct or incorrect passwords. Entries include the hash,
+    so they stop matching when a user's password changes.
 
-    :param secret: random bytes of this process, the key of the hashes under which passwords
-        are remembered.
-    :param most: maximum number of remembered passwords; the least recently used are forgotten.
+    :param secret: a random per-process key for the keyed digests that are stored.
+    :param most: the maximum number of entries.
     """
 
     def __init__(self, secret: bytes, most: int) -> None:
@@ -31,7 +29,7 @@ class PasswordCache:
         self._known: OrderedDict[bytes, None] = OrderedDict()
 
     def has(self, password: bytes, password_hash: bytes) -> bool:
-        """True if a password was compared with a hash before."""
+        """Return whether this password and hash are in the cache."""
         key = self._key(password, password_hash)
         if key not in self._known:
             return False
@@ -39,21 +37,23 @@ class PasswordCache:
         return True
 
     def add(self, password: bytes, password_hash: bytes) -> None:
-        """Remember a password that was compared with a hash."""
+        """
+        Add a password and its hash, evicting the least recently used entry if full.
+        """
         self._known[self._key(password, password_hash)] = None
         if len(self._known) > self._most:
             self._known.popitem(last=False)
 
     def _key(self, password: bytes, password_hash: bytes) -> bytes:
-        # A bcrypt hash has no zero byte, so that the first one here is its end.
+        # A bcrypt hash contains no zero byte, so the separator is unambiguous.
         return blake2b(b"%b\0%b" % (password_hash, password), key=self._secret).digest()
 
 
 def hash_password(password: bytes, cost: int) -> str:
     """
-    Hash a password, in etcd's format.
+    Hash a password in etcd's bcrypt format.
 
-    :param cost: bcrypt's cost: it takes 2 to this power rounds.
+    :param cost: the base-2 logarithm of the number of bcrypt rounds.
     """
     salt = bcrypt.gensalt(cost, prefix=b"2a")
     return bcrypt.hashpw(password[:_BYTES_MAX], salt).decode("ascii")
@@ -61,9 +61,10 @@ def hash_password(password: bytes, cost: int) -> str:
 
 def dummy_hash(cost: int) -> bytes:
     """
-    Make a hash that no password has, and that takes as long to compare.
+    Return a bcrypt hash that matches no password but takes the usual time to check.
 
-    An unknown user is checked against it, so that the time does not tell names.
+    Unknown users are checked against it, so that timing does not reveal which users
+    exist.
     """
     return b"$2a$%02d$%b" % (cost, b"." * 53)
 

@@ -1,4 +1,4 @@
-"""Figures of the process for diagnosis: disk, descriptors and memory."""
+"""Process diagnostics: disk stalls, file descriptors and memory use."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ _SECOND_NS = 1_000_000_000
 @attrs.frozen(kw_only=True)
 class ProcessDiagnostics:
     """
-    Figures of the process: metrics, memory, disk, log level.
+    Gives the admin endpoints access to the process's metrics, memory and log level.
 
-    :ivar metrics: returns all metrics in the text format of Prometheus.
-    :ivar set_log_level: sets the least severe level that is logged, by a value of the option
-        ``log-level``; returns false if the log is not this member's to change.
-    :ivar stuck_seconds: time after which a job for the disk is taken for stuck.
-    :ivar pauses: pauses of the garbage collector, by generation; empty if not measured.
+    :ivar metrics: returns all metrics in the Prometheus text format.
+    :ivar set_log_level: sets the log level to a ``log-level`` value. Returns false if
+        an embedding application controls logging.
+    :ivar stuck_seconds: a disk operation that runs longer is considered stuck.
+    :ivar pauses: garbage collection pauses by generation. Empty if not measured.
     """
 
     metrics: Callable[[], bytes]
@@ -36,21 +36,24 @@ class ProcessDiagnostics:
     command_line: Sequence[str] = attrs.field(factory=lambda: tuple(sys.argv))
 
     def disk_problem(self) -> str:
-        """Describe why the disk does not work at the moment, empty if it does."""
+        """
+        Describe a stuck disk operation, or return an empty string if there is none.
+        """
         seconds = self.load.job_seconds
         if seconds <= self.stuck_seconds:
             return ""
         return f"a disk operation has been running for {seconds:.0f} s"
 
     def descriptors_max(self) -> int:
-        """The number of file descriptors that the process may have."""
+        """Return the process's limit on open file descriptors."""
         return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
     def memory(self) -> Mapping[str, int | bool]:
         """
-        Memory figures of Python by the names of Go's.
+        Return Python's memory statistics under the names of Go's ``runtime.MemStats``.
 
-        ``Sys`` is resident memory, ``HeapObjects`` are blocks of Python's allocator.
+        ``Sys`` is resident memory, and ``HeapObjects`` is the number of allocated
+        blocks.
         """
         stats: dict[str, int | bool] = {
             "Sys": resident_bytes(),

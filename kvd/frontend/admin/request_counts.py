@@ -1,4 +1,4 @@
-"""Counters of client requests: plain numbers, because every request passes them."""
+"""Client request counters, kept as plain integers because they are on the hot path."""
 
 from __future__ import annotations
 
@@ -7,16 +7,17 @@ from kvd.base.histogram import Histogram, exponential_bounds
 METHODS = ("GET", "QGET", "HEAD", "PUT", "POST", "DELETE")
 """Methods as etcd's metrics name them; QGET is a GET with ``quorum=true``."""
 
-DURATION_BUCKETS = exponential_bounds(0.0005, 13)  # etcd's bounds
+DURATION_BUCKETS = exponential_bounds(0.0005, 13)  # the same buckets as etcd
 
 
 class RequestCounts:
     """
-    Counts keys requests that were understood and allowed, and health checks.
+    Counts health checks and valid, authorized v2 key requests.
 
-    :ivar received: number of requests by method, without watches.
-    :ivar failed: number of failed requests by method and status.
-    :ivar taken_seconds: durations of successful requests by method, without watches.
+    :ivar received: the number of requests by method, excluding watches.
+    :ivar failed: the number of failed requests by method and status.
+    :ivar taken_seconds: the latency of successful requests by method, excluding
+        watches.
     """
 
     __slots__ = (
@@ -35,5 +36,5 @@ class RequestCounts:
         self.unhealthy = 0
 
     def count_failed(self, method: str, status: int) -> None:
-        """Count a received request that was refused, or got no answer."""
+        """Count a request that was rejected or timed out."""
         self.failed[method, status] = self.failed.get((method, status), 0) + 1

@@ -40,10 +40,10 @@ class ServedMember:
 
     @property
     def now_ms(self) -> int:
-        """The time of day in milliseconds since 1970."""
+        """The wall-clock time in milliseconds since the epoch."""
         return self.wall_time_ns() // 1_000_000
 
     @property
     def cluster_header(self) -> bytes:
-        """The header field that names the cluster."""
+        """The encoded ``X-Etcd-Cluster-Id`` header line."""
         return f"X-Etcd-Cluster-Id: {self.node.cluster_id:x}\r\n".encode()

@@ -1,8 +1,9 @@
 """
-``/version``, and the health of a member: ``/health`` as etcd tells it, and ``/livez`` and
-``/readyz`` check by check, for Kubernetes.
+The ``/version``, ``/health``, ``/livez`` and ``/readyz`` endpoints.
 
-A check is a name and why it failed, empty if it did not. Names with an underscore are etcd's.
+``/health`` is compatible with etcd. ``/livez`` and ``/readyz`` are Kubernetes probes
+that consist of named checks. Each check yields a failure reason, or an empty string if
+it passes. Checks that etcd also has use etcd's names.
 """
 
 from __future__ import annotations
@@ -48,10 +49,10 @@ class StatusEndpoints:
 
     def health(self, request: Request) -> Response | Deferred[Response]:
         """
-        Handle ``/health``: there is a leader, room on the disk, no alarm, and a
-        linearizable read within the request timeout.
+        Handle ``/health``.
 
-        ``?serializable=true`` asks this member only.
+        A healthy member has a leader, free disk space and no alarm, and completes a
+        linearizable read in time. ``?serializable=true`` checks only local state.
         """
         status = self._member.node.status()
         options = all_values(request.query)
@@ -69,12 +70,12 @@ class StatusEndpoints:
         return read_index.addCallbacks(self._healthy_response, self._on_read_failed)
 
     def _healthy_response(self, _index: int) -> Response:
-        self._member.v2.stats.count_get(ok=True)  # as etcd, which gets a key
+        self._member.v2.stats.count_get(ok=True)  # etcd's check reads a key
         self._counts.healthy += 1
         return common_responses.sniffed_text(b'{"health":"true"}')
 
     def _unhealthy_response(self, reason: str) -> Response:
-        """:param reason: the words of etcd 3.5; 3.4 gives no reason."""
+        """Return a 503 response. ``reason`` uses etcd 3.5's wording; 3.4 has none."""
         self._counts.unhealthy += 1
         document = f'{{"health":"false","reason":{quoted(reason)}}}'
         return common_responses.plain_error(503, document)
@@ -82,16 +83,16 @@ class StatusEndpoints:
     def _on_read_failed(self, failure: Failure) -> Response:
         if isinstance(failure.value, Unavailable):
             return self._unhealthy_response(f"RANGE ERROR:etcdserver: {failure.value}")
-        # Cancelled: the client is gone.
+        # The read was canceled because the client disconnected.
         failure.trap(CancelledError)  # type: ignore[no-untyped-call]  # Twisted's
         return self._unhealthy_response("RANGE ERROR:context canceled")
 
 
 def handle_livez(member: ServedMember, request: Request, single: str) -> Response:
     """
-    Handle ``/livez``: whether the process lives. If it fails, only a restart helps.
+    Handle the ``/livez`` liveness probe, which fails only if a restart is needed.
 
-    That the event loop turns is shown by answering at all.
+    The ``loop`` check always passes, since responding proves that the event loop runs.
     """
     checks = {
         "loop": "",
@@ -104,7 +105,9 @@ def handle_livez(member: ServedMember, request: Request, single: str) -> Respons
 def handle_readyz(
     member: ServedMember, request: Request, single: str
 ) -> Response | Deferred[Response]:
-    """Handle ``/readyz``: the member serves reads and writes."""
+    """
+    Handle the ``/readyz`` probe, which passes if the member serves reads and writes.
+    """
     status = member.node.status()
     differs = any(ALARMS.get(kind) == "CORRUPT" for _, kind in member.v3.alarms)
     learns = member.node.member_id in status.raft.configuration.learners
@@ -147,10 +150,9 @@ def _checks_response(
     name: str, checks: Mapping[str, str], request: Request, single: str
 ) -> Response:
     """
-    Make the response: ``ok``, or a line for each check where one failed or ``?verbose``
-    is given.
+    Build a probe response: ``ok``, or one line per check on failure or ``?verbose``.
 
-    Checks that ``?exclude=`` names do not count. ``single`` selects one check.
+    Checks named by ``?exclude=`` are ignored. ``single`` selects one check.
     """
     options = all_values(request.query)
     if single:

@@ -10,14 +10,15 @@ from kvd.store.membership.machine import ClusterMachine
 SERVER_VERSION: Final = Config().reported_etcd_version
 """The default server version. ``make tables`` updates the pages that show it."""
 
-_V3_LEVEL: Final = 2  # the feature level from which on the v3 API is served
+_V3_LEVEL: Final = 2  # the first feature level that serves the v3 API
 
 
 def cluster_version(cluster: ClusterMachine, config: Config) -> str:
     """
-    The version of the cluster, which its oldest member decides; empty before there is one.
+    Return the cluster version, or an empty string if it has not been decided yet.
 
-    The log has only a version from before v3; since then the feature level tells the rest.
+    The oldest member determines it. The Raft log stores only a pre-v3 version, so newer
+    versions are derived from the feature level.
     """
     if cluster.version and cluster.feature_level >= _V3_LEVEL:
         return f"{config.reported_etcd_version.rpartition('.')[0]}.0"

@@ -9,15 +9,13 @@ from kvd.frontend.checks.findings import Finding, findings_about
 from kvd.frontend.checks.observations import Observation
 
 ok, warning, problem = findings_about("certificates")
-WARN_DAYS: Final = 30.0  # as a member's log does
+WARN_DAYS: Final = 30.0  # the same threshold as the warning in the server log
 
 
 def check_reported_certificates(
     observations: Sequence[Observation],
 ) -> Iterator[Finding]:
-    """
-    Check the certificate files that members report, those of their peer ports, too.
-    """
+    """Report the client and peer certificates of members that expire soon."""
     for observation in observations:
         days = observation.by_label("kvd_certificate_days_left", "file")
         for file, left in sorted(days.items()):

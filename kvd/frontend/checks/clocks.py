@@ -1,4 +1,4 @@
-"""Compares the members' clocks, as far as the ``Date`` of their answers shows them."""
+"""Detects clock skew between members from the ``Date`` headers of their responses."""
 
 from __future__ import annotations
 
@@ -33,26 +33,26 @@ class DateSample:
 
 @attrs.frozen
 class OffsetRange:
-    """The range of a clock's offset from ours, in seconds; ahead is positive."""
+    """Bounds on a clock's offset from the local clock in seconds; positive is ahead."""
 
     least: float
     most: float
 
     def minus(self, other: OffsetRange) -> OffsetRange:
-        """The offset of this clock from the other one."""
+        """Return the bounds on this clock's offset from another remote clock."""
         return OffsetRange(self.least - other.most, self.most - other.least)
 
     @property
     def minimum_skew(self) -> float:
-        """The least offset that is certain, ahead or behind."""
+        """The smallest absolute offset that is consistent with the bounds."""
         return max(0.0, self.least, -self.most)
 
 
 def parse_date_header(headers: Mapping[str, str]) -> float | None:
     """
-    The time of an answer's ``Date``; None if it has none that can be read.
+    Return the ``Date`` header as a timestamp, or None if it is missing or invalid.
 
-    :param headers: all of the answer, with names in lower case.
+    :param headers: the response headers, with lower-case names.
     """
     found = headers.get("date")
     try:
@@ -63,9 +63,9 @@ def parse_date_header(headers: Mapping[str, str]) -> float | None:
 
 def clock_offset(samples: Sequence[DateSample]) -> OffsetRange | None:
     """
-    The offset that several answers of one member show together; the more, the closer.
+    Bound a member's clock offset by intersecting the ranges of several samples.
 
-    None if there is none, or if they contradict each other, because a clock was set.
+    Return None if there are no samples, or if they conflict because a clock jumped.
     """
     if not samples:
         return None
@@ -76,9 +76,9 @@ def clock_offset(samples: Sequence[DateSample]) -> OffsetRange | None:
 
 def check_clocks(members: Mapping[str, Sequence[DateSample]]) -> Iterator[Finding]:
     """
-    Compare the members' clocks with ours and with each other.
+    Compare the members' clocks with each other and with the local clock.
 
-    :param members: dates that each member has sent, by its name.
+    :param members: the ``Date`` samples by member name.
     """
     known: dict[str, OffsetRange] = {}
     for name, samples in members.items():

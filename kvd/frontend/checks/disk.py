@@ -1,4 +1,4 @@
-"""Measures how fast a disk makes writes durable, and names its file system."""
+"""Checks a disk's fsync latency, free space and file system type."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ ok, warning, problem = findings_about("disk")
 PROBE_BYTES: Final = 4096
 PROBE_WRITES: Final = 100
 PROBE_SECONDS: Final = 5.0
-SLOW_SECONDS: Final = 0.010  # etcd's own bound for the slowest of a hundred
-BAD_SECONDS: Final = 0.100  # a heartbeat interval of the default configuration
+SLOW_SECONDS: Final = 0.010  # etcd's recommended p99 fsync latency
+BAD_SECONDS: Final = 0.100  # the default heartbeat interval
 LOW_SPACE_BYTES: Final = 256 << 20
 _FSYNC: Final = "etcd_disk_wal_fsync_duration_seconds_bucket"
 _MEMORY: Final = frozenset({"tmpfs", "ramfs"})
@@ -25,12 +25,13 @@ _NETWORK: Final = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs"})
 
 def measure_fsync_latency(directory: str, clock: Callable[[], float]) -> list[float]:
     """
-    Write and sync a small file of our own a hundred times, for five seconds at most; returns
-    the duration of each write and its sync.
+    Time 100 small writes with fsync in a directory, stopping after five seconds.
 
-    Its name ends in ``.tmp``, which a member leaves alone; it is removed afterwards.
+    The temporary file ends in ``.tmp``, which a running member ignores. It is removed
+    afterward.
 
-    :raises OSError: the folder cannot be written to.
+    :returns: the duration of each write in seconds.
+    :raises OSError: the directory is not writable.
     """
     path = os.path.join(directory, f"kvctl-check-{secrets.token_hex(8)}.tmp")
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
@@ -54,7 +55,7 @@ def measure_fsync_latency(directory: str, clock: Callable[[], float]) -> list[fl
 
 
 def check_fsync_latency(directory: str, seconds: Sequence[float]) -> Finding:
-    """Judge the disk under a folder by the durations of some writes."""
+    """Rate a directory's disk by the p99 of measured write and fsync durations."""
     slow = sorted(seconds)[-1 - len(seconds) // PROBE_WRITES]
     return _latency_finding(
         f"{directory}: p99 write and fsync latency is {_format_ms(slow)} ({len(seconds)} "
@@ -90,7 +91,9 @@ def check_data_dir(directory: str, mounts: str, free_bytes: int) -> Iterator[Fin
 
 
 def file_system_type(directory: str, mounts: str) -> str:
-    """The type of file system that a folder is on; empty if that is unknown."""
+    """
+    Return the file system type of a directory, or an empty string if it is unknown.
+    """
     found, longest = "", -1
     for line in mounts.splitlines():
         fields = line.split(" ")
@@ -100,20 +103,16 @@ def file_system_type(directory: str, mounts: str) -> str:
         inside = directory == mount_point or directory.startswith(
             mount_point.rstrip("/") + "/"
         )
-        if inside and len(mount_point) >= longest:  # the later of two hides the other
+        if inside and len(mount_point) >= longest:  # a later mount hides an earlier one
             found, longest = fields[2], len(mount_point)
     return found
 
 
 def check_members_disks(observations: Sequence[Observation]) -> Iterator[Finding]:
-    """
-    Judge the members' disks by the syncs that they have measured since their start.
-    """
+    """Rate each member's disk by its p99 WAL fsync latency since startup."""
     for observation in observations:
         name = observation.member.shown
-        buckets = observation.by_label(
-            _FSYNC, "le"
-        )  # numbers of syncs, by their longest time
+        buckets = observation.by_label(_FSYNC, "le")  # counts by upper bound
         count = max(buckets.values(), default=0)
         if count >= PROBE_WRITES:
             wanted = count * 99 / 100
@@ -132,7 +131,7 @@ def _latency_finding(seen: str, seconds: float) -> Finding:
             "move data-dir or wal-dir to a faster disk; every write waits for fsync, "
             "and a slow disk can trigger leader elections",
         )
-    # Buckets double, so the one that holds 10 ms ends at 16 ms.
+    # Histogram buckets double in size, so the one that contains 10 ms ends at 16 ms.
     if seconds > 1.6 * SLOW_SECONDS:
         return warning(
             seen, "use a faster or dedicated disk; every write waits for fsync"

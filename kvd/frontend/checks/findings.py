@@ -21,9 +21,9 @@ class Finding:
     """
     One result of a check.
 
-    :ivar about: the part that was looked at, one word.
-    :ivar seen: state that was found there.
-    :ivar advice: advice on what to do; empty if there is nothing to be done.
+    :ivar about: the topic in one word, such as ``disk``.
+    :ivar seen: a description of what the check found.
+    :ivar advice: what the operator should do. Empty if no action is needed.
     """
 
     level: Level
@@ -33,13 +33,13 @@ class Finding:
 
 
 ok = partial(Finding, Level.OK)
-"""Makes a finding without a problem."""
+"""Creates a finding for a check that passed."""
 warning = partial(Finding, Level.WARNING)
-"""Makes a finding of something that works, but not as it should, or not for long."""
+"""Creates a finding for something that works but is degraded or at risk."""
 problem = partial(Finding, Level.PROBLEM)
-"""Makes a finding of something that does not work, or endangers data."""
+"""Creates a finding for something that is broken or endangers data."""
 
 
 def findings_about(about: str) -> tuple[partial[Finding], ...]:
-    """The functions :func:`ok`, :func:`warning` and :func:`problem` for one part."""
+    """Return :func:`ok`, :func:`warning` and :func:`problem`, bound to one topic."""
     return tuple(partial(Finding, level, about) for level in Level)

@@ -1,4 +1,4 @@
-"""Checks that the host names in members' advertised URLs lead to them."""
+"""Checks that the hosts in the members' advertised URLs resolve to usable addresses."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from kvd.frontend.checks.member import Member
 ok, warning, problem = findings_about("names")
 
 Resolve = Callable[[str], Sequence[str]]
-"""A host name to its addresses; raises OSError."""
+"""A function that resolves a host name to its addresses, or raises OSError."""
 
 
 def advertised_hosts(members: Sequence[Member]) -> list[str]:
-    """Every host of the advertised URLs, once."""
+    """Return the distinct hosts of all advertised URLs, sorted."""
     urls = [
         url for member in members for url in (*member.peer_urls, *member.client_urls)
     ]
@@ -25,7 +25,7 @@ def advertised_hosts(members: Sequence[Member]) -> list[str]:
 
 
 def host_of(url: str) -> str:
-    """The host of a URL; empty for a socket in the file system, or what is no URL."""
+    """Return a URL's host, or an empty string for a Unix socket or an invalid URL."""
     try:
         parts = urlsplit(url)
         return (parts.hostname or "") if parts.scheme in {"http", "https"} else ""
@@ -35,9 +35,9 @@ def host_of(url: str) -> str:
 
 def check_names(members: Sequence[Member], resolve: Resolve) -> Iterator[Finding]:
     """
-    Look up every advertised host, as seen from this machine.
+    Resolve every advertised host from this machine, and check the addresses.
 
-    :param members: all of one cluster.
+    :param members: all members of one cluster.
     """
     known: dict[str, Sequence[str]] = {}
     for host in advertised_hosts(members):
@@ -57,10 +57,11 @@ def check_addresses(
     members: Sequence[Member], known: Mapping[str, Sequence[str]]
 ) -> Iterator[Finding]:
     """
-    Check that no advertised URL leads nowhere, or to the machine of whoever uses it: a loopback
-    address is right for one member, or for all on one machine only.
+    Report advertised URLs that have a wildcard or a loopback address.
 
-    :param known: addresses by host; one that is not there is taken as it is written.
+    A loopback address works only if all members run on the same machine.
+
+    :param known: the resolved addresses by host. Other hosts are treated as literals.
     """
 
     def all_addresses_are(url: str, what: str) -> bool:
@@ -97,6 +98,9 @@ def check_addresses(
 
 
 def is_address(host: str, what: str) -> bool:
-    """True if a host is an address with this property of ``ipaddress``; no name is one."""
+    """
+    Return whether a host is an IP address whose ``ipaddress`` property ``what`` is
+    true.
+    """
     address = normalize_ip(host)
     return bool(address) and bool(getattr(ipaddress.ip_address(address), what))

@@ -1,4 +1,4 @@
-"""A member list entry. It needs no attrs, so that kvctl starts quickly."""
+"""A member list entry, defined without attrs so that kvctl starts quickly."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 class Member(NamedTuple):
     """
-    A member in the cluster's list.
+    An entry in the cluster's member list.
 
-    :ivar member_id: hexadecimal.
-    :ivar name: empty until it has started for the first time.
-    :ivar learner: None if it is not known: ``/v2/members`` does not tell.
+    :ivar member_id: the ID in hexadecimal.
+    :ivar name: empty until the member has started for the first time.
+    :ivar learner: None if unknown, because ``/v2/members`` does not report it.
     """
 
     member_id: str

@@ -1,4 +1,4 @@
-"""The members' state and metrics, for ``top`` and ``check``."""
+"""The observed state and metrics of members, for ``kvctl top`` and ``kvctl check``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Labels = tuple[tuple[str, str], ...]
 Metrics = Mapping[tuple[str, Labels], float]
 _NONE: Final[Metrics] = {}
 NOTHING: Final = "-"
-"""Stands for a figure that a member does not tell."""
+"""The placeholder that is displayed for a value that a member did not report."""
 
 _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 
@@ -22,15 +22,15 @@ _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 @attrs.frozen(kw_only=True)
 class Observation:
     """
-    The state and metrics of one member at one time; None is what it did not report.
+    One member's state and metrics at one time. Unreported fields are None.
 
-    :ivar endpoint: URL at which it was asked; empty if it could not be.
-    :ivar trouble: reason why not, or what of it went wrong.
-    :ivar at_seconds: time of the observation, on our clock.
-    :ivar healthy: apart from a v3 store without room, which costs no votes.
-    :ivar store_is_full: true while the alarm NOSPACE keeps puts of the v3 API out.
-    :ivar leader: the id of the member that it takes for the leader, empty for none.
-    :ivar lags: entries that others lack, by their ids, as the leader tells.
+    :ivar endpoint: the URL that was queried, or an empty string if none was reachable.
+    :ivar trouble: why the member was unreachable or its status incomplete.
+    :ivar at_seconds: the local time of the observation.
+    :ivar healthy: the member's health, ignoring NOSPACE, which does not affect quorum.
+    :ivar store_is_full: true while the NOSPACE alarm blocks v3 puts.
+    :ivar leader: the ID of the leader according to this member, or an empty string.
+    :ivar lags: each follower's lag in entries by member ID, as reported by a leader.
     """
 
     member: Member
@@ -59,12 +59,12 @@ class Observation:
         return self.metrics.get((name, tuple(sorted(labels.items()))))
 
     def int_metric(self, name: str) -> int | None:
-        """The value of a metric without labels, as a whole number."""
+        """Return the value of an unlabeled metric as an integer, or None."""
         found = self.metric(name)
         return None if found is None else int(found)
 
     def total(self, name: str, **labels: Sequence[str]) -> float | None:
-        """The sum of the samples whose labels have one of these values."""
+        """Sum the samples of a metric whose labels have one of the given values."""
         found = [
             value
             for (other, given), value in self.metrics.items()
@@ -76,7 +76,7 @@ class Observation:
         return sum(found) if found or self.metrics else None
 
     def by_label(self, name: str, label: str) -> dict[str, float]:
-        """All samples of a metric, by one of its labels."""
+        """Return a metric's values, keyed by the value of one label."""
         return {
             dict(given)[label]: value
             for (other, given), value in self.metrics.items()
@@ -85,10 +85,7 @@ class Observation:
 
 
 def parse_metrics(text: str) -> Metrics:
-    """
-    Parse metrics: each sample by name and sorted labels; empty if it is not Prometheus'
-    text.
-    """
+    """Parse Prometheus text into values by name and sorted labels; empty if invalid."""
     try:
         return {
             (sample.name, tuple(sorted(sample.labels.items()))): sample.value
@@ -116,10 +113,10 @@ def replication_lag(
     observed: Observation, observations: Sequence[Observation]
 ) -> int | None:
     """
-    The number of log entries that a member is behind the leader.
+    Return how many log entries a member is behind the leader.
 
-    By the leader's figures if there are any; else the number of entries that another
-    member knows to be committed and this one has not applied.
+    The leader's metrics are used if available. Otherwise, the lag is the highest known
+    commit index minus the member's applied index.
     """
     member_id = observed.member.member_id
     if observed.state == "leader":
@@ -139,7 +136,7 @@ def replication_lag(
 
 
 def format_bytes(value: float | None) -> str:
-    """Format a size with the unit that leaves three digits or four."""
+    """Format a byte count in binary units, such as ``1.5 GiB``."""
     if value is None:
         return NOTHING
     for unit in _UNITS:

@@ -1,4 +1,4 @@
-"""Checks the members: quorum, leader, lag, disk space, versions and states."""
+"""Checks quorum, leader, replication lag, disk space, versions and data consistency."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Final
 from kvd.frontend.checks.findings import Finding, ok, problem, warning
 from kvd.frontend.checks.observations import Observation, format_bytes, replication_lag
 
-LAG_ENTRIES_MAX: Final = 5_000  # what a leader keeps for followers behind a snapshot
+LAG_ENTRIES_MAX: Final = 5_000  # entries that a leader retains after a snapshot
 NOT_REACHED: Final = (
     "check that the member is running and that its client URLs are reachable from here"
 )
-"""The advice for a member that does not answer."""
+"""The advice for an unreachable member."""
 
 
 def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
@@ -25,7 +25,7 @@ def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
     voters = [
         observation for observation in observations if not _is_learner(observation)
     ]
-    # A member that answers without saying whether it is a learner is an etcd without learners.
+    # A reachable member without a learner flag is an etcd that predates learners.
     sure = all(
         observation.is_reachable or _is_learner(observation) is False
         for observation in voters
@@ -44,7 +44,7 @@ def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
 
 
 def _check_authentication(observations: Sequence[Observation]) -> Iterator[Finding]:
-    """Report that only one API has users, whose root alone writes in the other."""
+    """Warn if authentication is enabled for only one of the v2 and v3 APIs."""
     for observation in observations:
         on = observation.by_label("kvd_authentication", "api")
         if set(on.values()) == {0, 1}:
@@ -66,13 +66,19 @@ _ADVICE: Final = {
 
 
 def _is_learner(observation: Observation) -> bool | None:
-    """True for a learner, by its own metric or another member's list; None if none tells."""
+    """
+    Return whether a member is a learner, by its metric or the member list, or None.
+    """
     own = observation.metric("etcd_server_is_learner")
     return observation.member.learner if own is None else bool(own)
 
 
 def _check_majority(voters: Sequence[Observation], *, sure: bool) -> Iterator[Finding]:
-    """:param sure: False if some that are silent may be learners."""
+    """
+    Check that a quorum of voters is healthy.
+
+    :param sure: false if some unreachable members might be learners.
+    """
     quorum = len(voters) // 2 + 1
     healthy = [
         observation
@@ -142,7 +148,7 @@ def _check_members(observations: Sequence[Observation]) -> Iterator[Finding]:
 
 
 def _check_quota_alarm(observations: Sequence[Observation]) -> Iterator[Finding]:
-    """Check for the alarm that all members share; a full disk raises it, too."""
+    """Report a NOSPACE alarm that is caused by the quota rather than by a full disk."""
     if any(
         observation.store_is_full and not observation.metric("kvd_out_of_space")
         for observation in observations
@@ -292,7 +298,7 @@ def _check_cluster_id_and_versions(
 def _check_data_consistency(
     observations: Sequence[Observation], voters: int
 ) -> Iterator[Finding]:
-    """Report the members' own comparison of their states."""
+    """Report data divergence that the members' corruption checks have detected."""
     names = {
         observation.member.member_id: observation.member.shown
         for observation in observations

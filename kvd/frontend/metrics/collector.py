@@ -1,4 +1,4 @@
-"""Collects a member's metrics whenever they are read; nothing is kept in between."""
+"""Collects a member's Prometheus metrics on each scrape, without caching."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from kvd.replica.transport.transport import AmpTransport
 from kvd.store.mvcc.rpc_errors import Status
 from kvd.store.v2.stats import StoreStats
 
-# etcd's word for an operation, and the name of our counters for it.
+# Pairs of etcd's action label and the name of the corresponding store counter.
 _WRITES = (
     ("set", "sets"),
     ("delete", "deletes"),
@@ -43,7 +43,7 @@ _WRITES = (
     ("compareAndDelete", "compare_and_deletes"),
 )
 
-# Go's words for the statuses of gRPC.
+# The gRPC status names as Go spells them.
 _STATUS_WORDS = {
     **{status: status.name.title().replace("_", "") for status in Status},
     Status.OK: "OK",
@@ -76,9 +76,9 @@ class RuntimeMetricSources:
 @attrs.frozen(eq=False, kw_only=True)
 class MemberCollector(Collector):
     """
-    Provides ``prometheus_client``'s Collector for one member.
+    The ``prometheus_client`` collector for one member.
 
-    :ivar watches: the watches of the v3 API; ``site`` has those of v2.
+    :ivar watches: the v3 watches. The v2 watches belong to ``site``.
     """
 
     node: Node
@@ -92,7 +92,7 @@ class MemberCollector(Collector):
     runtime: RuntimeMetricSources
 
     def collect(self) -> Iterator[Metric]:
-        """Collect all metrics as they are now."""
+        """Collect the current values of all metrics."""
         return group_into_families((*ETCD, *OWN), self.samples())
 
     def samples(self) -> Iterator[Sample]:
@@ -280,7 +280,7 @@ class MemberCollector(Collector):
 
 
 def call_samples(counts: Sequence[CallCounts]) -> Iterator[Sample]:
-    """Collect the samples of gRPC calls; all methods are there from the start."""
+    """Yield the gRPC call metrics, including those of methods not called yet."""
     for calls in counts:
         _, service, method = calls.method.path.split("/")
         labels = (calls.kind, service, method)
@@ -298,10 +298,10 @@ def call_samples(counts: Sequence[CallCounts]) -> Iterator[Sample]:
 
 def _v2_write_count(stats: StoreStats, counter_name: str) -> int:
     """
-    Count an operation as etcd's metrics do, as far as this member has applied it.
+    Count the v2 writes of one kind that this member applied, as etcd's metrics do.
 
-    A create that fails at a file on its path counts there as two creates; in the statistics
-    it is a create and a set.
+    If a create fails because a parent is a key, etcd's metrics count two creates, while
+    the store statistics count one create and one set.
     """
     count = stats.local_count(f"{counter_name}_success") + stats.local_count(
         f"{counter_name}_fail"

@@ -1,4 +1,4 @@
-"""Formats metrics as ``prometheus_client`` does; one registry for each member."""
+"""Renders metrics in the Prometheus text format, with one registry per member."""
 
 from __future__ import annotations
 
@@ -39,14 +39,16 @@ class MetricsPage:
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         self._registry = CollectorRegistry()
-        self._page = b""  # empty, or the page of this turn of the reactor
+        self._page = b""  # cached until the next reactor iteration
 
     def add(self, collector: Collector) -> None:
         """Add a collector to the page."""
         self._registry.register(collector)
 
     def page(self) -> bytes:
-        """Make the page with the present values; once for all requests of one turn."""
+        """
+        Render the metrics. Requests in the same reactor iteration share the result.
+        """
         if not self._page:
             self._page = generate_latest(self._registry)
             self._clock.callLater(0, self._clear_cache)
@@ -58,7 +60,7 @@ class MetricsPage:
     def values(
         self, names: Collection[str]
     ) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:
-        """The present values of the samples with these names, by name and labels."""
+        """Return the current values of the named metrics, keyed by name and labels."""
         return {
             (sample.name, tuple(sorted(sample.labels.items()))): sample.value
             for family in self._registry.collect()
@@ -92,7 +94,7 @@ def group_into_families(
 
 
 def unlabeled_samples(**values: float | Histogram | None) -> Iterator[Sample]:
-    """Collect samples without labels by their metrics' names; None: there is none."""
+    """Yield a sample without labels for each keyword argument that is not None."""
     for name, value in values.items():
         if value is not None:
             yield Sample(name, value)
@@ -100,9 +102,9 @@ def unlabeled_samples(**values: float | Histogram | None) -> Iterator[Sample]:
 
 def limit_samples(limits: Mapping[str, tuple[int, int]]) -> Iterator[Sample]:
     """
-    Collect the samples of options that limit something.
+    Yield the usage and the limit of each configurable resource limit.
 
-    :param limits: the amount in use and the limit, by option.
+    :param limits: (amount in use, limit) by option name.
     """
     for option, (used, limit) in limits.items():
         yield Sample("kvd_limit_used", used, (option,))
@@ -110,16 +112,13 @@ def limit_samples(limits: Mapping[str, tuple[int, int]]) -> Iterator[Sample]:
 
 
 class ProcessMetricsCollector(Collector):
-    """
-    Collects memory, processor and descriptors of the process, by Prometheus' and etcd's
-    names.
-    """
+    """Collects the process's memory, CPU and file descriptor metrics."""
 
     def __init__(self) -> None:
         self._process = ProcessCollector(registry=None)
 
     def collect(self) -> Iterator[Metric]:
-        """Read them from ``/proc``; nothing where there is none."""
+        """Read the process metrics from ``/proc``, if it exists."""
         found = {
             sample.name: sample.value
             for family in self._process.collect()
@@ -136,7 +135,7 @@ class ProcessMetricsCollector(Collector):
 def _family(described: MetricDescription, samples: Iterable[Sample]) -> Metric:
     name = described.name
     if described.kind == "counter":
-        name = name.removesuffix(_TOTAL)  # the library puts it back
+        name = name.removesuffix(_TOTAL)  # prometheus_client adds the suffix again
     family = Metric(name, f"{described.meaning}.", described.kind)
     for sample in samples:
         labels = dict(zip(described.labels, sample.labels, strict=True))

@@ -10,10 +10,10 @@ import attrs
 @attrs.frozen
 class MetricDescription:
     """
-    The description of a metric.
+    The name, type, help text and labels of a metric.
 
-    :ivar kind: type of Prometheus': ``counter``, ``gauge`` or ``histogram``.
-    :ivar labels: names of the labels, in the order in which values are given.
+    :ivar kind: the Prometheus type: ``counter``, ``gauge`` or ``histogram``.
+    :ivar labels: the label names, in the order in which samples give their values.
     """
 
     name: str
@@ -24,11 +24,11 @@ class MetricDescription:
 
 def parse_descriptions(text: str) -> tuple[MetricDescription, ...]:
     """
-    Parse descriptions of metrics, a line each.
+    Parse a table with one metric description per line.
 
     ::
 
-        counter requests_total{method,code}  requests that were answered
+        counter requests_total{method,code}  Number of requests served
     """
     found = []
     for line in text.strip().splitlines():
@@ -125,7 +125,7 @@ counter   kvd_health_checks_total{healthy}                    Number of /health 
 gauge     kvd_certificate_days_left{file}                     Days until a TLS certificate expires
 """)
 
-# Metrics of the process from prometheus_client, two of them also by etcd's names.
+# Process metrics from prometheus_client, plus two aliases under etcd's names.
 PROCESS: Final = parse_descriptions("""
 gauge     process_virtual_memory_bytes                        Virtual memory size
 gauge     process_resident_memory_bytes                       Resident memory size

@@ -1,16 +1,16 @@
 """
-Memory of changes, which reaches further back than the history of any store.
+The web UI's history of key changes, which is longer than either store's own.
 
-Each directory at the top of a store has a row of its changes. All rows together are limited in
-bytes, and the longest lose their oldest changes first. So ``/queue`` may reach back minutes and
-``/config`` days::
+Each top-level directory has its own queue of changes. The queues share one byte limit,
+and the longest queues drop their oldest changes first. A busy ``/queue`` may therefore
+have minutes of history while a quiet ``/config`` has days::
 
-    stores --append--> feed --take, 10 times a second--> /config  [....]
-                                                         /queue   [.......................]
-                                                                   ^ forgotten first
+    stores --append--> feed --drain at 10 Hz--> /config  [....]
+                                                /queue   [.......................]
+                                                          ^ evicted first
 
-What is remembered depends on the order of the changes alone: a member that reads its log
-again remembers the same.
+The contents depend only on the order of the changes, so a member that replays its Raft
+log rebuilds the same history.
 """
 
 from __future__ import annotations
@@ -48,27 +48,27 @@ from kvd.store.v2.history import HistoryEvent
 _log: Final = Logger(__name__)
 DRAIN_INTERVAL_SECONDS: Final = 0.1
 DRAIN_CHANGES_MAX: Final = 2000
-"""Changes that are taken in one turn, which takes about 3 ms."""
+"""Maximum number of changes drained per reactor iteration (about 3 ms)."""
 
 TOP: Final = "/"
-_DIRECTORY_BYTES: Final = 1200  # memory of a directory's row without changes
-_EVICTION_BYTES_MAX: Final = 1 << 20  # maximum memory that is freed in one turn
-_STEP_CHANGES: Final = 512  # that a question looks at in one step
+_DIRECTORY_BYTES: Final = 1200  # memory overhead of an empty directory queue
+_EVICTION_BYTES_MAX: Final = 1 << 20  # maximum extra memory freed by one eviction
+_STEP_CHANGES: Final = 512  # changes that a query scans per time slice
 _SHORT_QUEUE_LENGTH: Final = 64
 
 FeedItem: TypeAlias = HistoryEvent | RevisionSummary | MissedChanges
 Listener: TypeAlias = Callable[[Root, Sequence[Change], int], None]
-"""Takes new changes of a store, in their order, and the number of those that it misses."""
+"""Callback that receives a store's new changes in order, and the number missed."""
 
 _index: Final = itemgetter(0)
 
 
 class _DirectoryQueue:
     """
-    The remembered changes of a directory at the top of a store, oldest first.
+    The recorded changes of one top-level directory, oldest first.
 
-    :ivar since: time up to which changes were forgotten; 0: none was.
-    :ivar lost: the index of the newest that was.
+    :ivar since: the time in ms up to which changes were evicted, or 0 if none were.
+    :ivar lost: the index of the newest evicted change.
     """
 
     __slots__ = ("bytes", "changes", "lost", "name", "since")
@@ -81,7 +81,7 @@ class _DirectoryQueue:
         self.changes: Final[list[Change]] = []
 
     def evict_oldest(self, wanted_bytes: int) -> None:
-        """Forget the oldest change, and the next ones until so many bytes are free."""
+        """Drop the oldest changes until at least ``wanted_bytes`` have been freed."""
         count = freed = 0
         while count < len(self.changes) and freed < wanted_bytes:
             freed += self.changes[count][7]
@@ -116,12 +116,13 @@ class StoreHistory:
         self.queues: dict[str, _DirectoryQueue] = {}
         self.evicted_until_ms = 0
         self.lost = 0
-        # Time from which on the next change is stamped; 1, so that an unknown time (0) never is.
+        # When the next timestamp is due. It starts at 1, so that an unknown time (0) is
+        # never recorded.
         self._due_ms = 1
         self._is_after_gap = False
 
     def record_gap(self, missed: MissedChanges) -> None:
-        """Note that changes went by unseen."""
+        """Record that a range of changes is missing from the history."""
         self.missed += missed.last + 1 - missed.first
         self.index = self.lost = missed.last
         for queue in self.queues.values():
@@ -131,9 +132,9 @@ class StoreHistory:
 
     def add(self, changes: list[Change]) -> None:
         """
-        Remember all changes of one index; this loop is what a write pays.
+        Record all changes made at one index. This loop runs for every write.
 
-        :param changes: at least one; a refresh comes alone.
+        :param changes: at least one change. A TTL refresh is always the only one.
         """
         first = changes[0]
         self.index, time_ms = first[0], first[1]
@@ -169,7 +170,9 @@ class StoreHistory:
         self.bytes += total
 
     def _record_timestamp(self, index: int, time_ms: int) -> None:
-        """Note the time of a change, which is about a minute behind the one before."""
+        """
+        Add an entry to the index-to-time table, which happens about once a minute.
+        """
         if self._is_after_gap:
             self._is_after_gap = False
             self.evicted_until_ms = time_ms
@@ -180,9 +183,9 @@ class StoreHistory:
 
     def evict_oldest(self, queue: _DirectoryQueue, wanted_bytes: int) -> int:
         """
-        Forget the oldest changes of a row, and the row if nothing is left.
+        Drop the oldest changes of a queue, and remove the queue if it becomes empty.
 
-        :returns: the bytes that are free now.
+        :returns: the number of bytes freed.
         """
         before = queue.bytes
         queue.evict_oldest(wanted_bytes)
@@ -196,22 +199,22 @@ class StoreHistory:
         return freed
 
     def queues_for_path(self, path: str) -> list[_DirectoryQueue]:
-        """Find the rows that may have changes at or below a path."""
+        """Return the queues that may contain changes at or below ``path``."""
         end = path.find("/", 1, NAME_MAX)
         if end > 0:
             names = [path[:end]]
         elif path in {TOP, ""}:
             return list(self.queues.values())
         else:
-            names = [TOP, path[:NAME_MAX]]  # a key at the top, or a directory
+            names = [TOP, path[:NAME_MAX]]  # a top-level key or directory
         return [queue for name in names if (queue := self.queues.get(name))]
 
 
 class ChangeHistory:
     """
-    The changes of both stores, limited to some bytes in all.
+    Records the changes of the v2 and v3 stores, within a shared byte limit.
 
-    :ivar feed: stores append to it what they note.
+    :ivar feed: the list to which the stores append their events and revisions.
     """
 
     def __init__(self, *, clock: IReactorTime, bytes_max: int) -> None:
@@ -219,7 +222,7 @@ class ChangeHistory:
         self._clock = clock
         self._bytes_max = bytes_max
         self._timers = Timers(clock, self._on_error)
-        self._call: IDelayedCall | None = None  # takes what one turn has left
+        self._call: IDelayedCall | None = None  # continues an unfinished drain
         self._listener: Listener | None = None
         self._stores: dict[Root, StoreHistory] = {
             "v2": StoreHistory(),
@@ -228,39 +231,46 @@ class ChangeHistory:
 
     @property
     def bytes(self) -> int:
-        """Bytes that are taken now."""
+        """The memory that the recorded changes currently use, in bytes."""
         return sum([store_history.bytes for store_history in self._stores.values()])
 
     def start(self) -> None:
-        """Begin to take what the stores note."""
+        """Start draining the feed periodically."""
         self._timers.every(DRAIN_INTERVAL_SECONDS, self._on_timer)
 
     def _on_error(self, failure: Failure) -> None:
-        """Log a fault of ours, and go on: the feed would grow without end."""
+        """
+        Log an unexpected error and restart the timer, or the feed would keep growing.
+        """
         _log.failure("error while recording key changes for the web UI", failure)
         self.start()
 
     def stop(self) -> None:
-        """Take nothing more."""
+        """Stop draining the feed."""
         self._timers.stop()
         if self._call is not None:
             self._call.cancel()
             self._call = None
 
     def set_listener(self, listener: Listener | None) -> None:
-        """Have new changes told, at most ten times a second; there is one listener, or none."""
+        """
+        Set or clear the callback that receives new changes, up to ten times a second.
+        """
         self._listener = listener
 
-    # -- questions ----------------------------------------------------------------------
+    # -- Queries -----------------------------------------------------------------------
 
     def store_history(self, root: Root) -> StoreHistory:
-        """Take all that was noted so far, and look at one store."""
+        """Drain the feed, then return the history of one store."""
         while self.feed:
             self._drain_batch()
         return self._stores[root]
 
     def since(self, root: Root, path: str) -> int | None:
-        """The time from which on all changes of a path are remembered; None: all are."""
+        """
+        Return the time since which a path's history is complete; None if nothing is
+        lost.
+        """
         store_history = self.store_history(root)
         queues = store_history.queues_for_path(path)
         return (
@@ -272,7 +282,7 @@ class ChangeHistory:
         )
 
     def lost(self, root: Root, path: str) -> int:
-        """The highest index of a change at or below a path that may be forgotten; 0: none."""
+        """Return the highest index that may be missing from a path's history, or 0."""
         store_history = self.store_history(root)
         return max(
             [queue.lost for queue in store_history.queues_for_path(path)],
@@ -281,8 +291,8 @@ class ChangeHistory:
 
     def retention_by_directory(self, root: Root) -> list[tuple[str, int]]:
         """
-        List the directories at the top, those with most changes first, each with the time from
-        which on all its changes are remembered.
+        List the top-level directories, each with the time since which its history is
+        complete. The directories with the largest history come first.
         """
         store_history = self.store_history(root)
         first_known_ms = store_history.times.since or 0
@@ -295,9 +305,12 @@ class ChangeHistory:
         self, root: Root, path: str, modified: int
     ) -> dict[str, object]:
         """
-        Describe the past of a key or directory: ``changed``, ``changes``, ``changes_since``.
+        Return the JSON fields that describe the history of a key or directory.
 
-        :param modified: the index or revision at which it was last changed; 0: unknown.
+        The fields are ``changed``, ``changes`` and ``changes_since``.
+
+        :param modified: the index or revision of the last change, or 0 if it is
+            unknown.
         """
         changes = self.recent_changes(root, path)
         changed: dict[str, object] = {}
@@ -317,9 +330,9 @@ class ChangeHistory:
         self, root: Root, path: str, *, limit: int = 50
     ) -> list[dict[str, object]]:
         """
-        The last changes of a key or directory as JSON, newest first.
+        Return the most recent changes of a key or directory as JSON, newest first.
 
-        Among them are removals of the directories that it was in.
+        Deletions of its parent directories are included.
         """
         found = [
             change
@@ -339,15 +352,16 @@ class ChangeHistory:
         self, root: Root, *, below: str, before: int | None = None, after: int = 0
     ) -> Iterator[list[Change]]:
         """
-        Iterate over the changes at or below a path that are remembered now, newest first.
+        Iterate over the recorded changes at or below a path, newest first.
 
-        :param before: only those of lower indexes; ``after``: of higher ones.
-        :returns: in steps, each of which is short and may have found nothing.
+        :param before: include only changes with a lower index.
+        :param after: include only changes with a higher index.
+        :returns: batches that are each quick to compute, and may be empty.
         """
         store_history = self.store_history(root)
         before = store_history.index + 1 if before is None else before
         queues = [queue.changes for queue in store_history.queues_for_path(below)]
-        # There may be thousands of short rows, which are sorted faster than merged.
+        # There may be thousands of short queues. Sorting them is faster than merging.
         short = [
             change
             for queue in queues
@@ -367,10 +381,10 @@ class ChangeHistory:
             merge(*found, key=_index, reverse=True), PathFilter(root, below)
         )
 
-    # -- taking -------------------------------------------------------------------------
+    # -- Draining the feed -------------------------------------------------------------
 
     def flush(self) -> None:
-        """Take and tell all that was noted so far, before another page listens."""
+        """Drain the feed and notify the listener now, before a new subscriber joins."""
         while self.feed:
             self._drain_batch()
         self._notify_listener()
@@ -395,7 +409,7 @@ class ChangeHistory:
                 self._listener(root, undelivered, missed)
 
     def _drain_batch(self) -> None:
-        """Take as much of the feed as one turn has time for."""
+        """Record as many feed items as fit into one reactor iteration."""
         v2, v3 = self._stores["v2"], self._stores["v3"]
         number = taken = 0
         for number, item in enumerate(self.feed, start=1):  # noqa: B007 -- read below
@@ -419,9 +433,10 @@ class ChangeHistory:
 
     def _evict_until_within_limit(self) -> None:
         """
-        Forget the oldest changes of the longest rows, of each no more than half.
+        Evict the oldest changes of the longest queues, at most half a queue at a time.
 
-        Rows are alike within a factor of two; of those the one that began first is taken.
+        Queues within a factor of two of the longest count as equally long, and are
+        trimmed in the order in which they were created.
         """
         headroom = min(self._bytes_max // 16, _EVICTION_BYTES_MAX)
         wanted = self.bytes + headroom - self._bytes_max
@@ -450,7 +465,7 @@ class ChangeHistory:
 
 
 class PathFilter:
-    """Selects changes at or below a path."""
+    """A filter that matches the changes at or below a path."""
 
     def __init__(self, root: Root, below: str) -> None:
         self._path = below
@@ -458,11 +473,11 @@ class PathFilter:
         if root == "v2":
             self._prefix = f"{below.rstrip('/')}/"
         elif below and not below.endswith("/"):
-            self._prefix = ""  # one key
+            self._prefix = ""  # the path names a single v3 key
         self._matches_all = below == (TOP if root == "v2" else "")
 
     def select(self, changes: Sequence[Change]) -> list[Change]:
-        """Choose the changes that are selected, in the same order."""
+        """Return the changes that match the path, in their original order."""
         if self._matches_all:
             return list(changes)
         path, prefix = self._path, self._prefix

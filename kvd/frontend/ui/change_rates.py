@@ -1,4 +1,4 @@
-"""Counts of changes: how many in each second, and where most of them were."""
+"""Counts key changes per second and per directory, for the web UI."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ SECONDS_KEPT: Final = 300
 BUSY_SECONDS: Final = 60
 _SPAN_SECONDS: Final = 5
 DIRECTORIES_MAX: Final = 500
-"""Directories that are counted in one span."""
+"""Maximum number of directories that are counted in one five-second span."""
 
 NAME_MAX: Final = 200
-"""Characters of a path that tell directories from each other."""
+"""Only this many leading characters of a path are used to identify its directory."""
 
 
 class ChangeRates:
-    """Counts the changes of a store, by the times in the log."""
+    """Counts the changes of one store, using the timestamps in the Raft log."""
 
     def __init__(self) -> None:
         self._seconds: dict[int, int] = {}
@@ -25,11 +25,11 @@ class ChangeRates:
 
     def add(self, time_ms: int, number: int) -> dict[str, int]:
         """
-        Count changes that were made together, by their second.
+        Count ``number`` changes that were made at the same time.
 
-        :param time_ms: 0: out of a snapshot, without a time; they are not counted.
-        :returns: counts by directory, two names deep at most, to which theirs are to be added;
-            at most ``DIRECTORIES_MAX``.
+        :param time_ms: 0 for changes restored from a snapshot, which are not counted.
+        :returns: the current counts per directory (at most two levels deep), which the
+            caller increments. The caller keeps them within ``DIRECTORIES_MAX`` entries.
         """
         if not time_ms:
             return {}
@@ -47,7 +47,7 @@ class ChangeRates:
         return counts
 
     def by_second(self, changes_last_second: int) -> list[tuple[int, int]]:
-        """Seconds of the last five minutes with changes, and how many; ascending."""
+        """Return sorted (second, change count) pairs for the last five minutes."""
         return sorted(
             item
             for item in self._seconds.items()
@@ -55,11 +55,11 @@ class ChangeRates:
         )
 
     def now(self, now: int) -> int:
-        """Changes in the last whole second."""
+        """Return the number of changes in the last complete second."""
         return self._seconds.get(now - 1, 0)
 
     def busiest(self, changes_last_second: int) -> Sequence[tuple[str, int]]:
-        """Directories by their changes in the last minute, most first."""
+        """Return the last minute's change count per directory, busiest first."""
         total: Counter[str] = Counter()
         for span, counts in self._spans.items():
             if span * _SPAN_SECONDS > changes_last_second - BUSY_SECONDS:

@@ -1,4 +1,4 @@
-"""Changes, as the memory of a member keeps them and as the page is told of them."""
+"""The in-memory and JSON representations of a key change in the web UI."""
 
 from __future__ import annotations
 
@@ -23,39 +23,40 @@ from kvd.store.v2.tree import (
 )
 
 Root: TypeAlias = Literal["v2", "v3"]
-"""A store, the root of a tree of keys."""
+"""Identifies the v2 or the v3 store."""
 
 StoredValue: TypeAlias = bytes | int | None
 """
-The state of a key as its store keeps it, a file of v2 or a record of v3; of a long value
-the size; None: nothing, or a directory.
+A key's state in the store's own encoding (a v2 file or a v3 record).
+
+For a large value, this is only the size. None means a missing key or a directory.
 """
 
 Change: TypeAlias = tuple[int, int, str, str, StoredValue, StoredValue, int, int]
 """
-Index, time in ms since the epoch (0: unknown), action, path, what is there now, what was
-there before, flags, and the bytes that all of it takes, about.
+One key change: (index, time, action, path, new state, old state, flags, size).
 
-A plain tuple of plain values is none of the garbage collector's business.
+The time is in ms since the epoch, or 0 if unknown. The size is the approximate memory
+use in bytes. It is a plain tuple because the garbage collector does not track those.
 """
 
 Kind: TypeAlias = Literal["created", "set", "deleted", "expired"]
 
 IS_DIRECTORY: Final = 1
 WAS_DIRECTORY: Final = 2
-"""Flag of a change: there was a directory before."""
+"""Change flag: the path was a directory before the change."""
 REFRESHED: Final = 4
-"""Flag of a change of the TTL alone: told to those who look at the key, not remembered."""
+"""Change flag: only the TTL changed. It is sent to the key's viewers but not stored."""
 
 LONG_BYTES: Final = 16 << 10
-"""Size above which a value is not kept; a change then has its size only."""
+"""For values above this size, a change stores only the size."""
 
-_CHANGE_BYTES: Final = 300  # beside its path and its values
+_CHANGE_BYTES: Final = 300  # memory overhead of a change, excluding path and values
 _REMOVALS: Final = frozenset({"delete", "compareAndDelete", "expire"})
 
 
 def change_from_v2_event(event: HistoryEvent) -> Change:
-    """Make the change of an event of the v2 store; there may be thousands a second."""
+    """Convert a v2 event to a change. This may run thousands of times per second."""
     node, previous, size = event.node, event.prev, event.weight + _CHANGE_BYTES
     now: StoredValue = node
     flags = 0
@@ -82,7 +83,7 @@ def change_from_v2_event(event: HistoryEvent) -> Change:
 
 
 def changes_from_v3_revision(revision: RevisionSummary) -> list[Change]:
-    """Make the changes of a revision of the v3 store."""
+    """Convert a v3 revision to one change per key."""
     index, time_ms = revision.revision, revision.time_ns // 1_000_000
     changes: list[Change] = []
     for key, record, before in revision.changes:
@@ -101,7 +102,7 @@ def changes_from_v3_revision(revision: RevisionSummary) -> list[Change]:
 def changes_from_v3_history(
     path: str, history: Sequence[tuple[int, bytes | None]]
 ) -> list[Change]:
-    """Make changes, without their times, of the past of a key of v3, newest first."""
+    """Convert the MVCC history of a v3 key to changes without times, newest first."""
     before = [*[record for _, record in history][1:], None]
     return [
         _drop_large_values(
@@ -121,7 +122,7 @@ def _record_size(record: bytes) -> int:
 
 
 def _drop_large_values(change: Change, size_of: Callable[[bytes], int]) -> Change:
-    """Leave the sizes of long values, and complete that of the change."""
+    """Replace large values with their sizes, and compute the change's memory use."""
     index, time_ms, action, path, now, previous, flags, size = change
     kept = [
         size_of(stored)
@@ -134,12 +135,12 @@ def _drop_large_values(change: Change, size_of: Callable[[bytes], int]) -> Chang
 
 
 def removes_directory(change: Change) -> bool:
-    """True if all that was below the path is gone with it."""
+    """Return whether the change deleted a directory and everything below it."""
     return bool(change[6] & IS_DIRECTORY) and change[2] in _REMOVALS
 
 
 def classify_change(change: Change) -> Kind:
-    """Classify a change by its effect, whatever the action was called."""
+    """Classify a change as created, set, deleted or expired, based on its effect."""
     action = change[2]
     if action == "expire":
         return "expired"
@@ -151,13 +152,13 @@ def classify_change(change: Change) -> Kind:
 
 def change_json(root: Root, change: Change, *, text_max: int) -> dict[str, object]:
     """
-    Make the JSON of a change.
+    Convert a change to JSON for the browser.
 
-    :param text_max: characters; of longer values only the size is told.
+    :param text_max: values with more characters are reported only by their size.
     """
     index, time_ms, action, path, now, previous, flags, _ = change
     if action in _REMOVALS:
-        now = None  # v2 keeps its indexes
+        now = None  # a v2 deletion still has a node, which only carries indexes
     document: dict[str, object] = {
         "index": index,
         "root": root,

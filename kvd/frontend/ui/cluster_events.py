@@ -1,4 +1,4 @@
-"""Happenings of the cluster, in sentences."""
+"""Describes elections, outages, snapshots and other cluster events for the web UI."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ from kvd.frontend.ui.metric_rings import SampledMetric, Samples
 from kvd.frontend.ui.timelines import Leadership, TimelineSpan, TimelineState
 
 NEAR_MS: Final = 15_000
-"""Maximum time between a note or a sample and the event in the lanes to which it belongs."""
+"""Maximum time between an event and an incident or sample that is attributed to it."""
 TOGETHER_MS: Final = 60_000
-"""Snapshots of several members within this time are one happening."""
+"""Snapshots by several members within this time are reported as one event."""
 SLOW_MS: Final = 500
-"""A pause of a leader that may cost it the lead."""
+"""A stall of this length may cause a leader to lose leadership."""
 GAP_MS: Final = 500
-"""A shorter time without a leader is not worth a word."""
+"""Shorter periods without a leader are not mentioned."""
 
 
 @attrs.frozen
 class ClusterEvent:
     """
-    A sentence about something that happened.
+    A cluster event, described in one sentence.
 
-    :ivar time: time in milliseconds since 1970.
-    :ivar kind: one word, for the page's signs.
+    :ivar time: milliseconds since the epoch.
+    :ivar kind: selects the icon in the web UI.
     """
 
     time: int
@@ -50,15 +50,16 @@ def build_cluster_events(
     notes: Iterable[IncidentRecord],
 ) -> list[ClusterEvent]:
     """
-    All that the members remember, the oldest first.
+    Build the list of cluster events from the members' records, oldest first.
 
-    :param names: the members' names; ``former``: those of some that were removed.
+    :param names: the names of the current members, by ID.
+    :param former: the names of recently removed members, by ID.
     """
     ordered = sorted(notes, key=lambda note: note.time)
     noted = [note for note in ordered if note.member_id in names]
     everybody = {**former, **names}
     found = [*_election_events(everybody, leaderships), *_snapshot_events(names, noted)]
-    # All remaining members note a removal; the earliest note counts.
+    # Every remaining member records a removal. Use the earliest record.
     removals = {
         note.member_id: note.time
         for note in reversed(ordered)
@@ -93,7 +94,7 @@ _INCIDENT_MESSAGES: Final = {
     Incident.NO_VOTES: ("votes", "{0} is campaigning but receives no votes."),
     Incident.CAUGHT_UP: ("back", "{0} has caught up."),
 }
-"""Kind and text of what a note alone tells, with the member's name and a size."""
+"""Event kind and message per incident. The arguments are a member name and a size."""
 
 
 def _election_events(
@@ -121,7 +122,9 @@ def explain_lost_leadership(
     leaderships: Sequence[Leadership],
     samples: Mapping[int, Samples],
 ) -> Iterator[ClusterEvent]:
-    """Find reasons why members lost the lead, where their samples tell."""
+    """
+    Yield an event for each loss of leadership that a slow fsync or a stall explains.
+    """
     for leadership in leaderships[:-1]:
         own = samples.get(leadership.member_id)
         if own is None or leadership.member_id not in names:
@@ -143,7 +146,9 @@ _REASONS: Final = {
 
 
 def _longest_duration_near(time: int, samples: Samples, metric: SampledMetric) -> float:
-    """The longest duration, in milliseconds, that was under way at a time or just before."""
+    """
+    Return the longest sampled duration in ms that overlaps or is close to ``time``.
+    """
     step_ms = samples.step_seconds * 1000
     slowest = 0.0
     for slot, duration_ms in enumerate(samples.column(metric), samples.first):
@@ -178,7 +183,9 @@ def _reachability_events(
 def _snapshot_events(
     names: Mapping[int, str], notes: Iterable[IncidentRecord]
 ) -> Iterable[ClusterEvent]:
-    """Members write snapshots of the same entries, so nearly at the same time."""
+    """
+    Yield snapshot events, merging snapshots that members wrote at about the same time.
+    """
     together: list[IncidentRecord] = []
     written = [grouped for grouped in notes if grouped.incident is Incident.SNAPSHOT]
     for number, note in enumerate(written):

@@ -1,4 +1,4 @@
-"""Endpoint ``cluster``: verdict, lanes, series, members, findings, happenings."""
+"""The ``cluster`` endpoint: health, members, timelines, metrics and cluster events."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ if TYPE_CHECKING:
 
 HOUR_MS: Final = 3_600_000
 SURVEY_SECONDS: Final = 5.0
-"""Longest time between two surveys of the members while a page is open."""
+"""Maximum interval between polls of the members while the web UI is open."""
 BASELINE_AGE_SECONDS: Final = 60.0
-"""Maximum age of the earlier survey since which round trips are averaged."""
+"""Maximum age of the earlier poll against which round-trip times are averaged."""
 CLUSTER_EVENTS_MAX: Final = 50
 
 
 @attrs.define(eq=False)
 class ClusterPage:
-    """The cluster as this member sees it, for its page."""
+    """Provides the data for the web UI's Cluster screen, as seen from this member."""
 
     _log = Logger()
 
@@ -52,10 +52,12 @@ class ClusterPage:
         init=False, default=(float("-inf"), ())
     )
 
-    # -- the endpoint ------------------------------------------------------------------
+    # -- The cluster endpoint ----------------------------------------------------------
 
     async def cluster(self, query: Query) -> EndpointResult:
-        """Answer for the time between ``from`` and ``to``, the last hour if not given."""
+        """
+        Describe the cluster between ``from`` and ``to``, by default the last hour.
+        """
         now = self._member.now_ms
         end = min(query.number("to", now), now)
         begin = min(query.number("from", end - HOUR_MS), end)
@@ -108,14 +110,14 @@ class ClusterPage:
             },
         }
 
-    # -- for the stream ----------------------------------------------------------------
+    # -- Live updates ------------------------------------------------------------------
 
     def status_summary(self) -> dict[str, object]:
         """
-        The cluster in a line, once a second for all open pages.
+        Return the short cluster status that all open tabs receive once a second.
 
-        It comes from what this member knows by itself and from the last survey; another
-        one begins now and then as long as this is called.
+        The status is based on local state and the last poll of the members. A new poll
+        starts when the last one is too old.
         """
         overview = self._cached_overview()
         verdict = self._summarize_health(overview)
@@ -137,7 +139,9 @@ class ClusterPage:
         }
 
     def events_after(self, after: int) -> list[dict[str, object]]:
-        """The happenings after a time in milliseconds since 1970, the oldest first."""
+        """
+        Return the cluster events after a time in ms since the epoch, oldest first.
+        """
         return [
             attrs.asdict(event)
             for event in self._cached_overview().cluster_events()
@@ -145,7 +149,9 @@ class ClusterPage:
         ]
 
     def _cached_overview(self) -> ClusterOverview:
-        """The cluster as far as it is known without a question."""
+        """
+        Build an overview from cached reports, and refresh stale ones in the background.
+        """
         age = self._member.clock.seconds() - self._survey.polled_at
         if age >= SURVEY_SECONDS and not self._survey.lock.locked:
             asked = Deferred.fromCoroutine(self._survey.poll_members(SampleWindow()))
@@ -160,7 +166,7 @@ class ClusterPage:
             {**self._survey.latest, self._member.node.member_id: own}
         )
 
-    # -- both --------------------------------------------------------------------------
+    # -- Helpers -----------------------------------------------------------------------
 
     def _build_overview(
         self, responses: Mapping[int, SurveyResponse]
@@ -177,10 +183,10 @@ class ClusterPage:
 
     def _summarize_health(self, seen: ClusterOverview) -> HealthSummary:
         """
-        Judge; a problem that the checks found is said if all seems well.
+        Summarize the cluster's health. If it looks healthy, report any failed check.
 
-        But not of a slow disk: it is judged by all syncs since a member started, and the
-        cluster works all the same.
+        A slow disk is not reported here, because that check covers all fsyncs since the
+        member started and the cluster still works.
         """
         verdict = summarize_health(
             seen.cluster_state(self._member.config.disk_reserve_bytes)
@@ -198,10 +204,10 @@ class ClusterPage:
         return HealthSummary(Health.DEGRADED, f"{title}.", f"{advice}.", verdict.spare)
 
     def _latest_findings(self) -> Sequence[Finding]:
-        """The findings of the last survey, problems first; none before there was one."""
+        """Return the check results for the last poll of the members, problems first."""
         asked, found = self._checked
         if asked != self._survey.polled_at:
-            # With a server that nobody looks at, the checks are never loaded.
+            # Imported lazily, so that the checks load only if someone opens the UI.
             from kvd.frontend.ui.findings import findings  # noqa: PLC0415
 
             seen = self._build_overview(self._survey.latest)

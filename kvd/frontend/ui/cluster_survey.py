@@ -1,14 +1,15 @@
 """
-Asks the other members for their reports and figures, by the peer port, and answers them.
+Exchanges status reports and metric samples between members, over the peer port.
 
 ::
 
-    page -> this member --- page-report  ------------> each other member
-                        <-- state, spans, notes ------
-                        --- page-samples (a piece) -->
-                        <-- samples of its rings -----
+    browser -> this member --- page-report ---------------> each other member
+                           <-- state, spans, incidents ----
+                           --- page-samples (one chunk) -->
+                           <-- metric samples -------------
 
-Nothing is asked while no page is open, and a member has one question at a time.
+Members are polled only while the web UI is open. At most one request is in flight to
+each member.
 """
 
 from __future__ import annotations
@@ -44,19 +45,19 @@ REPORT: Final = "page-report"
 SAMPLES: Final = "page-samples"
 RESPONSE_TIMEOUT_SECONDS: Final = 2.0
 CACHE_SECONDS: Final = 1.0
-"""Time for which pages that look at the same time share one survey."""
+"""Browser tabs that poll within this time share the result of one survey."""
 CLOCK_TOLERANCE_MS: Final = 1_000
-"""Difference below which a member's clock is taken for ours."""
+"""Clock offsets between members below this value are ignored."""
 
 
 @attrs.frozen
 class SurveyResponse:
     """
-    The answer of one member to a survey.
+    One member's response to a status poll.
 
-    :ivar report: None if it gave none.
-    :ivar samples: samples of the window, by our clock.
-    :ivar declined: true if it answered that it knows no such questions: an older release.
+    :ivar report: None if the member did not send a report.
+    :ivar samples: metric samples for the requested window, shifted to the local clock.
+    :ivar declined: true if the member runs an older release that lacks these requests.
     """
 
     report: MemberReport | None = None
@@ -87,15 +88,15 @@ class ClusterSurvey:
     known: dict[int, MemberReport] = attrs.field(init=False, factory=dict)
 
     def start(self) -> None:
-        """Begin to answer other members."""
+        """Start serving report and sample requests from other members."""
         self._member.node.register_peer_rpc(REPORT, self._serve_report)
         self._member.node.register_peer_rpc(SAMPLES, self._serve_samples)
 
     async def poll_members(self, window: SampleWindow) -> Mapping[int, SurveyResponse]:
         """
-        Ask all members at once; what each told, by its id.
+        Query all members concurrently, and return their responses by member ID.
 
-        It takes two seconds at most for each piece, however many members hang.
+        Each chunk of samples takes at most two seconds, however many members hang.
         """
         async with self.lock:
             age = self._member.clock.seconds() - self.polled_at
@@ -127,7 +128,7 @@ class ClusterSurvey:
     async def _query_member(
         self, member_id: int, window: SampleWindow
     ) -> SurveyResponse:
-        """Ask one member for everything."""
+        """Fetch one member's report and its metric samples for ``window``."""
         try:
             report = decode_report(await self._send_request(member_id, REPORT, b""))
             ahead = report.now - self._member.now_ms
@@ -151,15 +152,17 @@ class ClusterSurvey:
 
     def _send_request(self, member_id: int, kind: str, body: bytes) -> Deferred[bytes]:
         """
-        Ask one thing.
+        Send one request to a member.
 
-        :raises PeerError: it is not connected, or does not know such questions.
-        :raises DeferredTimeoutError: no answer in time, now or to the question before.
+        :raises PeerError: the member is disconnected or does not support the request.
+        :raises DeferredTimeoutError: this request timed out, or an earlier one is still
+            in flight.
         """
         if member_id in self._in_flight:
             return fail(DeferredTimeoutError())
         self._in_flight.add(member_id)
-        # A timeout cancels only this Deferred: the member stays unanswered until the question ends.
+        # A timeout cancels only this Deferred. The member stays in _in_flight until the
+        # underlying request completes.
         response: Deferred[bytes] = Deferred()
 
         def on_response(result: bytes | Failure) -> bytes | Failure:
@@ -170,17 +173,17 @@ class ClusterSurvey:
         request.addBoth(on_response).chainDeferred(response)
         return response.addTimeout(RESPONSE_TIMEOUT_SECONDS, self._member.clock)
 
-    # -- answers ---------------------------------------------------------------------
+    # -- Serving requests from peers ---------------------------------------------------
 
     def _serve_report(self, _body: bytes) -> Deferred[bytes]:
-        imported = self._member.late_imports.wait()  # a report has metrics
+        imported = self._member.late_imports.wait()  # the report needs the metrics code
         return imported.addCallback(lambda _: encode_report(self._own()))
 
     def _serve_samples(self, body: bytes) -> Deferred[bytes]:
         """
-        Answer a question for a piece of the rings.
+        Serve a peer's request for one chunk of metric samples.
 
-        :raises PeerError: there is no such piece.
+        :raises PeerError: the request is malformed or its range is invalid.
         """
         try:
             fields = json.loads(body)

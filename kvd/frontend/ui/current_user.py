@@ -10,7 +10,7 @@ from kvd.store.mvcc.intervals import EVERYTHING
 
 
 def describe_current_user(member: ServedMember, query: Query) -> EndpointResult:
-    """Answer who looks at which member; see :data:`kvd.frontend.ui.endpoints.Endpoint`."""
+    """Return the viewer's identity and permissions, and this member's details."""
     viewer = query.viewer
     permissions = viewer.permissions
     config, client = member.config, query.request.client
@@ -23,7 +23,7 @@ def describe_current_user(member: ServedMember, query: Query) -> EndpointResult:
         "ui": config.ui,
         "user": viewer.user,
         "by": viewer.auth_method,
-        "through": client.address if is_forwarded else None,  # the proxy's
+        "through": client.address if is_forwarded else None,  # the reverse proxy
         "authentication": member.auth.enabled or member.v3.accounts.enabled,
         "root": viewer.is_root,
         "read": permissions.read,
@@ -34,13 +34,13 @@ def describe_current_user(member: ServedMember, query: Query) -> EndpointResult:
         "etcd_version": member.config.reported_etcd_version,
         "roots": ["v2"] if viewer.readable_v3_keys is None else ["v2", "v3"],
         "hidden": _hidden_v3_keys_notice(member, viewer),
-        # The page sets its clock by it.
+        # The browser uses this to correct for its own clock's offset.
         "time": member.now_ms,
     }
 
 
 def _hidden_v3_keys_notice(member: ServedMember, viewer: Viewer) -> str:
-    """Say that there are keys of v3 that the viewer does not see, and why; else empty."""
+    """Return a notice that explains why v3 keys are hidden, or an empty string."""
     if viewer.readable_v3_keys is not None or not member.v3.count(EVERYTHING):
         return ""
     if not member.v3.accounts.enabled:

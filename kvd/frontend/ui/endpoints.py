@@ -1,4 +1,4 @@
-"""Endpoints of the page's API: what they are asked, and what they answer."""
+"""Request, result and error types shared by the web UI's API endpoints."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _FILE_NAME_MAX: Final = 100
 
 class QueryError(KvdError):
     """
-    Raised by an endpoint that has no answer but a reason.
+    An error response from an endpoint of the web UI.
 
-    :ivar code: one of the contract's words, such as ``not-found``.
-    :ivar details: more members of the answer.
+    :ivar code: a machine-readable error code, such as ``not-found``.
+    :ivar details: additional fields for the JSON response.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class QueryError(KvdError):
 
 
 def bad_request(text: str) -> QueryError:
-    """Make the error for a query that cannot be meant."""
+    """Create the 400 error for an invalid query."""
     return QueryError(400, "bad-request", text)
 
 
@@ -53,9 +53,9 @@ def forbidden(
     viewer: Viewer, path: str, read: Sequence[str] | None = None
 ) -> QueryError:
     """
-    Make the error for a path that a viewer may not read; a guest is asked to sign in.
+    Create the error for a path that the viewer may not read: 401 for guests, or 403.
 
-    :param read: patterns of what the viewer may read; None: those of v2.
+    :param read: the key patterns that the viewer may read. Defaults to the v2 patterns.
     """
     if read is None:
         read = viewer.permissions.read
@@ -67,20 +67,20 @@ def forbidden(
 
 
 def not_found_error(path: str, nearest: str) -> QueryError:
-    """Make the error for what is not there, with the nearest directory above that is."""
+    """Create the 404 error for a missing path, naming its nearest existing ancestor."""
     return QueryError(404, "not-found", f"{path} does not exist.", nearest=nearest)
 
 
 def clean_path(path: str) -> str:
-    """Bring a path of v2 into the store's form."""
+    """Normalize a v2 path to have one leading slash and no trailing slash."""
     return f"/{path.strip('/')}"
 
 
 def require_v3_keys(viewer: Viewer) -> ReadableKeys:
     """
-    Find the keys of v3 that a viewer may read.
+    Return the v3 keys that a viewer may read.
 
-    :raises QueryError: there are none.
+    :raises QueryError: the viewer may not read any v3 keys.
     """
     keys = viewer.readable_v3_keys
     if keys is None:
@@ -91,10 +91,10 @@ def require_v3_keys(viewer: Viewer) -> ReadableKeys:
 @attrs.frozen
 class Query:
     """
-    A request to an endpoint.
+    A parsed and authenticated request to an endpoint of the web UI.
 
-    :ivar root: the store that is asked for.
-    :ivar params: parameters of the URL; bytes that are no UTF-8 are surrogates.
+    :ivar root: the store that the request refers to.
+    :ivar params: the URL parameters. Invalid UTF-8 bytes appear as lone surrogates.
     """
 
     root: Root
@@ -103,18 +103,18 @@ class Query:
     viewer: Viewer
 
     def text(self, name: str, default: str = "") -> str:
-        """Read a parameter."""
+        """Return a URL parameter as a string."""
         return self.params.get(name, default)
 
     def flag(self, name: str) -> bool:
-        """Read a parameter that is ``true`` or not."""
+        """Return whether a URL parameter is ``true`` or ``1``."""
         return self.text(name) in {"true", "1"}
 
     def path(self, name: str) -> str:
         """
-        Read a path of v2.
+        Return a URL parameter as a normalized v2 path.
 
-        :raises QueryError: the viewer may neither read it nor anything below it.
+        :raises QueryError: the viewer may read neither the path nor anything below it.
         """
         path = clean_path(self.text(name))
         if not self.viewer.readable_tree.can_see(path):
@@ -123,9 +123,9 @@ class Query:
 
     def number(self, name: str, default: int, *, maximum: int | None = None) -> int:
         """
-        Read a whole number; one above the maximum means the maximum.
+        Return a URL parameter as an integer, capped at ``maximum``.
 
-        :raises QueryError: it is no number, or negative.
+        :raises QueryError: the parameter is not a non-negative integer.
         """
         text = self.text(name)
         if not text:
@@ -136,16 +136,17 @@ class Query:
 
 
 def encode_json(value: object) -> bytes:
-    r"""Encode a value as JSON; bytes that are no UTF-8 are ``\udc80`` to ``\udcff``."""
+    r"""Encode JSON. Invalid UTF-8 bytes appear as ``\udc80`` to ``\udcff``."""
     return json.dumps(value, separators=(",", ":")).encode("ascii")
 
 
 def encode_sse_event(event: str, value: object, *, index: int | None = None) -> bytes:
     """
-    Encode one message.
+    Encode one server-sent event.
 
-    :param event: its type.
-    :param index: the place in the store's history behind which a client goes on.
+    :param event: the event type.
+    :param index: the event ID: the store index after which a reconnecting client
+        resumes.
     """
     place = b"" if index is None else b"id: %d\n" % index
     return b"%bevent: %b\ndata: %b\n\n" % (
@@ -158,10 +159,10 @@ def encode_sse_event(event: str, value: object, *, index: int | None = None) -> 
 @attrs.frozen
 class EventStream:
     """
-    An answer in ``text/event-stream``, made of :func:`encode_sse_event`.
+    An endpoint result that is streamed as server-sent events.
 
-    :ivar begin: gets the open end of the answer, in the turn in which the head is sent,
-        and returns the stream, which others stop.
+    :ivar begin: called with the response's outlet in the reactor iteration that sends
+        the headers. It returns the stream, which the HTTP layer stops later.
     """
 
     begin: Callable[[BodySink], BodyProducer]
@@ -170,9 +171,10 @@ class EventStream:
 @attrs.frozen
 class Attachment:
     """
-    An answer that a browser saves as a file, and never shows.
+    An endpoint result that the browser downloads as a file instead of displaying.
 
-    :ivar name: proposed for the file; of a long one the end, which has its kind.
+    :ivar name: the suggested file name. A long name loses its start, so that it keeps
+        its extension.
     """
 
     name: str
@@ -180,19 +182,19 @@ class Attachment:
 
     @property
     def disposition(self) -> bytes:
-        """The value of ``Content-Disposition``; any name is percent-encoded in it."""
+        """The ``Content-Disposition`` header value, with the name percent-encoded."""
         name = self.name[-_FILE_NAME_MAX:]
         escaped = quote(name, safe="", errors="surrogateescape")
         return f"attachment; filename*=UTF-8''{escaped}".encode("ascii")
 
 
 EndpointResult: TypeAlias = dict[str, object] | EventStream | Attachment
-"""An answer; a dict is told as JSON."""
+"""The result of an endpoint. A dict is sent as JSON."""
 
 Endpoint: TypeAlias = Callable[[Query], EndpointResult | Awaitable[EndpointResult]]
 
 
-# -- pages of a directory -----------------------------------------------------------------
+# -- Directory listings ----------------------------------------------------------------
 
 LIMIT_MAX: Final = 200
 
@@ -200,10 +202,10 @@ LIMIT_MAX: Final = 200
 @attrs.frozen
 class ListingQuery:
     """
-    A page of a directory.
+    A request for one page of a directory listing.
 
-    :ivar after: the last name of the page before; empty: this is the first.
-    :ivar match: a part that names have, whatever its case.
+    :ivar after: the last name on the previous page, or empty for the first page.
+    :ivar match: a case-insensitive substring that names must contain.
     """
 
     directory: str
@@ -215,10 +217,10 @@ class ListingQuery:
 @attrs.frozen
 class Listing:
     """
-    The answer.
+    One page of a directory listing.
 
-    :ivar count: number of all entries that match, on whatever page.
-    :ivar index: index of the store when the listing was begun.
+    :ivar count: the total number of matching entries on all pages.
+    :ivar index: the store's index when the listing started.
     """
 
     path: str

@@ -1,4 +1,4 @@
-"""Endpoint ``events``: remembered changes, how many there were, and how far back they go."""
+"""The ``events`` endpoint: recorded key changes, change rates and history retention."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from kvd.frontend.ui.viewer import ReadableTree
 from kvd.net.http.slices import SliceQueue, run_in_slices
 
 LINES_PER_SECOND: Final = 10
-"""Lines that the changes of one second have at most, unless single changes are asked for."""
+"""Maximum number of lines that one second's changes are folded into."""
 
 _LIMIT_MAX: Final = 200
-_TEXT_MAX: Final = 1 << 20  # characters of values in one answer, about
+_TEXT_MAX: Final = 1 << 20  # approximate limit on value characters per response
 _DIRECTORIES_MAX: Final = 8
-_WAITING_MAX: Final = 1000  # changes of a second that are folded in one step
+_WAITING_MAX: Final = 1000  # number of pending changes that triggers folding
 
 
 @attrs.frozen
@@ -43,20 +43,22 @@ class Scope:
     readable_tree: ReadableTree | ReadableKeys | None
 
     def filter_readable(self, changes: list[Change]) -> list[Change]:
-        """Choose the changes that the viewer may read."""
+        """Return only the changes that the viewer may read."""
         if self.readable_tree is None:
             return changes
         reads = self.readable_tree.can_read
         return [change for change in changes if reads(change[3])]
 
     def may_count(self, directory: str) -> bool:
-        """True if it covers a directory, and the viewer may know of all that is in it."""
+        """Return whether a directory is in scope and the viewer may read all of it."""
         return self.covers(directory) and (
             self.readable_tree is None or self.readable_tree.can_read_all(directory)
         )
 
     def covers(self, directory: str) -> bool:
-        """True if a directory is at or below the path, and the viewer may know of it."""
+        """
+        Return whether a directory is at or below the path and visible to the viewer.
+        """
         above = self.path if self.root == "v3" else f"{self.path.rstrip('/')}/"
         return (directory == self.path or directory.startswith(above)) and (
             self.readable_tree is None or self.readable_tree.can_see(directory)
@@ -65,9 +67,9 @@ class Scope:
 
 def parse_scope(query: Query) -> Scope:
     """
-    Read a path and what the viewer may see there.
+    Build a scope from the ``below`` parameter and the viewer's permissions.
 
-    :raises QueryError: nothing.
+    :raises QueryError: the viewer may not read anything there.
     """
     viewer = query.viewer
     if query.root == "v3":
@@ -80,14 +82,14 @@ def parse_scope(query: Query) -> Scope:
 
 @attrs.frozen
 class EventsEndpoint:
-    """Answers what the Events screen begins with, and what is further down in its list."""
+    """Serves the recorded changes for the Events screen, one page at a time."""
 
     memory: ChangeHistory
     slices: SliceQueue
     wall_time_ns: Callable[[], int]
 
     def handle(self, query: Query) -> EndpointResult | Deferred[EndpointResult]:
-        """See :data:`kvd.frontend.ui.endpoints.Endpoint`."""
+        """Handle an ``events`` request, yielding to the reactor between batches."""
         return run_in_slices(self.slices, self._build_result(query, parse_scope(query)))
 
     def _build_result(
@@ -129,7 +131,9 @@ class EventsEndpoint:
     def _count_per_second(
         self, scope: Scope, now: int
     ) -> Generator[None, None, list[tuple[int, int]]]:
-        """Count what is remembered of the last five minutes below a path."""
+        """
+        Count the recorded changes in scope for each second of the last five minutes.
+        """
         since = (now - SECONDS_KEPT) * 1000
         counts: Counter[int] = Counter()
         for changes in self.memory.iter_newest_first(scope.root, below=scope.path):
@@ -146,7 +150,9 @@ class EventsEndpoint:
         return sorted(item for item in counts.items() if item[0] * 1000 > since)
 
     def _busiest_directories(self, scope: Scope, now: int) -> list[dict[str, object]]:
-        """Directories at or below the path with most changes in the last minute."""
+        """
+        Return the directories in scope that had the most changes in the last minute.
+        """
         found: Iterator[dict[str, object]] = (
             {"path": path, "count": count}
             for name, count in self.memory.store_history(scope.root).rates.busiest(now)
@@ -155,7 +161,9 @@ class EventsEndpoint:
         return list(islice(found, _DIRECTORIES_MAX))
 
     def _history_start_times(self, scope: Scope) -> list[dict[str, object]]:
-        """The times since when all changes of the largest directories are remembered."""
+        """
+        Return how far back the history of each of the largest directories reaches.
+        """
         found = [
             (since, path)
             for name, since in self.memory.retention_by_directory(scope.root)
@@ -168,7 +176,9 @@ class EventsEndpoint:
 
 
 def _display_path(root: Root, name: str) -> str:
-    """Make the page's path of the name of a directory."""
+    """
+    Convert a directory name from the change history to the path that the UI shows.
+    """
     if root == "v2":
         return name
     return "" if name == "/" else f"{name}/"
@@ -176,9 +186,9 @@ def _display_path(root: Root, name: str) -> str:
 
 class LineCollector:
     """
-    The lines of an answer, folded by the second.
+    Collects the lines of an event list, folding the changes of each second.
 
-    :ivar found: complete lines, newest first.
+    :ivar found: the finished lines, newest first.
     """
 
     def __init__(self, root: Root, *, limit: int, kinds: str, single: bool) -> None:
@@ -188,16 +198,16 @@ class LineCollector:
         self._kinds = frozenset(filter(None, kinds.split(",")))
         self._single = single
         self._second = 0
-        self._pending: list[Line] = []  # the lines of self._second
+        self._pending: list[Line] = []  # lines that belong to self._second
         self._has_more = False
 
     def add(self, changes: list[Change]) -> bool:
-        """Add the next changes, which are older; False once there are enough."""
+        """Add the next, older changes. Return False once the limit is reached."""
         for change in changes:
             if self._kinds and classify_change(change) not in self._kinds:
                 continue
             second = 0 if self._single else change[1] // 1000
-            # Such a change is grouped by its revision, not by its second.
+            # Unfolded changes and changes without a time are grouped by index.
             if not second:
                 second = -change[0]
             if second != self._second:
@@ -212,7 +222,9 @@ class LineCollector:
         return True
 
     def complete(self) -> bool:
-        """Fold what is left; returns whether there is more than was found."""
+        """
+        Fold the pending changes, and return whether more lines exist than were kept.
+        """
         self._flush_second()
         found = self.found
         count = count_names_that_fit((len(path_of(line)) for line in found), len(found))

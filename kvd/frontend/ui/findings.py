@@ -1,5 +1,5 @@
 """
-The findings of ``kvctl check`` that need no second machine, from what the members report.
+Runs the cluster checks of ``kvctl check`` on the members' reports, for the web UI.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from kvd.store.membership.members import MemberRecord
 
 
 def findings(cluster: ClusterOverview, *, cluster_id: int) -> list[Finding]:
-    """Check the cluster; problems first, and nothing of what is well."""
+    """Run the cluster checks, and return the problems followed by the warnings."""
     observations = [
         _observation_from_report(cluster, item, cluster_id=cluster_id)
         for item in cluster.records
@@ -26,8 +26,8 @@ def findings(cluster: ClusterOverview, *, cluster_id: int) -> list[Finding]:
     found = [
         item
         for item in _run_checks(observations)
-        # Silent members are left to the verdict; this advice is about client URLs, which the page
-        # does not use.
+        # The health summary already covers unreachable members. This advice is about
+        # client URLs, which the web UI does not use to reach them.
         if item.level is not Level.OK and item.advice != NOT_REACHED
     ]
     if cluster.has_lost_majority:
@@ -39,11 +39,11 @@ def findings(cluster: ClusterOverview, *, cluster_id: int) -> list[Finding]:
 
 
 _QUORUM_LOSS_SYMPTOMS: Final = frozenset({"quorum", "leader", "members"})
-"""Subjects of the findings that only follow from a lost majority."""
+"""Topics of the findings that are only symptoms when the quorum is lost."""
 
 
 def _quorum_loss_advice(cluster: ClusterOverview) -> Iterator[Finding]:
-    """The advice for a lost majority, which only a memory of who led can give."""
+    """Yield recovery advice for a lost quorum, naming the last leader if it is down."""
     leader = cluster.unreachable_last_leader()
     if leader is not None:
         yield problem(
@@ -69,7 +69,7 @@ def _run_checks(observations: Sequence[Observation]) -> Iterator[Finding]:
 def _observation_from_report(
     cluster: ClusterOverview, record: MemberRecord, *, cluster_id: int
 ) -> Observation:
-    """The observation that ``kvctl check`` would have made by its client port."""
+    """Convert a member's report to the observation that ``kvctl check`` would make."""
     member = Member(
         f"{record.member_id:x}",
         record.name,

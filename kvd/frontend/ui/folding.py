@@ -1,8 +1,8 @@
 """
-Folding: what is much and alike becomes one line, and what is rare stays a line of its own.
+Folds many similar key changes into one summary line, and keeps rare ones separate.
 
-Changes are folded by the directory that they are in, those of the directory that has most of
-them first; if there are still too many lines, by the directories above::
+Changes are grouped by parent directory, starting with the busiest directory. If too
+many lines remain, folding repeats one level higher::
 
     /queue/1 created  /queue/1 deleted  /config/a set  /queue/2 created ...
     -> /queue: 212 events (108 created, 104 deleted)   /config/a set
@@ -16,15 +16,16 @@ from typing import Final, TypeAlias
 
 from kvd.frontend.ui.changes import Change, Root, change_json, classify_change
 
-LEVELS_MAX: Final = 6  # of directories, by which changes are folded one after the other
+LEVELS_MAX: Final = 6  # maximum number of directory levels that folding ascends
 
 
 class FoldedChanges:
     """
-    Many changes at or below a directory, as one line.
+    A summary line for many changes at or below one directory.
 
-    :ivar first: the lowest of their indexes; ``last``: the highest, which was at ``time_ms``.
-    :ivar kinds: kinds of the changes, see :data:`~kvd.frontend.ui.changes.Kind`.
+    :ivar first: the lowest index of the changes.
+    :ivar last: the highest index, whose timestamp is ``time_ms``.
+    :ivar kinds: the number of changes per :data:`~kvd.frontend.ui.changes.Kind`.
     """
 
     __slots__ = ("first", "kinds", "last", "path", "time_ms")
@@ -35,7 +36,7 @@ class FoldedChanges:
         self.kinds: Counter[str] = Counter()
 
     def add(self, line: Line) -> None:
-        """Take in a change, or another fold."""
+        """Merge a change or another summary line into this summary."""
         if isinstance(line, FoldedChanges):
             first, last, time_ms = line.first, line.last, line.time_ms
             self.kinds.update(line.kinds)
@@ -47,7 +48,7 @@ class FoldedChanges:
             self.last, self.time_ms = last, time_ms
 
     def json(self, root: Root) -> dict[str, object]:
-        """Make the JSON that the page gets."""
+        """Convert the summary line to JSON for the browser."""
         return {
             "folded": True,
             "root": root,
@@ -64,34 +65,34 @@ Line: TypeAlias = Change | FoldedChanges
 
 
 def index_of(line: Line) -> int:
-    """The index of a line, by which lines are sorted."""
+    """Return the highest index that a line covers, which is its sort key."""
     return line.last if isinstance(line, FoldedChanges) else line[0]
 
 
 def first_index_of(line: Line) -> int:
-    """The lowest index that a line is about."""
+    """Return the lowest index that a line covers."""
     return line.first if isinstance(line, FoldedChanges) else line[0]
 
 
 def count_of(line: Line) -> int:
-    """The number of changes that a line is about."""
+    """Return the number of changes that a line covers."""
     return line.kinds.total() if isinstance(line, FoldedChanges) else 1
 
 
 def path_of(line: Line) -> str:
-    """The path that a line is about."""
+    """Return the key or directory that a line refers to."""
     return line.path if isinstance(line, FoldedChanges) else line[3]
 
 
 def line_json(root: Root, line: Line, *, text_max: int) -> dict[str, object]:
-    """Make the JSON of a line."""
+    """Convert a single change or a summary line to JSON."""
     if isinstance(line, FoldedChanges):
         return line.json(root)
     return change_json(root, line, text_max=text_max)
 
 
 def parent_directory(root: Root, path: str) -> str:
-    """The directory that a path is in; a prefix of v3 ends with its slash."""
+    """Return the parent directory of a path. In v3, it includes the trailing slash."""
     if root == "v2":
         return path.rpartition("/")[0] or "/"
     above, slash, _ = path.removesuffix("/").rpartition("/")
@@ -100,9 +101,9 @@ def parent_directory(root: Root, path: str) -> str:
 
 def fold_changes(root: Root, lines: Sequence[Line], *, lines_max: int) -> list[Line]:
     """
-    Make at most so many lines of changes, newest first; some may be folded already.
+    Fold changes and summaries into at most ``lines_max`` lines, newest first.
 
-    :param lines_max: maximum number of lines, one or more.
+    :param lines_max: must be at least 1.
     """
     placed: list[tuple[str, Line]] = [
         (
@@ -129,7 +130,7 @@ def fold_changes(root: Root, lines: Sequence[Line], *, lines_max: int) -> list[L
 def _fold_one_level(
     lines: list[tuple[str, Line]], lines_max: int
 ) -> list[tuple[str, Line]]:
-    """Fold the places with most lines, until there are few enough."""
+    """Fold the directories with the most lines until at most ``lines_max`` remain."""
     groups: dict[str, list[Line]] = {}
     for directory, line in lines:
         groups.setdefault(directory, []).append(line)

@@ -1,4 +1,4 @@
-"""Numbers and lists in the sentences of the page."""
+"""Formats numbers, sizes and lists for the messages in the web UI."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _UNITS: Final = ("bytes", "kB", "MB", "GB", "TB")
 
 
 def pluralize(value: int, noun: str) -> str:
-    """A number of things whose plural has an ``s``, or ``ies`` in place of ``y``."""
+    """Format a count with its noun, such as ``1 entry`` or ``2 entries``."""
     if value == 1:
         return f"1 {noun}"
     plural = f"{noun[:-1]}ies" if noun.endswith("y") else f"{noun}s"
@@ -17,13 +17,13 @@ def pluralize(value: int, noun: str) -> str:
 
 
 def join_names(names: Sequence[str]) -> str:
-    """Names as a part of a sentence: ``a, b and c``."""
+    """Join names for use in a sentence, as in ``a, b and c``."""
     *most, last = names
     return f"{', '.join(most)} and {last}" if most else last
 
 
 def format_size(value: float) -> str:
-    """A size in decimal units with three digits, as the page formats those in tables."""
+    """Format a byte count in decimal units with three digits, as the browser does."""
     for unit in _UNITS:
         if value < 999.5 or unit == _UNITS[-1]:
             break
@@ -32,12 +32,12 @@ def format_size(value: float) -> str:
 
 
 def format_seconds(value: float) -> str:
-    """A duration of a few seconds."""
+    """Format a short duration, such as ``1.5 s``."""
     return f"{value:.1f} s" if value < 10 else f"{value:.0f} s"
 
 
 def capitalize_sentence(text: str, names: Sequence[str] = ()) -> str:
-    """Begin with a capital letter, unless it begins with the name of a member."""
+    """Capitalize the first letter, unless the text starts with a member's name."""
     if text.startswith(tuple(names)):
         return text
     return text[:1].upper() + text[1:]

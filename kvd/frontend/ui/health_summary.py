@@ -1,4 +1,4 @@
-"""The verdict on the cluster: what an operator would say aloud."""
+"""Summarizes the cluster's health in one sentence, with advice for the operator."""
 
 from __future__ import annotations
 
@@ -16,11 +16,13 @@ from kvd.frontend.ui.formatting import (
 )
 
 ELECTION_SECONDS: Final = 5.0
-"""Time after which a missing leader means that something keeps the members from an election."""
+"""A cluster without a leader for longer than this is reported as broken."""
 START_SECONDS: Final = 5.0
-"""Time after its start in which a member may not have reached the others yet."""
+"""
+Grace period after startup, during which a member may still be connecting to peers.
+"""
 CATCHING_UP_ENTRIES: Final = 1_000
-"""Number of missing entries above which a member is catching up, and not just busy."""
+"""A member that lags by more entries is reported as catching up."""
 
 
 class Health(Enum):
@@ -34,11 +36,11 @@ class Health(Enum):
 @attrs.frozen
 class HealthSummary:
     """
-    The verdict, in a sentence or two.
+    The cluster's health, as shown at the top of the web UI.
 
-    :ivar advice: advice on what to do or to expect; empty if there is nothing to say.
-    :ivar spare: number of further voting members that may fail; negative: number that a
-        majority lacks.
+    :ivar advice: what the operator should do or expect. May be empty.
+    :ivar spare: the number of further failures that the cluster tolerates. If negative,
+        the number of members missing from a quorum.
     """
 
     health: Health
@@ -50,11 +52,11 @@ class HealthSummary:
 @attrs.frozen(kw_only=True)
 class MemberState:
     """
-    The condition of one member, as this one sees it.
+    The state of one member, as seen from this member.
 
-    :ivar started: false: it was added, and has never run.
-    :ivar free_bytes: on its disk, if that is too little for writes; else None.
-    :ivar behind: log entries that it lacks, of ``commit``.
+    :ivar started: false if the member was added but has never run.
+    :ivar free_bytes: the free disk space if it is too low for writes, otherwise None.
+    :ivar behind: the number of committed entries that the member has not applied.
     """
 
     name: str
@@ -68,12 +70,12 @@ class MemberState:
 @attrs.frozen(kw_only=True)
 class ClusterState:
     """
-    The situation of a cluster, as one member sees it.
+    The state of the cluster, as seen from one member.
 
-    :ivar up_seconds: time since this member started.
-    :ivar leaderless_seconds: time without a leader; 0: there is one.
-    :ivar floor_bytes: room that a disk needs for writes.
-    :ivar commit: the newest log entry that a majority has.
+    :ivar up_seconds: the observing member's uptime.
+    :ivar leaderless_seconds: the time since the leader was lost, or 0 if there is one.
+    :ivar floor_bytes: the free disk space that a member needs to accept writes.
+    :ivar commit: the Raft commit index.
     """
 
     members: Sequence[MemberState]
@@ -84,7 +86,7 @@ class ClusterState:
 
 
 def summarize_health(state: ClusterState) -> HealthSummary:
-    """Judge a situation; the worst is said."""
+    """Summarize the cluster's health by describing its most serious problem."""
     voters = [member for member in state.members if member.votes]
     unreachable = [member for member in state.members if not member.reachable]
     missing = sum(member.votes for member in unreachable)

@@ -1,4 +1,4 @@
-"""Table of indexes and times, which tells when any key was changed."""
+"""A compact table that maps a store index to the approximate time of that write."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from bisect import bisect_right
 from typing import Final
 
 PAIRS_MAX: Final = 2048
-"""Maximum number of pairs in a table, of 16 bytes each; the two stores take 64 KB."""
+"""Maximum number of 16-byte pairs per table. Both stores together use 64 KB."""
 
 STEP_MS: Final = 60_000
-# Old pairs are thinned out until they are their age divided by this number apart.
+# Old pairs are downsampled until their spacing is their age divided by this number.
 _AGE_DIVISOR: Final = 128
 
 
 class IndexTimes:
     """
-    Times of the indexes of a store: a pair a minute, fewer of them for what is long ago.
+    Maps a store's indexes to times, with one pair per minute and fewer for old writes.
 
-    A year takes about 1,200 pairs, ten years 300 more.
+    One year takes about 1,200 pairs, and ten years take 300 more.
     """
 
     def __init__(self) -> None:
@@ -27,11 +27,13 @@ class IndexTimes:
 
     @property
     def since(self) -> int | None:
-        """The time from which on indexes are known, ms since the epoch; None: none is."""
+        """
+        The oldest time in the table in ms since the epoch, or None if it is empty.
+        """
         return self._times[0] if self._times else None
 
     def add(self, index: int, time_ms: int) -> None:
-        """Note an index that is higher than all before, a minute after the last."""
+        """Append a pair. Indexes must increase, and times be about a minute apart."""
         self._times.append(time_ms)
         self._indexes.append(index)
         if len(self._times) >= PAIRS_MAX:
@@ -39,16 +41,16 @@ class IndexTimes:
 
     def time_of(self, index: int) -> int | None:
         """
-        Find out when an index was made, in ms since the epoch.
+        Return the time at which an index was written, in ms since the epoch.
 
-        It is right to a minute, or to three hundredths of what has passed since then. None: that
-        was before :attr:`since`.
+        The result is accurate to one minute or to 3 % of its age. It is None for writes
+        before :attr:`since`.
         """
         at = bisect_right(self._indexes, index)
         return self._times[at - 1] if at else None
 
     def _downsample(self, now_ms: int) -> None:
-        """Forget pairs that are close to the one before, for their age."""
+        """Drop the pairs that are close to their predecessor, relative to their age."""
         indexes, times = array("q"), array("q")
         for index, time_ms in zip(self._indexes, self._times, strict=True):
             step = max(STEP_MS, (now_ms - time_ms) // _AGE_DIVISOR)

@@ -1,4 +1,4 @@
-"""The number of keys in both stores."""
+"""Counts the keys in the v2 and v3 stores for the web UI."""
 
 from __future__ import annotations
 
@@ -17,15 +17,16 @@ from kvd.store.v2.tree import Directory, expand_node
 CACHE_SECONDS: Final = 60.0
 SLICE_NAMES: Final = 8_192
 _DIRECTORY_NAMES: Final = 8
-"""Work of entering a directory, as a number of names that take as long to count."""
+"""Cost of entering a directory, as the equivalent number of names to count."""
 
 
 class KeyCounter:
     """
     Counts the keys of the v2 and the v3 store.
 
-    The keys of v2 are in directories that know their own children only. So all are counted:
-    a few thousand at each look, more in slices and once a minute at most.
+    A v2 directory knows only its direct children, so counting walks the whole tree. A
+    few thousand keys are counted on every call. Larger trees are counted in time
+    slices, at most once a minute.
     """
 
     _log = Logger()
@@ -39,7 +40,11 @@ class KeyCounter:
         self._counted = float("-inf")
 
     def count(self) -> int | None:
-        """The number of keys in both; of many it is a minute old at most, and None at first."""
+        """
+        Return the total number of keys, or None until the first count has finished.
+
+        For a large v2 tree, the result may be up to a minute old.
+        """
         now = self._clock.seconds()
         if now - self._counted >= CACHE_SECONDS:
             counting = run_soon(self._slices, self._count())
@@ -55,7 +60,7 @@ class KeyCounter:
         return self._keys + self._v3.count(prefix_interval(b""))
 
     def _count(self) -> Generator[None, None, None]:
-        """Count the keys of v2 as they are now, those without a value aside."""
+        """Count the v2 keys in a frozen view of the tree, excluding directories."""
         top = self._v2.find("/")
         self._v2.freeze()
         keys = looked_at = 0
@@ -77,7 +82,7 @@ class KeyCounter:
 
 
 def _iter_key_counts(directory: Directory) -> Iterator[int | Directory]:
-    """Iterate over numbers of keys in a directory, and over the directories in it."""
+    """Yield the key count of each bucket of a directory, and its subdirectories."""
     for part in directory.parts():
         nodes = [
             expand_node(node) for node in part.values() if not isinstance(node, bytes)

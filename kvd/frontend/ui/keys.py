@@ -1,4 +1,4 @@
-"""Endpoints ``children``, ``key`` and ``value``: what is in both stores."""
+"""The ``children``, ``key`` and ``value`` endpoints, which browse both stores."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ _LEADER_SECONDS: Final = 1.0
 @attrs.frozen
 class KeysEndpoints:
     """
-    Answers what the Keys screen asks.
+    Serves the requests of the web UI's Keys screen.
 
-    :ivar lease_seconds: asks the leader how long a lease has left; ``UNKNOWN``: there is
-        none.
-    :ivar client_of: names the client behind a revision of v3; empty: it is not known.
+    :ivar lease_seconds: queries the leader for a lease's remaining TTL, which is
+        ``UNKNOWN`` if the lease does not exist.
+    :ivar client_of: returns the client that wrote a v3 revision, or an empty string.
     """
 
     member: ServedMember
@@ -51,11 +51,11 @@ class KeysEndpoints:
 
     @property
     def v2(self) -> V2Tree:
-        """The keys of v2."""
+        """A read-only view of the v2 tree."""
         return V2Tree(self.member.v2, self.member.wall_time_ns)
 
     def children(self, query: Query) -> EndpointResult | Deferred[EndpointResult]:
-        """Answer a page of a directory; see :data:`kvd.frontend.ui.endpoints.Endpoint`."""
+        """Return one page of a directory listing."""
         return run_soon(self.slices, self._children(query))
 
     def _children(self, query: Query) -> Steps:
@@ -72,7 +72,9 @@ class KeysEndpoints:
         return attrs.asdict(listing, recurse=False)
 
     async def key(self, query: Query) -> EndpointResult:
-        """Answer all about a key or directory, if it is wished once a majority agreed."""
+        """
+        Describe a key or directory. With ``quorum=true``, the read is linearizable.
+        """
         if query.flag("quorum"):
             await self.member.node.read_index()
         if query.root == "v2":
@@ -90,7 +92,7 @@ class KeysEndpoints:
                     change["by"] = self.client_of(cast(int, change["index"]))
         try:
             description = tree.key(path)
-        except QueryError as error:  # it may have been deleted by mistake
+        except QueryError as error:  # show the history of a deleted key
             error.details["changes"] = changes
             raise
         result = self._with_history(query, path, tree.store.revision, description) | {
@@ -115,14 +117,15 @@ class KeysEndpoints:
         if not (description["dir"] or sight.can_read(path)):
             raise forbidden(query.viewer, path)
         result = self._with_history(query, path, index, description)
-        if not sight.can_read(path):  # it may have been a key before it led to others
+        # the directory may once have been an unreadable key
+        if not sight.can_read(path):
             result["changes"] = []
         return result
 
     def _with_history(
         self, query: Query, path: str, index: int, description: dict[str, object]
     ) -> dict[str, object]:
-        """Add the past of a key to what there is of it now."""
+        """Combine the current state of a key with its recorded history."""
         modified = description.get("modified")
         return {
             "path": path,
@@ -136,8 +139,10 @@ class KeysEndpoints:
 
     def _v3_changes(self, path: str, tree: V3Tree) -> list[dict[str, object]]:
         """
-        List the past of a key, newest first: the store's, which reaches back to the compaction,
-        and what is remembered beyond that.
+        List the changes of a v3 key, newest first.
+
+        This merges the MVCC history since the last compaction with the UI's own
+        history.
         """
         remembered = self.past.recent_changes("v3", path)
         found = {cast(int, change["index"]): change for change in remembered}
@@ -149,11 +154,13 @@ class KeysEndpoints:
         newest = sorted(found, reverse=True)
         description = count_names_that_fit(
             (len(path) for _ in newest), HISTORY_MAX
-        )  # each names the key
+        )  # each repeats the path
         return [found[index] for index in newest[:description]]
 
     def _v3_history_start(self, path: str) -> int | None:
-        """The time from which on all changes of a key are known; None: all are."""
+        """
+        Return the time since which a v3 key's history is complete; None if it all is.
+        """
         remembered = self.past.since("v3", path)
         compacted = self.member.v3.compacted_revision
         if remembered is None or not compacted:
@@ -162,7 +169,9 @@ class KeysEndpoints:
         return remembered if time is None else min(remembered, time)
 
     async def _lease_ttl(self, lease_id: int) -> dict[str, object]:
-        """Ask the leader how long a lease lives on; nothing is told if it does not answer."""
+        """
+        Fetch a lease's remaining TTL from the leader. Return no fields on timeout.
+        """
         request = self.lease_seconds(lease_id).addTimeout(
             _LEADER_SECONDS, self.member.clock
         )
@@ -173,7 +182,7 @@ class KeysEndpoints:
         return {} if seconds == UNKNOWN else {"ttl": seconds}
 
     def value(self, query: Query) -> Attachment:
-        """Answer the bytes of a value."""
+        """Return the raw value of a key as a download."""
         path = self._readable_path(query, "path")
         if query.root == "v2" and not query.viewer.readable_tree.can_read(path):
             raise forbidden(query.viewer, path)
@@ -183,9 +192,9 @@ class KeysEndpoints:
 
     def _readable_path(self, query: Query, name: str) -> str:
         """
-        Read a path.
+        Return a URL parameter as a path in the requested store.
 
-        :raises QueryError: the viewer sees nothing there.
+        :raises QueryError: the viewer may read neither the path nor anything below it.
         """
         if query.root == "v3":
             path, keys = query.text(name), require_v3_keys(query.viewer)

@@ -1,12 +1,12 @@
 """
-New changes at a path, as messages for all pages that look there.
+Encodes new key changes below a path as live updates for the subscribed browser tabs.
 
-Ten times a second there is at most one message. A thousand changes a second take as many
-bytes as ten do: what is much is folded, and a fold is told again as it grows for a second, so
-that the page has one line of it::
+At most ten messages are sent per second. Frequent changes are folded into a summary
+line, so 1,000 changes per second need no more bandwidth than ten. A summary is resent
+for up to a second as it grows, and the browser updates it in place::
 
-    tick 1   /config/a set        /queue 9 events, from 17 to 25
-    tick 2                        /queue 31 events, from 17 to 47      in place of the one before
+    tick 1   /config/a set   /queue 9 events, from 17 to 25
+    tick 2                   /queue 31 events, from 17 to 47   (replaces tick 1)
 """
 
 from __future__ import annotations
@@ -30,47 +30,46 @@ from kvd.frontend.ui.folding import (
 
 BYTES_PER_SECOND: Final = 50_000
 _TICKS: Final = 10  # ticks in one second
-# Maximum size of what is sent at once, after a while in which little was changed.
+# Maximum burst size after a quiet period.
 _BURST_BYTES: Final = 100_000
 _LINE_BYTES: Final = 250
-# Most bytes that a character takes in JSON, except for rare characters that take 12.
+# Maximum size of a character in JSON, apart from rare surrogate pairs (12 bytes).
 _CHARACTER_BYTES: Final = 6
 
 
 class LiveChanges:
-    """Folds new changes at or below a path, and makes messages of them."""
+    """Folds the new changes in one scope and encodes them as rate-limited messages."""
 
     def __init__(self, scope: Scope) -> None:
         self._scope = scope
         self._selection = PathFilter(scope.root, scope.path)
         self._second = 0
-        self._lines_sent = 0  # lines in this second
+        self._lines_sent = 0  # lines sent in the current second
         self._folds: dict[str, FoldedChanges] = {}
         self._budget_bytes = _BURST_BYTES
 
     def select(self, changes: Sequence[Change]) -> list[Change]:
-        """The changes that are at the path and may be seen; only of values, not of time."""
+        """Return the readable changes at or below the path, excluding TTL refreshes."""
         selected = self._scope.filter_readable(self._selection.select(changes))
         return [change for change in selected if not change[6] & REFRESHED]
 
     def message(self, changes: list[Change], *, index: int, missed: int = 0) -> bytes:
         """
-        Make the next message.
+        Encode the next live update.
 
-        :param changes: selected, in their order; ``index``: up to which these are all.
+        :param changes: the result of :meth:`select`, oldest first.
+        :param index: the store index up to which ``changes`` is complete.
         """
         self._budget_bytes = min(
             _BURST_BYTES, self._budget_bytes + BYTES_PER_SECOND // _TICKS
         )
         lines = self._lines(changes)
         encoded = self._encode(lines, changes, index=index, missed=missed)
-        self._budget_bytes -= len(
-            encoded
-        )  # may become negative; later ticks make up for it
+        self._budget_bytes -= len(encoded)  # may go negative until it is refilled
         return encoded
 
     def _lines(self, changes: list[Change]) -> list[Line]:
-        """New lines, and folds of this second that have grown; newest first."""
+        """Return the new lines and this second's updated summaries, newest first."""
         if not changes:
             return []
         root = self._scope.root
@@ -106,13 +105,13 @@ class LiveChanges:
     def _encode(
         self, lines: list[Line], changes: list[Change], *, index: int, missed: int
     ) -> bytes:
-        """Encode lines with as much of their values as there is room for."""
+        """Encode lines, including only the values that fit into the byte budget."""
         root = self._scope.root
         paths = sum(len(path_of(line)) for line in lines)
         budget = (
             self._budget_bytes - _LINE_BYTES * len(lines) - _CHARACTER_BYTES * paths
         )
-        if budget < 0:  # long names, or more than can be told
+        if budget < 0:  # even the paths alone exceed the budget
             summary = FoldedChanges(self._scope.path)
             for change in changes:
                 summary.add(change)

@@ -1,4 +1,4 @@
-"""Makes the report of this member, for its own page and for those of others."""
+"""Builds this member's status report for its own web UI and for its peers."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ MEDIAN_WINDOW_SECONDS: Final = 60
 @attrs.frozen
 class LocalReportBuilder:
     """
-    Makes the report of this member whenever it is called.
+    A callable that builds this member's current status report.
 
-    :param metrics: reads those of ``METRICS``.
+    :param metrics: returns the values of the metrics listed in ``METRICS``.
     """
 
     _member: ServedMember
@@ -32,11 +32,11 @@ class LocalReportBuilder:
     _metrics: Callable[[], Metrics]
 
     def __call__(self) -> MemberReport:
-        """Make it, with all metrics."""
+        """Build the full report, including all metrics."""
         return self._build_report(self._metrics(), resident_bytes())
 
     def brief(self) -> MemberReport:
-        """Make it with few metrics, for once a second: all of them take milliseconds."""
+        """Build a cheap report for once-a-second use. A full one takes milliseconds."""
         status = self._member.node.status()
         metrics: dict[tuple[str, tuple[tuple[str, str], ...]], float] = {
             ("kvd_out_of_space", ()): status.out_of_space,
@@ -56,7 +56,7 @@ class LocalReportBuilder:
         return MemberReport(
             now=now,
             began=self._sampler.history.began,
-            role=raft.role.value.replace("-", ""),  # as etcd writes it
+            role=raft.role.value.replace("-", ""),  # etcd's spelling
             leader=status.leader,
             term=raft.term,
             commit=raft.commit,

@@ -1,4 +1,4 @@
-"""A member's memory of who led, which members it heard, and what happened to itself."""
+"""A member's record of past leaders, peer connectivity and its own incidents."""
 
 from __future__ import annotations
 
@@ -14,21 +14,23 @@ NOTES_MAX: Final = 100
 
 
 class PeerState(Enum):
-    """The view that a member has of another, or of itself, for a while."""
+    """The state in which one member observed another member, or itself."""
 
     LEADS = "leads"
-    HEARD = "heard"  # there is a connection to the other member
-    MISSED = "missed"  # there is none
+    HEARD = "heard"  # the peer is connected
+    MISSED = "missed"  # the peer is disconnected
 
 
 class Incident(Enum):
-    """An incident of a member that no span tells; the number that belongs to it."""
+    """
+    The kinds of point-in-time events. Comments give the meaning of their ``number``.
+    """
 
     SNAPSHOT = "snapshot"  # the snapshot's size in bytes
     NO_ROOM = "no-room"  # free bytes
     ROOM = "room"  # free bytes
-    NO_VOTES = "no-votes"  # the term
-    BACK = "back"  # entries that a follower lacks as it comes back
+    NO_VOTES = "no-votes"  # the Raft term
+    BACK = "back"  # the follower's lag in entries when it reconnected
     CAUGHT_UP = "caught-up"
     REMOVED = "removed"
 
@@ -36,11 +38,11 @@ class Incident(Enum):
 @attrs.frozen
 class StateSpan:
     """
-    A stretch of time with one view of one member.
+    An interval during which a member was observed in one state.
 
-    :ivar term: term in which it led; else 0.
-    :ivar begin: time in milliseconds since 1970, as ``end``.
-    :ivar end: None: it goes on.
+    :ivar term: the Raft term if the member was the leader, otherwise 0.
+    :ivar begin: the start in milliseconds since the epoch.
+    :ivar end: the end, or None if the interval is still open.
     """
 
     view: PeerState
@@ -53,10 +55,10 @@ class StateSpan:
 @attrs.frozen
 class IncidentRecord:
     """
-    An incident.
+    One occurrence of an incident, such as a snapshot or a full disk.
 
-    :ivar time: time in milliseconds since 1970.
-    :ivar member_id: the member that it is about.
+    :ivar time: milliseconds since the epoch.
+    :ivar member_id: the affected member.
     """
 
     time: int
@@ -67,9 +69,9 @@ class IncidentRecord:
 
 class MemberHistory:
     """
-    The spans and notes of one member since it started; the oldest go first.
+    A bounded history of the peer states and incidents that this member observed.
 
-    :param began: time of its start, in milliseconds since 1970.
+    :param began: the member's start time, in milliseconds since the epoch.
     """
 
     def __init__(self, began: int) -> None:
@@ -88,11 +90,11 @@ class MemberHistory:
         heard: frozenset[int],
     ) -> None:
         """
-        Take in how things are.
+        Open and close intervals to match the current leader and peer connections.
 
-        :param leader: 0 for none.
-        :param others: the other members of the cluster.
-        :param heard: members among them to which there is a connection.
+        :param leader: the leader's ID, or 0 if there is none.
+        :param others: the IDs of the other members.
+        :param heard: the IDs of the connected members.
         """
         present = {
             (PeerState.HEARD if peer in heard else PeerState.MISSED, peer, 0)
@@ -106,16 +108,16 @@ class MemberHistory:
             self._present[key] = now
 
     def note(self, note: IncidentRecord) -> None:
-        """Add a note."""
+        """Record an incident, dropping the oldest if the history is full."""
         self._notes.append(note)
 
     @property
     def spans(self) -> Sequence[StateSpan]:
-        """All spans, those that go on last."""
+        """All recorded intervals, with the open ones last."""
         present = [StateSpan(*key, begin=begin) for key, begin in self._present.items()]
         return [*self._past, *present]
 
     @property
     def notes(self) -> Sequence[IncidentRecord]:
-        """All notes, the oldest first."""
+        """All recorded incidents, oldest first."""
         return list(self._notes)

@@ -1,4 +1,4 @@
-"""The report of a member on itself, which the page of any other member shows."""
+"""The status report that a member sends to its peers for display in their web UI."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from kvd.frontend.ui.member_history import (
 )
 
 Metrics: TypeAlias = Mapping[tuple[str, tuple[tuple[str, str], ...]], float]
-"""Values by name and sorted labels, as ``kvctl check`` reads them."""
+"""Metric values by name and sorted labels, in the form that ``kvctl check`` uses."""
 
 BAD_JSON: Final = (KeyError, TypeError, ValueError, OverflowError, RecursionError)
-"""Raised where a document from another member is not what it should be."""
+"""The exceptions that parsing a malformed JSON document from a peer can raise."""
 
 METRICS: Final = frozenset(
     {
@@ -40,24 +40,23 @@ METRICS: Final = frozenset(
         "kvd_watches",
     }
 )
-"""The metrics that the checks and the table of members need, out of all."""
+"""The metrics that reports include, for the cluster checks and the member table."""
 
 
 @attrs.frozen(kw_only=True)
 class MemberReport:
     """
-    The state of a member, as it tells it.
+    The state that a member reports about itself. Field names are the JSON keys.
 
-    :ivar now: its clock in milliseconds since 1970.
-    :ivar role: role in Raft, in lower case.
-    :ivar leader: leader that it follows; 0 for none.
-    :ivar healthy: true if it knows a leader, and no member's data differ.
-    :ivar store_is_full: the alarm NOSPACE is raised.
-    :ivar version: version of etcd that clients are told; ``release`` is kvd's own.
-    :ivar memory: resident bytes.
-    :ivar sync_ms: the usual duration of a sync of the log within the last minute; None:
-        there was none.
-    :ivar began: time of its start, as ``now``.
+    :ivar now: the member's clock, in milliseconds since the epoch.
+    :ivar began: the member's start time, on the same clock.
+    :ivar role: the Raft role, in lower case.
+    :ivar leader: the leader's ID, or 0 if there is none.
+    :ivar healthy: true if there is a leader and no CORRUPT alarm.
+    :ivar store_is_full: true if the NOSPACE alarm is raised.
+    :ivar version: the etcd version reported to clients. ``release`` is kvd's version.
+    :ivar memory: resident memory in bytes.
+    :ivar sync_ms: the median WAL fsync latency of the last minute, or None if idle.
     """
 
     now: int
@@ -79,16 +78,18 @@ class MemberReport:
     notes: Sequence[IncidentRecord] = attrs.field(default=(), repr=False)
 
     def metric(self, name: str, **labels: str) -> float | None:
-        """The value of a metric, if the member has it."""
+        """Return the value of a metric, or None if the report lacks it."""
         return self.metrics.get((name, tuple(sorted(labels.items()))))
 
     def int_metric(self, name: str) -> int | None:
-        """The value of a metric without labels, as a whole number."""
+        """Return the value of an unlabeled metric as an integer, or None."""
         value = self.metric(name)
         return None if value is None else int(value)
 
     def adjust_for_clock_offset(self, ahead: int) -> MemberReport:
-        """Convert the times to another clock, which this member's is ``ahead`` of, in ms."""
+        """
+        Shift all times to the local clock, given a sender that is ``ahead`` ms fast.
+        """
         if not ahead:
             return self
         return attrs.evolve(
@@ -108,7 +109,7 @@ class MemberReport:
 
 
 def _parse_int(value: Any) -> int:  # noqa: ANN401 -- from JSON
-    """:raises ValueError: it is too large for what we do with it."""
+    """Convert a JSON value to an integer, raising ValueError above 64 bits."""
     number = int(value)
     if number.bit_length() > _BITS_MAX:
         raise ValueError(value)
@@ -116,12 +117,14 @@ def _parse_int(value: Any) -> int:  # noqa: ANN401 -- from JSON
 
 
 def _parse_finite_float(value: Any) -> float | None:  # noqa: ANN401 -- from JSON
-    """A page could not read others: they are no JSON."""
+    """
+    Convert a JSON value to a float. NaN and infinity, which JSON lacks, become None.
+    """
     return float(value) if value is not None and isfinite(value) else None
 
 
 _BITS_MAX: Final = 64
-_READERS: Final[Mapping[Any, Callable[[Any], object]]] = {  # by the type of a field
+_READERS: Final[Mapping[Any, Callable[[Any], object]]] = {  # by field type
     "int": _parse_int,
     "str": str,
     "bool": bool,
@@ -132,11 +135,11 @@ _PLAIN: Final = {
     for item in attrs.fields(MemberReport)
     if item.type in _READERS
 }
-"""Makes a field of what JSON holds of it; ``metrics`` and what follows are lists there."""
+"""The parser for each scalar field of a report. The other fields are JSON lists."""
 
 
 def encode_report(report: MemberReport) -> bytes:
-    """Encode a report for another member, as JSON: a later release may tell more."""
+    """Encode a report for a peer, as JSON so that later releases can add fields."""
     document: dict[str, object] = {name: getattr(report, name) for name in _PLAIN}
     document["metrics"] = [[*key, value] for key, value in report.metrics.items()]
     document["spans"] = list(map(attrs.astuple, report.spans))
@@ -147,13 +150,13 @@ def encode_report(report: MemberReport) -> bytes:
 
 def decode_report(data: bytes) -> MemberReport:
     """
-    Decode the report of another member, perhaps of another release.
+    Decode a peer's report, ignoring additions from other releases.
 
-    :raises PeerError: it is none.
+    :raises PeerError: the report is malformed.
     """
     try:
         document = json.loads(data)
-        plain: dict[str, Any] = {  # of the types that the table gives
+        plain: dict[str, Any] = {  # the parsers guarantee the field types
             name: parse(document[name]) for name, parse in _PLAIN.items()
         }
         return MemberReport(

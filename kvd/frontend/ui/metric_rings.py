@@ -1,6 +1,8 @@
 """
-Rings of a member's figures: a second apart for ten minutes, coarser for six hours and for
-a day.
+Ring buffers that hold a member's recent metric samples for the web UI's charts.
+
+They cover ten minutes at one-second resolution, six hours at ten-second resolution and
+one day at one-minute resolution.
 """
 
 from __future__ import annotations
@@ -19,40 +21,40 @@ from kvd.errors import PeerError
 
 class SampledMetric(IntEnum):
     """
-    The figures of a sample, in the order in which members send them to each other.
+    The metrics in a sample, in the order in which members send them to each other.
 
-    The next one goes to the end: a member that does not know it leaves it out.
+    Add new metrics at the end, where older members ignore them.
     """
 
-    WRITES = 0  # a second
-    SYNC_MS = 1  # the slowest sync of the log
-    LOOP_MS = 2  # the longest delay of the event loop
-    BEHIND = 3  # entries that the last follower lacks; known to the leader alone
-    BEHIND_MEMBER = 4  # which one it is, see member_code
-    LEADS = 5  # 1 if the member led
+    WRITES = 0  # writes per second
+    SYNC_MS = 1  # slowest WAL fsync
+    LOOP_MS = 2  # longest event-loop delay
+    BEHIND = 3  # lag of the slowest follower in entries; only set on the leader
+    BEHIND_MEMBER = 4  # identifies the slowest follower; see member_code
+    LEADS = 5  # 1 if the member was the leader
 
 
 RINGS: Final = {1: 600, 10: 2160, 60: 1440}
-"""Samples that are kept, by their distance in seconds: 4,200 of 24 bytes, 100 KB."""
+"""Ring length by sample interval in seconds: 4,200 samples of 24 bytes, or 100 KB."""
 
 CHUNK_SAMPLES_MAX: Final = 500
-"""The most that one member asks another for in one question: 12 KB."""
+"""Maximum number of samples in one request to a peer (12 KB)."""
 
-_CODES: Final = 1 << 24  # whole numbers that a float of four bytes holds
+_CODES: Final = 1 << 24  # a 32-bit float represents integers below this exactly
 
 
 def member_code(member_id: int) -> int:
-    """The part of a member's id that has room in a figure."""
+    """Truncate a member ID so that it fits into a 32-bit float sample."""
     return member_id % _CODES
 
 
 @attrs.frozen
 class SampleWindow:
     """
-    The samples that are looked at.
+    A range of consecutive metric samples.
 
-    :ivar step_seconds: a key of ``RINGS``.
-    :ivar first: time of the first one, in steps since 1970.
+    :ivar step_seconds: the sample interval, which is a key of ``RINGS``.
+    :ivar first: the time of the first sample, in intervals since the epoch.
     """
 
     step_seconds: int = 1
@@ -63,11 +65,11 @@ class SampleWindow:
 @attrs.frozen
 class Samples:
     """
-    Samples one after another; a figure that is not known is ``nan``.
+    Consecutive metric samples. Unknown values are ``nan``.
 
-    :ivar step_seconds: their distance.
-    :ivar first: the time of the first in steps since 1970.
-    :ivar columns: the values of each figure.
+    :ivar step_seconds: the sample interval.
+    :ivar first: the time of the first sample, in intervals since the epoch.
+    :ivar columns: one sequence of values per metric.
     """
 
     step_seconds: int
@@ -75,20 +77,20 @@ class Samples:
     columns: tuple[Sequence[float], ...]
 
     def column(self, metric: SampledMetric) -> Sequence[float]:
-        """The values of one figure."""
+        """Return the values of one metric."""
         return self.columns[metric]
 
     def encode(self) -> bytes:
-        """Encode the values as little-endian floats, one figure after another."""
+        """Encode the values as little-endian floats, one metric after another."""
         values = [value for column in self.columns for value in column]
         return struct.pack(f"<{len(values)}f", *values)
 
 
 def decode_samples(data: bytes, window: SampleWindow) -> Samples:
     """
-    Decode what :meth:`Samples.encode` made, perhaps in a release with other figures.
+    Decode the output of :meth:`Samples.encode`, which may have more or fewer metrics.
 
-    :raises PeerError: these are not so many samples.
+    :raises PeerError: the data does not match the window's sample count.
     """
     count = window.count
     size = 4 * count
@@ -96,7 +98,7 @@ def decode_samples(data: bytes, window: SampleWindow) -> Samples:
         raise PeerError("a peer returned the wrong number of metric samples")
     columns = [
         [
-            value if isfinite(value) else nan  # a page could not read it
+            value if isfinite(value) else nan  # JSON cannot represent infinity
             for value in struct.unpack_from(f"<{count}f", data, begin)
         ]
         for begin in range(0, len(data), size)[: len(SampledMetric)]
@@ -106,7 +108,7 @@ def decode_samples(data: bytes, window: SampleWindow) -> Samples:
 
 
 def concatenate_samples(chunks: Sequence[Samples], *, first: int) -> Samples:
-    """Join pieces that follow one another, the first of which is to begin there."""
+    """Concatenate consecutive chunks into samples that start at interval ``first``."""
     columns = tuple(
         [value for chunk in chunks for value in chunk.column(metric)]
         for metric in SampledMetric
@@ -115,13 +117,13 @@ def concatenate_samples(chunks: Sequence[Samples], *, first: int) -> Samples:
 
 
 class _Ring:
-    """Samples at one distance; the newest takes the place of the oldest."""
+    """A ring buffer of samples at one resolution; new samples overwrite the oldest."""
 
     def __init__(self, step_seconds: int, length: int) -> None:
         self.step_seconds = step_seconds
         self._length = length
-        self._newest = 0  # in steps since 1970
-        self._seconds = 0  # seconds that were counted into the newest slot
+        self._newest = 0  # in intervals since the epoch
+        self._seconds = 0  # seconds aggregated into the newest slot
         empty = [nan] * length
         self._columns = [array("f", empty) for _ in SampledMetric]
 
@@ -164,7 +166,9 @@ class _Ring:
         return Samples(step, first, tuple(columns))
 
     def _advance_to(self, slot: int) -> None:
-        """Begin another sample; a clock that was set back voids what is ahead of it."""
+        """
+        Move to a new slot, clearing skipped slots (or later ones if time went back).
+        """
         least, most = sorted((slot, self._newest + 1))
         for column in self._columns:
             for skipped in range(max(least, most - self._length + 1), most + 1):
@@ -174,9 +178,9 @@ class _Ring:
 
 class MetricRings:
     """
-    The figures of one member.
+    The metric ring buffers of one member.
 
-    In a coarser ring writes are an average, all others the highest value.
+    The coarser rings store the average write rate and the maximum of each other metric.
     """
 
     def __init__(self) -> None:
@@ -184,14 +188,14 @@ class MetricRings:
 
     def add(self, second: int, sample: Sequence[float]) -> None:
         """
-        Add the sample of one second.
+        Add one second's sample to all rings.
 
-        :param second: time in seconds since 1970.
-        :param sample: the value of each :class:`SampledMetric`.
+        :param second: the time in seconds since the epoch.
+        :param sample: one value per :class:`SampledMetric`.
         """
         for ring in self._rings.values():
             ring.add(second, sample)
 
     def read(self, window: SampleWindow) -> Samples:
-        """Read samples, ``nan`` where there are none."""
+        """Return the samples in a window, with ``nan`` for missing values."""
         return self._rings[window.step_seconds].read(window.first, window.count)

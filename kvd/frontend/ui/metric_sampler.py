@@ -1,4 +1,4 @@
-"""Samples the figures of this member once a second, and notes what happens to it."""
+"""Samples this member's metrics once a second and records incidents for the web UI."""
 
 from __future__ import annotations
 
@@ -19,18 +19,20 @@ from kvd.raft.messages import Role
 from kvd.replica.node.interfaces import MemberStatus
 
 NO_VOTES_SECONDS: Final = 3
-"""A member that has asked for votes in vain for so long is worth a note."""
+"""An incident is recorded when a member has campaigned this long without a leader."""
 CAUGHT_UP_LAG_MAX: Final = 10
-"""Maximum lag of a follower that counts as caught up: under load it always lacks a few entries."""
+"""
+Maximum lag of a caught-up follower. Under load, it is always a few entries behind.
+"""
 
 
 @attrs.define(eq=False, slots=False)
 class MetricSampler:
     """
-    Fills the rings and the history of this member.
+    Periodically updates this member's metric rings and incident history.
 
-    :param sync: the slowest sync of the log in seconds; None while there is no log.
-    :param loop_lag: lag of the event loop, in seconds.
+    :param sync: returns the peak WAL fsync duration in seconds, or None without a WAL.
+    :param loop_lag: the peak event-loop lag in seconds.
     """
 
     _log = Logger()
@@ -58,12 +60,12 @@ class MetricSampler:
         self._members: frozenset[int] = frozenset()
 
     def start(self) -> None:
-        """Begin to sample."""
+        """Start sampling once a second, and subscribe to leader changes."""
         self._node.on_leader_changed(lambda _: self._observe(self._node.status()))
         self._timers.every(1.0, self._sample)
 
     def stop(self) -> None:
-        """Sample no more."""
+        """Stop sampling."""
         self._timers.stop()
 
     def _sample(self) -> None:
@@ -76,7 +78,7 @@ class MetricSampler:
         written = self._member.v2.index + self._member.v3.revision
         before, self._written = self._written, written
         sample = [nan] * len(SampledMetric)
-        if before is not None and written >= before:  # a snapshot may set it back
+        if before is not None and written >= before:  # a snapshot can lower it
             sample[SampledMetric.WRITES] = written - before
         sync = self._sync()
         sample[SampledMetric.SYNC_MS] = _milliseconds(sync.take() if sync else None)
@@ -89,19 +91,19 @@ class MetricSampler:
 
     def _next_second(self) -> int:
         """
-        The second of a sample: one after the other, though timers are never exact.
+        Return the next sample's timestamp, keeping seconds consecutive despite jitter.
         """
         now = self._member.now_ms // 1000
         following = self._second + 1
         self._second = following if abs(now - following) <= 1 else now
         return self._second
 
-    # -- the history ------------------------------------------------------------------
+    # -- Incident history --------------------------------------------------------------
 
     def _observe(self, status: MemberStatus) -> None:
         configuration = status.raft.configuration
         others = configuration.voters | configuration.learners
-        # Without a leader the removal may be an old one, seen as the log is read again.
+        # Without a leader, a removal may be an old one that is being replayed.
         if status.leader:
             for gone in self._members - others:
                 self._record_incident(Incident.REMOVED, about=gone)
@@ -145,7 +147,9 @@ class MetricSampler:
                 self._record_incident(Incident.NO_VOTES, status.raft.term)
 
     def _record_reconnections(self, status: MemberStatus) -> None:
-        """Note, as the leader, how far behind others are when they come back."""
+        """
+        On the leader, record each follower's lag when it reconnects and catches up.
+        """
         before, self._connected = self._connected, status.connected
         if not status.is_leader:
             self._returning.clear()
@@ -163,9 +167,9 @@ class MetricSampler:
 
 def _follower_lags(status: MemberStatus) -> dict[int, int]:
     """
-    The entries that each connected follower lacks, as the leader knows.
+    Return the lag in entries of each connected follower, as known to the leader.
 
-    A new leader does not know yet what a follower has: its ``match`` is 0 until it answers.
+    Followers that have not responded to a new leader yet (``match`` is 0) are omitted.
     """
     return {
         progress.member_id: status.raft.last_index - progress.match
@@ -176,7 +180,7 @@ def _follower_lags(status: MemberStatus) -> dict[int, int]:
 
 
 def _slowest_follower(status: MemberStatus) -> tuple[float, float]:
-    """The entries that the last follower lacks, and its code; silent ones aside."""
+    """Return the lag and the member code of the slowest connected follower."""
     lags = _follower_lags(status) if status.is_leader else {}
     if not lags:
         return nan, nan

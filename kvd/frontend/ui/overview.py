@@ -1,4 +1,4 @@
-"""An overview of the cluster at one moment, out of the reports of its members."""
+"""Combines the members' reports into a point-in-time overview of the cluster."""
 
 from __future__ import annotations
 
@@ -25,7 +25,9 @@ _TRIPS: Final = "etcd_network_peer_round_trip_time_seconds"
 
 
 def address_of(record: MemberRecord) -> str:
-    """The host of a member, as its client URL has it; of its peer URL before it ran."""
+    """
+    Return the host from a member's client URL, or its peer URL if it never started.
+    """
     for url in (*record.client_urls, *record.peer_urls):
         if host := urlsplit(url).hostname:
             return host
@@ -33,7 +35,7 @@ def address_of(record: MemberRecord) -> str:
 
 
 def name_of(record: MemberRecord) -> str:
-    """The name of a member, or where it will be if it has not been started yet."""
+    """Return a member's name, or its peer address if it has not started yet."""
     if record.name:
         return record.name
     places = [urlsplit(url).netloc for url in record.peer_urls]
@@ -43,18 +45,17 @@ def name_of(record: MemberRecord) -> str:
 @attrs.define(eq=False, kw_only=True, slots=False)
 class ClusterOverview:
     """
-    The members as this one sees them.
+    The state of all members at one moment, as seen from this member.
 
-    :param status: status of this member, now.
-    :param told: answer of each member to a survey; none for those that were not
-        asked yet.
-    :param before: an earlier survey, from which on round trips count.
+    :param status: this member's current status.
+    :param told: the latest poll response of each member that has been polled.
+    :param before: an earlier poll, used as the baseline for average round-trip times.
     :param known: the last report of each member, however old.
-    :param former: records of some members that were removed.
-    :ivar reports: reports of the members that answer.
-    :ivar declined: members that answer, but are of a release without reports.
-    :ivar leaderless_since: time when the leader was lost, in milliseconds since 1970; None:
-        there is one.
+    :param former: the records of recently removed members.
+    :ivar reports: the reports of the reachable members.
+    :ivar declined: reachable members whose release is too old to send reports.
+    :ivar leaderless_since: when the leader was lost, in milliseconds since the epoch,
+        or None if there is a leader.
     """
 
     _status: MemberStatus
@@ -88,7 +89,7 @@ class ClusterOverview:
         self._commit = max([self._status.raft.commit, *commits])
 
     def is_reachable(self, member_id: int) -> bool:
-        """True for a member that answers, and for one that is there and was not asked."""
+        """Return whether a member responded, or is connected and not yet polled."""
         if member_id in self._told:
             return member_id in self.reports or member_id in self.declined
         return self._is_connected(member_id)
@@ -96,10 +97,10 @@ class ClusterOverview:
     def _is_connected(self, member_id: int) -> bool:
         return member_id == self._own_id or member_id in self._status.connected
 
-    # -- the verdict -----------------------------------------------------------------
+    # -- Health summary ----------------------------------------------------------------
 
     def cluster_state(self, floor_bytes: int) -> ClusterState:
-        """The situation that the verdict is about."""
+        """Return the input for the cluster's health summary."""
         since = self.leaderless_since
         return ClusterState(
             members=[self._member_state(item) for item in self.records],
@@ -132,10 +133,11 @@ class ClusterOverview:
 
     def _lag_entries(self, member_id: int) -> int | None:
         """
-        The entries that a member has not applied.
+        Return the number of committed entries that a member has not applied.
 
-        Its report is some milliseconds older or newer than the others, in which many are
-        written; the leader's number is exact, but a new leader has none yet.
+        Reports are taken milliseconds apart, which under load looks like lag. The
+        leader's lag metric is exact and is preferred, but a new leader does not have it
+        yet.
         """
         report = self.reports.get(member_id)
         if report is None:
@@ -149,10 +151,10 @@ class ClusterOverview:
             return behind if lag is None else min(behind, int(lag))
         return behind
 
-    # -- for the page ----------------------------------------------------------------
+    # -- Data for the Cluster screen ---------------------------------------------------
 
     def cluster_events(self) -> list[ClusterEvent]:
-        """All that the members remember, the oldest first."""
+        """Return the cluster events from all members' histories, oldest first."""
         notes: list[IncidentRecord] = []
         for report in self.reports.values():
             notes += report.notes
@@ -166,17 +168,21 @@ class ClusterOverview:
 
     @property
     def has_lost_majority(self) -> bool:
-        """True if too few voting members answer for anything to be written."""
+        """Whether too few voting members are reachable to form a quorum."""
         voters = [item.member_id for item in self.records if not item.learner]
         return 2 * sum(map(self.is_reachable, voters)) <= len(voters)
 
     def unreachable_last_leader(self) -> str | None:
-        """The name of the member that led last, if it does not answer any more."""
+        """
+        Return the name of the last leader if it is now unreachable, otherwise None.
+        """
         last = self.leaderships[-1].member_id if self.leaderships else 0
         return None if self.is_reachable(last) else self.names.get(last)
 
     def leader(self) -> dict[str, object] | None:
-        """The leader, with its term and since when it leads."""
+        """
+        Describe the leader, its term and when it was elected; None if there is none.
+        """
         leader = self._status.leader
         if not leader:
             return None
@@ -189,7 +195,7 @@ class ClusterOverview:
         }
 
     def rows(self) -> list[dict[str, object]]:
-        """The table of members."""
+        """Return one row per member for the member table."""
         return [self._row(item) for item in self.records]
 
     def _row(self, record: MemberRecord) -> dict[str, object]:
@@ -239,7 +245,9 @@ class ClusterOverview:
         return TimelineState.FOLLOWS.value
 
     def _round_trip_ms(self, member_id: int) -> float | None:
-        """From the leader to a follower and back, on average since ``before``."""
+        """
+        Return the mean leader-to-follower round-trip time since the baseline poll.
+        """
         total, count = _round_trip_totals(self._leader, member_id)
         known = self._before.get(self._status.leader)
         total_before, before = _round_trip_totals(
@@ -253,7 +261,7 @@ class ClusterOverview:
 def _round_trip_totals(
     report: MemberReport | None, member_id: int
 ) -> tuple[float, float]:
-    """The seconds of all round trips of the leader to a member, and their number."""
+    """Return the total seconds and the count of the leader's pings to a member."""
     if report is None:
         return 0.0, 0.0
     to = f"{member_id:x}"

@@ -1,4 +1,4 @@
-"""The keys of v3 that a viewer of the page may read."""
+"""A view of the v3 store that is restricted to the keys that a web UI user may read."""
 
 from __future__ import annotations
 
@@ -11,27 +11,29 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.permissions import KeyRanges
 
 BYTE_AFTER_SLASH: Final = b"0"
-"""The byte after a slash."""
+"""The byte that sorts directly after ``/``, and so ends a directory's key range."""
 
 EVERY_KEY: Final = KeyRanges([EVERYTHING])
-"""All keys, as root may read them."""
+"""The whole key space, which the root user may read."""
 
 
 def prefix_interval(prefix: bytes) -> Interval:
-    """Make the interval of the keys in a directory, at any depth."""
+    """Return the key range of everything below a directory prefix."""
     return (prefix, prefix[:-1] + BYTE_AFTER_SLASH) if prefix else EVERYTHING
 
 
 def encode_path(path: str) -> bytes:
-    """Encode a path of the page."""
+    """Encode a path from the web UI as a v3 key."""
     return path.encode("utf-8", "surrogateescape")
 
 
 @attrs.frozen
 class ReadableKeys:
     """
-    The keys of a store that a viewer may read at one moment, as if there were no others; methods
-    with the names of :class:`kvd.store.mvcc.machine.V3` do what those do.
+    A view of the v3 store that hides the keys that the viewer may not read.
+
+    Methods that share a name with one of :class:`kvd.store.mvcc.machine.V3` behave like
+    it.
     """
 
     _store: V3
@@ -43,11 +45,11 @@ class ReadableKeys:
         return self._store.revision
 
     def count(self, within: Interval) -> int:
-        """Count the keys of an interval."""
+        """Count the readable keys in a range."""
         return sum(self._store.count(part) for part in self._ranges.parts_of(within))
 
     def some(self, within: Interval, most: int) -> tuple[list[bytes], list[bytes]]:
-        """Read the first ``most`` keys of an interval, and their records."""
+        """Return the first ``most`` readable keys in a range, and their records."""
         keys: list[bytes] = []
         records: list[bytes] = []
         for part in self._ranges.parts_of(within):
@@ -59,21 +61,21 @@ class ReadableKeys:
         return keys, records
 
     def history(self, key: bytes, most: int) -> list[tuple[int, bytes | None]]:
-        """List the past of a key; of one that may not be read there is none."""
+        """Return a key's past revisions, or an empty list if it is not readable."""
         may_read = self._ranges.contain((key, key + b"\0"))
         return self._store.history(key, most) if may_read else []
 
-    # -- what the names of keys tell, as :class:`kvd.frontend.ui.viewer.ReadableTree` has it for v2 --
+    # -- Permission checks, with the same interface as ReadableTree for v2 -------------
 
     def can_read(self, path: str) -> bool:
-        """True if a key may be read."""
+        """Return whether the viewer may read a key."""
         key = encode_path(path)
         return self._ranges.contain((key, key + b"\0"))
 
     def can_see(self, path: str) -> bool:
-        """True if a key in a directory may be read, whether it is there or not."""
+        """Return whether the viewer may read any possible key in a directory."""
         return any(self._ranges.parts_of(prefix_interval(encode_path(path))))
 
     def can_read_all(self, path: str) -> bool:
-        """True if all keys in a directory may be read."""
+        """Return whether the viewer may read every key in a directory."""
         return self._ranges.contain(prefix_interval(encode_path(path)))

@@ -1,4 +1,4 @@
-"""Endpoint ``search``: keys and directories by a part of their names, as they are found."""
+"""The ``search`` endpoint, which streams the keys whose names contain a substring."""
 
 from __future__ import annotations
 
@@ -29,33 +29,35 @@ from kvd.store.v2.tree import Directory, expand_node
 HITS_MAX: Final = 200
 _STEP_WORK: Final = 2048
 _DIRECTORY_WORK: Final = 16
-_PASSED_WORK: Final = 512  # the nodes of a bucket
+_PASSED_WORK: Final = 512  # cost of scanning one bucket of a directory
 _BATCH_KEYS: Final = 256
 _PATHS_SIZE_MAX: Final = 1 << 20
-"""Approximate maximum size of the paths of all hits, also of those that one v3 key makes."""
+"""Approximate limit on the total size of all result paths, also within one v3 key."""
 _PROGRESS_NAMES: Final = 50_000
 _BREADTH_MAX: Final = 10_000
 
 Hit: TypeAlias = tuple[str, bool]
-"""A path, and whether it is a directory."""
+"""A search result: a path, and whether it is a directory."""
 
 SearchSteps: TypeAlias = Iterator[tuple[int, int, list[Hit]]]
 """
-Steps of a search: how many names were looked at, the work that it was, and what was found.
+The steps of a search, each as (names scanned, work done, results).
 
-The unit of work is to look at a usual name of a large directory.
+One unit of work is the cost of scanning a typical name in a large directory.
 """
 
 
 @attrs.frozen
 class SearchEndpoint:
-    """Searches the names of one store in slices, while the client takes hits."""
+    """
+    Searches the key names of one store in time slices, as the client reads results.
+    """
 
     v2: V2
     slices: SliceQueue
 
     def handle(self, query: Query) -> EventStream:
-        """See :data:`kvd.frontend.ui.endpoints.Endpoint`."""
+        """Handle a ``search`` request by streaming results as server-sent events."""
         wanted = query.text("for").lower().rstrip("/")
         if not wanted:
             raise bad_request("The search text is empty.")
@@ -74,7 +76,7 @@ class SearchEndpoint:
 
 
 def encode_search_events(found: SearchSteps, total: int | None) -> Iterator[bytes]:
-    """Make messages of what is found, a slice of work in each piece."""
+    """Encode search results as server-sent events, one chunk per time slice."""
     searched = count = reported = work = 0
     left = _PATHS_SIZE_MAX
     has_more = False
@@ -106,14 +108,15 @@ def encode_search_events(found: SearchSteps, total: int | None) -> Iterator[byte
 # -- v2 -------------------------------------------------------------------------------------
 
 _Level: TypeAlias = tuple[str, Iterator[tuple[str, Directory | None]]]
-"""A directory that was looked at, and those in it that were not."""
+"""A scanned directory's path, and its subdirectories that remain to be scanned."""
 
 
 def search_v2(store: V2, wanted: str, path: str, sight: ReadableTree) -> SearchSteps:
     """
-    Search the names below a path as they are now, those near the top first.
+    Search a frozen view of the v2 tree below a path, breadth first.
 
-    :param wanted: text in lower case; what is before a slash has to be above.
+    :param wanted: lower-case search text. Any part before the last slash must match the
+        end of the parent path.
     """
     try:
         top = store.find(path)
@@ -150,7 +153,7 @@ def search_v2(store: V2, wanted: str, path: str, sight: ReadableTree) -> SearchS
     waiting: deque[_Level] = deque()
     yield from scan_directory(path.rstrip("/"), top)
     while waiting:
-        # Where there is no end of directories it goes on in depth, which takes less memory.
+        # Switch to depth-first search if the queue gets long, to bound memory use.
         in_depth = len(waiting) > _BREADTH_MAX
         path, directories = waiting[-1 if in_depth else 0]
         found = next(directories, None)
@@ -169,7 +172,7 @@ def search_v2(store: V2, wanted: str, path: str, sight: ReadableTree) -> SearchS
 def _directories_in(
     directory: Directory, visible: VisibleNames
 ) -> Iterator[tuple[str, Directory | None]]:
-    """Iterate over directories that may be seen; None stands for some other nodes."""
+    """Yield the visible subdirectories, and a None marker after each bucket."""
     for part in directory.parts():
         for name, kept in part.items():
             if isinstance(kept, bytes) or name[:1] == "_":
@@ -185,9 +188,9 @@ def _directories_in(
 
 def search_v3(store: ReadableKeys, wanted: bytes, prefix: bytes) -> SearchSteps:
     """
-    Search the keys with a prefix. What is found in the name of a directory is told once.
+    Search the v3 keys that have a prefix. A matching directory is reported once.
 
-    :param wanted: text in lower case.
+    :param wanted: lower-case search text.
     """
     least, end = prefix_interval(prefix)
     reported: set[bytes] = set()
@@ -209,9 +212,9 @@ def search_v3(store: ReadableKeys, wanted: bytes, prefix: bytes) -> SearchSteps:
 
 def _matching_paths(wanted: bytes, key: bytes, start: int) -> Iterator[bytes]:
     """
-    Iterate over the key and the directories above it whose names have this in them.
+    Yield the key and those of its parent directories whose names contain ``wanted``.
 
-    Of half a million directories in one key, it is those at the top.
+    A key can have half a million levels, so the output stops at a size limit.
     """
     lowered = key.lower()
     at = lowered.find(wanted, start)

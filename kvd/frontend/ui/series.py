@@ -1,4 +1,4 @@
-"""Series of the whole cluster for the charts, out of the samples of its members."""
+"""Combines the members' metric samples into cluster-wide series for the charts."""
 
 from __future__ import annotations
 
@@ -15,16 +15,17 @@ from kvd.frontend.ui.metric_rings import (
 )
 
 POINTS_MAX: Final = 720
-"""A wider window has samples that are further apart, if there are any."""
+"""Charts that would have more points use a coarser resolution, if there is one."""
 UNFINISHED_MS: Final = 1_500
-"""The newest second, which not every member has sampled yet."""
+"""The most recent period is omitted, because not every member has sampled it yet."""
 
 
 def choose_sample_window(begin: int, end: int, *, now: int) -> SampleWindow:
     """
-    The samples that show a stretch of time, given in milliseconds since 1970.
+    Choose the samples for a time range, given in milliseconds since the epoch.
 
-    The closest that reach back so far, unless they are too many.
+    This picks the finest resolution that reaches back far enough without too many
+    points.
     """
     end = min(end, now - UNFINISHED_MS) // 1000
     begin = min(begin // 1000, end)
@@ -41,9 +42,10 @@ def build_chart_series(
     window: SampleWindow, samples: Mapping[int, Samples], names: Mapping[int, str]
 ) -> dict[str, object]:
     """
-    Join the samples of all members: of each figure the worst, with its peak and whose it is.
+    Build the chart series: the worst value of each metric across members, and its peak.
 
-    Writes are those of the member that led; all others apply the same, a bit later.
+    The write rate is the leader's, because followers apply the same writes slightly
+    later.
     """
     step_ms = window.step_seconds * 1000
     times = [
@@ -70,7 +72,8 @@ def build_chart_series(
             continue
         at = worst.index(peak)
         member_id = next(item for item in known if known[item][at] == peak)
-        if metric is SampledMetric.BEHIND:  # the leader tells who it is
+        # the leader's sample identifies the follower
+        if metric is SampledMetric.BEHIND:
             code = samples[member_id].column(SampledMetric.BEHIND_MEMBER)[at]
             member_id = next((item for item in names if member_code(item) == code), 0)
         name = names.get(member_id, "")
@@ -79,7 +82,7 @@ def build_chart_series(
 
 
 _UNKNOWN: Final = -1.0
-"""Stands for an unknown value: it is less than all others, as ``nan`` is not."""
+"""Marks an unknown value. Unlike ``nan``, it compares less than every real value."""
 
 
 def _comparable_values(samples: Samples, metric: SampledMetric) -> list[float]:
@@ -87,8 +90,10 @@ def _comparable_values(samples: Samples, metric: SampledMetric) -> list[float]:
 
 
 def _write_rates(samples: Sequence[Samples]) -> list[float]:
-    """The writes of the leader at each time; the most of all where no leader is known."""
-    # Pairs are compared by their first part, that is by who led.
+    """
+    Return the leader's write rate per sample, or the highest if there was no leader.
+    """
+    # Each pair starts with an is-leader flag, so max() prefers the leader.
     columns = [
         zip(
             [x == 1 for x in item.column(SampledMetric.LEADS)],

@@ -57,7 +57,7 @@ _EVENTS: Final = (
     b"Content-Type: text/event-stream\r\n"
 )
 _KEY_PARAMETERS: Final = frozenset({"below", "key"})
-# A file of the store's would otherwise be a page of our own origin.
+# Without the sandbox, a stored value could run as a page with the UI's origin.
 _FILE: Final = (
     b"Content-Security-Policy: default-src 'none'; sandbox\r\n"
     + COMMON_HEADERS
@@ -70,11 +70,11 @@ class UiApi:
     """
     The Klein application mounted at ``/ui/api``.
 
-    :param port: port that serves the page, and authenticates its viewers. Before a member
-        has had a leader the port is not open, and the member may not know what is current,
-        rights included: it tells no keys.
-    :param lease_seconds: see :class:`kvd.frontend.ui.keys.KeysEndpoints`, also for
-        ``client_of``.
+    :param port: the client port, which serves the UI and authenticates its users. Until
+        the port opens, the member's keys and permissions may be stale, so no keys are
+        served.
+    :param lease_seconds: see :class:`kvd.frontend.ui.keys.KeysEndpoints`, which also
+        describes ``client_of``.
     """
 
     app = Klein()
@@ -97,7 +97,7 @@ class UiApi:
         self._events = EventsEndpoint(changes, slices, member.wall_time_ns)
         self._search = SearchEndpoint(member.v2, slices)
         self._streams = LiveUpdateStreams(member, slices, changes, cluster)
-        # Counters of its own: /v2/stats/store is as with etcd, which has no such page.
+        # Use separate counters, so that the UI does not affect /v2/stats/store.
         self._authorization = port.authorization.with_stats(StoreStats())
 
     @app.route("/me", methods=["GET"])
@@ -192,7 +192,7 @@ class UiApi:
             raise QueryError(503, "unavailable", text)
         viewer = await self._authenticate_viewer(request)
         if not self._slices.has_time(SLICE_BYTES):
-            # Requests that came together would take one long turn.
+            # Yield, so that a burst of requests does not block the reactor.
             await self._slices.turn_for(0)
         result = operation(Query(root, params, request, viewer))
         if isinstance(result, Awaitable):
@@ -206,9 +206,10 @@ class UiApi:
 
     async def _authenticate_viewer(self, request: Request) -> Viewer:
         """
-        Find the user of each API that has some. One password may belong to users of both.
+        Authenticate the request against both the v2 and the v3 users.
 
-        Without authentication a password does not count: it may be a proxy's.
+        One password may be valid for both APIs. If authentication is disabled, the
+        password is ignored, because it may be meant for a reverse proxy.
 
         :raises QueryError: the password is wrong.
         """
@@ -244,7 +245,9 @@ class UiApi:
     def _streamed_response(
         self, status: int, headers: bytes, body: Value
     ) -> AnyResponse:
-        """Make an answer that counts with its size while its client does not take it."""
+        """
+        Stream a large body, charging its size to the client until it has been read.
+        """
         size = len(body)
         headers = b"%bContent-Length: %d\r\n" % (headers, size)
         begin = partial(BodyWriter, self._slices, _iter_chunks(body), size)
@@ -252,7 +255,7 @@ class UiApi:
 
 
 def _read_query(query: str) -> tuple[Root, Mapping[str, str]]:
-    """:raises QueryError: it cannot be read."""
+    """Parse a query string into store and parameters, or raise ``QueryError``."""
     fields: dict[bytes, bytes] = {}
     problem = add_query(fields, query)
     if problem:

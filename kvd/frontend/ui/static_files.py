@@ -1,4 +1,4 @@
-"""The page's own files, as they are served: compressed, with a tag of their content."""
+"""Serves the web UI's static files, with gzip compression and ETags."""
 
 from __future__ import annotations
 
@@ -25,8 +25,10 @@ POLICY: Final = (
     b"require-trusted-types-for 'script'; trusted-types 'none'\r\n" + COMMON_HEADERS
 )
 """
-Scripts and styles are the page's own files only, and text never becomes markup: whoever may
-write a key must not run code in the browser of who looks at it.
+The Content Security Policy, which allows only the UI's own scripts and styles.
+
+It also stops text from being parsed as HTML, so that a user who can write a key cannot
+run code in a viewer's browser.
 """
 
 PREFIX: Final = "/ui/"
@@ -46,7 +48,7 @@ _GZIP: Final = 16 + zlib.MAX_WBITS
 
 
 class StaticFile:
-    """One file of the page."""
+    """One static file of the web UI, held in memory."""
 
     def __init__(self, path: Path) -> None:
         self._type = _TYPES.get(path.suffix, _OTHERS)
@@ -55,12 +57,12 @@ class StaticFile:
 
     @cached_property
     def _compressed(self) -> bytes:
-        """Compressed when it is first asked for: most members never show the page."""
+        """The gzipped body, computed lazily because most members never serve the UI."""
         packer = zlib.compressobj(9, wbits=_GZIP)
         return packer.compress(self._body) + packer.flush()
 
     def answer(self, request: Request) -> Response:
-        """Answer GET and HEAD; 304 if the browser has the very file."""
+        """Respond to GET or HEAD, with 304 if the browser's cached copy is current."""
         packed = b"gzip" in request.block.get(b"accept-encoding")
         headers = b'%bCache-Control: no-cache\r\nETag: "%b%b"\r\n' % (
             POLICY,
@@ -81,14 +83,14 @@ class StaticFiles:
     """Serves the static files of the web UI below ``/ui/``."""
 
     def __init__(self) -> None:
-        self._files = {  # by their names in the URL
+        self._files = {  # by URL path relative to /ui/
             path.relative_to(STATIC_DIRECTORY).as_posix(): StaticFile(path)
             for path in STATIC_DIRECTORY.rglob("*")
             if path.is_file()
         }
 
     def answer(self, request: Request) -> Response:
-        """Answer a request for a file."""
+        """Respond with the requested file, or with 404 or 405."""
         if request.method not in _METHODS:
             return _NOT_ALLOWED
         file = self._files.get(request.path.removeprefix(PREFIX) or "index.html")
@@ -102,14 +104,14 @@ def should_redirect_to_ui(method: str, path: str, fields: HeaderBlock) -> bool:
 
 
 def redirect_to_ui(prefix: bytes) -> Response:
-    """Send a browser to the page, relative to where a proxy may have put the member."""
+    """Redirect a browser to the web UI, respecting any reverse proxy's path prefix."""
     location = prefix + b"/ui/" if prefix else b"ui/"
     headers = b"Location: %b\r\nVary: Accept\r\n" % location
     return Response(302, COMMON_HEADERS + NO_STORE + headers, b"", cors=False)
 
 
 def _with_security_headers(response: Response) -> Response:
-    """Add the page's policy to an error."""
+    """Add the web UI's security headers to an error response."""
     return response._replace(headers=POLICY + response.headers, cors=False)
 
 

@@ -1,4 +1,4 @@
-"""Endpoint ``stream``: what an open page hears of, all in one answer that does not end."""
+"""The ``stream`` endpoint, which sends all live updates to a browser tab."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -34,18 +34,18 @@ from kvd.net.http.slices import SliceQueue, run_in_slices
 
 METRICS_INTERVAL_SECONDS: Final = 1.0
 CAUGHT_UP_LINES: Final = 200
-"""Lines that a page gets which comes back after a break."""
+"""Maximum number of event lines that a tab receives when it reconnects."""
 
 _CAUGHT_UP_TEXT: Final = 200
 _KEY_TEXT: Final = 400
-_KEY_CHANGES: Final = 3  # of a key that are told in one tick
+_KEY_CHANGES: Final = 3  # maximum changes of one key that are sent per tick
 
 
 Key: TypeAlias = tuple[Root, str]
 
 
 def _watched_key(query: Query) -> Key | None:
-    """Read the key that a page looks at; None: there is none, or it may not be read."""
+    """Return the key that a tab displays, or None if there is no readable one."""
     path, viewer = query.text("key"), query.viewer
     if not path:
         return None
@@ -58,13 +58,14 @@ def _watched_key(query: Query) -> Key | None:
 @attrs.define(eq=False)
 class TabStream:
     """
-    An open page.
+    The live update stream of one browser tab.
 
-    Nothing waits for a page that does not read: it is told how many changes it has missed.
+    Nothing is buffered for a tab that stops reading. When it resumes, it receives the
+    number of changes that it missed.
 
-    :ivar address: address of its client.
-    :ivar scope: the changes at a path that it wants to hear of; None: none.
-    :ivar key: a key of which it wants to hear each change.
+    :ivar address: the client's network address.
+    :ivar scope: the changes that the tab subscribed to, if any.
+    :ivar key: the key whose individual changes the tab receives, if any.
     """
 
     is_idle = True
@@ -79,36 +80,38 @@ class TabStream:
     _index: int = 0
 
     def try_send(self, message: bytes) -> bool:
-        """Send a message, if the client reads."""
+        """
+        Send a message unless the connection is blocked. Return whether it was sent.
+        """
         if self._outlet.blocked:
             return False
         self._outlet.send(message)
         return True
 
     def send_changes(self, message: bytes, *, index: int, count: int) -> None:
-        """Send a message about so many changes, up to an index."""
+        """Send a message with ``count`` changes, or count them as missed if blocked."""
         self._index = index
         if not self.try_send(message):
             self._missed += count
 
     def resume(self) -> None:
-        """See ``Stream.resume``."""
+        """Report the number of missed changes once the client is reading again."""
         if self._missed:
             missed, self._missed = self._missed, 0
             payload = changes_message([], index=self._index, count=0, missed=missed)
             self.send_changes(payload, index=self._index, count=missed)
 
     def stop(self) -> None:
-        """See ``Stream.stop``."""
+        """Unsubscribe the tab after its connection has closed."""
         self._streams.remove_stream(self)
 
     def finish(self) -> None:
-        """See ``Stream.finish``."""
+        """Unsubscribe the tab and end the response normally."""
         self._streams.remove_stream(self)
         self._outlet.end()
 
     def abort(self) -> None:
-        """Cut the page off, since another one needs its place."""
+        """Drop the connection, to free its slot for another client."""
         self._streams.remove_stream(self)
         self._outlet.abort()
 
@@ -119,12 +122,12 @@ Group: TypeAlias = tuple[LiveChanges, dict[TabStream, None]]
 @attrs.define(eq=False, slots=False)
 class LiveUpdateStreams:
     """
-    All open pages, at most ``ui-streams-max``.
+    Manages the live update streams of all browser tabs, up to ``ui-streams-max``.
 
-    One address cannot keep all others out: where it has most pages, its oldest is cut off.
-
-    Those who look at the same path with the same rights are told the same bytes. When rights
-    change all streams end, and pages come back with what they may do then.
+    At the limit, the address with the most streams loses its oldest one, so that one
+    client cannot lock out the others. Tabs with the same path and permissions share one
+    encoded message. When permissions change, all streams are closed, and the tabs
+    reconnect under their new permissions.
     """
 
     _log = Logger()
@@ -143,7 +146,7 @@ class LiveUpdateStreams:
         self._timers = Timers(self._member.clock, self._on_error)
 
     def handle(self, query: Query) -> EventStream:
-        """See :data:`kvd.frontend.ui.endpoints.Endpoint`."""
+        """Open a live update stream, or fail with 429 if there are too many."""
         params, address = query.params, query.request.client.address
         streams_max = self._member.config.ui_streams_max
         if len(self._tabs) >= streams_max and not self._evict_from_busiest_client(
@@ -160,7 +163,10 @@ class LiveUpdateStreams:
         return EventStream(lambda outlet: self._start_stream(tab(outlet), after))
 
     def _evict_from_busiest_client(self, address: str) -> bool:
-        """Cut off a page of the address that has most, unless it would then have less."""
+        """
+        Evict a stream of the busiest client, if it has at least two more than
+        ``address``.
+        """
         counts = Counter(tab.address for tab in self._tabs)
         ((busiest, count),) = counts.most_common(1)
         if count <= counts[address] + 1:
@@ -170,9 +176,10 @@ class LiveUpdateStreams:
 
     def _start_stream(self, tab: TabStream, after: int | None) -> TabStream:
         """
-        Tell a page of the cluster, and of the changes that it wants.
+        Send the cluster status to a new tab, and subscribe it to changes.
 
-        :param after: the index of the last that it knows; None: it asks for no older ones.
+        :param after: the last index that the tab received, or None to send only new
+            changes.
         """
         self._close_all_if_permissions_changed()
         if not self._tabs:
@@ -191,7 +198,7 @@ class LiveUpdateStreams:
         return tab
 
     def remove_stream(self, tab: TabStream) -> None:
-        """Tell a page nothing more."""
+        """Unsubscribe a tab from all updates."""
         if tab not in self._tabs:
             return
         del self._tabs[tab]
@@ -214,8 +221,8 @@ class LiveUpdateStreams:
 
     @property
     def _current_permissions_version(self) -> tuple[int, object]:
-        """A value that changes whenever the rights of any viewer do."""
-        # The auth revision of v3 stays the same when authentication is turned on.
+        """A value that changes whenever any user's permissions change."""
+        # The v3 auth revision is not enough: enabling authentication leaves it as is.
         return self._member.auth.index, self._member.v3.accounts.stamp
 
     def _close_all(self) -> None:
@@ -223,11 +230,11 @@ class LiveUpdateStreams:
             tab.finish()
 
     def _on_error(self, failure: Failure) -> None:
-        """End all streams after a bug of ours: their pages come back."""
+        """Log an unexpected error and close all streams. The tabs then reconnect."""
         self._log.failure("error while sending updates to web UI clients", failure)
         self._close_all()
 
-    # -- what is told -------------------------------------------------------------------
+    # -- Broadcasting ------------------------------------------------------------------
 
     def _metrics_message(self) -> bytes:
         now = self._member.wall_time_ns() // 10**9
@@ -255,10 +262,10 @@ class LiveUpdateStreams:
     def _broadcast_changes(
         self, root: Root, changes: Sequence[Change], missed: int
     ) -> None:
-        """Tell pages of new changes of a store; see :data:`change_memory.Listener`."""
+        """Send a store's new changes to the subscribed tabs."""
         self._close_all_if_permissions_changed()
         index = self._memory.store_history(root).index
-        # Most pages look where nothing has changed: one search in a text tells.
+        # Most scopes have no changes, which one substring search can rule out.
         paths = "\n".join(["", *[change[3] for change in changes]])
         for scope, (live, tabs) in list(self._groups.items()):
             if scope.root != root:
@@ -293,20 +300,25 @@ class LiveUpdateStreams:
             for tab in list(self._keys.get((root, path), ())):
                 tab.try_send(message)
 
-    # -- pages that come back -------------------------------------------------------------
+    # -- Reconnecting tabs -------------------------------------------------------------
 
     def _catch_up(self, tab: TabStream, scope: Scope, after: int) -> None:
-        """Tell a page what has happened since it left, in slices, before it hears of more."""
+        """
+        Send a reconnecting tab its missed changes in time slices, then subscribe it.
+        """
         steps = self._send_history(tab, scope, after)
         caught_up = run_in_slices(self._slices, steps)
         caught_up.addCallback(partial(self._subscribe, tab, scope))
         caught_up.addErrback(self._on_error)
 
     def _subscribe(self, tab: TabStream, scope: Scope, after: int | None) -> None:
-        """Tell a page of all new changes below a path, from the first after an index on."""
+        """
+        Subscribe a tab to new changes, first sending any that follow index ``after``.
+        """
         if tab not in self._tabs:
             return
-        # First tell the other pages the pending changes, which this page gets from the past.
+        # Flush pending changes to the other tabs first, or this tab would get them
+        # twice.
         self._memory.flush()
         if after is not None:
             for _ in self._send_history(tab, scope, after):
@@ -318,7 +330,9 @@ class LiveUpdateStreams:
     def _send_history(
         self, tab: TabStream, scope: Scope, after: int
     ) -> Generator[None, None, int]:
-        """Tell a page what is remembered behind an index; returns up to which."""
+        """
+        Send a tab the recorded changes after an index. Return the last index covered.
+        """
         root = scope.root
         index = self._memory.store_history(root).index
         lost = self._memory.lost(root, scope.path)

@@ -1,4 +1,6 @@
-"""Lanes: who led, followed or was silent when, out of the histories of all members."""
+"""
+Merges all members' histories into timelines of leader, follower and outage periods.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +16,13 @@ from kvd.frontend.ui.member_history import PeerState
 from kvd.frontend.ui.member_report import MemberReport
 
 START_MS: Final = 5_000
-"""A member that has just started has not missed those that it does not hear yet."""
+"""
+Peers that a member has not connected to this soon after startup do not count as down.
+"""
 
 
 class TimelineState(Enum):
-    """The states of a member on its lane; of several views the first one counts."""
+    """A member's state on its timeline. If reports conflict, the first listed wins."""
 
     LEADS = "leads"
     FOLLOWS = "follows"
@@ -32,9 +36,9 @@ _STATES: Final = tuple(TimelineState)
 @attrs.frozen
 class TimelineSpan:
     """
-    A part of a lane, in milliseconds since 1970.
+    One interval of a member's timeline, in milliseconds since the epoch.
 
-    :ivar term: term in which the member led; else 0.
+    :ivar term: the Raft term if the member was the leader, otherwise 0.
     """
 
     begin: int
@@ -45,7 +49,7 @@ class TimelineSpan:
 
 @attrs.frozen
 class Leadership:
-    """The time in which a member led; there is one leader in a term at most."""
+    """The period in which a member was the leader of one Raft term."""
 
     member_id: int
     term: int
@@ -55,9 +59,10 @@ class Leadership:
 
 def merge_leaderships(reports: Iterable[MemberReport]) -> list[Leadership]:
     """
-    All times of which a member remembers who led, in the order of their terms.
+    Merge the leadership periods that the members recorded, ordered by term.
 
-    One lasts from when the first member knew of it until the last did not any more.
+    A period lasts from when the first member learned of the leader until the last
+    member lost it.
     """
     found: dict[int, Leadership] = {}
     for report in reports:
@@ -87,12 +92,14 @@ def build_timelines(
     led: Iterable[Leadership],
 ) -> dict[int, list[TimelineSpan]]:
     """
-    The lane of each member, from the oldest that is known until now; empty where nothing is.
+    Build each member's timeline, from the oldest record until now.
 
-    :param members: ids of the members; true: one does not tell of itself, since its release is
-        older. While it does not lead its state is unknown.
-    :param reports: reports of the members that answer.
-    :param led: see :func:`merge_leaderships`.
+    Periods without any records are left out.
+
+    :param members: maps each member ID to whether its release is too old to send
+        reports. The state of such a member is unknown unless it is the leader.
+    :param reports: the reports of the reachable members.
+    :param led: the result of :func:`merge_leaderships`.
     """
     views: dict[int, list[_View]] = {member_id: [] for member_id in members}
     for leadership in led:
@@ -127,7 +134,7 @@ def build_timelines(
 def clip_timeline(
     timeline: Sequence[TimelineSpan], begin: int, end: int
 ) -> list[TimelineSpan]:
-    """The part of a lane that is in a window."""
+    """Return the part of a timeline between ``begin`` and ``end``."""
     return [
         attrs.evolve(span, begin=max(span.begin, begin), end=min(span.end, end))
         for span in timeline
@@ -136,11 +143,13 @@ def clip_timeline(
 
 
 _View: TypeAlias = tuple[int, int, TimelineState, int]
-"""A part of a lane as one member sees it; hundreds of objects would cost too much."""
+"""A timeline interval as seen by one member. A tuple, because there are hundreds."""
 
 
 def _merge_views(views: Iterable[_View]) -> list[TimelineSpan]:
-    """Lay views over each other; neighbours of one state become one."""
+    """
+    Merge overlapping intervals into one timeline, joining neighbors with equal states.
+    """
     changes: dict[int, list[tuple[tuple[int, int], int]]] = {}
     for begin, end, state, term in views:
         if begin < end:

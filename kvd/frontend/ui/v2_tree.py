@@ -1,4 +1,4 @@
-"""The v2 tree as the page shows it: directories in pages, single nodes."""
+"""Paginated directory listings and key details from the v2 store, for the web UI."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ from kvd.store.v2.text import Value
 from kvd.store.v2.tree import Directory, Node, decode_file
 
 _STEP_NAMES: Final = 2048
-"""Names that one step looks at, in a quarter of a millisecond."""
+"""Number of names scanned per step, which takes about 0.25 ms."""
 
 
 @attrs.frozen
 class V2Tree:
     """
-    Reads the v2 tree for the page.
+    Reads the v2 tree for the web UI.
 
-    A directory that is looked at in several turns is one of a single moment: the tree is
-    copied on write.
+    The tree is copy-on-write, so a listing is consistent even if it spans several
+    reactor iterations.
     """
 
     _store: V2
@@ -40,9 +40,9 @@ class V2Tree:
         self, query: ListingQuery, readable_tree: ReadableTree
     ) -> Generator[None, None, Listing]:
         """
-        List a directory, in steps.
+        List one page of a directory, yielding between steps.
 
-        :raises QueryError: there is none.
+        :raises QueryError: the path does not exist or is not a directory.
         """
         path, index = query.directory, self._store.index
         directory = self._find(path)
@@ -65,9 +65,9 @@ class V2Tree:
         self, path: str, readable_tree: ReadableTree
     ) -> Generator[None, None, dict[str, object]]:
         """
-        Describe a node, in steps.
+        Describe a key or directory, yielding between steps.
 
-        :raises QueryError: there is none.
+        :raises QueryError: the path does not exist.
         """
         node = self._find(path)
         if isinstance(node, Directory):
@@ -95,9 +95,9 @@ class V2Tree:
 
     def value(self, path: str) -> Value:
         """
-        Read the value of a key.
+        Return the value of a key.
 
-        :raises QueryError: there is none.
+        :raises QueryError: the path does not exist or is a directory.
         """
         node = self._find(path)
         if isinstance(node, Directory):
@@ -108,7 +108,7 @@ class V2Tree:
         try:
             return self._store.find(path)
         except RequestError as error:
-            # The error's cause is the first missing part of the path, or a file on the way.
+            # The cause is the first missing path component, or a key along the path.
             missing = error.cause
             nearest = missing.rpartition("/")[0] or "/"
             raise not_found_error(path, nearest) from error
@@ -117,9 +117,9 @@ class V2Tree:
         self, directory: Directory, query: ListingQuery, readable_tree: ReadableTree
     ) -> Generator[None, None, tuple[int, list[str]]]:
         """
-        Choose the first names of a page, and one more; hidden ones are left out.
+        Select the names for one page, plus one to detect a next page. Skip hidden keys.
 
-        :returns: with the number of all that could be chosen.
+        :returns: the total number of matching names, and the selected names.
         """
         selector = _PageSelector(query, readable_tree)
         if len(directory) * selector.weight > _STEP_NAMES:
@@ -142,7 +142,7 @@ class V2Tree:
             if readable_tree.can_read(path):
                 row["count"] = len(node)
             return row
-        # The viewer may read only paths below this one, and a file has none.
+        # The viewer may only read paths below this key, so omit its value.
         if not readable_tree.can_read(path):
             return {"name": name}
         value, _, _, expiration_ns = decode_file(node)
@@ -160,10 +160,10 @@ class V2Tree:
 
 class _PageSelector:
     """
-    The first names of a page, out of many that come in any order.
+    Selects the first page of sorted names from a large, unsorted directory.
 
-    :ivar count: number of the names that could be chosen.
-    :ivar weight: weight of the work with one name.
+    :ivar count: the number of matching names seen so far.
+    :ivar weight: the relative cost of processing one name.
     """
 
     def __init__(self, query: ListingQuery, readable_tree: ReadableTree) -> None:
@@ -172,13 +172,13 @@ class _PageSelector:
         self._match = query.match.lower()
         self._most = query.limit + 1
         self._names: list[str] = []
-        self._last: str | None = None  # no name behind it can be chosen any more
+        self._last: str | None = None  # names after this one cannot be on the page
         self._sight = readable_tree.visible_names_in(query.directory)
         self.weight = 4 if self._match or self._sight is not None else 1
 
     def add(self, names: Collection[str]) -> None:
-        """Choose among some more names."""
-        # One text of all names, so that a single search covers them all.
+        """Consider another batch of names for the page."""
+        # Join the names, so that one substring search covers them all.
         joined = f"/{'/'.join(names)}"
         if self._match:
             match = self._match
@@ -201,7 +201,7 @@ class _PageSelector:
             self._last = self.first()[-1]
 
     def first(self) -> list[str]:
-        """Sort what was chosen so far."""
+        """Return the best candidates so far in sorted order, and discard the rest."""
         self._names.sort()
         del self._names[self._most :]
         return self._names

@@ -1,8 +1,8 @@
 """
-The keys of v3 as a tree: what keys have in common up to a slash is a directory.
+Presents the flat v3 key space as a tree, treating slashes as separators.
 
-Paths are the keys themselves. A directory is its prefix with the slash at its end, the one
-at the top is empty; a key ``a`` beside keys ``a/...`` is another entry.
+A path is the key itself. A directory is a prefix that ends in a slash, and the root is
+the empty string. The key ``a`` and the directory ``a/`` are separate entries.
 """
 
 from __future__ import annotations
@@ -31,31 +31,31 @@ from kvd.store.mvcc.records import lease_of, revisions_and_version, value_view
 _SLASH: Final = b"/"
 _BATCH_KEYS: Final = 1024
 _BATCH_KEYS_MIN: Final = 16
-_USUAL_BYTES: Final = 64  # of a key
+_USUAL_BYTES: Final = 64  # size of a typical key
 HISTORY_MAX: Final = 50
 """Maximum number of past revisions of a key that are shown."""
 
 _STEP_KEYS: Final = 4096
-"""Keys that one step looks at, in half a millisecond."""
+"""Number of keys scanned per step, which takes about 0.5 ms."""
 
 
 @attrs.frozen
 class V3Tree:
     """
-    Reads the keys of v3 for the page.
+    Reads the v3 keys for the web UI.
 
-    A directory that is looked at in several turns is that of no single moment; but each
-    entry is listed once, and none is left out that is there all the time.
+    A listing that spans several reactor iterations is not a consistent snapshot.
+    However, no entry appears twice, and every entry that exists throughout is included.
     """
 
     store: ReadableKeys
 
     def children(self, query: ListingQuery) -> Generator[None, None, Listing]:
         """
-        List a directory, in steps.
+        List one page of a directory, yielding between steps.
 
-        :param query: a directory's name in ``after`` has its slash.
-        :raises QueryError: there is none.
+        :param query: if ``after`` names a directory, it includes the trailing slash.
+        :raises QueryError: no key has the directory's prefix.
         """
         prefix, index = encode_path(query.directory), self.store.revision
         if prefix and not self.store.count(prefix_interval(prefix)):
@@ -79,11 +79,12 @@ class V3Tree:
 
     def key(self, path: str) -> dict[str, object]:
         """
-        Describe a key, or a directory with the number of all keys in it.
+        Describe a key, or a directory and the number of keys below it.
 
-        A key that ends with a slash is shown if it is the only one there.
+        A key that ends in a slash is shown as a key only if nothing else has that
+        prefix.
 
-        :raises QueryError: it is not there.
+        :raises QueryError: the path does not exist.
         """
         key = encode_path(path)
         is_directory = not key or key.endswith(_SLASH)
@@ -105,14 +106,14 @@ class V3Tree:
         return {"dir": True, "count": keys}
 
     def history(self, path: str) -> list[tuple[int, bytes | None]]:
-        """List the last revisions of a key with its records, newest first."""
+        """Return a key's most recent revisions and their records, newest first."""
         return self.store.history(encode_path(path), HISTORY_MAX)
 
     def value(self, path: str) -> memoryview:
         """
-        Read the value of a key.
+        Return the value of a key.
 
-        :raises QueryError: it is not there.
+        :raises QueryError: the key does not exist.
         """
         key = encode_path(path)
         record = self._record(key)
@@ -125,8 +126,8 @@ class V3Tree:
         return records[0] if records else None
 
     def _not_found_error(self, key: bytes) -> QueryError:
-        # The directories above may be half a million: those that are there are longer than
-        # ``least``, and not longer than ``most``.
+        # Use binary search, because a key can have half a million levels. The length of
+        # the nearest existing ancestor is between ``least`` and ``most``.
         least, most = 0, len(key) - 1
         while True:
             middle = (least + most + 1) // 2
@@ -141,10 +142,10 @@ class V3Tree:
 
     def _entries(self, prefix: bytes) -> Iterator[tuple[list[bytes], list[bytes], int]]:
         """
-        Iterate over the entries of a directory in the order of their keys, in batches.
+        Iterate over the entries of a directory in key order, in batches.
 
-        :returns: keys and records; of directories the prefix, and no record. And the work
-            that it was, in usual keys.
+        :returns: the keys, their records, and the work done in units of typical keys. A
+            subdirectory appears as its prefix, with an empty record.
         """
         least, end = prefix_interval(prefix)
         start = len(prefix)
@@ -175,7 +176,7 @@ class V3Tree:
                     found_records.append(b"")
                     least = key[:slash] + BYTE_AFTER_SLASH
                     at = bisect_left(keys, least, at)
-            # Keys that a directory hides are fetched in vain.
+            # Keys inside subdirectories are skipped, so fetch fewer if they dominate.
             most = _BATCH_KEYS if 2 * len(found) > len(keys) else _BATCH_KEYS_MIN
             yield found, found_records, work
 
@@ -195,10 +196,10 @@ class V3Tree:
 
 class _PageSelector:
     """
-    The entries of a page, out of all in their order.
+    Selects one page from the sorted entries of a v3 directory.
 
-    :ivar page: keys and records, and one more if there are others.
-    :ivar weight: weight of the work with one key.
+    :ivar page: the selected keys and records, plus one if another page follows.
+    :ivar weight: the relative cost of processing one key.
     """
 
     def __init__(self, prefix: bytes, query: ListingQuery) -> None:
@@ -211,7 +212,7 @@ class _PageSelector:
         self.weight = 4 if self._match else 1
 
     def add(self, keys: list[bytes], records: list[bytes]) -> None:
-        """Choose among some more entries."""
+        """Consider another batch of entries for the page."""
         found: Iterable[tuple[bytes, bytes]] = zip(keys, records, strict=True)
         if self._match:
             start, match = self._start, self._match
@@ -229,9 +230,9 @@ def read_key_batch(
     store: ReadableKeys, within: Interval, most: int
 ) -> tuple[list[bytes], list[bytes], int]:
     """
-    Read the first keys of an interval and their records, fewer if the keys are long.
+    Read up to ``most`` keys and records from a range, or fewer if the keys are long.
 
-    :returns: with the work that it is to look at them, in usual keys.
+    :returns: the keys, the records, and the cost of scanning them in typical keys.
     """
     keys, records = store.some(within, most)
     count = count_names_that_fit(map(len, keys), most)
@@ -240,5 +241,5 @@ def read_key_batch(
 
 
 def decode_key(key: bytes) -> str:
-    """Decode a key for the page; bytes that are no UTF-8 become lone surrogates."""
+    """Decode a v3 key for the web UI. Invalid UTF-8 bytes become lone surrogates."""
     return key.decode("utf-8", "surrogateescape")

@@ -1,7 +1,4 @@
-"""
-Names and values of keys in the page's JSON: values as text where they are text, else their
-first bytes.
-"""
+"""Represents values in the web UI's JSON, as text or as their first bytes in hex."""
 
 from __future__ import annotations
 
@@ -14,18 +11,22 @@ from typing import Final
 from kvd.store.v2.text import Value
 
 TEXT_BYTES_MAX: Final = 1 << 20
-"""Maximum size of a text that is shown whole."""
+"""Maximum size of a text value that is shown in full."""
 
 PREVIEW_CHARACTERS: Final = 80
 HEAD_BYTES: Final = 256
 _NAMES_SIZE_MAX: Final = 256 << 10
 _CHARACTER_BYTES_MAX: Final = 4
-# Tab and the two line ends are text; whatever has others is better shown as bytes.
+# Values with control characters other than tab, LF and CR are shown as binary.
 _CONTROLS: Final = bytes({*range(0x20), 0x7F} - {0x09, 0x0A, 0x0D})
 
 
 def as_text(value: Value, *, is_cut: bool = False) -> str | None:
-    """Decode a value, or its beginning without a character that was cut; None: it is no text."""
+    """
+    Decode a value as UTF-8 text, or return None if it is binary.
+
+    :param is_cut: the value was truncated, so ignore an incomplete last character.
+    """
     data = bytes(value)
     if len(data.translate(None, _CONTROLS)) < len(data):
         return None
@@ -36,21 +37,23 @@ def as_text(value: Value, *, is_cut: bool = False) -> str | None:
 
 
 def _decode_prefix(value: Value, characters: int) -> str | None:
-    """Decode the beginning of a value; None: it is no text."""
+    """Decode the first characters of a value, or return None if it is binary."""
     size = _CHARACTER_BYTES_MAX * (characters + 1)
     text = as_text(value[:size], is_cut=len(value) > size)
     return None if text is None else text[:characters]
 
 
 def value_preview_json(value: Value) -> dict[str, object]:
-    """Show the first characters of a value, as a row of a list has them."""
+    """Return a value's size and first characters, for a directory listing."""
     text = _decode_prefix(value, PREVIEW_CHARACTERS)
     shown: dict[str, object] = {"size": len(value), "text": text is not None}
     return shown if text is None else {**shown, "value": text}
 
 
 def full_value_json(value: Value) -> dict[str, object]:
-    """Show a value: all of it if it is text and not too long, else its first bytes."""
+    """
+    Return a value in full if it is text of at most 1 MiB, or else its first bytes.
+    """
     is_long = len(value) > TEXT_BYTES_MAX
     text = _decode_prefix(value, PREVIEW_CHARACTERS) if is_long else as_text(value)
     shown: dict[str, object] = {"size": len(value), "text": text is not None}
@@ -61,9 +64,9 @@ def full_value_json(value: Value) -> dict[str, object]:
 
 def count_names_that_fit(sizes: Iterable[int], limit: int) -> int:
     """
-    Count the names that an answer has room for: fewer than ``limit`` if they are long.
+    Return how many names fit into a response: ``limit``, or fewer if they are long.
 
-    :param sizes: sizes of the names; there is room for the first, whatever it has.
+    :param sizes: the sizes of the names. The first name always fits.
     """
     ends = list(accumulate(islice(sizes, limit)))
     return min(bisect_right(ends, _NAMES_SIZE_MAX) + 1, len(ends))

@@ -1,4 +1,4 @@
-"""Viewers of the page: users, and what they may read."""
+"""The authenticated user of a web UI request, and the keys that the user may read."""
 
 from __future__ import annotations
 
@@ -21,25 +21,26 @@ AuthMethod: TypeAlias = Literal["password", "certificate", "nobody"]
 
 
 VisibleNames: TypeAlias = tuple[frozenset[str], tuple[str, ...]] | None
-"""The names that a viewer sees in a directory: whole names, and beginnings; None: all."""
+"""The visible names in a directory as (exact names, prefixes), or None for all."""
 
 
 def is_visible(name: str, seen: VisibleNames) -> bool:
-    """True if a name is among those that a viewer sees."""
+    """Return whether a name matches one of the visible names or prefixes."""
     return seen is None or name in seen[0] or name.startswith(seen[1])
 
 
 @attrs.frozen(slots=False)
 class ReadableTree:
     """
-    The part of the v2 tree that a viewer may read, at one moment.
+    The part of the v2 tree that a viewer may read, at one point in time.
 
-    :ivar permissions: permissions of all roles together.
+    :ivar permissions: the combined permissions of the viewer's roles.
     """
 
     permissions: Permissions
 
-    # The patterns to read, prepared for checking thousands of paths: whole paths, and beginnings.
+    # The read patterns are split into exact paths and prefixes, so that thousands of
+    # paths can be checked quickly.
 
     @cached_property
     def _exact_paths(self) -> frozenset[str]:
@@ -51,26 +52,28 @@ class ReadableTree:
         return tuple(pattern[:-1] for pattern in patterns if pattern.endswith("*"))
 
     def can_read(self, path: str) -> bool:
-        """True if ``GET /v2/keys`` with this path, or a slash behind it, would be answered."""
+        """
+        Return whether the viewer may read a path, with or without a trailing slash.
+        """
         whole, other = self._exact_paths, f"{path}/"
         return other.startswith(self._prefixes) or path in whole or other in whole
 
     def can_see(self, path: str) -> bool:
-        """True if the path may be read, or leads to one that may."""
+        """Return whether a path is readable, or is an ancestor of a readable path."""
         if self.can_read(path):
             return True
         below = _with_trailing_slash(path)
         return any(pattern.startswith(below) for pattern in self.permissions.read or ())
 
     def can_read_all(self, path: str) -> bool:
-        """True if all that is in a directory may be read."""
+        """Return whether the viewer may read everything in a directory."""
         return self.visible_names_in(path) is None
 
     def visible_names_in(self, path: str) -> VisibleNames:
         """
-        Find the names in a directory for which :meth:`can_see` is true.
+        Return the names in a directory for which :meth:`can_see` is true.
 
-        Those who look at many names use :func:`is_visible`.
+        Pass the result to :func:`is_visible` to check many names quickly.
         """
         above = _with_trailing_slash(path)
         if above.startswith(self._prefixes):
@@ -92,10 +95,12 @@ WHOLE_TREE = ReadableTree(EVERYTHING)
 @attrs.frozen
 class Viewer:
     """
-    The client of a request to the page's API; rights are those of the moment at which
-    they are asked for, by the rules of ``/v2/keys`` and of v3's ranges.
+    The user who made a web UI request.
 
-    :ivar user_of_v3: name of the user of v3; empty: none, or v3 has no users.
+    Permissions are evaluated on each access, with the same rules as in the v2 and v3
+    APIs.
+
+    :ivar user_of_v3: the authenticated v3 user's name, or an empty string.
     """
 
     _principal: Principal
@@ -106,31 +111,33 @@ class Viewer:
 
     @property
     def user(self) -> str:
-        """The name of the user, of whichever API; empty for a guest."""
+        """The v2 or v3 user name, or an empty string for a guest."""
         return self._principal.user or self.user_of_v3
 
     @property
     def auth_method(self) -> AuthMethod:
-        """The proof of the user's name."""
+        """How the user was authenticated."""
         if not self.user:
             return "nobody"
         return "password" if self._request.block.authorization else "certificate"
 
     @property
     def is_root(self) -> bool:
-        """True if the viewer may do everything, as all may without authentication."""
+        """
+        Whether the viewer has full v2 access, as everyone has if auth is disabled.
+        """
         return self._auth.is_root(self._principal)
 
     @property
     def _v3_permissions(self) -> UserPermissions | None:
-        """The rights of the user of v3; None: there is none."""
+        """The permissions of the v3 user, or None if there is no such user."""
         accounts = self._v3.accounts
         user = accounts.users.get(self.user_of_v3) if accounts.enabled else None
         return None if user is None else accounts.effective_permissions(user)
 
     @property
     def is_v3_root(self) -> bool:
-        """True if the viewer may do everything with v3, as root or without authentication."""
+        """Whether the viewer has full v3 access. With v3 auth disabled, v2 root has."""
         if not self._v3.accounts.enabled:
             return self.is_root
         permissions_v3 = self._v3_permissions
@@ -138,7 +145,7 @@ class Viewer:
 
     @property
     def readable_v3_keys(self) -> ReadableKeys | None:
-        """The keys of v3 that the viewer may read now; None: none, whatever is written."""
+        """The v3 keys that the viewer may read, or None if no range is readable."""
         if self.is_v3_root:
             return ReadableKeys(self._v3, EVERY_KEY)
         permissions_v3 = self._v3_permissions
@@ -147,13 +154,13 @@ class Viewer:
         return ReadableKeys(self._v3, permissions_v3.read)
 
     def can_read_v3(self, path: str) -> bool:
-        """True if the viewer may read a key of v3."""
+        """Return whether the viewer may read a v3 key."""
         keys = self.readable_v3_keys
         return keys is not None and keys.can_read(path)
 
     @property
     def may_write(self) -> bool:
-        """True if the viewer may write any key of any API."""
+        """Whether the viewer may write at least one key in either API."""
         permissions_v3 = self._v3_permissions
         if permissions_v3 is not None and (
             permissions_v3.is_root or permissions_v3.write.size
@@ -164,12 +171,14 @@ class Viewer:
 
     @property
     def readable_tree(self) -> ReadableTree:
-        """The part of the tree that the viewer may read now; for many paths in one turn."""
+        """
+        The currently readable part of the v2 tree, for checking many paths at once.
+        """
         return WHOLE_TREE if self.is_root else ReadableTree(self.permissions)
 
     @property
     def permissions(self) -> Permissions:
-        """The permissions of all roles of the viewer together; sorted."""
+        """The combined v2 permissions of the viewer's roles, with sorted patterns."""
         if self.is_root:
             return EVERYTHING
         roles: OptionalStrings = (GUEST,)
