@@ -15,7 +15,7 @@ from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.events import Event
 from kvd.testing.clock import Timer
-from tests.simulator.chronicle import (
+from tests.simulator.event_log import (
     BUMPED_MIN,
     HOP_SECONDS,
     LocalRead,

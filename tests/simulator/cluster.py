@@ -19,8 +19,8 @@ from kvd.raft.messages import ChangeKind, Entry, EntryKind, Message
 from kvd.replica.apply.request import decode_request, untag_change
 from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.commands import Op, decode_command
-from tests.simulator.chronicle import EventLog
 from tests.simulator.clients import Histories
+from tests.simulator.event_log import EventLog
 from tests.simulator.invariants import DurableLog, Invariants, Violated
 from tests.simulator.ledger import NEW
 from tests.simulator.member import WRONG_SUBNET, CheckedRun, OperatedMachine, Parts

@@ -14,7 +14,7 @@ from kvd.errors import PeerError
 from kvd.raft.messages import InstallSnapshot, Message
 from kvd.replica.node.interfaces import Persistence, TransportEvents
 from kvd.testing.clock import SimulatedProcess, Timeline
-from tests.simulator.questions import SILENCE_SECONDS, SimulatedRpc
+from tests.simulator.rpcs import SILENCE_SECONDS, SimulatedRpc
 from tests.simulator.snapshot_streams import Stream
 
 RESET_SECONDS = 0.01

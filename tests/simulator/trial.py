@@ -11,9 +11,9 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from tests.simulator.auth_client import AuthClient
-from tests.simulator.chronicle import read_locally
 from tests.simulator.clients import KEYS, TREES, SimulatedClient, WatchingClient
 from tests.simulator.cluster import CheckedCluster
+from tests.simulator.event_log import read_locally
 from tests.simulator.faults import Nemesis
 from tests.simulator.invariants import Violated
 from tests.simulator.lasting_faults import AvailabilityChecker

@@ -29,7 +29,7 @@ from kvd.store.mvcc.messages import (
 )
 from kvd.store.mvcc.records import encode_deletion
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
-from tests.simulator.chronicle import BUMPED_MIN
+from tests.simulator.event_log import BUMPED_MIN
 from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient
 from tests.simulator.v3_auth_client import AS_ROOT

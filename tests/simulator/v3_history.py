@@ -18,7 +18,7 @@ from kvd.store.mvcc.messages import RangeRequest
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
 from kvd.store.mvcc.watchers import FAILED
 from kvd.store.state_machine import MissedChanges
-from tests.simulator.chronicle import BUMPED_MIN
+from tests.simulator.event_log import BUMPED_MIN
 from tests.simulator.invariants import Violated
 
 if TYPE_CHECKING:

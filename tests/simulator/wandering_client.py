@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
-from tests.simulator.chronicle import HOP_SECONDS
+from tests.simulator.event_log import HOP_SECONDS
 
 if TYPE_CHECKING:
     from tests.simulator.cluster import CheckedCluster

@@ -5,7 +5,7 @@ import pytest
 from kvd.errors import RequestError
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
-from tests.simulator.chronicle import EventLog, LocalRead, OpenWatch, read_locally
+from tests.simulator.event_log import EventLog, LocalRead, OpenWatch, read_locally
 from tests.simulator.invariants import Violated
 
 
