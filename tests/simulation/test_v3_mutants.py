@@ -88,12 +88,12 @@ def test_finds_partially_applied_transaction(monkeypatch):
         make_changes(self)
 
     monkeypatch.setattr(transaction.Transaction, "make_changes", half)
-    expect(r"never was true: Answer\(what='Txn", faults=("kill",), v3=True)
+    expect(r"never was true: RecordedResponse\(what='Txn", faults=("kill",), v3=True)
 
 
 def test_finds_txn_fast_path_that_ignores_the_comparison(monkeypatch):
     monkeypatch.setattr(machine, "comparison_holds", lambda *_: True)
-    expect(r"never was true: Answer\(what='Txn", faults=("kill",), v3=True)
+    expect(r"never was true: RecordedResponse\(what='Txn", faults=("kill",), v3=True)
 
 
 def test_finds_compaction_that_mishandles_tombstones(monkeypatch):
@@ -105,7 +105,7 @@ def test_finds_compaction_that_mishandles_tombstones(monkeypatch):
 
     monkeypatch.setattr(Store, "_discard_change", keep)
     expect(
-        "never was true: Answer\\(what='Range|KeyError|the requested revision is not "
+        "never was true: RecordedResponse\\(what='Range|KeyError|the requested revision is not "
         "in the retained history|differ",
         faults=("kill",),
         v3=True,
@@ -114,7 +114,7 @@ def test_finds_compaction_that_mishandles_tombstones(monkeypatch):
 
 def test_finds_wrong_key_counts_at_older_revisions(monkeypatch):
     monkeypatch.setattr(ranges, "_key_count_delta", lambda change, within: 0)
-    expect(r"never was true: Answer\(what='Range", faults=("kill",), v3=True)
+    expect(r"never was true: RecordedResponse\(what='Range", faults=("kill",), v3=True)
 
 
 @pytest.mark.parametrize("seed", [0, 2])
