@@ -77,7 +77,7 @@ class InTurn:
     def map(self, job, items):
         return list(map(job, items))
 
-    def begin(self, job, *args):
+    def submit(self, job, *args):
         return partial(job, *args)
 
 

@@ -61,7 +61,7 @@ def test_rates_are_those_since_the_look_before():
 
 def test_a_member_that_was_away_has_no_rate_but_its_row():
     found, pauses = tables([seen()], [missing("m1")], [seen()])
-    assert [build_rows[0].cells[5] for build_rows in found] == ["-", "-", "-"]
+    assert [rows[0].cells[5] for rows in found] == ["-", "-", "-"]
     assert len(pauses) == 2
 
 

@@ -22,7 +22,7 @@ def wire(body_bytes_max=100, **options):
 
 def test_after_the_time_limit_no_endpoint_is_asked_and_it_is_reported():
     told = []
-    asking = wire(tell=told.append, clock=lambda: 10.0)
+    asking = wire(debug_log=told.append, clock=lambda: 10.0)
     with pytest.raises(DeadlineExceeded):
         asking.send(parse_endpoint("http://m1:1"), Request("GET", "/v2/keys/a"), 10.0)
     assert told == ["cURL Command: curl -X GET http://m1:1/v2/keys/a"]

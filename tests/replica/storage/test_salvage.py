@@ -175,7 +175,7 @@ def test_a_bad_block_loses_only_its_own_records(monkeypatch):
             raise OSError(errno.EIO, "Input/output error")
         return read(self, offset, size)
 
-    monkeypatch.setattr(FakeHeldFile, "parse_object", failing)
+    monkeypatch.setattr(FakeHeldFile, "read", failing)
     contents = salvage(machine, skip_lost=True)
     assert indexes(contents) == [1, 4, 5]
     assert sum("4096: Input/output error" in note for note in contents.notes) == 1

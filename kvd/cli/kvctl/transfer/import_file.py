@@ -36,7 +36,7 @@ def validate_file(file: BinaryIO, api: str = "2") -> tuple[Header, int]:
     :param api: the API version that the file must be for.
     :raises InvalidExportFile: with the errors of all lines.
     """
-    start = file.report()
+    start = file.tell()
     validator = _FileValidator(api)
     for number, data in _numbered_lines(file):
         try:
@@ -70,7 +70,7 @@ def records(file: BinaryIO, api: str = "2") -> Iterator[tuple[int, Record]]:
 
 def records_in_creation_order(file: BinaryIO, api: str) -> Iterator[tuple[int, Record]]:
     """Like :func:`records`, but oldest key first. No values are kept in memory."""
-    positions, offset = [], file.report()
+    positions, offset = [], file.tell()
     for number, data in _numbered_lines(file):
         record = _decode_record(number, data, api)
         if record is not None:

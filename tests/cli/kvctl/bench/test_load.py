@@ -37,7 +37,7 @@ class Connection:
         self.closed = False
         self.sock = self
 
-    def limit(self, seconds):
+    def set_timeout(self, seconds):
         self.seconds = seconds
 
     def connect(self):

@@ -686,7 +686,7 @@ def test_a_change_just_before_the_last_comparison_is_followed(clusters):
 class EndedLeases(LeaseMirror):
     """The source says that they have ended, and will remove their keys in a moment."""
 
-    async def left(self, lease_id):
+    async def source_ttl(self, lease_id):
         return 0
 
 

@@ -175,7 +175,7 @@ def delay_writes(store, clock, seconds):
         return call
 
     kind = type(store)
-    names = "write", "import_all", "mark"
+    names = "write", "import_all", "write_marker"
     methods = {name: delayed(getattr(kind, name)) for name in names}
     store.__class__ = type("Delayed", (kind,), {"__slots__": (), **methods})
 
@@ -282,7 +282,7 @@ def test_a_watcher_that_resumes_on_the_target_gets_compacted(clusters, api, impo
     if not imports:
         (mover,) = move.migrators
         kind = type(mover.target)
-        members = {"__slots__": (), "import_mark": WithoutImport.import_marker}
+        members = {"__slots__": (), "import_marker": WithoutImport.import_marker}
         mover.target.__class__ = type("WithFullHistory", (kind,), members)
     clusters.moved(move)
     at_the_switch = position(source, api)

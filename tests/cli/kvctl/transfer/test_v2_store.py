@@ -46,7 +46,7 @@ def in_pieces(*answers):
         each if isinstance(each, tuple) else {"action": "get", "node": each}
         for each in answers
     ]
-    store, asked = store_of(*nodes, in_pieces=True)
+    store, asked = store_of(*nodes, piecewise=True)
     records = list(iterate_blocking(store.records()))
     return records, [target.partition("?")[0] for _, target, _ in asked]
 
