@@ -192,9 +192,9 @@ def _validate_flags(directories: Mapping[str, str], keep: int) -> list[str]:
 
 def describe_error(error: StorageError, directories: Mapping[str, str]) -> str:
     """
-    Describe an error: the option that names the folder, the file, and the offset.
+    Format a storage error with the flag that it concerns and advice on fixing it.
 
-    :param directories: absolute, by the options that name them.
+    :param directories: absolute paths, keyed by flag name.
     """
     around = [name for name, path in directories.items() if error.path.startswith(path)]
     # Use the longest matching path, in case one directory is inside another.

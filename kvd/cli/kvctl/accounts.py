@@ -251,7 +251,12 @@ def checked_path(path: str) -> str:
 
 
 def _permissions_document(kind: str = "", path: str = "") -> dict[str, Any]:  # JSON
-    """:param kind: right to the path: ``parse_object``, ``write`` or ``readwrite``; empty: none."""
+    """
+    Build the ``permissions`` object of a role request.
+
+    :param kind: ``read``, ``write`` or ``readwrite`` access to ``path``, or empty for
+        no access.
+    """
     permissions = {name: [path] if name in kind else None for name in ("read", "write")}
     return {"kv": permissions}
 

@@ -26,12 +26,12 @@ Shuffle = Callable[[Sequence[Endpoint]], Sequence[Endpoint]]
 
 class Cluster:
     """
-    The cluster's endpoints, tried in turn, beginning with the one that answered last.
+    A cluster's endpoints, tried in order starting with the last one that responded.
 
-    :ivar transport: sends the requests.
-    :param total_seconds: time limit for one call of :meth:`send`, or of :meth:`sync`.
-    :param shuffle: the order of the endpoints; at random, so that not everybody asks
-        the same member.
+    :ivar transport: sends the HTTP requests.
+    :param total_seconds: timeout for one call of :meth:`send` or :meth:`sync`.
+    :param shuffle: orders the endpoints, normally at random to spread clients over the
+        members.
     """
 
     def __init__(

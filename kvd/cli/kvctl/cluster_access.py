@@ -50,13 +50,13 @@ def connect(
     context: Context, *, sync: bool, request_settings: TransportSettings | None = None
 ) -> Cluster:
     """
-    Connect to the cluster of the command's flags; ``sync`` replaces the endpoints by
-    the members' own.
+    Connect to the cluster specified by the command's flags.
 
-    :param sync: whether the members' own URLs are asked for, unless ``--no-sync``.
-    :param request_settings: the result of :func:`build_settings`, where that is used for something else, too:
-        it may ask for a password.
-    :raises Failed: with the status that etcdctl would have.
+    :param sync: True to replace the endpoints with the members' advertised client URLs,
+        unless ``--no-sync`` is given.
+    :param request_settings: an earlier result of :func:`build_settings`. Passing it
+        avoids a second password prompt.
+    :raises CommandError: with the same exit status as etcdctl.
     """
     debug_log = context.warn if context.is_set("debug") else None
     endpoints = given_endpoints(context)

@@ -61,16 +61,18 @@ class Gateway:
         error: str = "{}",
     ) -> Message:
         """
-        Call a method, and return its response.
+        Call a v3 method and return its response.
 
-        :param method: its path below ``/v3/``.
-        :param message: fields of the request; keys and values are bytes.
-        :param reads: True if it may be carried out twice, so that another endpoint is asked
-            when an answer is lost.
-        :param streamed: True for a method whose responses go on and on: they are the
-            iterator ``responses`` of what is returned, which raises as ``Cluster.send`` does.
-        :param error: text of a refusal, with braces where the cluster's reason belongs.
-        :raises Failed: no member answered, which is then its cause, or the cluster refused it.
+        :param method: the method's path after ``/v3/``.
+        :param message: the request fields. Keys and values are bytes.
+        :param reads: True if the call is idempotent, so it may be retried on another
+            endpoint after a lost response.
+        :param streamed: True for a streaming method. The result's ``responses`` field
+            is then an iterator, which raises the same errors as ``Cluster.send``.
+        :param error: format string for a rejection, with ``{}`` for the server's
+            message.
+        :raises CommandError: if the cluster rejects the call, or if no member responds.
+            In the latter case, ``__cause__`` is set.
         """
         # A write is sent only once, so it may use the whole command timeout.
         send = partial(

@@ -32,10 +32,10 @@ Out = TypeVar("Out")
 @attrs.frozen
 class DiscoveredCluster:
     """
-    The members of a cluster, and the endpoint at which each answers.
+    A cluster's members, and a working endpoint for each reachable member.
 
-    :ivar endpoints: endpoint of each member that answers, by its id.
-    :ivar errors: reasons why other URLs did not answer, by URL.
+    :ivar endpoints: the endpoint of each reachable member, keyed by member ID.
+    :ivar errors: the error for each URL that failed.
     """
 
     members: Sequence[Member]
@@ -45,9 +45,9 @@ class DiscoveredCluster:
 
 class MemberListUnavailable(Exception):
     """
-    No endpoint answered with a list of members.
+    No endpoint returned a member list.
 
-    :ivar errors: answer of each endpoint, by URL.
+    :ivar errors: each endpoint's error, keyed by URL.
     """
 
     def __init__(self, errors: dict[str, str]) -> None:

@@ -1,8 +1,8 @@
 """
-The table of all commands, in the order in which help lists them; parsing, help and completion
-are made from it.
+Declares all kvctl commands, in the order in which help lists them.
 
-A module of commands exports ``HANDLERS``: its functions, by the words of their commands.
+Parsing, help and completion are derived from this table. Each command module exports
+``HANDLERS``, which maps full command names to functions.
 """
 
 from __future__ import annotations

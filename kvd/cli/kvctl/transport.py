@@ -40,13 +40,14 @@ DebugLog = Callable[[str], object]
 
 class Request(NamedTuple):
     """
-    An HTTP request, for whichever endpoint.
+    An HTTP request that can be sent to any endpoint.
 
-    :ivar target: path and query, escaped.
-    :ivar body: None without one.
-    :ivar long_poll: its answer may come at any time; only its connection is waited for.
-    :ivar streamed: true for an answer that goes on and on, if its status is 200.
-    :ivar anonymous: true to send no credentials.
+    :ivar target: the percent-encoded path and query.
+    :ivar body: None if there is no body.
+    :ivar long_poll: True if the header timeout does not apply. Connecting still has a
+        timeout.
+    :ivar streamed: True if a 200 response is an endless stream of lines.
+    :ivar anonymous: True to send no credentials.
     """
 
     method: str
@@ -163,11 +164,12 @@ def error_text(error: Exception) -> str:
 
 class HttpTransport:
     """
-    Sends requests, from any thread, and keeps connections while they can be used again.
+    A thread-safe blocking HTTP client that reuses idle connections.
 
-    :param debug_log: called with each request as a command line of curl's, if given.
-    :ivar authorization: the header of that name, of all requests that are not anonymous;
-        empty without.
+    :param debug_log: if given, called with each request formatted as a curl command
+        line.
+    :ivar authorization: the ``Authorization`` header for requests that are not
+        anonymous, or empty.
     """
 
     def __init__(

@@ -90,10 +90,12 @@ class LoadGenerator:
 
     def run(self, on_progress: Callable[[float], object]) -> None:
         """
-        Send the requests; returns when all are answered. Interrupted, it sends no more, and
-        waits a while for those under way: they could write after the keys are removed.
+        Send all requests, and return when they have completed.
 
-        :param on_progress: called now and then, with the seconds since the beginning.
+        If interrupted, stop sending and wait briefly for in-flight requests, which
+        could otherwise recreate keys after the cleanup.
+
+        :param on_progress: called periodically with the elapsed seconds.
         """
         start_seconds = time.monotonic()
         with ThreadPool(self._clients) as pool:

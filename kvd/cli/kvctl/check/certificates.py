@@ -33,8 +33,8 @@ class HandshakeResult:
     """
     The outcome of a TLS handshake with an endpoint.
 
-    :ivar certificate: certificate that the member showed, in DER; empty if it showed none.
-    :ivar error: reason why it was not trusted, or why there was no handshake; else empty.
+    :ivar certificate: the member's certificate in DER, or empty if it presented none.
+    :ivar error: why the handshake or the verification failed, or empty on success.
     """
 
     certificate: bytes = b""

@@ -100,17 +100,18 @@ class ProblemKeys:
 
 class Comparison:
     """
-    The result of reading both sides once.
+    The result of one pass that compares the source with the target.
 
-    :param exact: True if revisions and versions must be equal, too.
-    :ivar position: revision or index of the source when it began, or after the keys that have
-        expired since.
-    :ivar is_stale: True if the source has changed since, other than by keys that expired.
-    :ivar expiring: number of keys of the source that have a TTL of their own.
-    :ivar different: keys that were not the same.
-    :ivar rejected: keys that the target does not take, and its reasons.
-    :ivar lossy: keys that the v2 API may not show as they are.
-    :ivar subtrees: digests of the keys that were the same, by the first part of the keys.
+    :param exact: True if revisions and versions must also be equal.
+    :ivar position: the source's revision or index when the pass started, advanced over
+        later expirations.
+    :ivar is_stale: True if the source has changed since then, other than by
+        expirations.
+    :ivar expiring: number of source keys that have their own TTL.
+    :ivar different: keys that differed.
+    :ivar rejected: keys that the target rejected, with the reasons.
+    :ivar lossy: keys whose name or value the v2 API may have altered (invalid UTF-8).
+    :ivar subtrees: digests of the matching keys, grouped by first path component.
     """
 
     def __init__(self, position: int, *, exact: bool = False) -> None:

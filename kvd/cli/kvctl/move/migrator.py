@@ -61,10 +61,11 @@ _PADDING_STEP: Final = 256
 @attrs.define(eq=False)
 class StoreMigrator:
     """
-    Moves the keys of one store: compares both sides, writes what differs, follows the source's
-    changes, and compares again when the source's history did not reach back so far.
+    Migrates the keys of one store.
 
-    ::
+    The migrator compares the source with the target, writes the differences, and then
+    follows the source's changes with a watch. It compares again if the source has
+    discarded history that the watch needs::
 
               +--------------- history is lost ----------------+
               v                                                |
@@ -72,29 +73,33 @@ class StoreMigrator:
               |                                                ^
               +------- something differed, or was written -----+
               |
-              +--> all is equal and nobody writes: the end
+              +--> stores are equal and writes have stopped: done
 
-    The comparison at the end reads all keys if there are few. Of many it reads those that were
-    written since the last comparison of all, and the numbers of keys. So the writers wait for
-    seconds, whatever the size of the store.
+    The final comparison reads all keys of a small store. For a large store, it reads
+    only the key counts and the keys written since the last full comparison. Writers
+    therefore pause for only seconds, whatever the store's size.
 
-    Keys that expire are no writes: sessions go on ending long after their clients have stopped.
+    Expirations do not count as writes, because sessions keep expiring long after their
+    clients have stopped.
 
-    No state is kept: a move that begins again begins with a comparison, which reads all and
-    writes little.
+    No state is saved. A restarted migration starts with a full comparison, which reads
+    everything but writes little.
 
-    :ivar small_store_keys: number of keys that are compared within a second or so, and remembered at most.
-    :ivar tracked_bytes_max: size of the keys that are remembered at most.
+    :ivar small_store_keys: number of keys that can be compared in about a second. It
+        also limits how many written keys are tracked.
+    :ivar tracked_bytes_max: maximum total size of the tracked keys.
     :ivar imports: True if the target stores keys with the source's revisions. Otherwise
         they are written in the source's order (``docs/design/import.rst``).
     :ivar is_ahead: False if the target's revision has to stay below the source's.
-    :ivar is_preparing: True: the switch is wanted, and begins when :attr:`is_ready`.
-    :ivar is_switching: True: the writers are to stop, and the move ends when both are equal.
-    :ivar is_in_sync: True once a look has found nothing that was missing in the target.
-    :ivar behind: revisions or indexes of the source that the target does not have yet.
-    :ivar comparison: the present or the last one.
-    :ivar full_comparison: the last one of all keys.
-    :ivar compared_seconds: the time at which the source was first compared as it is now.
+    :ivar is_preparing: True once the switchover is requested. It starts when
+        :attr:`is_ready`.
+    :ivar is_switching: True once writers have been asked to stop. The migration
+        finishes when the stores are equal.
+    :ivar is_in_sync: True once a poll has found that the target has all changes.
+    :ivar behind: number of source revisions or indexes that the target lacks.
+    :ivar comparison: the current or most recent comparison.
+    :ivar full_comparison: the most recent comparison of all keys.
+    :ivar compared_seconds: when the source's current revision was first compared.
     """
 
     source: Store

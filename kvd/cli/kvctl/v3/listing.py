@@ -33,10 +33,11 @@ def scan(
     next_key: Callable[[bytes], bytes] = lambda key: key + b"\0",
 ) -> Iterator[Message]:
     """
-    Read all keys with a prefix, in pages, as they were at one revision.
+    Yield all keys with a prefix, reading them in pages at a single revision.
 
-    :param next_key: the first key of the next page, by the last one of a page.
-    :raises Failed: also when that revision was compacted meanwhile.
+    :param next_key: maps the last key of a page to the first key of the next page.
+    :raises CommandError: if a request fails, for example because the revision was
+        compacted.
     """
     message = {
         "revision": 0,
