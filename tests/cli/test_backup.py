@@ -1,4 +1,4 @@
-"""``kvd backup`` as it is typed: what it says, and with which exit status it ends."""
+"""Tests for the output and exit status of ``kvd backup``."""
 
 import errno
 import io
@@ -22,7 +22,7 @@ from tests.replica.storage.test_disk import opened
 
 
 class Shell:
-    """Types commands, and has what came of it."""
+    """Runs the backup command in-process and captures its output."""
 
     def __init__(self, folder):
         self.folder = folder
@@ -52,7 +52,7 @@ def shell(tmp_path):
 
 @pytest.fixture
 def running(tmp_path):
-    """A member that is at work in d, with a lock on it."""
+    """The open, locked storage of a running member, in the subdirectory ``d``."""
     persistence, _, worker = opened(tmp_path)
     worker.finish(persistence.save(state(commit=6), entries(1, 6), None))
     writer = persistence.create_snapshot(meta_at(4))
@@ -83,7 +83,7 @@ def test_a_running_member_is_backed_up(shell, running):
         assert stat.S_IMODE(os.stat(found).st_mode) == 0o700
         assert {stat.S_IMODE(os.stat(f"{found}/{f}").st_mode) for f in files} <= {0o600}
     assert sorted(os.listdir(shell.folder)) == ["b", "d"]
-    # Each has ids of its own, and all hold the same.
+    # Each backup has its own IDs but the same contents.
     ids = {
         DataDir(RealDisk(), StorageSettings(data_dir=folder)).peek_identity(),
     }
@@ -96,7 +96,7 @@ def test_a_running_member_is_backed_up(shell, running):
     assert len({each.cluster_id for each in ids}) == 2
 
 
-def test_flags_are_etcdctls(shell, running):
+def test_backup_accepts_etcdctl_flags(shell, running):
     status = shell.run(
         f"-data-dir={shell.path('d')}",
         "-backup-dir",
@@ -117,7 +117,7 @@ def test_flags_are_etcdctls(shell, running):
     assert "v3" not in shell.err
 
 
-def test_a_log_folder_of_its_own_is_named_or_missed(shell, tmp_path):
+def test_separate_wal_dir_must_be_passed_with_wal_dir_flag(shell, tmp_path):
     persistence, _, worker = opened(tmp_path, wal_folder=shell.path("w"))
     worker.finish(persistence.save(state(), entries(1, 2), None))
     assert shell.backup() == 1
@@ -145,13 +145,13 @@ def test_a_log_folder_of_its_own_is_named_or_missed(shell, tmp_path):
         (["one"], ["kvd: this command takes only flags, no positional arguments"]),
     ],
 )
-def test_a_mistake_is_a_line(shell, arguments, lines):
+def test_invalid_backup_arguments_print_one_line_per_error(shell, arguments, lines):
     assert shell.run(*arguments) == 1
     assert shell.err.splitlines() == lines
     assert os.listdir(shell.folder) == []
 
 
-def test_help_tells_every_flag(shell):
+def test_help_lists_every_flag(shell):
     for flag in ("--help", "-h"):
         assert shell.run("--data-dir", "x", flag) == 0
         assert shell.err == ""
@@ -159,7 +159,7 @@ def test_help_tells_every_flag(shell):
             assert f"--{name}" in shell.out
 
 
-def test_what_is_no_member_is_said(shell):
+def test_directory_without_member_data_is_reported(shell):
     assert shell.backup() == 1
     assert shell.err == (
         f"kvd: data-dir: {shell.path('d')}: no member data found; expected a member's "
@@ -171,7 +171,7 @@ def test_what_is_no_member_is_said(shell):
     assert not os.path.exists(shell.path("b"))
 
 
-def test_a_folder_that_is_in_use_is_left_alone(shell, running):
+def test_nonempty_backup_dir_is_left_unchanged(shell, running):
     os.mkdir(shell.path("b"))
     (shell.folder / "b" / "precious").write_text("x")
     assert shell.backup() == 1
@@ -184,7 +184,7 @@ def test_a_folder_that_is_in_use_is_left_alone(shell, running):
     assert shell.backup() == 0
 
 
-def test_a_backup_never_goes_into_what_it_copies_or_through_a_link(shell, running):
+def test_backup_dir_inside_data_dir_or_symlink_is_rejected(shell, running):
     for place in ("d", "d/member/wal/b", "d/x"):
         assert shell.backup(to=place) == 1
         assert "is inside data-dir; choose a directory outside it" in shell.err
@@ -200,7 +200,7 @@ def test_a_backup_never_goes_into_what_it_copies_or_through_a_link(shell, runnin
     assert sorted(os.listdir(shell.path("d/member/wal"))) == [f"{0:016x}-{1:016x}.wal"]
 
 
-def test_a_link_among_the_members_files_is_not_followed(shell, running):
+def test_symlink_in_data_dir_is_not_followed(shell, running):
     (name,) = os.listdir(shell.path("d/member/wal"))
     path = shell.path(f"d/member/wal/{name}")
     os.rename(path, shell.path("moved"))
@@ -212,7 +212,7 @@ def test_a_link_among_the_members_files_is_not_followed(shell, running):
     )
 
 
-def test_damage_is_one_line_with_file_and_offset(shell, running):
+def test_corrupt_wal_is_reported_with_file_and_offset(shell, running):
     (name,) = os.listdir(shell.path("d/member/wal"))
     path = shell.path(f"d/member/wal/{name}")
     with open(path, "r+b") as file:
@@ -226,7 +226,7 @@ def test_damage_is_one_line_with_file_and_offset(shell, running):
     assert sorted(os.listdir(shell.folder)) == ["d"]
 
 
-def test_a_full_disk_leaves_nothing(shell, running, monkeypatch):
+def test_full_disk_leaves_no_partial_backup(shell, running, monkeypatch):
     def full(*_):
         raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -240,7 +240,7 @@ def test_a_full_disk_leaves_nothing(shell, running, monkeypatch):
     assert sorted(os.listdir(shell.folder)) == ["d"]
 
 
-def test_a_note_about_the_member_is_told(shell, tmp_path, running):
+def test_corrupt_snapshot_is_reported_as_a_warning(shell, tmp_path, running):
     (name,) = os.listdir(shell.path("d/member/snap"))
     path = shell.path(f"d/member/snap/{name}")
     with open(path, "r+b") as file:
@@ -251,7 +251,7 @@ def test_a_note_about_the_member_is_told(shell, tmp_path, running):
     assert "6 log entries" in shell.out
 
 
-def test_sigterm_removes_what_is_unfinished(shell, running):
+def test_sigterm_removes_partial_backup(shell, running):
     before = signal.getsignal(signal.SIGTERM)
     disk = RealDisk()
 
@@ -269,14 +269,14 @@ def test_sigterm_removes_what_is_unfinished(shell, running):
     assert signal.getsignal(signal.SIGTERM) is before
 
 
-def test_an_error_of_neither_folder_is_told_as_it_is():
+def test_error_outside_known_directories_has_no_flag_prefix():
     folders = {"data-dir": "/d", "backup-dir": "/b"}
     error = backup.StorageError("odd", path="/elsewhere")
     assert backup.describe_error(error, folders) == "/elsewhere: odd"
     assert backup.describe_error(backup.StorageError("odd"), folders) == "odd"
 
 
-def test_the_command_has_it(monkeypatch, capsys):
+def test_kvd_command_dispatches_to_backup(monkeypatch, capsys):
     monkeypatch.setattr(sys, "argv", ["kvd", "backup", "--help"])
     with pytest.raises(SystemExit) as ended:
         command.main()
@@ -284,7 +284,7 @@ def test_the_command_has_it(monkeypatch, capsys):
     assert "kvd backup [flags]" in capsys.readouterr().out
 
 
-def test_the_module_is_a_program():
+def test_backup_module_runs_with_python_m():
     done = subprocess.run(
         [sys.executable, "-m", "kvd.cli.backup"], capture_output=True, check=False
     )
@@ -292,8 +292,8 @@ def test_the_module_is_a_program():
     assert done.stderr.startswith(b"kvd: data-dir: this flag is required")
 
 
-def test_dated_backups_are_kept_up_to_a_number(shell, running):
-    """As a timer makes them: all but the newest go, once the new one is whole."""
+def test_keep_limits_the_number_of_timestamped_backups(shell, running):
+    """Old backups are deleted only after the new one is complete."""
     os.makedirs(shell.path("b/mine"))
     for day in range(4):
         status = shell.backup("--keep", "2", now=lambda day=day: 86_400.0 * day)
@@ -305,12 +305,12 @@ def test_dated_backups_are_kept_up_to_a_number(shell, running):
     ]
     assert f"removed {shell.path('b/19700102T000000Z')}\n" in shell.err
     assert f" in {shell.path('b/19700104T000000Z')}\n" in shell.out
-    # One that fails removes none.
+    # A failed backup deletes nothing.
     assert shell.backup("--keep=1", data="nothing") == 1
     assert len(os.listdir(shell.path("b"))) == 3
 
 
-def test_backups_of_a_clock_that_was_ahead_are_the_first_to_go(shell, running):
+def test_future_dated_backups_are_deleted_first(shell, running):
     for day in (365, 366, 1, 2, 3):
         assert shell.backup("--keep=2", now=lambda day=day: 86_400.0 * day) == 0
     assert sorted(os.listdir(shell.path("b"))) == [
@@ -319,7 +319,7 @@ def test_backups_of_a_clock_that_was_ahead_are_the_first_to_go(shell, running):
     ]
 
 
-def test_what_a_killed_backup_has_left_goes_with_the_old_ones(shell, running):
+def test_old_partial_backups_are_deleted(shell, running):
     for killed in ("19700102T000000Z.unfinished", "19700109T000000Z.unfinished"):
         os.makedirs(shell.path(f"b/{killed}"))
     for day in (2, 3, 4):
@@ -327,17 +327,17 @@ def test_what_a_killed_backup_has_left_goes_with_the_old_ones(shell, running):
     assert sorted(os.listdir(shell.path("b"))) == [
         "19700104T000000Z",
         "19700105T000000Z",
-        "19700109T000000Z.unfinished",  # another one may be at work
+        "19700109T000000Z.unfinished",  # may still be in progress
     ]
 
 
 @pytest.mark.parametrize("keep", ["-1", "many", "", "9" * 30])
-def test_a_number_of_backups_to_keep_is_a_number(shell, keep):
+def test_invalid_keep_value_is_rejected(shell, keep):
     assert shell.backup(f"--keep={keep}") == 1
     assert "keep: " in shell.err
     assert not os.path.exists(shell.path("b"))
 
 
-def test_dated_backups_have_no_log_folder_of_their_own(shell, running):
+def test_keep_cannot_be_combined_with_backup_wal_dir(shell, running):
     assert shell.backup("--keep=1", "--backup-wal-dir", shell.path("w")) == 1
     assert shell.err == "kvd: keep: cannot be combined with backup-wal-dir\n"

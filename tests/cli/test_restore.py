@@ -1,4 +1,4 @@
-"""``kvd restore``: a data folder out of a snapshot for etcd's tools."""
+"""Tests for ``kvd restore``, which creates a data directory from an etcd snapshot."""
 
 import fcntl
 import hashlib
@@ -36,7 +36,7 @@ def database(subject):
 
 
 def filled():
-    """A store with a past, leases and users."""
+    """Return a store with history, leases and users."""
     subject = Subject()
     subject.grant(-7, 60)
     for round_ in range(3):
@@ -74,7 +74,7 @@ def everything(subject, revision=0):
 
 
 @pytest.mark.parametrize("compacted", [0, 2, 42, 43, 60, 127])
-def test_a_store_comes_back_with_its_past(compacted):
+def test_restore_preserves_history_leases_and_accounts(compacted):
     subject = filled()
     if compacted:
         subject.compact(compacted)
@@ -96,13 +96,13 @@ def test_a_store_comes_back_with_its_past(compacted):
     assert not accounts.users["nop"].password_hash
 
 
-def test_an_empty_store_is_one():
+def test_empty_store_can_be_restored():
     other = restored(database(Subject()))
     assert (other.v3.revision, everything(other)) == (1, [])
     other.put(b"a")
 
 
-def test_skipped_revisions_count_as_compacted():
+def test_bumped_revisions_count_as_compacted():
     subject = filled()
     other = restored(database(subject), bump=1000)
     revision = subject.v3.revision + 1000
@@ -111,8 +111,8 @@ def test_skipped_revisions_count_as_compacted():
     assert other.put(b"new").revision == revision + 1
 
 
-def test_no_store_begins_near_the_end_of_all_revisions():
-    """Each later write would end its member, and each start after it."""
+def test_restore_rejects_revision_near_the_maximum():
+    """Otherwise a later write would crash the member, and so would every restart."""
     data = database(filled())
     last = REVISION_MAX - filled().v3.revision
     assert restored(data, bump=last).put(b"new").revision == REVISION_MAX + 1
@@ -135,7 +135,7 @@ def written(**buckets):
 
 
 def puts(*revisions, lease=0):
-    """The first put of a key in each of some revisions, by the names that etcd has for them."""
+    """Return etcd key-bucket entries that create one key in each of the revisions."""
     return {
         revision.to_bytes(8, "big") + b"_" + bytes(8): pb.KeyValue(
             key=b"%d" % revision,
@@ -152,8 +152,8 @@ def compaction(revision):
     return {b"scheduledCompactRev": revision.to_bytes(8, "big") + b"_" + bytes(8)}
 
 
-def test_revisions_are_missing_only_where_they_were_compacted():
-    """Others were in a part of the file that is damaged."""
+def test_revision_gap_is_accepted_only_if_compacted():
+    """Any other gap means that part of the file is corrupt."""
     items = puts(2, 3, 700, 701)
     other = restored(written(key=items, meta=compaction(699)))
     assert (other.v3.revision, other.v3.compacted_revision) == (701, 699)
@@ -163,8 +163,10 @@ def test_revisions_are_missing_only_where_they_were_compacted():
             restored(written(key=items, meta=compaction(compacted)))
 
 
-def test_the_mark_of_a_raised_revision_is_no_key():
-    """``etcdutl snapshot restore --bump-revision`` leaves one, without a value."""
+def test_bump_revision_marker_is_not_restored_as_a_key():
+    """
+    ``etcdutl snapshot restore --bump-revision`` writes such an entry, with no value.
+    """
     items = puts(2, 3) | {(900).to_bytes(8, "big") + b"_" + bytes(8): b""}
     other = restored(written(key=items))
     assert (other.v3.revision, other.v3.compacted_revision) == (900, 900)
@@ -173,8 +175,10 @@ def test_the_mark_of_a_raised_revision_is_no_key():
 
 
 @pytest.mark.parametrize("compacted", [0, 2])
-def test_a_lease_that_is_not_there_keeps_no_key(compacted):
-    """Or members would disagree on its keys once it was granted again."""
+def test_keys_are_detached_from_missing_lease(compacted):
+    """
+    Otherwise members would disagree on the lease's keys if its ID were granted again.
+    """
     other = restored(written(key=puts(2, 3, lease=7), meta=compaction(compacted)))
     assert [kv.lease for kv in everything(other)] == [0, 0]
     other.grant(7, 60)
@@ -203,8 +207,8 @@ def test_a_key_that_changes_twice_in_a_revision_has_its_last_state(puts_last):
     )()
 
 
-def test_proofs_of_a_name_end_with_a_restore():
-    """Also where a store has users, and never had an auth revision."""
+def test_restore_invalidates_earlier_auth_tokens():
+    """This must also hold for a store that has users but no auth revision."""
     user = pb.User(name=b"ann", password=b"$2a$").SerializeToString()
     other = restored(written(auth={b"authEnabled": b"\1"}, authUsers={b"ann": user}))
     accounts = other.v3.accounts
@@ -229,7 +233,7 @@ DATA = database(filled())
 )
 @example([], 100)
 @example([(3 * 4096 + 8, 1)], len(DATA))
-def test_a_damaged_database_is_refused_or_read(changes, size):
+def test_corrupt_database_is_rejected_or_read_without_crashing(changes, size):
     damaged = bytearray(DATA[:size])
     for at, byte in changes:
         if at < size:
@@ -238,7 +242,7 @@ def test_a_damaged_database_is_refused_or_read(changes, size):
         restored(bytes(damaged))
 
 
-def test_a_page_that_is_below_itself_ends():
+def test_page_cycle_in_database_is_rejected():
     file = BoltFile(
         {b"key": lambda: iter([[(b"%05d" % each, b"v") for each in range(999)]])}
     )
@@ -258,11 +262,12 @@ def test_a_page_that_is_below_itself_ends():
         list(BoltReader(bytes(data)).items(b"key"))
 
 
-def test_pages_that_are_below_several_others_end():
+def test_page_with_several_parents_is_rejected():
     file = BoltFile({b"key": lambda: iter([])})
     finished(file.measure())
     leaf = file._root_pages[b"key"]
-    top = file._root_pages[b"key"] = leaf + 40  # each leads to the one before it, twice
+    # each page points twice to the previous one
+    top = file._root_pages[b"key"] = leaf + 40
     branches = (
         bolt_file._encode_branch(number, [(b"", number - 1)] * 2)
         for number in range(leaf + 1, top + 1)
@@ -272,16 +277,16 @@ def test_pages_that_are_below_several_others_end():
         list(BoltReader(data).items(b"key"))
 
 
-def test_items_that_share_their_bytes_are_damage():
+def test_overlapping_items_are_rejected_as_corrupt():
     data = bytearray(written(key={b"%04d" % each: b"" for each in range(99)}))
     end = data.index(b"0000")
     for at in range(end - 99 * 16, end, 16):
-        data[at + 12 : at + 16] = (end // 2).to_bytes(4, "little")  # bytes of a value
+        data[at + 12 : at + 16] = (end // 2).to_bytes(4, "little")  # the value's size
     with pytest.raises(StorageError, match="items overlap"):
         list(BoltReader(bytes(data) + bytes(end)).items(b"key"))
 
 
-def test_names_out_of_order_are_damage():
+def test_unsorted_keys_are_rejected_as_corrupt():
     data = bytearray(written(key={b"first": b"", b"later": b""}))
     at = data.index(b"first")
     data[at : at + 5] = b"other"
@@ -310,7 +315,7 @@ def shell(tmp_path):
     return Shell(tmp_path)
 
 
-def test_a_folder_is_made_with_which_a_member_starts(shell):
+def test_restore_creates_a_usable_data_directory(shell):
     target = shell.folder / "k"
     assert shell.run(shell.file, "--data-dir", target) == 0
     assert shell.out == (
@@ -326,7 +331,7 @@ def test_a_folder_is_made_with_which_a_member_starts(shell):
     assert shell.err == f"kvd: {target}: the directory is not empty\n"
 
 
-def test_the_database_of_an_etcd_that_does_not_run_is_taken(shell):
+def test_database_of_stopped_etcd_is_accepted(shell):
     shell.file.write_bytes(DATA)
     assert shell.run("--data-dir", shell.folder / "k", shell.file) == 0
     assert (
@@ -335,7 +340,7 @@ def test_the_database_of_an_etcd_that_does_not_run_is_taken(shell):
     assert shell.out.startswith("revision 132, ")
 
 
-def test_the_database_of_an_etcd_that_runs_is_refused(shell):
+def test_database_of_running_etcd_is_rejected(shell):
     with shell.file.open("rb") as held:
         fcntl.flock(held, fcntl.LOCK_EX)
         assert shell.run(shell.file, "--data-dir", shell.folder / "k") == 1
@@ -372,13 +377,13 @@ def test_the_database_of_an_etcd_that_runs_is_refused(shell):
         ),
     ],
 )
-def test_a_mistake_is_a_line(shell, arguments, line):
+def test_invalid_restore_arguments_print_one_error_line(shell, arguments, line):
     assert shell.run(*arguments) == 1
     assert shell.err.startswith(line)
     assert shell.err.count("\n") == 1
 
 
-def test_a_file_that_was_cut_or_changed_is_refused(shell):
+def test_truncated_or_modified_snapshot_is_rejected(shell):
     data = bytearray(shell.file.read_bytes())
     data[5000] ^= 1
     shell.file.write_bytes(data)
@@ -406,7 +411,7 @@ def test_help_is_printed(shell):
     assert "--bump-revision number" in shell.out
 
 
-def test_the_command_has_it(monkeypatch, capsys):
+def test_kvd_command_dispatches_to_restore(monkeypatch, capsys):
     monkeypatch.setattr(sys, "argv", ["kvd", "restore", "--help"])
     monkeypatch.setattr(command, "_exit_on_signals", lambda status: None)
     with pytest.raises(SystemExit) as ended:
@@ -415,7 +420,7 @@ def test_the_command_has_it(monkeypatch, capsys):
     assert "kvd restore [flags] <snapshot>" in capsys.readouterr().out
 
 
-def test_the_module_is_a_program():
+def test_restore_module_runs_with_python_m():
     done = subprocess.run(
         [sys.executable, "-m", "kvd.cli.restore", "--help"],
         capture_output=True,

@@ -27,7 +27,9 @@ from kvd.server.options.table import OPTIONS
 
 @pytest.fixture(autouse=True)
 def clean_environment(monkeypatch, tmp_path):
-    """No file or variable of the machine's speaks here."""
+    """
+    Isolate the test from the host's configuration files and environment variables.
+    """
     monkeypatch.chdir(tmp_path)
     for name in ("KVD_CONFIG_FILE", "ETCD_CONFIG_FILE", "KVD_NAME", "ETCD_NAME"):
         monkeypatch.delenv(name, raising=False)
@@ -72,7 +74,7 @@ def ended(capsys, *arguments):
         (["--log-output", "stdout"], [("log-output", "stdout")]),
     ],
 )
-def test_flags_are_written_as_for_etcd(arguments, flags):
+def test_flags_are_parsed_like_etcd_flags(arguments, flags):
     assert split_flags(arguments) == flags
 
 
@@ -95,16 +97,14 @@ def test_a_command_line_that_cannot_be_understood_is_a_usage_error(arguments, sa
         split_flags(arguments)
 
 
-def test_no_options_at_all_are_one_member(monkeypatch):
+def test_no_options_give_default_member_config(monkeypatch):
     monkeypatch.setattr(sys, "argv", ["kvd"])
     options = Options()
     options.parseOptions()
     assert options.loaded.config.name == "default"
 
 
-def test_data_of_etcds_are_refused_when_they_are_opened_and_not_for_being_none(
-    capsys, tmp_path
-):
+def test_force_new_cluster_check_accepts_etcd_data_but_not_empty_dir(capsys, tmp_path):
     _, _, said = ended(capsys, "--force-new-cluster", "--data-dir", "old")
     assert "contains no member data" in said
     assert "omit force-new-cluster for a first start" in said
@@ -125,7 +125,7 @@ def test_options_come_from_file_environment_and_flags(monkeypatch, tmp_path):
     assert loaded.file == str(file)
 
 
-def test_mistakes_are_a_line_each_and_exit_status_2_for_flags(capsys, tmp_path):
+def test_invalid_flags_print_one_line_each_and_exit_2(capsys, tmp_path):
     status, out, err = ended(
         capsys, "--snapshot-count", "x", "--pre-vote=maybe", "--config", "none.yml"
     )
@@ -141,7 +141,7 @@ def test_mistakes_are_a_line_each_and_exit_status_2_for_flags(capsys, tmp_path):
     ]
 
 
-def test_warnings_are_shown_with_the_mistakes(capsys, monkeypatch):
+def test_warnings_are_printed_along_with_errors(capsys, monkeypatch):
     monkeypatch.setenv("KVD_NAMEE", "a")
     status, _, err = ended(capsys, "--max-wals", "x")
     assert status == 2
@@ -168,13 +168,13 @@ def test_warnings_are_shown_with_the_mistakes(capsys, monkeypatch):
         ("--auto-compaction-mode", "never"),
     ],
 )
-def test_what_etcd_finds_out_only_later_is_exit_status_1(capsys, arguments):
+def test_semantic_option_errors_exit_1_like_etcd(capsys, arguments):
     status, _, err = ended(capsys, *arguments)
     assert status == 1
     assert len(err.splitlines()) == 1
 
 
-def test_what_a_flag_cannot_be_is_exit_status_2_and_1_elsewhere(
+def test_invalid_value_exits_2_from_flag_and_1_from_file_or_environment(
     capsys, monkeypatch, tmp_path
 ):
     assert ended(capsys, "--quota-backend-bytes", "x")[0] == 2
@@ -184,12 +184,15 @@ def test_what_a_flag_cannot_be_is_exit_status_2_and_1_elsewhere(
     assert ended(capsys, "--config", str(file))[0] == 1
     monkeypatch.setenv("ETCD_MAX_WALS", "x")
     assert ended(capsys)[0] == 1
-    monkeypatch.setenv("NOTIFY_SOCKET", "@systemd")  # which would try it again for ever
+    # systemd would retry forever on status 1
+    monkeypatch.setenv("NOTIFY_SOCKET", "@systemd")
     assert ended(capsys)[0] == 78
 
 
-def test_what_a_disk_that_comes_late_explains_is_tried_again(capsys, monkeypatch):
-    """Options that a member with data does not need may be wrong: here the data are not there."""
+def test_errors_caused_by_unmounted_disk_let_systemd_retry(capsys, monkeypatch):
+    """
+    Some options are invalid only while the data directory is missing or unmounted.
+    """
     monkeypatch.setenv("NOTIFY_SOCKET", "@systemd")
     assert ended(capsys, "--initial-cluster", "other=http://127.0.0.1:1")[0] == 1
     assert ended(capsys, "--force-new-cluster")[0] == 1
@@ -207,16 +210,17 @@ def test_a_wrong_command_line_is_exit_status_2(capsys):
     )
 
 
-def test_a_flood_of_mistakes_is_cut(capsys, tmp_path):
+def test_error_list_is_truncated_after_100_lines(capsys, tmp_path):
     file = tmp_path / "kvd.yml"
     file.write_text("a: 1\n" * 1000)
     status, _, err = ended(capsys, "--config", str(file))
     assert status == 1
     assert len(err.splitlines()) == 101
-    assert err.endswith("kvd: and 900 more\n")  # the last one: a is no option
+    # including the warning that "a" is unknown
+    assert err.endswith("kvd: and 900 more\n")
 
 
-def test_a_file_that_is_too_long_is_not_read_whole(capsys, tmp_path):
+def test_oversized_config_file_is_rejected(capsys, tmp_path):
     file = tmp_path / "kvd.yml"
     file.write_text("#" * 1_000_000)
     status, _, err = ended(capsys, "--config", str(file))
@@ -224,7 +228,7 @@ def test_a_file_that_is_too_long_is_not_read_whole(capsys, tmp_path):
     assert err == f"kvd: {file}: the configuration file is larger than 65536 bytes\n"
 
 
-def test_version_is_ours(capsys):
+def test_version_flag_prints_etcd_kvd_twisted_and_python_versions(capsys):
     status, out, err = ended(capsys, "--version")
     assert (status, err) == (0, "")
     lines = out.splitlines()
@@ -248,7 +252,7 @@ def test_help_names_every_option_with_its_default(capsys):
     assert out.startswith("Usage: kvd [options]")
 
 
-def test_initial_options_are_not_checked_once_there_is_a_member(tmp_path, capsys):
+def test_initial_cluster_options_are_not_checked_for_existing_member(tmp_path, capsys):
     arguments = ("--initial-cluster=a=http://127.0.0.1:1", "--data-dir=d")
     assert ended(capsys, *arguments)[0] == 1
     (tmp_path / "d" / "member").mkdir(parents=True)
@@ -272,7 +276,7 @@ def test_root_does_not_write_into_the_data_of_another_user(tmp_path, monkeypatch
     monkeypatch.setattr(tap, "getpwuid", {owner: SimpleNamespace(pw_name="kvd")}.get)
     tmp_path.chmod(0o700)
     start(owner)
-    with pytest.raises(ConfigError, match="runuser -u kvd"):  # the first start
+    with pytest.raises(ConfigError, match="runuser -u kvd"):  # before the first start
         start(0)
     tmp_path.chmod(0o755)
     identity.parent.mkdir()
@@ -293,7 +297,7 @@ def test_root_does_not_write_into_the_data_of_another_user(tmp_path, monkeypatch
         start(0)
 
 
-def test_initial_options_are_not_checked_once_there_is_a_proxy(tmp_path, capsys):
+def test_initial_cluster_options_are_not_checked_for_existing_proxy(tmp_path, capsys):
     arguments = ("--initial-cluster=a=http://127.0.0.1:1", "--data-dir=d")
     assert ended(capsys, *arguments)[0] == 1
     (tmp_path / "d" / "proxy").mkdir(parents=True)
@@ -306,13 +310,13 @@ def test_a_member_on_all_interfaces_advertises_the_default_route(monkeypatch):
     assert loaded.config.initial_cluster == (("default", ("http://192.0.2.7:3380",)),)
 
 
-def test_the_default_route_has_an_address_or_there_is_none(monkeypatch):
+def test_default_host_is_an_ip_address_or_empty(monkeypatch):
     assert normalize_ip(tap._default_host() or "127.0.0.1")
     monkeypatch.setattr(tap, "_ROUTE_PROBE_ADDRESS", ("256.0.0.1", 9))
     assert tap._default_host() == ""
 
 
-def test_making_a_service_touches_nothing(tmp_path):
+def test_make_service_has_no_side_effects(tmp_path):
     options = Options()
     options.parseOptions(["--name", "a", "--connections-max", "7"])
     service = makeService(options)
@@ -323,7 +327,7 @@ def test_making_a_service_touches_nothing(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_no_service_without_options():
+def test_make_service_requires_parsed_options():
     with pytest.raises(UsageError):
         makeService(Options())
 
@@ -336,7 +340,7 @@ def test_twistd_finds_the_plugin():
 
 @pytest.fixture
 def handlers():
-    """Those of signals, which are the tests' again afterwards, as the garbage collector is."""
+    """Restore the signal handlers and GC thresholds after the test."""
     numbers = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
     before = {number: signal.getsignal(number) for number in numbers}
     thresholds = gc.get_threshold()
@@ -359,7 +363,7 @@ def test_the_command_is_twistd_in_the_foreground_without_a_pid_file(monkeypatch)
     assert options.subOptions.loaded.config.name == "a"
 
 
-def test_the_command_is_installed():
+def test_kvd_console_script_is_installed():
     (script,) = [
         each
         for each in metadata.entry_points(group="console_scripts")

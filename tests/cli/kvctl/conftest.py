@@ -1,4 +1,4 @@
-"""kvctl in-process, with a wire of the test's own or a real one."""
+"""Helpers that run kvctl in-process and capture its output."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Ended(NamedTuple):
 
 
 def typed(*words: str, stdin: bytes = b"", environ: dict[str, str] | None = None):
-    """The outcome of a command line."""
+    """Run a kvctl command line, and return its exit status and output."""
     streams = Streams(io.BytesIO(stdin), io.StringIO(), io.StringIO())
     status = program.run(words, environ or {}, streams)
     return Ended(status, streams.out.getvalue(), streams.err.getvalue())

@@ -1,4 +1,4 @@
-"""A command that is run without a network: a test gives the answers."""
+"""Runs kvctl commands against a fake transport with scripted responses."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ URL = "http://m1:2379"
 
 class Ended(NamedTuple):
     """
-    The outcome of a command.
+    The exit status, output and requests of a command.
 
     :ivar asked: method, target and body of each request.
     :ivar hint: the hint that a terminal would show.
@@ -37,10 +37,10 @@ class Ended(NamedTuple):
 
 class Wire:
     """
-    In place of the real one.
+    A fake ``HttpTransport`` that records requests and returns scripted responses.
 
-    :param answers: to one request after the other: a document or bytes with status 200,
-        a status with either, or an exception.
+    :param answers: one item per request: a JSON document or bytes (status 200), a
+        (status, body) pair, or an exception to raise.
     """
 
     def __init__(self, answers):
@@ -65,14 +65,14 @@ class Wire:
 
 
 def _connect(context, _sync):
-    """Return a cluster of one endpoint behind ``context.transport``, which tests replace."""
+    """Return a single-endpoint cluster that uses ``context.transport``."""
     return Cluster(
         [parse_endpoint(URL)], context.transport, total_seconds=5.0, shuffle=list
     )
 
 
 def context_of(line: str, *answers, stdin: bytes = b"") -> Context:
-    """The context of a command; flags stand behind the command's words."""
+    """Build the context for a command line whose flags follow the command name."""
     path, words = [PROGRAM], shlex.split(line)
     while path[-1].subcommands:
         word = words.pop(0)
@@ -86,7 +86,7 @@ def context_of(line: str, *answers, stdin: bytes = b"") -> Context:
 
 
 def ended(context: Context, run=None, **others) -> Ended:
-    """Run the context's command, or another function in its place."""
+    """Run the context's command, or ``run`` if given, and return the result."""
     run = run or context.path[-1].run
     try:
         status, said, hint = run(context, **others) or 0, "", ""

@@ -1,4 +1,4 @@
-"""Nodes of trees, as they come out of a server's answers."""
+"""Builders for v2 tree nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Looks at members that are not there."""
+"""Builders and fakes for member observations, which need no running cluster."""
 
 from __future__ import annotations
 
@@ -24,7 +24,11 @@ def member(name, *, port=1, host="10.0.0.1", **more):
 
 
 def seen(name="m1", *, metrics=None, at=0.0, **more):
-    """An answering member that is well; metrics as ``{"name{label=value}": number}``."""
+    """
+    Return an observation of a healthy member.
+
+    Metrics are given as ``{"name{label=value}": number}``.
+    """
     given = {
         "endpoint": f"http://{name}",
         "healthy": True,
@@ -58,7 +62,7 @@ def said(document, status=200, **headers):
 
 
 class Cluster:
-    """Answers by endpoint and target, in place of the real one."""
+    """A fake cluster that looks up responses by endpoint and request target."""
 
     def __init__(self, answers, *endpoints):
         self.answers = answers
@@ -72,7 +76,7 @@ class Cluster:
 
 
 class InTurn:
-    """In place of threads: one job after the other, here and now."""
+    """A fake job pool that runs jobs synchronously."""
 
     def map(self, job, items):
         return list(map(job, items))
@@ -82,5 +86,5 @@ class InTurn:
 
 
 def survey(answers, *given):
-    """A survey of members that give these answers, at 7 s by our clock."""
+    """Return a survey of a fake cluster with these responses, with the clock at 7 s."""
     return MemberSurvey(Cluster(answers, *given), InTurn(), clock=lambda: 7.0)

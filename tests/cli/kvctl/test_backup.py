@@ -1,4 +1,4 @@
-"""kvctl backup: kvd backup under another name."""
+"""Tests for ``kvctl backup``, an alias of ``kvd backup``."""
 
 import os
 
@@ -11,7 +11,7 @@ from tests.replica.storage.test_disk import opened
 
 @pytest.fixture
 def member(tmp_path):
-    """A member that is at work in d."""
+    """A running member's storage, in the subdirectory ``d``."""
     persistence, _, worker = opened(tmp_path)
     worker.finish(persistence.save(state(commit=6), entries(1, 6), None))
     yield tmp_path
@@ -32,15 +32,15 @@ def test_a_member_is_backed_up(member):
     assert sorted(os.listdir(member)) == ["b", "d", "log"]
 
 
-def test_dated_backups_are_kept_up_to_a_number(member):
+def test_keep_limits_the_number_of_timestamped_backups(member):
     for _ in range(2):
         ended = run(f"backup --data-dir {member}/d --backup-dir {member}/b --keep 1")
-        if ended.status:  # two of one second have one name
+        if ended.status:  # two backups in one second get the same name
             assert "use a directory that is empty" in ended.err
     assert len(os.listdir(member / "b")) == 1
 
 
-def test_folders_are_found_out_to_be_wrong_before_anything_is_written(tmp_path):
+def test_invalid_directories_are_rejected_before_writing(tmp_path):
     ended = run(f"backup --backup-dir {tmp_path}/b --wal-dir {tmp_path}/w")
     assert (ended.status, ended.out) == (1, "")
     assert "data-dir: this flag is required" in ended.err

@@ -1,4 +1,4 @@
-"""kvctl certificates: an authority and certificates, made by one command."""
+"""Tests for ``kvctl certificates``, which generates a CA and certificates."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 from tests.cli.kvctl.fake_transport import run
 
 
-def test_certificates_are_made_in_a_folder(tmp_path):
+def test_certificates_are_generated_renewed_and_revoked(tmp_path):
     ended = run(f"certificates {tmp_path}/pki --client anna --host kvd1 --host kvd2")
     assert (ended.status, ended.asked) == (0, [])
     assert {"ca.pem", "server.pem", "peer.key", "client-anna.pem", "crl.pem"} <= set(
@@ -25,7 +25,7 @@ def test_certificates_are_made_in_a_folder(tmp_path):
     assert (tmp_path / "pki" / "server.pem").read_bytes() != before
 
 
-def test_what_cannot_be_done_is_one_line(tmp_path):
+def test_certificate_generation_errors_print_one_line(tmp_path):
     (tmp_path / "file").write_bytes(b"")
     for words in (f"{tmp_path}/file", f"{tmp_path}/new --revoke nobody", "one two"):
         ended = run(f"certificates {words}")

@@ -1,4 +1,4 @@
-"""Endpoints in turn, and the members that a cluster says it has."""
+"""Tests for endpoint failover and endpoint discovery in kvctl."""
 
 from __future__ import annotations
 
@@ -23,9 +23,10 @@ A, B, C = (f"http://{name}:2379" for name in "abc")
 
 class Wire:
     """
-    In place of connections.
+    A fake transport.
 
-    :ivar says: what each endpoint answers: a status, a document, both, or an exception.
+    :ivar says: each endpoint's response: a status, a JSON document, both, or an
+        exception.
     """
 
     def __init__(self):
@@ -70,13 +71,13 @@ def members(*urls):
     return {"members": [{"clientURLs": [url]} for url in urls]}
 
 
-def test_the_next_endpoint_is_asked_when_one_fails(wire):
+def test_request_fails_over_to_next_endpoint(wire):
     wire.says = {A: down(A), B: 503}
     assert cluster(wire, A, B, C).send(Request("GET", "/x")).endpoint == C
     assert wire.asked == [A, B, C]
 
 
-def test_the_endpoint_that_answered_last_is_asked_first(wire):
+def test_last_working_endpoint_is_tried_first(wire):
     wire.says = {A: down(A)}
     asking = cluster(wire, A, B, C)
     asking.send(Request("GET", "/x"))
@@ -84,12 +85,12 @@ def test_the_endpoint_that_answered_last_is_asked_first(wire):
     assert wire.asked == [A, B, B]
 
 
-def test_a_status_below_500_is_an_answer(wire):
+def test_status_below_500_does_not_cause_failover(wire):
     wire.says = {A: 404}
     assert cluster(wire, A, B).send(Request("GET", "/x")).status == 404
 
 
-def test_when_all_fail_each_one_is_heard(wire):
+def test_error_lists_every_failed_endpoint(wire):
     wire.says = {A: down(A), B: 502, C: 500}
     with pytest.raises(AllEndpointsFailed) as caught:
         cluster(wire, A, B, C).send(Request("GET", "/x"))
@@ -102,17 +103,17 @@ def test_when_all_fail_each_one_is_heard(wire):
     assert [each.endpoint for each in caught.value.failures] == [A, B, C]
 
 
-def test_what_may_be_sent_once_is_not_sent_to_the_next(wire):
+def test_non_idempotent_request_is_not_retried_on_next_endpoint(wire):
     wire.says = {A: down(A)}
     asking = cluster(wire, A, B)
     with pytest.raises(EndpointFailed, match=f"^dial {A}$"):
         asking.send(Request("PUT", "/x"), once=True)
     assert wire.asked == [A]
-    # The next command begins with the next one.
+    # The next request starts with the next endpoint.
     assert asking.send(Request("PUT", "/x"), once=True).endpoint == B
 
 
-def test_what_was_never_sent_goes_to_the_next_endpoint(wire):
+def test_unsent_non_idempotent_request_fails_over(wire):
     wire.says = {A: EndpointFailed(A, "refused", sent=False)}
     assert cluster(wire, A, B).send(Request("PUT", "/x"), once=True).endpoint == B
     wire.says[B] = EndpointFailed(B, "refused, too", sent=False)
@@ -120,20 +121,20 @@ def test_what_was_never_sent_goes_to_the_next_endpoint(wire):
         cluster(wire, A, B).send(Request("PUT", "/x"), once=True)
 
 
-def test_an_error_of_the_v3_api_is_told_in_its_own_words(wire):
+def test_v3_error_message_is_passed_through(wire):
     wire.says = {A: (503, {"message": "etcdserver: request timed out", "code": 14})}
     with pytest.raises(AllEndpointsFailed, match="etcdserver: request timed out"):
         cluster(wire, A).send(Request("POST", "/v3/kv/range"))
 
 
-def test_the_end_of_the_time_is_the_end_of_the_turns(wire):
+def test_deadline_stops_endpoint_failover(wire):
     wire.says = {A: DeadlineExceeded()}
     with pytest.raises(DeadlineExceeded):
         cluster(wire, A, B).send(Request("GET", "/x"))
     assert wire.asked == [A]
 
 
-def test_each_command_has_all_its_time_a_watch_any_and_several_requests_share_theirs(
+def test_deadline_is_per_request_none_for_long_polls_or_shared(
     wire,
 ):
     asking = cluster(wire, A)
@@ -149,14 +150,14 @@ def test_a_command_without_endpoints_fails(wire):
         cluster(wire).send(Request("GET", "/x"))
 
 
-def test_the_members_urls_take_the_place_of_what_was_given(wire):
+def test_sync_replaces_endpoints_with_member_client_urls(wire):
     wire.says = {A: members(B, C)}
     asking = cluster(wire, A)
     asking.sync()
     assert asking.endpoints == (B, C)
 
 
-def test_the_same_urls_in_another_order_leave_everything_as_it_was(wire):
+def test_sync_with_same_urls_keeps_order_and_preferred_endpoint(wire):
     wire.says = {A: down(A), B: members(B, A)}
     asking = cluster(wire, A, B)
     asking.sync()
@@ -173,7 +174,7 @@ def test_the_same_urls_in_another_order_leave_everything_as_it_was(wire):
         (["http://a:1"], ["http://b:1", "https://b:2"], ["http://b:1", "https://b:2"]),
     ],
 )
-def test_https_endpoints_stay_with_https_if_members_have_it(wire, given, listed, taken):
+def test_sync_from_https_endpoints_prefers_https_urls(wire, given, listed, taken):
     wire.says = {given[0]: members(*listed)}
     asking = cluster(wire, *given)
     asking.sync()
@@ -183,7 +184,7 @@ def test_https_endpoints_stay_with_https_if_members_have_it(wire, given, listed,
 @pytest.mark.parametrize(
     "document", [{}, {"members": None}, {"members": []}, {"members": [{"id": "1"}]}]
 )
-def test_members_without_client_urls_leave_no_endpoint(wire, document):
+def test_sync_fails_if_members_have_no_client_urls(wire, document):
     wire.says = {A: document}
     with pytest.raises(NoEndpoints):
         cluster(wire, A).sync()
@@ -193,7 +194,7 @@ def test_members_without_client_urls_leave_no_endpoint(wire, document):
     "said",
     [404, 204, [], "text", {"members": 5}, {"members": [5]}, members("http://a b")],
 )
-def test_what_is_no_list_of_members_changes_nothing(wire, said):
+def test_invalid_member_list_leaves_endpoints_unchanged(wire, said):
     wire.says = {A: said}
     asking = cluster(wire, A)
     with pytest.raises(InvalidResponse):
@@ -201,7 +202,7 @@ def test_what_is_no_list_of_members_changes_nothing(wire, said):
     assert asking.endpoints == (A,)
 
 
-def test_no_more_endpoints_are_taken_than_there_may_be(wire):
+def test_number_of_endpoints_is_limited(wire):
     many = [f"http://m{number}:1" for number in range(ENDPOINTS_MAX + 5)]
     assert len(cluster(wire, *many).endpoints) == ENDPOINTS_MAX
     wire.says = {A: members(*many)}
@@ -210,13 +211,13 @@ def test_no_more_endpoints_are_taken_than_there_may_be(wire):
     assert len(asking.endpoints) == ENDPOINTS_MAX
 
 
-def test_one_endpoint_can_be_asked_beside_the_cluster(wire):
+def test_single_endpoint_query_is_sent_without_credentials(wire):
     wire.says = {B: 500}
     asking = cluster(wire, A)
     assert asking.query_endpoint(B, "/health").status == 500
     assert wire.deadlines == [100.0 + TOTAL_SECONDS]
     asking.query_endpoint(B, "/v3/cluster/member/list", b"{}")
-    # Whoever answers at an advertised URL gets no password.
+    # Whatever listens at an advertised URL must not receive a password.
     assert [(each.method, each.anonymous) for each in wire.requests] == [
         ("GET", True),
         ("POST", True),

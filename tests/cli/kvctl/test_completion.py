@@ -1,4 +1,4 @@
-"""Completion, as a shell does it: bash always, zsh and fish where they are."""
+"""Tests for shell completion in bash, and in zsh and fish if they are installed."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ NODES = [{"key": "/a/bee", "dir": True}, *({"key": key, "value": ""} for key in 
 
 @pytest.fixture
 def server():
-    """Lists the same keys wherever it is asked, and remembers where that was."""
+    """
+    An HTTP server that returns a fixed key listing and records the requested paths.
+    """
 
     class Listing(BaseHTTPRequestHandler):
         def do_GET(self):
@@ -80,7 +82,7 @@ def shell(place, *command, **environ):
     return done.stdout.splitlines()
 
 
-# As bash calls it, which gives it more than is used.
+# Calls the completion function as bash would, and prints the candidates.
 IN_BASH = r"""
 source ./complete.bash
 COMP_LINE=$LINE COMP_POINT=${#LINE}
@@ -117,7 +119,7 @@ def test_every_command_and_flag_of_the_table_is_a_candidate():
             waiting.append((each, (*words, each.name)))
 
 
-def test_an_unknown_shell_is_refused():
+def test_unknown_shell_is_rejected():
     for words in ([], ["tcsh"], ["bash", "zsh"]):
         ended = typed("completion", *words)
         assert (ended.status, ended.out) == (1, "")
@@ -129,48 +131,48 @@ def test_bash_completes_commands(bash):
     assert names(PROGRAM) == bash("kvctl ")
 
 
-def test_bash_completes_flags_before_and_behind_a_command(bash):
+def test_bash_completes_global_and_command_flags(bash):
     assert bash("kvctl --cert-") == ["--cert-file"]
     assert bash("kvctl ls --rec") == ["--recursive"]
     assert bash("kvctl --debug ls /a --tr") == ["--tree"]
 
 
-def test_bash_completes_what_an_argument_may_be(bash):
+def test_bash_completes_argument_choices(bash):
     assert bash("kvctl bench q") == ["quorum-get"]
     assert bash("kvctl completion ") == ["bash", "zsh", "fish"]
     assert bash("kvctl help exp") == ["export"]
 
 
-def test_bash_leaves_files_to_itself(bash):
+def test_bash_uses_default_completion_for_file_arguments(bash):
     assert bash("kvctl export ") == ["option: -o default"]
     assert bash("kvctl --ca-file ") == ["option: -o default"]
     assert bash("kvctl check --data-dir ") == ["option: -o default"]
 
 
-def test_bash_offers_nothing_where_it_knows_nothing(bash):
+def test_bash_offers_no_candidates_for_free_form_values(bash):
     assert bash("kvctl --timeout ") == []
     assert bash("kvctl nothing such") == []
     assert bash("kvctl set /a ") == []
 
 
-def test_bash_completes_keys_with_the_flags_that_were_given(bash, server):
+def test_bash_key_completion_uses_the_typed_endpoint_flags(bash, server):
     found = bash(f"kvctl --endpoints {server.url},http://i:2 --no-sync get /a/b")
     assert found == ["/a/bee/", "/a/b\\ c"]
     assert server.asked == ["/v2/keys/a"]
 
 
-def test_bash_goes_on_behind_a_directory(bash, server):
+def test_bash_adds_no_space_after_a_directory_key(bash, server):
     environ = {"KVCTL_ENDPOINTS": server.url}
     assert bash("kvctl get /a/bee", **environ) == ["option: -o nospace", "/a/bee/"]
     assert bash("kvctl ls /", **environ) != []
     assert server.asked[-1] == "/v2/keys/"
 
 
-def test_a_key_with_a_colon_is_completed_behind_it(bash, server):
+def test_bash_completes_key_after_a_colon(bash, server):
     assert bash("kvctl get /x:", KVCTL_ENDPOINTS=server.url) == ["y"]
 
 
-def test_no_key_is_run_by_the_shell(bash, place, server):
+def test_completed_keys_are_not_executed_by_the_shell(bash, place, server):
     environ = {"KVCTL_ENDPOINTS": server.url}
     assert bash("kvctl get /a/$", **environ) == ["/a/\\$\\(touch\\ owned\\)"]
     assert bash("kvctl get /a/", **environ)
@@ -178,13 +180,13 @@ def test_no_key_is_run_by_the_shell(bash, place, server):
 
 
 @pytest.mark.parametrize("name", ["bash", "zsh", "fish"])
-def test_a_shell_takes_its_script(place, name):
+def test_completion_script_has_valid_syntax(place, name):
     if name != "bash" and shutil.which(name) is None:
         pytest.skip(f"{name} is not installed")
     assert shell(place, name, "-n", f"complete.{name}") == []
 
 
-# As zsh calls it; what it would offer is printed.
+# Calls the completion function as zsh would, and prints the candidates.
 IN_ZSH = r"""
 compdef() { }
 source ./complete.zsh

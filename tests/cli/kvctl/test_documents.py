@@ -1,4 +1,4 @@
-"""JSON of the APIs beside the keys."""
+"""Tests for parsing JSON responses from the members, auth and v3 APIs."""
 
 import pytest
 
@@ -19,18 +19,18 @@ from kvd.cli.kvctl.errors import InvalidResponse
         ),
     ],
 )
-def test_what_is_no_object_is_told(body, problem):
+def test_non_object_json_response_is_an_error(body, problem):
     with pytest.raises(InvalidResponse) as bad:
         documents.parse_object(body)
     assert str(bad.value) == problem
 
 
-def test_lists_within_lists_without_end_are_told():
-    """Python 3.14 reads them; before, they were too deep."""
+def test_deeply_nested_json_is_an_error():
+    """Python 3.14 can parse this depth, but earlier versions raise RecursionError."""
     with pytest.raises(InvalidResponse, match=r"^the response is not valid JSON"):
         documents.parse_object(b"[" * 30_000 + b"]" * 30_000)
 
 
-def test_bytes_that_are_no_text_do_no_harm():
+def test_invalid_utf8_and_null_are_parsed_without_error():
     assert documents.parse_object(b'{"user":"\xff"}') == {"user": "\udcff"}
     assert documents.parse_object(b"null") == {}

@@ -1,4 +1,4 @@
-"""Endpoints as Go and etcdctl read them."""
+"""Tests that endpoint URLs are parsed as Go and etcdctl parse them."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from kvd.cli.kvctl.endpoint import escape_path, parse_endpoint
         ("h", "http://h", ("http", "h", 80)),
         ("", "http://", ("http", "", 80)),
         ("http://", "http://", ("http", "", 80)),
-        ("h:1", "h:1", ("h", "", 0)),  # a scheme, for Go
+        ("h:1", "h:1", ("h", "", 0)),  # Go treats "h" as the scheme
         ("ftp://h:1", "ftp://h:1", ("ftp", "h", 1)),
     ],
 )
-def test_an_endpoint_is_a_scheme_a_host_and_a_port(text, url, place):
+def test_endpoint_is_parsed_into_scheme_host_and_port(text, url, place):
     endpoint = parse_endpoint(text)
     assert endpoint.url == url
     assert (endpoint.scheme, endpoint.host, endpoint.port) == place
@@ -45,18 +45,18 @@ _USER = "an endpoint URL must not contain credentials; use --username"
         ("http://ü:1", "endpoint http://ü:1: expected scheme://host:port"),
     ],
 )
-def test_what_is_none_is_refused(text, problem):
+def test_malformed_endpoint_is_rejected(text, problem):
     with pytest.raises(ValueError) as caught:
         parse_endpoint(text)
     assert str(caught.value) == problem
 
 
-def test_an_endpoint_may_have_a_path_before_the_api():
+def test_endpoint_may_have_a_path_prefix():
     assert parse_endpoint("http://h:1/etcd/").prefix == "/etcd"
     assert parse_endpoint("http://h:1/").prefix == ""
 
 
-def test_a_socket_in_the_file_system_is_named_in_etcds_way_or_by_its_path():
+def test_unix_socket_endpoint_accepts_host_port_or_absolute_path():
     assert parse_endpoint("unix://localhost:2379").socket_path == "localhost:2379"
     absolute = parse_endpoint("unix:///run/kvd.sock")
     assert absolute.socket_path == "/run/kvd.sock"
@@ -72,7 +72,7 @@ def test_a_socket_in_the_file_system_is_named_in_etcds_way_or_by_its_path():
         ("/v2/keys//a/./b/../c", "/v2/keys/a/c"),
         ("/v2/keys/a b?c#d%", "/v2/keys/a%20b%3Fc%23d%25"),
         ("/v2/keys/€", "/v2/keys/%E2%82%AC"),
-        ("/v2/keys/\udcff", "/v2/keys/%FF"),  # a byte that is no UTF-8
+        ("/v2/keys/\udcff", "/v2/keys/%FF"),  # an invalid UTF-8 byte
         ("/v2/keys/!*'()$&+,;=@", "/v2/keys/%21%2A%27%28%29$&+,;=@"),
     ],
 )

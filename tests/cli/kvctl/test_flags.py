@@ -1,4 +1,6 @@
-"""Flags as Go's flag package and urfave/cli 1.22 read them; checked on etcdctl 3.4.23."""
+"""
+Tests that flags parse as in Go's flag package and urfave/cli 1.22 (etcdctl 3.4.23).
+"""
 
 from __future__ import annotations
 
@@ -58,7 +60,7 @@ def read(line: str):
         ("-r -- -- x", "recursive", True, ["--", "x"]),
     ],
 )
-def test_flags_end_at_the_first_word_that_is_none(line, name, value, words):
+def test_flags_are_parsed_up_to_first_positional_argument(line, name, value, words):
     values, rest = read(line)
     assert values[name] == value
     assert rest == words
@@ -90,7 +92,7 @@ def test_flags_end_at_the_first_word_that_is_none(line, name, value, words):
         ),
     ],
 )
-def test_what_cannot_be_read_is_told(line, problem):
+def test_invalid_flag_reports_go_style_error(line, problem):
     with pytest.raises(CommandError) as caught:
         read(line)
     assert str(caught.value) == problem
@@ -100,7 +102,7 @@ def test_what_cannot_be_read_is_told(line, problem):
     ("line", "moved"),
     [
         ("/a -r", "-r /a"),
-        ("/a -r /b", "-r /b /a"),  # even a switch takes the next word along
+        ("/a -r /b", "-r /b /a"),  # the next word moves even after a boolean flag
         ("/a -r -o json", "-r -o json /a"),
         ("/a -r=true /b", "-r=true /a /b"),
         ("/a -1", "/a -1"),
@@ -125,7 +127,7 @@ def test_a_commands_flags_are_moved_before_its_arguments(line, moved):
         ("/a -r -- -5", "-r -- /a -5"),
     ],
 )
-def test_flags_of_the_v3_commands_are_moved_as_etcdctl_3_takes_them(line, moved):
+def test_v3_flags_are_reordered_like_etcdctl_3(line, moved):
     assert move_flags_to_front(FLAGS, line.split(), strictly=True) == moved.split()
 
 

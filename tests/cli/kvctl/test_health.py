@@ -1,4 +1,4 @@
-"""kvctl cluster-health: the verdicts, and the URLs that are asked."""
+"""Tests for ``kvctl cluster-health``."""
 
 import pytest
 
@@ -24,10 +24,10 @@ REFUSED = EndpointFailed("http://a:1", "connection refused")
         (2, 3, "degraded"),
         (1, 3, "degraded"),
         (0, 3, "unavailable"),
-        (0, 0, "healthy"),  # as etcdctl has it
+        (0, 0, "healthy"),  # matches etcdctl
     ],
 )
-def test_the_verdict(healthy, of, said):
+def test_health_summary_depends_on_healthy_member_count(healthy, of, said):
     assert health_summary(healthy, total=of) == f"cluster is {said}"
 
 
@@ -43,17 +43,17 @@ def test_the_verdict(healthy, of, said):
         (b"{}", False),
     ],
 )
-def test_what_an_answer_says(body, healthy):
+def test_health_response_body_is_parsed(body, healthy):
     assert parse_health(body) is healthy
 
 
 @pytest.mark.parametrize("body", [b"", b"yes", b"[]", b'{"health":1}', b"[" * 99_999])
-def test_an_answer_that_says_neither_is_none(body):
+def test_malformed_health_response_is_an_error(body):
     with pytest.raises(InvalidResponse):
         parse_health(body)
 
 
-def test_all_are_well():
+def test_all_members_healthy_exits_zero():
     said = run("cluster-health", TWO, WELL, WELL)
     assert said.status == 0
     assert said.out == (
@@ -68,7 +68,7 @@ def test_all_are_well():
     ]
 
 
-def test_the_first_url_that_answers_speaks_for_its_member():
+def test_first_responding_url_determines_member_health():
     context = context_of("cluster-health", TWO, REFUSED, WELL, ILL)
     said = ended(context)
     assert said.status == 5
@@ -83,7 +83,7 @@ def test_the_first_url_that_answers_speaks_for_its_member():
     assert context.transport.anonymous == [False, True, True, True]
 
 
-def test_an_unreachable_member_and_one_without_urls():
+def test_unreachable_and_unpublished_members_are_reported():
     document = {"members": [TWO["members"][0], {"id": "n"}]}
     said = run("cluster-health", document, DeadlineExceeded(), b"?")
     assert said.status == 5
@@ -102,7 +102,7 @@ def test_an_unreachable_member_and_one_without_urls():
     ]
 
 
-def test_an_url_that_is_none_is_not_asked():
+def test_invalid_client_url_is_reported_without_a_request():
     said = run("cluster-health", {"members": [{"id": "a", "clientURLs": ["::"]}]})
     assert said.status == 5
     assert 'failed to check the health of member a on ::: Get "::/health": ' in said.out
@@ -130,7 +130,7 @@ def interrupted_after(rounds, pauses):
     return pause
 
 
-def test_forever_looks_again_until_it_is_interrupted():
+def test_forever_repeats_check_until_interrupted():
     pauses = []
     context = context_of("cluster-health -f", TWO, WELL, ILL, ILL, ILL)
     said = ended(context, check_health, pause=interrupted_after(2, pauses))
@@ -142,7 +142,7 @@ def test_forever_looks_again_until_it_is_interrupted():
     assert rest == ""
 
 
-def test_an_interruption_is_the_end_of_forever_alone():
+def test_ctrl_c_exits_zero_only_with_forever():
     with pytest.raises(KeyboardInterrupt):
         run("cluster-health", KeyboardInterrupt())
     assert run("cluster-health --forever", KeyboardInterrupt()).status == 0

@@ -1,4 +1,4 @@
-"""Hints: a terminal sees them, a script sees etcdctl's words alone."""
+"""Tests for hints, which appear on a terminal but not in a script's output."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ def told(*words, err):
 NOBODY = ("--endpoints", "http://127.0.0.1:1,http://127.0.0.1:2", "get", "/a")
 
 
-def test_a_script_sees_what_etcdctl_says_and_no_more():
+def test_hints_are_omitted_when_stderr_is_not_a_terminal():
     status, err = told(*NOBODY, err=io.StringIO())
     assert status == 2
     assert "hint" not in err
     assert err.count("connection refused") == 4
 
 
-def test_a_terminal_is_told_the_endpoints_tried_and_their_errors():
+def test_terminal_hint_lists_endpoints_and_their_errors():
     status, err = told(*NOBODY, err=Terminal())
     plain, hint = err.split("hint: ")
     assert status == 2
@@ -44,7 +44,7 @@ def test_a_terminal_is_told_the_endpoints_tried_and_their_errors():
     assert "KVCTL_ENDPOINTS" not in hint
 
 
-def test_an_endpoint_as_clients_of_v3_write_it_is_corrected():
+def test_v2_endpoint_without_scheme_gets_a_hint():
     status, err = told("--endpoints", "127.0.0.1:2379", "ls", err=Terminal())
     assert status == 1
     assert err.endswith(
@@ -52,7 +52,7 @@ def test_an_endpoint_as_clients_of_v3_write_it_is_corrected():
     )
 
 
-def test_without_endpoints_the_hint_names_the_flag():
+def test_default_endpoints_failure_hints_at_endpoints_flag():
     failures = [
         EndpointFailed("http://127.0.0.1:2379", "connection refused"),
         EndpointFailed("http://127.0.0.1:4001", "connection refused"),
@@ -75,11 +75,11 @@ def test_without_endpoints_the_hint_names_the_flag():
         ("name or service not known", "check its spelling"),
     ],
 )
-def test_each_failure_has_its_meaning(words, hint):
+def test_known_connection_errors_have_hints(words, hint):
     assert hint in format_failure_hints([EndpointFailed("http://m1", words)])
 
 
-def test_an_unknown_failure_is_shown_as_it_is():
+def test_unknown_connection_error_is_shown_without_hint():
     assert format_failure_hints([EndpointFailed("http://m1", "client: odd")]) == (
         "kvctl tried these endpoints:\n  http://m1: odd"
     )
@@ -95,11 +95,11 @@ def test_an_unknown_failure_is_shown_as_it_is():
         (["member", "put"], "put", ""),
     ],
 )
-def test_a_command_that_is_mistyped_is_guessed(words, unknown, hint):
+def test_mistyped_command_gets_a_suggestion(words, unknown, hint):
     line = f"No help topic for '{unknown}'\n"
     assert told(*words, err=Terminal()) == (3, line + hint)
     assert told(*words, err=io.StringIO()) == (3, line)
 
 
-def test_nothing_like_it_is_no_guess():
+def test_dissimilar_command_gets_no_suggestion():
     assert suggest_command("xyzzy", ["get", "set"]) == ""

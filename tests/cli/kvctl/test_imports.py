@@ -1,4 +1,4 @@
-"""A command in a shell's loop starts fast: what it imports."""
+"""Checks that simple kvctl commands avoid slow imports, so that they start quickly."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-# Each takes about as long to import as all that a plain command needs.
+# Each of these takes about as long to import as everything a simple command needs.
 HEAVY = [
     "attr",
     "twisted",
@@ -33,7 +33,7 @@ print(*(name for name in {HEAVY} if name in sys.modules))
 @pytest.mark.parametrize(
     "line",
     [
-        "--no-sync get",  # up to where it would ask
+        "--no-sync get",  # fails just before it would send a request
         "--no-sync set /a",
         "--no-sync --endpoints http://127.0.0.1:2379/path,https://[::1]:1 rm",
         "--no-sync --ca-file /none watch",
@@ -55,7 +55,7 @@ def test_plain_commands_import_no_more_than_the_standard_library(line):
     assert done.stdout.strip() == ""
 
 
-def test_the_list_is_of_modules_that_there_are():
+def test_listed_heavy_modules_are_importable():
     done = subprocess.run(
         [
             sys.executable,

@@ -1,4 +1,4 @@
-"""Commands on keys: what is asked, and how answers are shown."""
+"""Tests for the requests and output of the v2 key commands."""
 
 from __future__ import annotations
 
@@ -62,25 +62,25 @@ def event(**fields):
         ("watch /a", ("GET", "/v2/keys/a?recursive=false&wait=true&waitIndex=0", "")),
     ],
 )
-def test_each_command_is_one_request(line, asked):
+def test_each_key_command_sends_the_expected_request(line, asked):
     done = run(line, FILE)
     assert done.status == 0
     assert done.asked == [asked]
 
 
-def test_a_value_that_is_not_given_is_read_as_it_is():
+def test_missing_value_is_read_verbatim_from_stdin():
     done = run("set /a", FILE, stdin=b"two\nlines \xff\n")
     assert done.asked == [("PUT", "/v2/keys/a", "value=two%0Alines+%FF%0A")]
 
 
-def test_a_refusal_is_shown_with_code_cause_and_index():
+def test_server_error_shows_code_cause_and_index():
     refusal = {"errorCode": 105, "message": "Key already exists", "cause": "/a"}
     done = run("mk /a 1", (412, refusal | {"index": 7}))
     assert (done.status, done.out) == (4, "")
     assert done.err == "Error:  105: Key already exists (/a) [7]\n"
 
 
-def test_without_an_answer_all_endpoints_are_named():
+def test_connection_failure_lists_all_endpoints():
     done = run("get /a", AllEndpointsFailed([EndpointFailed(URL, "EOF")]))
     assert done.status == 4
     unavailable = "client: etcd cluster is unavailable or misconfigured"
@@ -95,7 +95,7 @@ def deep(levels):
     return f'{{"action":"get","node":{node}}}'.encode()
 
 
-def test_directories_in_each_other_are_listed_up_to_a_depth_and_then_refused():
+def test_ls_handles_deep_nesting_and_rejects_excessive_depth():
     done = run("ls -r /", deep(300))
     assert (done.status, done.out) == (0, "/k\n" * 300)
     done = run("ls -r /", deep(100_000))
@@ -122,19 +122,19 @@ def test_directories_in_each_other_are_listed_up_to_a_depth_and_then_refused():
         b'{"action":"get","node":{"key":"/a","createdIndex":1e999}}',
     ],
 )
-def test_an_answer_that_no_server_gives_is_an_error_and_no_traceback(body):
+def test_malformed_response_is_an_error_without_traceback(body):
     done = run("get /a", body)
     assert done.status == 4
     assert done.err.startswith("Error:  client: response ")
 
 
-def test_a_refusal_that_no_server_gives_is_an_error_and_no_traceback():
+def test_malformed_error_response_is_an_error_without_traceback():
     done = run("get /a", (404, b'{"errorCode":1e999,"message":"x"}'))
     assert done.status == 4
     assert done.err.startswith("Error:  client: response is invalid json")
 
 
-def test_a_watch_goes_on_behind_the_last_change_and_passes_by_directories():
+def test_watch_resumes_after_last_index_and_skips_directories():
     directory = event(node={"key": "/a/d", "dir": True, "modifiedIndex": 20})
     done = run("watch -r --after-index 7 /a", directory, FILE)
     assert done.out == "[set] /a\n1\n"
@@ -144,17 +144,17 @@ def test_a_watch_goes_on_behind_the_last_change_and_passes_by_directories():
     ]
 
 
-def test_a_watch_that_ends_without_a_change_is_begun_again():
+def test_watch_restarts_after_empty_response():
     done = run("watch /a", b"", FILE)
     assert (done.status, done.out) == (0, "1\n")
 
 
-def test_ctrl_c_ends_a_watch_well():
+def test_ctrl_c_during_watch_exits_zero():
     done = run("watch -f /a", FILE, KeyboardInterrupt())
     assert (done.status, done.out, done.err) == (0, "1\n", "")
 
 
-def test_a_watch_ends_with_what_it_has_missed():
+def test_watch_fails_when_event_history_is_cleared():
     outdated = {
         "errorCode": 401,
         "message": "The event in requested index is outdated and cleared",
@@ -171,19 +171,19 @@ def test_a_watch_ends_with_what_it_has_missed():
     [
         ("a", '"a"'),
         ('<&> "\\\n', '"\\u003c\\u0026\\u003e \\"\\\\\\n"'),
-        ("\\b\b", '"\\\\b\\b"'),  # as Go does from 1.22 on
+        ("\\b\b", '"\\\\b\\b"'),  # as in Go 1.22 and later
         ("\u2028é", '"\\u2028é"'),
         ("\udcff\ud800", '"\\ufffd\\ufffd"'),
     ],
 )
-def test_json_is_written_as_go_writes_it(text, shown):
+def test_json_output_is_escaped_like_go(text, shown):
     response = KeysResponse(
         "get", Node("/a", is_dir=False, value=text, nodes=None), None, 0
     )
     assert f'"value":{shown},' in response_json(response)
 
 
-def test_an_expiration_is_shown_as_the_server_wrote_it():
+def test_json_output_keeps_server_expiration_format():
     node = FILE["node"] | {"expiration": "2030-01-02T03:04:05.6Z", "ttl": 7}
     context = context_of("set /a 1", {"action": "set", "node": node, "prevNode": None})
     context._values["output"] = "json"
@@ -195,7 +195,7 @@ def test_an_expiration_is_shown_as_the_server_wrote_it():
 
 
 class Process:
-    """One that ends when it is waited for."""
+    """A fake subprocess that exits when it is waited for."""
 
     def __init__(self, order):
         self._order = order
@@ -209,7 +209,7 @@ class Process:
         self.ended = True
 
 
-def test_no_more_commands_run_at_a_time_than_may_and_the_oldest_is_waited_for():
+def test_exec_watch_limits_concurrency_by_waiting_for_oldest_command():
     waited, started = [], []
 
     def start(*_):
@@ -223,14 +223,14 @@ def test_no_more_commands_run_at_a_time_than_may_and_the_oldest_is_waited_for():
     assert waited == started[:2]
 
 
-def test_a_value_that_no_environment_can_hold_is_an_error():
+def test_exec_watch_rejects_value_with_nul_byte():
     node = FILE["node"] | {"value": "a\0b"}
     done = run("exec-watch /a true", event(node=node))
     assert done.status == 1
     assert done.err == "cannot run the command: the key or value contains a NUL byte\n"
 
 
-def test_a_change_of_a_directory_runs_nothing():
+def test_exec_watch_ignores_directory_changes():
     directory = event(node={"key": "/a/d", "dir": True, "modifiedIndex": 20})
     done = run("exec-watch -r /a true", directory, KeyboardInterrupt())
     assert (done.status, done.err) == (0, "Ignored dir /a/d change\n")

@@ -1,4 +1,4 @@
-"""The list of members, as kvctl reads it."""
+"""Tests for parsing member lists."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from kvd.frontend.checks.member import Member
 from tests.cli.kvctl.observations import said
 
 
-def test_a_member_that_never_started_has_an_id_only():
+def test_unstarted_member_is_displayed_by_id():
     body = (
         b'{"members":[{"id":"a1","name":"","peerURLs":["http://p"],"clientURLs":[]}]}\n'
     )
@@ -21,11 +21,11 @@ def test_a_member_that_never_started_has_an_id_only():
     "body",
     [b"[]", b'{"members":5}', b'{"members":[5]}', b'{"members":[{"id":5}]}', b"x"],
 )
-def test_what_is_no_list_is_a_bad_answer(body):
+def test_malformed_member_list_is_an_invalid_response(body):
     with pytest.raises(InvalidResponse):
         parse_members(said(body))
 
 
-def test_another_status_is_a_bad_answer():
+def test_unexpected_status_is_an_invalid_response():
     with pytest.raises(InvalidResponse, match="unexpected status code 404"):
         parse_members(said(b"{}", 404))

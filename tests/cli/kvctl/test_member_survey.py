@@ -1,4 +1,4 @@
-"""The survey of members: any one that answers is enough to find them."""
+"""Tests for discovering a cluster's members from any reachable endpoint."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def observed(answers, *given):
     return looking.observe(looking.find())
 
 
-def test_every_member_of_the_list_is_seen_through_its_own_url():
+def test_each_member_is_queried_at_its_own_client_url():
     seen = observed(answers_of(M1, "a1") | answers_of(M2, "a2"), M1)
     assert [(each.member.shown, each.endpoint) for each in seen] == [
         ("m1", M1),
@@ -44,7 +44,7 @@ def test_every_member_of_the_list_is_seen_through_its_own_url():
     assert seen[2].trouble == "the member has not been started yet"
 
 
-def test_members_without_the_v2_api_are_found_by_that_of_v3():
+def test_survey_falls_back_to_v3_member_list():
     listed = {"ID": str(0xA1), "name": "m1", "clientURLs": [M1]}
     answers = answers_of(M1, "a1") | {
         (M1, "/v2/members"): said(b"404 page not found", 404),
@@ -54,24 +54,24 @@ def test_members_without_the_v2_api_are_found_by_that_of_v3():
     assert (seen.member.member_id, seen.endpoint) == ("a1", M1)
 
 
-def test_the_first_endpoint_that_answers_lists_them():
+def test_member_list_comes_from_first_responding_endpoint():
     seen = observed(answers_of(M2, "a2"), M1, M2)
     assert [each.answers for each in seen] == [False, True, False]
     assert seen[0].trouble == f"{M1}/debug/vars: connection refused"
 
 
-def test_an_endpoint_that_no_member_publishes_is_a_way_to_it_all_the_same():
+def test_unadvertised_endpoint_is_used_to_reach_its_member():
     inside = "http://192.168.0.1:2379"
     seen = observed(answers_of(inside, "a1"), inside)
     assert [each.endpoint for each in seen] == [inside, "", ""]
 
 
-def test_a_proxy_stands_for_the_member_that_it_asked_unless_that_answers_itself():
+def test_advertised_url_is_preferred_over_proxy_endpoint():
     found = survey(answers_of(PROXY, "a1") | answers_of(M1, "a1"), PROXY).find()
     assert found.endpoints == {"a1": M1}
 
 
-def test_one_member_that_knows_the_learners_is_enough():
+def test_learner_flags_come_from_any_member_that_serves_them():
     answers = answers_of(M1, "a1") | answers_of(M2, "a2")
     looking = survey(answers, M1)
     assert [each.learner for each in looking.with_learners(looking.find()).members] == [
@@ -79,7 +79,7 @@ def test_one_member_that_knows_the_learners_is_enough():
         None,
         None,
     ]
-    # a1 and a3; the second member has not been added yet, as far as this one knows.
+    # Lists a1 and a3 only, as a member would that has not yet learned of a2.
     listed = {"members": [{"ID": "161"}, {"ID": "163", "isLearner": True}]}
     refused = said({"error": "etcdserver: rpc not supported for learner"}, 400)
     answers |= {
@@ -90,7 +90,7 @@ def test_one_member_that_knows_the_learners_is_enough():
     assert [each.learner for each in members] == [False, None, True]
 
 
-def test_ids_that_are_no_numbers_tell_of_no_learner():
+def test_non_numeric_v3_member_id_leaves_learner_flag_unknown():
     listed = said({"members": [{"ID": "a1"}]})
     looking = survey(
         answers_of(M1, "a1") | {(M1, "/v3/cluster/member/list"): listed}, M1
@@ -98,7 +98,7 @@ def test_ids_that_are_no_numbers_tell_of_no_learner():
     assert looking.with_learners(looking.find()).members[0].learner is None
 
 
-def test_without_an_answer_each_endpoints_error_is_shown():
+def test_survey_failure_lists_each_endpoints_error():
     with pytest.raises(MemberListUnavailable) as raised:
         survey({(M2, "/v2/members"): said(b"", 404)}, M1, M2, M3).find()
     assert raised.value.errors == {
@@ -108,7 +108,7 @@ def test_without_an_answer_each_endpoints_error_is_shown():
     }
 
 
-def test_what_is_no_list_of_members_is_trouble():
+def test_invalid_or_empty_member_list_fails_the_survey():
     for body in (b"<html>", b"{}", json.dumps({"members": []}).encode()):
         with pytest.raises(MemberListUnavailable):
             survey({(M1, "/v2/members"): said(body)}, M1).find()

@@ -1,4 +1,4 @@
-"""kvctl member: what is asked, and what is said of the answers."""
+"""Tests for the requests and output of ``kvctl member``."""
 
 import pytest
 
@@ -17,7 +17,7 @@ NEW = {"id": "b2", "name": "", "peerURLs": ["http://b:1"], "clientURLs": []}
 BOTH = {"members": [ONE, NEW]}
 
 
-def test_a_member_is_shown_with_whether_it_leads_and_a_new_one_with_less():
+def test_member_list_shows_leader_and_unstarted_members():
     said = run("member list", BOTH, ONE)
     assert said.out == (
         "a1: name=one peerURLs=http://a:1,http://a:2 clientURLs=http://a:3 "
@@ -67,18 +67,18 @@ def test_a_member_is_shown_with_whether_it_leads_and_a_new_one_with_less():
         ),
     ],
 )
-def test_no_list_is_a_failure_that_says_why(answers, said):
+def test_member_list_failure_reports_the_reason(answers, said):
     ended = run("member list", *answers)
     assert (ended.status, ended.out, ended.err) == (1, "", f"{said}\n")
 
 
 @pytest.mark.parametrize("document", [{}, None, {"members": None}, {"members": []}])
-def test_no_members_is_no_failure(document):
+def test_empty_member_list_is_not_an_error(document):
     ended = run("member list", document, {})
     assert (ended.status, ended.out, ended.err) == (0, "", "")
 
 
-def test_what_a_new_member_is_started_with_names_all_urls_of_all():
+def test_new_member_environment_lists_all_peer_urls():
     listed = [
         Member("a1", "one", ("http://a:1", "http://a:2")),
         Member("b2", "", ("http://b:1",)),
@@ -90,7 +90,7 @@ def test_what_a_new_member_is_started_with_names_all_urls_of_all():
     ]
 
 
-def test_a_member_is_added_and_then_what_it_is_started_with_is_told():
+def test_member_add_prints_startup_environment():
     ended = run("member add two http://b:1", (201, NEW), BOTH)
     first, empty, *environ = ended.out.splitlines()
     assert (ended.status, first) == (0, "Added member named two with ID b2 to cluster")
@@ -98,7 +98,7 @@ def test_a_member_is_added_and_then_what_it_is_started_with_is_told():
     assert ended.asked[0] == ("POST", "/v2/members", '{"peerURLs":["http://b:1"]}')
 
 
-def test_a_member_that_was_added_is_told_even_if_the_list_then_fails():
+def test_member_add_reports_success_even_if_listing_fails():
     ended = run("member add two http://b:1", (201, NEW), (404, b""))
     assert ended.status == 1
     assert ended.out == "Added member named two with ID b2 to cluster\n"
@@ -117,7 +117,7 @@ def test_a_member_that_was_added_is_told_even_if_the_list_then_fails():
         ("member list all", "No arguments accepted"),
     ],
 )
-def test_what_cannot_be_is_not_asked(line, said):
+def test_invalid_member_arguments_send_no_request(line, said):
     ended = run(line)
     assert (ended.status, ended.asked) == (1, [])
     assert ended.err.startswith(said)
@@ -134,13 +134,13 @@ def test_what_cannot_be_is_not_asked(line, said):
         ((400, {"message": "bad"}), "unexpected status code 400"),
     ],
 )
-def test_a_refusal_to_add_or_update_is_told(answer, said):
+def test_rejected_member_add_or_update_prints_error(answer, said):
     for line in ("member add two http://b:1", "member update b2 http://b:1"):
         ended = run(line, answer)
         assert (ended.status, ended.out, ended.err) == (1, "", f"{said}\n")
 
 
-def test_urls_are_updated_in_order_and_an_id_cannot_lead_elsewhere():
+def test_member_update_sorts_urls_and_cleans_id_path():
     ended = run("member update b2/../b3 http://b:2,http://b:1", (204, b""))
     assert ended.out == "Updated member with ID b2/../b3 in cluster\n"
     assert ended.asked == [
@@ -149,13 +149,13 @@ def test_urls_are_updated_in_order_and_an_id_cannot_lead_elsewhere():
 
 
 @pytest.mark.parametrize("status", [204, 410])
-def test_a_member_is_removed_even_if_another_operator_was_faster(status):
+def test_member_remove_succeeds_if_already_removed(status):
     ended = run("member remove b2", BOTH, (status, b""))
     assert (ended.status, ended.out) == (0, "Removed member b2 from cluster\n")
     assert ended.asked[1][:2] == ("DELETE", "/v2/members/b2")
 
 
-def test_a_refused_removal_is_told():
+def test_rejected_member_remove_prints_error():
     ended = run("member remove b2", BOTH, (404, b""))
     assert (ended.status, ended.out) == (1, "")
     assert ended.err == (
@@ -167,7 +167,7 @@ def test_a_refused_removal_is_told():
     )
 
 
-def test_a_name_in_place_of_an_id_lists_all_ids_with_that_name():
+def test_member_remove_by_name_suggests_matching_ids():
     twice = {"members": [ONE, {**ONE, "id": "c3"}]}
     ended = run("member remove one", twice)
     assert ended.status == 1
@@ -187,7 +187,7 @@ def test_a_name_in_place_of_an_id_lists_all_ids_with_that_name():
         ("member remove b2", [BOTH]),
     ],
 )
-def test_a_refusal_that_looks_like_the_lack_of_a_leader_has_a_hint(line, before):
+def test_status_500_on_membership_change_hints_at_strict_reconfig_check(line, before):
     ended = run(line, *before, (500, {"message": "Internal Server Error"}))
     assert ended.status == 1
     assert "has no leader" in ended.err

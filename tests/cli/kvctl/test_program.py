@@ -1,4 +1,4 @@
-"""The program around the commands: versions, help, and how it ends."""
+"""Tests for kvctl's version output, help, API selection and exit statuses."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def commands(path=(PROGRAM,)):
         yield from commands((*path, each))
 
 
-def test_the_version_is_kvds_and_the_api_is_2(kvctl):
+def test_version_flag_prints_kvd_version_and_default_api(kvctl):
     for flag in ("--version", "-v"):
         shown = f"kvctl version: {kvd.__version__}\nAPI version: 2\n"
         assert kvctl(flag, "zz") == (0, shown, "")
@@ -49,7 +49,7 @@ def test_the_api_is_chosen_by_the_flag_or_else_by_the_environment(
     assert kvctl(*flag, known, "--help", environ=environ).status == 0
 
 
-def test_an_api_that_there_is_not_is_refused(kvctl):
+def test_unknown_api_version_is_rejected(kvctl):
     ended = kvctl("--api", "4", "ls")
     assert ended == (1, "", "unsupported API version 4; use --api 2 or --api 3\n")
 
@@ -92,11 +92,11 @@ def test_an_api_that_there_is_not_is_refused(kvctl):
         ),
     ],
 )
-def test_a_command_of_the_other_api_is_told_with_what_to_type(kvctl, line, said):
+def test_command_of_other_api_suggests_correct_command_line(kvctl, line, said):
     assert kvctl(*shlex.split(line)) == (3, "", f"{said}\n")
 
 
-def test_flags_and_variables_of_etcdctl_3_are_known(kvctl):
+def test_etcdctl_3_flag_and_variable_names_are_accepted(kvctl):
     missing = (1, "", "open /none: no such file or directory\n")
     for name in ("cacert", "ca-file"):
         assert kvctl(f"--{name}", "/none", *GONE, "ls") == missing
@@ -104,9 +104,7 @@ def test_flags_and_variables_of_etcdctl_3_are_known(kvctl):
         assert kvctl(*GONE, "ls", environ={variable: "/none"}) == missing
 
 
-def test_an_endpoint_of_v3_needs_no_scheme_and_is_https_with_certificates(
-    kvctl, tmp_path
-):
+def test_v3_endpoint_scheme_defaults_to_https_only_with_certificates(kvctl, tmp_path):
     make_certificates([str(tmp_path)])
     ca = ("--cacert", str(tmp_path / "ca.pem"))
     for flags, url in (((), "http://127.0.0.1:1"), (ca, "https://127.0.0.1:1")):
@@ -115,14 +113,14 @@ def test_an_endpoint_of_v3_needs_no_scheme_and_is_https_with_certificates(
         assert f"{url}: connection refused" in ended.err
 
 
-def test_commands_without_keys_are_the_same_whatever_api_is_chosen(kvctl):
+def test_non_key_commands_are_the_same_for_both_apis(kvctl):
     for words in (["completion", "bash"], ["help", "check"]):
         ended = kvctl(*words, environ={"ETCDCTL_API": "3"})
         assert (ended.status, ended.err) == (0, "")
         assert ended == kvctl(*words)
 
 
-def test_variables_of_kvctls_own_come_first(kvctl):
+def test_kvctl_variables_override_etcdctl_variables(kvctl):
     environ = {"ETCDCTL_ENDPOINTS": "unix:///theirs", "KVCTL_ENDPOINTS": "unix:///ours"}
     assert "unix:///ours: no such file" in kvctl("ls", environ=environ).err
     del environ["KVCTL_ENDPOINTS"]
@@ -133,7 +131,7 @@ def test_variables_of_kvctls_own_come_first(kvctl):
     )
 
 
-def test_a_socket_that_is_not_there_is_said_so_with_etcdctls_statuses(kvctl):
+def test_missing_unix_socket_fails_with_etcdctl_exit_statuses(kvctl):
     ended = kvctl("--endpoints", "unix:///nowhere", "get", "/a")
     assert (ended.status, ended.out) == (2, "")
     text = "unix:///nowhere: no such file or directory"
@@ -165,7 +163,7 @@ def test_help_lists_all_commands_and_global_flags(kvctl):
         assert f"\n  --{flag.name}" in shown
 
 
-def test_a_usage_error_is_followed_by_help_and_said_on_both_streams(kvctl):
+def test_usage_error_prints_help_and_goes_to_both_streams(kvctl):
     ended = kvctl("ls", "--x")
     problem = "flag provided but not defined: -x"
     assert ended.status == 1
@@ -174,7 +172,7 @@ def test_a_usage_error_is_followed_by_help_and_said_on_both_streams(kvctl):
     assert kvctl("--x").out.startswith(f"Incorrect Usage. {problem}\n\nkvctl ")
 
 
-def test_values_and_their_bytes_go_through_the_streams_as_they_are():
+def test_output_encoding_preserves_invalid_utf8_bytes():
     out = io.TextIOWrapper(io.BytesIO(), "utf-8", ERROR_HANDLER)
     out.write("é \udcff\ud800\U0001d11e\n")
     out.flush()
@@ -191,7 +189,7 @@ class Impatient(io.BytesIO):
         raise KeyboardInterrupt
 
 
-def test_a_reader_that_went_away_and_ctrl_c_have_statuses_of_their_own():
+def test_broken_pipe_exits_141_and_ctrl_c_exits_130():
     streams = Streams(Impatient(), io.StringIO(), io.StringIO())
     assert program.run([*GONE, "set", "/a"], {}, streams) == 130
     assert streams.err.getvalue() == ""

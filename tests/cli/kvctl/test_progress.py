@@ -1,4 +1,4 @@
-"""Bars: on a terminal, and nowhere else."""
+"""Tests for the progress bar, which appears only on a terminal."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ def shown(err, total):
     return err.getvalue()
 
 
-def test_a_script_sees_no_bar():
+def test_no_progress_bar_without_a_terminal():
     assert shown(io.StringIO(), 2) == ""
 
 
-def test_a_terminal_sees_one_and_then_it_is_gone():
+def test_progress_bar_is_shown_and_erased_on_a_terminal():
     for total in (2, None):
         text = shown(Terminal(), total)
         assert "export" in text
@@ -34,7 +34,7 @@ def test_a_terminal_sees_one_and_then_it_is_gone():
         assert "\x1b[?25h" in text
 
 
-def test_lines_that_are_written_meanwhile_stay_above_it():
+def test_warnings_are_printed_above_the_progress_bar():
     context = context_of("export -")
     err = Terminal()
     streams = context.streams = context.streams._replace(err=err)
@@ -43,5 +43,5 @@ def test_lines_that_are_written_meanwhile_stay_above_it():
         context.warn("waiting")
     assert context.streams is streams
     before, after = err.getvalue().split("waiting\n")
-    assert before.endswith("\x1b[2K")  # the bar is gone, and comes again below
+    assert before.endswith("\x1b[2K")  # the bar is erased and redrawn below
     assert "v2 /[/a]" in after

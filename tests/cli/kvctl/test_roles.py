@@ -1,4 +1,4 @@
-"""kvctl role: what is asked, and what is said of the answers."""
+"""Tests for the requests and output of ``kvctl role``."""
 
 import json
 
@@ -17,14 +17,14 @@ def permitted(read, write):
     return {"role": "r", "permissions": {"kv": {"read": read, "write": write}}}
 
 
-def test_names_are_listed():
+def test_role_list_prints_role_names():
     assert run("role list", {"roles": [R, {"role": "root"}]}).out == "r\nroot\n"
     assert run("role list", {"roles": None}).out == ""
     ended = run("role list", (401, {"message": "Insufficient credentials"}))
     assert (ended.status, ended.err) == (1, "unexpected status code 401\n")
 
 
-def test_a_role_is_shown_with_its_patterns():
+def test_role_get_shows_key_patterns():
     ended = run("role get r", permitted(["/a", "/b*"], ["/w"]))
     assert ended.out == "Role: r\nKV Read:\n\t/a\n\t/b*\nKV Write:\n\t/w\n"
     for document in (R, {"role": "r"}, permitted([], [])):
@@ -44,13 +44,13 @@ def test_a_role_is_shown_with_its_patterns():
         ),
     ],
 )
-def test_no_role_is_a_failure_that_says_why(answer, said):
+def test_role_get_failure_reports_the_reason(answer, said):
     ended = run("role get r", answer)
     assert (ended.status, ended.out, ended.err) == (1, "", f"{said}\n")
 
 
 @pytest.mark.parametrize("found", [GONE, (401, {"message": "no"}), (503, b""), b""])
-def test_a_role_is_added_unless_it_is_seen_to_be_there(found):
+def test_role_add_fails_only_if_role_exists_or_server_rejects_it(found):
     ended = run("role add r", found, (201, R))
     assert (ended.status, ended.out) == (0, "Role r created\n")
     assert ended.asked[1][:2] == ("PUT", "/v2/auth/roles/r")
@@ -76,7 +76,7 @@ def test_a_role_is_removed():
     ],
 )
 @pytest.mark.parametrize("verb", ["grant", "revoke"])
-def test_permissions_are_given_and_taken(verb, flag, patterns):
+def test_role_grant_and_revoke_send_permissions(verb, flag, patterns):
     ended = run(f"role {verb} r --path /a {flag}", R, permitted(*patterns))
     assert (ended.status, ended.out) == (0, "Role r updated\n")
     (read, write), (method, target, body) = patterns, ended.asked[1]
@@ -91,10 +91,10 @@ def test_permissions_are_given_and_taken(verb, flag, patterns):
 @pytest.mark.parametrize(
     ("verb", "done"), [("grant", "granted"), ("revoke", "revoked")]
 )
-def test_a_change_that_changes_nothing_is_told(verb, done):
+def test_no_op_permission_change_is_reported_as_unchanged(verb, done):
     ended = run(f"role {verb} r --path /a --read", R, R)
     assert ended.out == f"Role unchanged; already {done}\nRole r updated\n"
-    # None and no patterns are two things, of which the first is gone then.
+    # A change from null to an empty list counts as a change.
     ended = run(f"role {verb} r --path /a --read", R, permitted([], []))
     assert ended.out == "Role r updated\n"
 
@@ -102,7 +102,7 @@ def test_a_change_that_changes_nothing_is_told(verb, done):
 @pytest.mark.parametrize(
     "answers", [[GONE], [R, (409, {"message": "auth: Role r does not exist."})]]
 )
-def test_a_refusal_to_change_a_role_is_told(answers):
+def test_rejected_role_change_prints_error(answers):
     ended = run("role grant r --path /a --rw", *answers)
     assert (ended.status, ended.out) == (1, "")
     assert ended.err == "auth: Role r does not exist.\n"
@@ -120,7 +120,7 @@ def test_a_refusal_to_change_a_role_is_told(answers):
         ("/a/.", "/a"),
     ],
 )
-def test_a_path_must_be_given_as_the_server_would_have_it(path, right):
+def test_non_canonical_permission_path_is_rejected(path, right):
     with pytest.raises(CommandError) as failed:
         checked_path(path)
     assert str(failed.value) == f"Not canonical path; please use `--path={right}`"
@@ -128,7 +128,7 @@ def test_a_path_must_be_given_as_the_server_would_have_it(path, right):
 
 
 @pytest.mark.parametrize("path", ["/", "/a", "/a/", "/a*", "/*", "/é", "/\udcff"])
-def test_other_paths_are_taken_as_they_are(path):
+def test_canonical_permission_path_is_accepted(path):
     assert checked_path(path) == path
 
 
@@ -152,7 +152,7 @@ def test_other_paths_are_taken_as_they_are(path):
         ("role grant --path /a --read", "Please provide a role name"),
     ],
 )
-def test_what_misses_a_word_is_not_asked(line, said):
+def test_invalid_role_arguments_send_no_request(line, said):
     ended = run(line)
     assert (ended.status, ended.out, ended.err) == (1, "", f"{said}\n")
     assert ended.asked == []

@@ -13,10 +13,10 @@ from kvd.cli.kvctl.srv import TARGETS_MAX, client_urls
 
 class Dns(Resolver):
     """
-    A resolver with answers of the test.
+    A fake DNS resolver.
 
-    :ivar records: host and port by name.
-    :ivar trouble: what comes of asking for any name.
+    :ivar records: (host, port) pairs by record name.
+    :ivar trouble: the exception raised for any other name.
     """
 
     def __init__(self):
@@ -52,12 +52,12 @@ def test_endpoints_with_tls_come_first(records):
     assert found(records) == ["https://m2.example.:2380", "http://m1.example.:2379"]
 
 
-def test_a_service_has_records_of_its_own(records):
+def test_service_name_selects_suffixed_srv_records(records):
     records.records = {"_etcd-client-ssl-blue._tcp.d.example": [("m1.example.", 1)]}
     assert found(records, service="blue") == ["https://m1.example.:1"]
 
 
-def test_records_of_neither_kind_are_an_error_that_names_both(records):
+def test_missing_srv_records_error_names_both_lookups(records):
     with pytest.raises(CommandError) as caught:
         found(records)
     assert caught.value.status == 1
@@ -68,19 +68,19 @@ def test_records_of_neither_kind_are_an_error_that_names_both(records):
     assert [each in caught.value.text for each in both] == [True, True]
 
 
-def test_a_target_that_is_the_root_says_that_there_is_none(records):
+def test_srv_target_dot_means_no_service(records):
     records.records = {"_etcd-client._tcp.d.example": [(".", 0)]}
     with pytest.raises(CommandError, match="dns lookup errors"):
         found(records)
 
 
-def test_no_more_targets_are_taken_than_there_may_be(records):
+def test_number_of_srv_targets_is_limited(records):
     many = [("m.example.", port) for port in range(1, TARGETS_MAX + 50)]
     records.records = {"_etcd-client._tcp.d.example": many}
     assert len(found(records)) == TARGETS_MAX
 
 
 @pytest.mark.parametrize("domain", ["a" * 64 + ".example", "a..b", "\udcff.example"])
-def test_a_domain_that_cannot_be_is_refused(domain):
+def test_invalid_domain_is_rejected(domain):
     with pytest.raises(CommandError, match="dns lookup errors"):
         client_urls(domain)

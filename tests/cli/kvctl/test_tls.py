@@ -1,4 +1,4 @@
-"""Files of TLS that cannot be used, and what went wrong on connections."""
+"""Tests for kvctl's error messages about TLS files and failed connections."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ def problem(given):
     return caught.value.text
 
 
-def test_files_that_fit_are_taken_and_none_are_needed(folder):
+def test_valid_or_absent_tls_files_are_accepted(folder):
     TlsFiles().check()
     files(folder, "ca.pem").check()
     files(folder, "ca.pem", "client-anna.pem", "client-anna.key").check()
 
 
-def test_a_certificate_without_a_key_is_refused(folder):
+def test_certificate_without_key_is_rejected(folder):
     cert = str(folder / "client-anna.pem")
     text = f"KeyFile and CertFile must both be present[key: , cert: {cert}]"
     assert problem(TlsFiles(certificate=cert)) == text
@@ -48,7 +48,7 @@ def test_a_certificate_without_a_key_is_refused(folder):
     "names",
     [("no.pem",), ("", "no.pem", "client-anna.key"), ("", "client-anna.pem", "no.pem")],
 )
-def test_a_file_that_is_not_there_is_named(folder, names):
+def test_missing_tls_file_is_named_in_error(folder, names):
     missing = folder / "no.pem"
     assert (
         problem(files(folder, *names)) == f"open {missing}: no such file or directory"
@@ -63,7 +63,7 @@ def test_a_file_that_is_not_there_is_named(folder, names):
         (("", "client-anna.pem", "client-bert.key"), "client-bert.key"),
     ],
 )
-def test_a_file_with_something_else_in_it_is_named(folder, names, named):
+def test_invalid_tls_file_is_named_in_error(folder, names, named):
     assert named in problem(files(folder, *names))
 
 
@@ -84,5 +84,5 @@ def tls_error(reason):
         (tls_error("TLSV1_ALERT_UNKNOWN_CA"), "TLS: tlsv1 alert unknown ca"),
     ],
 )
-def test_the_error_of_a_connection_is_one_line_of_words(error, text):
+def test_connection_errors_are_formatted_as_one_line(error, text):
     assert error_text(error) == text

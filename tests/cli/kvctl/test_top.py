@@ -1,4 +1,4 @@
-"""``top``, with a cluster that is not there."""
+"""Tests for ``kvctl top``, using fake member observations."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ GETS, PUTS = (
 
 
 class Looking:
-    """Looks that a test has prepared."""
+    """A fake survey that returns prepared observations, or fails for None."""
 
     def __init__(self, *looks):
         self.looks = list(looks)
@@ -51,7 +51,7 @@ def tables(*looks):
     return [next(made) for _ in looks], pauses
 
 
-def test_rates_are_those_since_the_look_before():
+def test_rates_are_computed_from_previous_observation():
     first, second = tables(
         [seen(metrics={GETS: 1}, at=0.0)], [seen(metrics={GETS: 7}, at=2.0)]
     )[0]
@@ -59,13 +59,13 @@ def test_rates_are_those_since_the_look_before():
     assert second[0].cells[5] == "3.0"
 
 
-def test_a_member_that_was_away_has_no_rate_but_its_row():
+def test_temporarily_unreachable_member_has_row_without_rate():
     found, pauses = tables([seen()], [missing("m1")], [seen()])
     assert [rows[0].cells[5] for rows in found] == ["-", "-", "-"]
     assert len(pauses) == 2
 
 
-def test_without_an_answer_top_says_so_and_goes_on():
+def test_top_reports_unreachable_cluster_and_keeps_polling():
     (gone, back), _ = tables(None, [seen()])
     assert gone == (
         "could not get the member list from any endpoint:\n  http://m1: refused\n  "
@@ -85,7 +85,7 @@ class Context:
         self.out = Terminal()
 
 
-def test_on_a_terminal_the_table_is_drawn_anew_until_it_is_interrupted():
+def test_live_table_refreshes_until_interrupted():
     def shown():
         yield top.build_rows([seen("m1", state="leader"), missing("m2", "[red]x")])
         yield "nobody"
@@ -95,7 +95,7 @@ def test_on_a_terminal_the_table_is_drawn_anew_until_it_is_interrupted():
     top._show_live(context, shown())
     out = context.out.getvalue()
     assert "unreachable" in out
-    assert "[red]x" in out  # what a server says is no markup
+    assert "[red]x" in out  # server text is not interpreted as markup
     assert "nobody" in out
     assert "\x1b[?25h" in out  # the cursor is shown again
 
@@ -106,7 +106,7 @@ def test_an_interval_has_a_lower_bound(interval):
     assert (ended.status, ended.err) == (1, "--interval must be at least 0.1s\n")
 
 
-def test_without_any_member_it_ends_with_each_endpoints_error():
+def test_top_fails_with_endpoint_errors_if_no_member_responds():
     with suppress(KeyError):
         ended = typed("--endpoints", "http://127.0.0.1:1", "top", "--interval", "100ms")
     assert ended.status == 2
@@ -120,7 +120,7 @@ def cells(row):
     return dict(zip(NAMES, row.cells, strict=True))
 
 
-def test_a_member_of_kvd_fills_every_column():
+def test_kvd_member_fills_every_column():
     before = {"am1": seen(metrics={GETS: 10, PUTS: 1}, at=5.0)}
     metrics = {
         GETS: 40,
@@ -149,7 +149,7 @@ def test_a_member_of_kvd_fills_every_column():
     assert not row.bad
 
 
-def test_what_a_server_does_not_tell_is_a_dash():
+def test_missing_values_are_shown_as_dashes():
     bare = seen(state=None, term=None, applied=None, commit=None, version="")
     row = cells(build_rows([bare])[0])
     assert {name for name, cell in row.items() if cell == "-"} == {*NAMES} - {
@@ -158,19 +158,19 @@ def test_what_a_server_does_not_tell_is_a_dash():
     }
 
 
-def test_one_look_has_no_rates():
+def test_first_observation_has_no_rates():
     row = cells(build_rows([seen(metrics={GETS: 5})])[0])
     assert (row["reads/s"], row["writes/s"]) == ("-", "-")
 
 
 @pytest.mark.parametrize(("older", "at"), [(9, 1.0), (1, 0.0)])
-def test_no_rate_is_made_up_after_a_restart_or_without_time(older, at):
+def test_no_rate_after_restart_or_zero_interval(older, at):
     before = {"am1": seen(metrics={GETS: older})}
     row = cells(build_rows([seen(metrics={GETS: 5}, at=at)], before)[0])
     assert row["reads/s"] == "-"
 
 
-def test_a_member_that_cannot_be_asked_is_a_row_that_says_so():
+def test_unreachable_member_row_shows_the_error():
     leader = seen(state="leader", metrics={"kvd_follower_lag_entries{To=am3}": 12})
     found = build_rows([missing(trouble="connection refused"), leader])
     assert [row.bad for row in found] == [False, True]
@@ -180,7 +180,7 @@ def test_a_member_that_cannot_be_asked_is_a_row_that_says_so():
     assert lost["applied"] == lost["memory"] == "-"
 
 
-def test_one_that_was_never_started_has_its_id_for_a_name():
+def test_unstarted_member_is_shown_by_id():
     (row,) = build_rows(
         [missing(member=member("", member_id="beef"), trouble="not yet")]
     )
@@ -201,16 +201,16 @@ def test_rows_are_in_the_order_of_names():
         ({"trouble": "no metrics"}, "no metrics"),
     ],
 )
-def test_a_note_says_what_is_wrong(look, note):
+def test_note_column_describes_the_problem(look, note):
     assert cells(build_rows([seen(**look)])[0])["note"] == note
 
 
-def test_a_learner_is_called_so():
+def test_state_column_marks_learners():
     row = build_rows([seen(metrics={"etcd_server_is_learner": 1})])[0]
     assert cells(row)["state"] == "learner"
 
 
-def test_lag_is_what_the_leader_says_of_kvd_and_of_etcd():
+def test_lag_is_taken_from_kvd_or_etcd_leader_status():
     follower = seen("m2", applied=90)
     kvd = seen(state="leader", metrics={"kvd_follower_lag_entries{To=am2}": 7})
     etcd = seen(state="leader", lags={"am2": 5})
@@ -223,11 +223,11 @@ def test_lag_is_what_the_leader_says_of_kvd_and_of_etcd():
     assert replication_lag(seen("m2", commit=None, applied=4), []) is None
 
 
-def test_a_member_ahead_of_an_older_look_does_not_lag_by_less_than_nothing():
+def test_lag_is_never_negative():
     assert replication_lag(seen("m2", applied=105), [seen("m1", commit=100)]) == 0
 
 
-def test_the_plain_table_stands_in_columns():
+def test_plain_table_columns_are_aligned():
     lines = format_plain(build_rows([seen("m1"), missing("long-name", trouble="gone")]))
     assert len(lines) == 3
     assert (
@@ -254,7 +254,7 @@ def test_the_plain_table_stands_in_columns():
         (1 << 60, "1048576.0 TiB"),
     ],
 )
-def test_bytes_have_a_unit(value, shown):
+def test_byte_sizes_are_formatted_with_units(value, shown):
     assert format_bytes(value) == shown
 
 
@@ -263,7 +263,7 @@ def headings(width):
     return [HEADINGS[at] for at in columns_that_fit(found, width)]
 
 
-def test_columns_go_where_there_is_no_room_for_them():
+def test_optional_columns_are_dropped_on_narrow_terminal():
     assert headings(200) == list(HEADINGS[:-1])
     whole = len("m1     unreachable TERM APPLIED LAG READS/S WRITES/S WATCHES INDEX")
     whole += len(" SNAPSHOT MEMORY")
@@ -274,11 +274,11 @@ def test_columns_go_where_there_is_no_room_for_them():
     assert columns_that_fit([], 200) == list(range(len(HEADINGS) - 1))
 
 
-def test_notes_stand_by_themselves():
+def test_notes_are_formatted_as_separate_lines():
     assert format_notes(build_rows([seen("m1"), missing("m2", "gone")])) == ["m2: gone"]
 
 
-def test_what_a_member_says_does_not_reach_the_terminal_as_it_is():
+def test_control_characters_from_members_are_escaped():
     hostile = "\x1b[31m\x07\n"
     found = build_rows([seen(hostile, state=hostile), missing("m2", trouble=hostile)])
     assert all(cell.isprintable() for row in found for cell in row.cells)

@@ -1,4 +1,4 @@
-"""Connections that are kept, and what is asked on them; the rest has real servers."""
+"""Tests for kvctl's HTTP transport. Integration tests cover it with real members."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def wire(body_bytes_max=100, **options):
     return HttpTransport(settings, **options)
 
 
-def test_after_the_time_limit_no_endpoint_is_asked_and_it_is_reported():
+def test_expired_deadline_fails_before_sending_but_logs_request():
     told = []
     asking = wire(debug_log=told.append, clock=lambda: 10.0)
     with pytest.raises(DeadlineExceeded):
@@ -43,13 +43,13 @@ def test_a_request_is_shown_as_curls_command_line(body, shown):
     assert curl_command(parse_endpoint("http://m1:1/"), request) == line
 
 
-def test_a_port_that_there_is_not_is_not_another_port():
+def test_port_above_65535_is_rejected():
     with pytest.raises(EndpointFailed, match="invalid port 65537") as caught:
         wire().send(parse_endpoint("http://127.0.0.1:65537"), Request("GET", "/"), None)
     assert caught.value.connection
 
 
-def test_a_login_is_shown_without_its_password():
+def test_debug_output_omits_login_password():
     request = Request("POST", "/v3/auth/authenticate", b'{"password":"sesame"}')
     assert "sesame" not in curl_command(parse_endpoint("http://m1:1"), request)
 
@@ -60,19 +60,19 @@ def streamed(how, **settings):
         yield from wire(**settings).send(parse_endpoint(url), request, None).lines
 
 
-def test_a_streamed_answer_comes_line_by_line_until_it_is_lost():
+def test_streamed_response_yields_lines_until_connection_is_lost():
     lines = streamed("torn")
     assert next(lines) == EVENT
     with pytest.raises(EndpointFailed):
         next(lines)
 
 
-def test_a_line_has_a_limit_as_an_answer_has():
+def test_streamed_line_is_subject_to_response_size_limit():
     with pytest.raises(InvalidResponse, match="larger than 10 bytes"):
         next(streamed("torn", body_bytes_max=10))
 
 
-def test_a_redirect_is_told_and_not_followed():
+def test_redirect_is_reported_and_not_followed():
     asking = wire()
     with odd_server() as url, pytest.raises(EndpointFailed, match="localhost/whoami"):
         asking.send(parse_endpoint(url), Request("GET", "/there"), None)

@@ -1,4 +1,4 @@
-"""The drawing of ``ls --tree``."""
+"""Tests for the output of ``kvctl ls --tree``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TREE = root(
 )
 
 
-def test_each_key_hangs_on_its_directory():
+def test_ascii_tree_nests_keys_under_their_directories():
     assert list(draw_tree(TREE, ASCII)) == [
         "/",
         "|-- a/",
@@ -26,26 +26,26 @@ def test_each_key_hangs_on_its_directory():
     ]
 
 
-def test_lines_are_drawn_where_they_can_be_shown():
+def test_utf8_tree_uses_box_drawing_characters():
     assert list(draw_tree(TREE, UTF8))[3:5] == ["│   │   └── c", "│   └── d"]
 
 
-def test_values_are_shown_by_their_beginning_on_one_line():
+def test_values_are_escaped_and_truncated_to_one_line():
     lines = list(draw_tree(TREE, UTF8, values=True))
     assert lines[3:5] == ["│   │   └── c = 1", "│   └── d = two\\nlines"]
     assert lines[-1] == f"└── f = {'x' * 60}…"
 
 
-def test_a_key_is_its_own_tree():
+def test_single_key_is_drawn_as_one_line():
     assert list(draw_tree(leaf("/a/b"), ASCII)) == ["/a/b"]
     assert list(draw_tree(leaf("/a/b", ""), ASCII, values=True)) == ["/a/b = "]
 
 
-def test_no_name_reaches_the_terminal_as_a_command():
+def test_control_characters_in_key_names_are_escaped():
     assert list(draw_tree(folder("/", leaf("/\x1b[2Jä")), ASCII))[1] == "`-- \\x1b[2Jä"
 
 
-def test_a_deep_tree_needs_no_stack():
+def test_deep_tree_is_drawn_without_recursion():
     node = leaf("/x")
     for _ in range(5000):
         node = folder("/x", node)
@@ -67,6 +67,6 @@ def test_the_locale_decides_the_style(environ, style):
     assert style_for_locale(environ) is style
 
 
-def test_what_is_printable_stays():
+def test_printable_escapes_only_unprintable_characters():
     assert printable("añ b") == "añ b"
     assert printable("\u202e\x00") == "\\u202e\\x00"

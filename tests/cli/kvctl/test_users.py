@@ -1,4 +1,4 @@
-"""kvctl user and kvctl auth: what is asked, and what is said of the answers."""
+"""Tests for the requests and output of ``kvctl user`` and ``kvctl auth``."""
 
 import json
 
@@ -15,7 +15,7 @@ def body(ended, at=-1):
     return json.loads(ended.asked[at][2])
 
 
-def test_names_are_listed_without_roles():
+def test_user_list_prints_only_names():
     users = [{"user": "ann", "roles": [{"role": "r"}]}, {"user": "bo"}]
     assert run("user list", {"users": users}).out == "ann\nbo\n"
     assert run("user list", {"users": None}).out == ""
@@ -27,7 +27,7 @@ def test_names_are_listed_without_roles():
         (None, ""),
         ([], ""),
         (["r", "s"], "r s"),
-        # A blank for each: etcdctl's way with roles that are given whole.
+        # etcdctl prints an extra space for each role object.
         ([{"role": "r"}], " r"),
         ([{"role": "r", "permissions": {}}, {"role": "s"}], "  r s"),
     ],
@@ -61,7 +61,7 @@ def test_a_user_is_shown_with_roles(roles, shown):
         ),
     ],
 )
-def test_no_user_is_a_failure_that_says_why(answer, said):
+def test_user_get_failure_reports_the_reason(answer, said):
     ended = run("user get ann", answer)
     assert (ended.status, ended.out, ended.err) == (1, "", f"{said}\n")
 
@@ -89,7 +89,7 @@ def test_a_user_is_added_with_the_password_that_was_given_or_typed(
 @pytest.mark.parametrize(
     ("line", "stdin"), [("user add ann:", b""), ("user add ann", b"")]
 )
-def test_an_empty_password_is_left_to_the_server(line, stdin):
+def test_empty_password_is_validated_by_the_server(line, stdin):
     words = "auth: Cannot create user ann with an empty password"
     ended = run(line, (400, {"message": words}), stdin=stdin)
     assert (ended.status, ended.err) == (1, f"{words}\n")
@@ -112,7 +112,7 @@ def test_a_password_is_changed(found):
         ((401, {"message": "Insufficient credentials"}), "Insufficient credentials"),
     ],
 )
-def test_a_change_of_the_password_creates_no_user(answer, said):
+def test_passwd_does_not_create_a_missing_user(answer, said):
     ended = run("user passwd ann", answer, stdin=b"new\n")
     assert (ended.status, ended.err) == (1, f"{said}\n")
     assert [method for method, _, _ in ended.asked] == ["GET"]
@@ -122,14 +122,14 @@ def test_a_change_of_the_password_creates_no_user(answer, said):
     ("line", "before"),
     [("user passwd ann", [ANN]), ("user grant ann --roles r", [])],
 )
-def test_an_answer_that_is_no_json_is_a_failure(line, before):
+def test_non_json_response_is_an_error(line, before):
     ended = run(line, *before, b"<html>", stdin=b"new\n")
     assert ended.status == 1
     assert ended.err == "the response is not valid JSON: b'<html>'\n"
 
 
 @pytest.mark.parametrize("verb", ["grant", "revoke"])
-def test_each_role_that_is_given_is_one_even_with_a_comma_in_it(verb):
+def test_roles_flag_is_not_split_on_commas(verb):
     ended = run(f"user {verb} ann --roles r,s --roles t", ANN)
     assert ended.out == "User ann updated\n"
     assert body(ended) == {"user": "ann", "roles": None, verb: ["r,s", "t"]}
@@ -159,7 +159,7 @@ def test_a_user_is_removed():
         ("auth disable all", "No arguments accepted"),
     ],
 )
-def test_what_misses_a_word_is_not_asked(line, said):
+def test_invalid_user_arguments_send_no_request(line, said):
     ended = run(line)
     assert (ended.status, ended.out, ended.err) == (1, "", f"{said}\n")
     assert ended.asked == []
@@ -172,7 +172,7 @@ def test_what_misses_a_word_is_not_asked(line, said):
         ("auth disable", "DELETE", "Authentication Disabled"),
     ],
 )
-def test_the_switch(line, method, said):
+def test_auth_enable_and_disable_send_the_expected_request(line, method, said):
     ended = run(line, b"")
     assert (ended.status, ended.out) == (0, f"{said}\n")
     assert ended.asked == [(method, "/v2/auth/enable", "")]

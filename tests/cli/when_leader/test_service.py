@@ -1,4 +1,4 @@
-"""A service that runs where it is led: a member without sockets, time moved by hand."""
+"""Tests for the when-leader service, with an in-memory member and a fake clock."""
 
 from __future__ import annotations
 
@@ -26,7 +26,9 @@ PATH = "/elections/x"
 
 
 class Work(Service):
-    """The program that is run; it stops when the test says so, if ``slow``."""
+    """
+    The service that the leader runs. If ``slow`` is set, it stops only on ``end()``.
+    """
 
     def __init__(self, candidate):
         self.candidate = candidate
@@ -55,7 +57,7 @@ class Work(Service):
 
 
 class Silent:
-    """A guard that ends nothing."""
+    """A fake watchdog that never fires."""
 
     def arm(self, seconds):
         pass
@@ -65,7 +67,7 @@ class Silent:
 
 
 class Candidate:
-    """One process: its guard says when it would have been ended."""
+    """A simulated candidate process, which records when its watchdog would fire."""
 
     def __init__(self, world, name, **settings):
         self.world = world
@@ -105,12 +107,12 @@ class Candidate:
 
 
 class World:
-    """A member, candidates, and a clock that both go by."""
+    """An in-memory member and the fake clock that it shares with the candidates."""
 
     def __init__(self):
         self.inside = Inside()
         self.lines = []
-        self.cut = False  # the member answers nobody
+        self.cut = False  # True while the member is unreachable
 
     def run(self, seconds):
         for _ in range(round(seconds / 0.1)):
@@ -148,7 +150,7 @@ def world():
     globalLogPublisher.removeObserver(observe)
 
 
-def test_only_the_first_one_runs(world):
+def test_only_the_elected_candidate_runs_the_service(world):
     first = Candidate(world, "a").start()
     second = Candidate(world, "b").start()
     assert len(first.running) == 1
@@ -160,14 +162,14 @@ def test_only_the_first_one_runs(world):
     assert world.said("elected leader with fencing token")
 
 
-def test_a_candidate_without_a_name_is_known_by_host_and_process(world):
+def test_candidate_name_defaults_to_host_and_pid(world):
     Candidate(world, "").start()
     Candidate(world, "b").start()
     (*_, line) = world.said("current leader: ")
     assert line == f"current leader: {socket.gethostname()}:{os.getpid()}"
 
 
-def test_a_stopped_leader_stops_its_service_before_the_next_one_begins(world):
+def test_leader_stops_its_service_before_successor_starts(world):
     first = Candidate(world, "a").start()
     second = Candidate(world, "b").start()
     first.slow = True
@@ -183,7 +185,7 @@ def test_a_stopped_leader_stops_its_service_before_the_next_one_begins(world):
     assert next_work.token > work.token
 
 
-def test_the_guard_lets_a_service_stop_as_slowly_as_it_likes_while_it_leads(world):
+def test_watchdog_allows_slow_shutdown_while_still_leader(world):
     first = Candidate(world, "a").start()
     first.slow = True
     (work,) = first.running
@@ -196,7 +198,7 @@ def test_the_guard_lets_a_service_stop_as_slowly_as_it_likes_while_it_leads(worl
     assert first.until is None
 
 
-def test_a_leader_that_cannot_keep_its_key_stops_before_it_runs_out(world):
+def test_leader_that_cannot_renew_stops_before_its_key_expires(world):
     first = Candidate(world, "a").start()
     begun = world.inside.clock.seconds()
     world.cut = True
@@ -210,7 +212,7 @@ def test_a_leader_that_cannot_keep_its_key_stops_before_it_runs_out(world):
     assert len(first.running) == 1, "it stands again"
 
 
-def test_one_that_does_not_stop_in_time_is_ended_before_another_begins(world):
+def test_watchdog_kills_slow_leader_before_successor_starts(world):
     first = Candidate(world, "a").start()
     first.slow = True
     second = Candidate(world, "b").start()
@@ -225,13 +227,13 @@ def test_one_that_does_not_stop_in_time_is_ended_before_another_begins(world):
     first.client.refresh = kept
 
 
-def test_the_guard_ends_a_process_whose_event_loop_stands_still(world):
+def test_watchdog_is_armed_to_fire_if_reactor_blocks(world):
     first = Candidate(world, "a").start()
     assert world.inside.clock.seconds() < first.until
     assert first.until <= world.inside.clock.seconds() + 3
 
 
-def test_one_that_stood_still_is_not_given_more_time_for_that(world):
+def test_blocked_reactor_does_not_extend_watchdog_deadline(world):
     clock = world.inside.clock
     created = clock.seconds()
     first = Candidate(world, "a").start()
@@ -240,14 +242,14 @@ def test_one_that_stood_still_is_not_given_more_time_for_that(world):
     world.run(created + 15.8 - clock.seconds())
     assert first.service.running
     assert first.until <= clock.seconds() + 3
-    clock.advance(2.9)  # at once: what was due meanwhile comes now
+    clock.advance(2.9)  # in one jump, so overdue timers all fire now
     assert world.said("lost leadership: ")
     assert first.until <= created + 19, (
         "a quarter of the margin before the key runs out"
     )
 
 
-def test_one_whose_key_was_removed_stops_and_stands_again(world):
+def test_leader_whose_key_is_deleted_stops_and_campaigns_again(world):
     first = Candidate(world, "a").start()
     (work,) = first.running
     (key,) = world.keys()
@@ -274,7 +276,7 @@ def test_a_waiting_candidate_removes_its_key_when_it_stops(world):
     assert len(world.keys()) == 1
 
 
-def test_a_candidate_stopped_as_it_wins_does_not_begin(world):
+def test_candidate_stopped_while_winning_does_not_start_service(world):
     first = Candidate(world, "a")
     held = Deferred()
     first.service._election.campaign = lambda _: held
@@ -292,7 +294,7 @@ def test_a_candidate_stopped_as_it_wins_does_not_begin(world):
     assert world.said("released")
 
 
-def test_a_service_that_cannot_start_leaves_the_lead_to_others(world):
+def test_failed_service_start_releases_leadership(world):
     first = Candidate(world, "a")
     first.start_problem = CannotListenError("", 80, OSError("in use"))
     first.start()
@@ -304,7 +306,7 @@ def test_a_service_that_cannot_start_leaves_the_lead_to_others(world):
     assert len(world.keys()) == 2, "it stands again"
 
 
-def test_what_a_service_raises_is_logged(world, logged_failures):
+def test_service_start_and_stop_exceptions_are_logged(world, logged_failures):
     first = Candidate(world, "a")
     first.start_problem = ZeroDivisionError()
     first.start()
@@ -322,7 +324,7 @@ def test_what_a_service_raises_is_logged(world, logged_failures):
     assert world.keys() == []
 
 
-def test_a_program_that_leaves_instead_of_starting_leaves_the_lead_to_others(world):
+def test_system_exit_during_service_start_releases_leadership(world):
     first = Candidate(world, "a")
     first.start_problem = SystemExit("no database")
     first.start()
@@ -336,7 +338,7 @@ def test_a_program_that_leaves_instead_of_starting_leaves_the_lead_to_others(wor
     assert len(first.running) == 1, "it stood again"
 
 
-def test_a_bug_ends_a_candidacy_and_not_all_that_follow(world, logged_failures):
+def test_unexpected_error_is_logged_and_campaign_restarts(world, logged_failures):
     first = Candidate(world, "a")
     leader, first.service._election.leader = first.service._election.leader, lambda: 1
     first.start()
@@ -347,7 +349,7 @@ def test_a_bug_ends_a_candidacy_and_not_all_that_follow(world, logged_failures):
     assert len(first.running) == 1
 
 
-def test_what_waiting_does_not_help_against_is_said_once(world):
+def test_repeated_permission_error_is_logged_once(world):
     world.inside.users("ann")
     first = Candidate(world, "a")
     first.client = None
@@ -363,7 +365,7 @@ def test_what_waiting_does_not_help_against_is_said_once(world):
     assert stopped.called
 
 
-def test_a_cluster_that_does_not_answer_is_told_of_once(world):
+def test_unreachable_cluster_is_logged_once(world):
     world.cut = True
     first = Candidate(world, "a").start()
     world.run(30)
@@ -380,7 +382,7 @@ def member():
         yield member
 
 
-def test_an_election_may_be_that_of_the_v3_api(member):
+def test_election_works_with_v3_api(member):
     started = []
 
     def candidate(name):

@@ -42,7 +42,7 @@ def parsed(*arguments):
 
 
 def refused(capsys, *arguments):
-    """The one line that is said."""
+    """Parse invalid arguments and return the single error line."""
     with pytest.raises(SystemExit) as caught:
         Options().parseOptions(list(arguments))
     out, err = capsys.readouterr()
@@ -51,7 +51,7 @@ def refused(capsys, *arguments):
     return line.removeprefix("kvd-when-leader: ")
 
 
-def test_twistd_has_it():
+def test_twistd_finds_when_leader_plugin():
     makers = {each.tapname: each for each in getPlugins(IServiceMaker)}
     assert makers["kvd-when-leader"].options is Options
 
@@ -69,7 +69,7 @@ def test_help_begins_with_one_line_of_usage(capsys):
     assert not any("Usage" in line for line in others)
 
 
-def test_what_is_not_said_has_defaults():
+def test_omitted_options_have_defaults():
     settings = parsed("x.tac").settings
     assert settings == Settings(
         endpoints=("http://127.0.0.1:2379",),
@@ -81,7 +81,7 @@ def test_what_is_not_said_has_defaults():
     assert settings.limits.request_seconds == 5
 
 
-def test_everything_may_be_said(tmp_path):
+def test_all_options_are_parsed_into_settings(tmp_path):
     make_certificates([str(tmp_path), "--client", "ann"])
     (tmp_path / "password").write_text("not for everybody\nnot this\n")
     settings = parsed(
@@ -166,13 +166,13 @@ def test_everything_may_be_said(tmp_path):
         ),
     ],
 )
-def test_a_mistake_is_one_line(capsys, application, arguments, line):
+def test_invalid_option_prints_one_error_line(capsys, application, arguments, line):
     (application / "latin").write_bytes(b"\xe9\n")
     (application / "bad.py").write_text("def\n")
     assert refused(capsys, *arguments).startswith(line)
 
 
-def test_an_application_file_is_run_anew_each_time(application):
+def test_application_file_is_reloaded_for_each_run(application):
     program = parsed("x.tac").program
     assert program.name == "x.tac"
     first, second = program.make(), program.make()
@@ -182,9 +182,7 @@ def test_an_application_file_is_run_anew_each_time(application):
     assert IService.providedBy(second)
 
 
-def test_an_application_file_is_found_after_twistd_has_changed_its_folder(
-    application, monkeypatch
-):
+def test_application_file_is_found_after_chdir(application, monkeypatch):
     program = parsed("x.tac").program
     monkeypatch.chdir("/")
     assert list(program.make())
@@ -216,15 +214,15 @@ class Maker:
         return dict(options)
 
 
-def test_a_plugins_options_see_twistds():
+def test_plugin_options_can_access_twistd_options():
     parent = {"reactor": "epoll"}
     program = load_program(["curious", "--x", "2"], makers=[Maker()], parent=parent)
     assert program.make() == {"x": "2", "reactor": "epoll"}
 
 
-def test_the_alarm_rings_whatever_the_process_was_started_with():
+def test_alarm_works_if_sigalrm_was_ignored_or_blocked():
     """
-    Signals that a shell's ``trap '' ALRM`` ignores, or that are blocked, are inherited.
+    A process inherits ignored (``trap '' ALRM``) and blocked signals from its parent.
     """
     before = signal.signal(signal.SIGALRM, signal.SIG_IGN)
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGALRM])
@@ -240,8 +238,8 @@ def test_the_alarm_rings_whatever_the_process_was_started_with():
 
 
 @pytest.mark.netns
-def test_the_alarm_ends_the_first_process_of_a_container_too():
-    """To which the kernel does not do what a signal does by default."""
+def test_alarm_kills_pid_1_in_a_container():
+    """The kernel does not apply default signal actions to PID 1."""
     require(os.geteuid() == 0, "root")
     program = (
         "from kvd.cli.when_leader.service import Alarm; Alarm().arm(0.1)\n"
@@ -252,7 +250,7 @@ def test_the_alarm_ends_the_first_process_of_a_container_too():
     assert subprocess.run(command, timeout=30, check=False).returncode == signal.SIGALRM
 
 
-def test_the_alarm_is_the_kernels():
+def test_alarm_uses_kernel_interval_timer():
     alarm = Alarm()
     assert signal.getsignal(signal.SIGALRM) is signal.SIG_DFL
     alarm.arm(1000)

@@ -1,4 +1,4 @@
-"""The command around a load: endpoints, output, and cleaning up."""
+"""Tests for the report and the cleanup of ``kvctl bench``."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def result(*seconds, taken=0.5, **errors):
     return made
 
 
-def test_the_report_is_for_reading():
+def test_text_report_shows_throughput_latency_and_errors():
     lines = format_report(
         build_report(SETTING, result(0.001, 0.003, refused=2, late=5))
     )
@@ -38,7 +38,7 @@ def test_the_report_is_for_reading():
     assert lines[4:] == ["errors      7", "  5 x late", "  2 x refused"]
 
 
-def test_nothing_measured_is_told_as_that():
+def test_report_without_responses_omits_latency():
     assert format_report(build_report(SETTING, result(taken=0.0)))[1:] == [
         "completed   0 requests in 0.00 s",
         "throughput  0.0 requests/s",
@@ -46,7 +46,7 @@ def test_nothing_measured_is_told_as_that():
     ]
 
 
-def test_programs_get_seconds():
+def test_json_report_gives_latencies_in_seconds():
     document = json.loads(json.dumps(build_report(SETTING, result(0.25))))
     assert (document["answered"], document["rate"], document["errors"]) == (1, 2.0, {})
     assert document["latencySeconds"]["longest"] == 0.25
@@ -66,7 +66,7 @@ def removed(*answers):
     return context, pauses
 
 
-def test_what_was_written_is_removed_and_looked_after():
+def test_cleanup_deletes_benchmark_keys_and_verifies_they_are_gone():
     context, pauses = removed(DONE, GONE)
     assert [(method, target) for method, target, _ in context.transport.asked] == [
         ("DELETE", "/v2/keys/b?recursive=true&dir=true"),
@@ -76,7 +76,7 @@ def test_what_was_written_is_removed_and_looked_after():
     assert context.streams.err.getvalue() == ""
 
 
-def test_what_comes_late_is_removed_too():
+def test_cleanup_retries_when_late_writes_recreate_keys():
     context, _ = removed(DONE, DONE, DONE, GONE)
     assert [method for method, _, _ in context.transport.asked] == [
         "DELETE",
@@ -98,7 +98,7 @@ def test_what_comes_late_is_removed_too():
         ([DONE] * 20, "keep recreating it"),
     ],
 )
-def test_what_cannot_be_removed_is_named(answers, why):
+def test_failed_cleanup_prints_manual_delete_command(answers, why):
     context, _ = removed(*answers)
     first, second = context.streams.err.getvalue().splitlines()[-2:]
     assert why in context.streams.err.getvalue()

@@ -1,4 +1,4 @@
-"""Percentiles out of little room."""
+"""Tests for the benchmark's latency histogram and percentiles."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ def measured(times):
 
 
 @given(TIMES, st.floats(0.1, 100))
-def test_a_percentile_is_exact_in_three_digits(times, percent):
+def test_percentile_is_accurate_to_three_significant_digits(times, percent):
     exact = sorted(times)[math.ceil(len(times) * percent / 100) - 1]
     assert percentile(measured(times), percent) == pytest.approx(exact, rel=0.005)
 
 
-def test_nothing_measured_is_nothing():
+def test_percentile_of_no_samples_is_zero():
     assert percentile(measured([]), 99) == 0
 
 
-def test_a_clock_that_stands_still_is_a_short_time():
+def test_zero_latency_sample_is_accepted():
     assert percentile(measured([0.0]), 50) == 0.0
 
 
-def test_any_number_of_times_takes_little_room():
+def test_latency_histogram_size_is_bounded():
     latencies = measured(1e-6 * 1.0001**each for each in range(200_000))
     assert len(latencies) < 9_000

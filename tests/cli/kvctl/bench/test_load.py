@@ -1,4 +1,4 @@
-"""Clients of a bench, on connections that a test gives."""
+"""Tests for the benchmark's load generator, using fake connections."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ HEAD = encode_common_headers(parse_endpoint("http://m1"), "Basic eA==")
 
 class Connection:
     """
-    One whose other end is the test's.
+    A fake socket connection with scripted responses.
 
-    :param answers: pieces of what comes back; an exception in place of one is raised.
+    :param answers: the chunks that ``recv`` returns. An exception is raised instead.
     """
 
     def __init__(self, *answers, refused=None):
@@ -60,7 +60,9 @@ class Connection:
 
 
 class Wire:
-    """Gives out one of the connections after the other, and knows for which endpoint."""
+    """
+    A fake transport that hands out prepared connections and records the endpoints.
+    """
 
     authorization = "Basic eA=="
 
@@ -83,7 +85,7 @@ def loaded(*connections, requests, clients=1, endpoints=("http://m1", "http://m2
     return result, wire.endpoints
 
 
-def test_a_request_follows_the_answer_to_the_one_before():
+def test_client_sends_next_request_after_previous_response():
     connection = Connection(OK[:10], OK[10:], OK)
     result, _ = loaded(connection, requests=2)
     assert connection.sent == [encode_request(GET, HEAD)] * 2
@@ -93,7 +95,7 @@ def test_a_request_follows_the_answer_to_the_one_before():
     assert result.elapsed_seconds > 0
 
 
-def test_the_end_of_an_answer_is_found_in_whatever_pieces_it_comes():
+def test_chunked_response_is_parsed_when_received_byte_by_byte():
     chunked = OK.replace(b"Content-Length: 2", b"Transfer-Encoding: chunked")
     data = chunked.replace(b"ok", b"2;x=y\r\nok\r\n0\r\n\r\n") + OK
     result, _ = loaded(Connection(*(bytes([each]) for each in data)), requests=2)
@@ -101,7 +103,7 @@ def test_the_end_of_an_answer_is_found_in_whatever_pieces_it_comes():
 
 
 def test_clients_are_spread_over_the_endpoints():
-    meeting = Barrier(4)  # so that none of them has all the requests
+    meeting = Barrier(4)  # stops one client from taking all the requests
 
     class Meeting(Connection):
         def connect(self):
@@ -124,22 +126,20 @@ def test_clients_are_spread_over_the_endpoints():
         (Connection(b"SSH-2.0\r\n\r\n"), "HTTP"),
     ],
 )
-def test_a_request_without_an_answer_is_an_error_and_the_next_endpoint_is_asked(
-    lost, why
-):
+def test_connection_failure_counts_as_error_and_tries_next_endpoint(lost, why):
     result, endpoints = loaded(lost, Connection(OK), requests=2)
     assert endpoints == ["http://m1", "http://m2"]
     assert result.latencies.total() == 1
     assert [why in each for each in result.errors] == [True], result.errors
 
 
-def test_an_error_of_the_server_is_counted_by_its_status():
+def test_server_error_is_counted_by_http_status():
     result, _ = loaded(Connection(OK.replace(b"200", b"500"), OK), requests=2)
     assert result.errors == {"status 500": 1}
     assert result.latencies.total() == 1
 
 
-def test_an_interrupted_load_sends_no_more():
+def test_interrupted_benchmark_stops_sending_requests():
     result = LoadResult()
     connection = Connection(*[OK] * 1000)
 
@@ -158,7 +158,7 @@ def test_an_interrupted_load_sends_no_more():
     assert load._next_request() is None
 
 
-def test_an_interrupted_load_waits_for_the_answers_that_are_under_way():
+def test_interrupted_benchmark_waits_for_in_flight_requests():
     result, connection, sent, answered = LoadResult(), Connection(), Event(), Event()
     connection.recv = lambda _: sent.set() or (answered.wait(SECONDS) and OK)
 
@@ -175,7 +175,7 @@ def test_an_interrupted_load_waits_for_the_answers_that_are_under_way():
     assert result.done == 1
 
 
-def test_errors_are_told_apart_up_to_a_limit():
+def test_number_of_distinct_error_messages_is_limited():
     result = LoadResult()
     for number in range(ERRORS_MAX + 5):
         result.record_error(f"error {number}")
@@ -185,7 +185,7 @@ def test_errors_are_told_apart_up_to_a_limit():
     assert result.errors["error 1"] == 2
 
 
-def test_a_request_has_what_its_server_needs():
+def test_encoded_request_has_host_auth_and_content_headers():
     ask = Request("PUT", "/v2/keys/a", b"value=1")
     assert encode_request(ask, HEAD) == (
         b"PUT /v2/keys/a HTTP/1.1\r\nHost: m1\r\nUser-Agent: kvctl\r\n"

@@ -1,4 +1,4 @@
-"""The requests of a bench."""
+"""Tests for the requests that each benchmark workload generates."""
 
 from __future__ import annotations
 
@@ -16,23 +16,23 @@ def drawn(kind, count, writes=WRITES):
     return list(islice(generate_requests(kind, writes, Random(1)), count))
 
 
-def test_there_is_a_write_for_each_key():
+def test_preload_has_one_put_per_key():
     assert [
         Request("PUT", f"/v2/keys/bench/{number}", b"value=vvvv") for number in range(3)
     ] == WRITES
 
 
-def test_all_keys_are_written():
+def test_put_workload_writes_every_key():
     assert set(drawn("put", 50)) == set(WRITES)
 
 
-def test_reads_have_no_form_and_quorum_reads_say_so():
+def test_read_workloads_send_gets_with_optional_quorum_flag():
     assert set(drawn("get", 9, WRITES[:1])) == {Request("GET", "/v2/keys/bench/0")}
     assert set(drawn("quorum-get", 9, WRITES[:1])) == {
         Request("GET", "/v2/keys/bench/0?quorum=true")
     }
 
 
-def test_a_mixture_is_four_reads_to_a_write():
+def test_mixed_workload_is_80_percent_reads():
     methods = Counter(each.method for each in drawn("mixed", 10_000))
     assert 7_700 < methods["GET"] < 8_300

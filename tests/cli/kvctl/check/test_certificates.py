@@ -1,4 +1,4 @@
-"""Certificates in files, in handshakes and in metrics."""
+"""Tests for ``kvctl check`` on certificates in files, handshakes and metrics."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def worst(given, now=NOW):
     return [each.seen for each in findings(given, now) if each.level is not Level.OK]
 
 
-def test_a_pair_that_fits_is_well(files):
+def test_matching_certificate_and_key_pass_the_check(files):
     found = findings(files())
     assert {each.level for each in found} == {Level.OK}
     assert [each.seen for each in found] == [
@@ -62,7 +62,7 @@ def test_a_pair_that_fits_is_well(files):
     ]
 
 
-def test_without_files_there_is_nothing_to_be_said():
+def test_no_tls_files_yield_no_findings():
     assert findings(TlsFiles()) == []
 
 
@@ -74,29 +74,29 @@ def test_without_files_there_is_nothing_to_be_said():
         (90, Level.OK, "valid for 90 days"),
     ],
 )
-def test_the_end_of_a_certificate_is_told_in_days(files, days, level, words):
+def test_certificate_expiry_is_reported_in_days(files, days, level, words):
     found = findings(files(issue(CA, "ann", now=NOW, days=days)))
     assert (found[0].level, words in found[0].seen) == (level, True)
 
 
-def test_a_certificate_of_the_future_is_a_problem(files):
+def test_not_yet_valid_certificate_is_a_problem(files):
     later = issue(
         CA, "ann", now=NOW, days=9, not_before=datetime(2026, 6, 5, tzinfo=UTC)
     )
     assert "not valid until 2026-06-05 00:00:00+00:00" in worst(files(later))[0]
 
 
-def test_another_key_is_a_problem(files):
+def test_mismatched_private_key_is_a_problem(files):
     other = issue(CA, "bob", now=NOW, days=9)
     assert worst(files(key=other.key_pem)) == ["--key-file does not match --cert-file"]
 
 
 @pytest.mark.parametrize("key", [b"", b"no key", CA.certificate_pem])
-def test_no_key_is_a_problem(files, key):
+def test_unreadable_private_key_is_a_problem(files, key):
     assert worst(files(key=key)) == ["--key-file contains no readable private key"]
 
 
-def test_a_key_with_a_password_cannot_be_read(files):
+def test_encrypted_private_key_is_reported_as_unreadable(files):
     key = load_pem_private_key(ANN.key_pem, None)
     locked = key.private_bytes(
         Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret")
@@ -110,7 +110,7 @@ def test_a_key_that_others_can_read_is_a_warning(files):
     ]
 
 
-def test_what_is_no_certificate_is_told_by_its_option(tmp_path):
+def test_invalid_certificate_file_is_reported_by_flag_name(tmp_path):
     for name, content in (("x", "x"), ("y", "-----BEGIN CERTIFICATE-----\nx\n")):
         (tmp_path / name).write_text(content)
     bad = TlsFiles(certificate=str(tmp_path / "x"), ca=str(tmp_path / "y"))
@@ -120,13 +120,13 @@ def test_what_is_no_certificate_is_told_by_its_option(tmp_path):
     ]
 
 
-def test_a_chain_may_have_several_links(files):
+def test_certificate_chain_with_intermediate_ca_is_accepted(files):
     leaf = issue(BETWEEN, "ann", now=NOW, days=100)
     assert worst(files(leaf, chain=BETWEEN.certificate_pem)) == []
     assert "was not issued by a CA" in worst(files(leaf))[0]
 
 
-def test_an_authority_of_the_same_name_is_another_one(files):
+def test_different_ca_with_same_name_is_not_the_issuer(files):
     other = make_ca("authority", now=NOW, days=365)
     assert "was not issued by a CA" in worst(files(authority=other))[0]
 
@@ -135,7 +135,7 @@ def der(issued):
     return issued.certificate.public_bytes(Encoding.DER)
 
 
-def test_a_member_that_is_trusted_shows_when_it_ends():
+def test_trusted_server_certificate_reports_its_validity():
     (found,) = check_presented({"https://m1:1": HandshakeResult(der(ANN))}, now=NOW)
     assert (found.level, found.seen) == (
         Level.OK,
@@ -143,7 +143,7 @@ def test_a_member_that_is_trusted_shows_when_it_ends():
     )
 
 
-def test_one_that_is_not_trusted_is_told_with_the_names_it_has():
+def test_untrusted_server_certificate_lists_its_host_names():
     named = issue(CA, "m", now=NOW, days=100, hosts=["a.example", "10.0.0.1"])
     shown = HandshakeResult(der(named), "Hostname mismatch")
     first, second = check_presented({"https://m1:1": shown}, now=NOW)
@@ -154,7 +154,7 @@ def test_one_that_is_not_trusted_is_told_with_the_names_it_has():
     assert second.level is Level.OK
 
 
-def test_a_certificate_without_names_fits_no_host():
+def test_certificate_without_host_names_is_reported_as_for_no_host():
     shown = HandshakeResult(der(ANN), "Hostname mismatch")
     assert (
         "the certificate is for no host"
@@ -162,18 +162,18 @@ def test_a_certificate_without_names_fits_no_host():
     )
 
 
-def test_no_handshake_is_a_problem_without_a_certificate():
+def test_failed_handshake_is_a_problem():
     (found,) = check_presented(
         {"https://m1:1": HandshakeResult(b"", "refused")}, now=NOW
     )
     assert (found.level, found.seen) == (Level.PROBLEM, "https://m1:1: refused")
 
 
-def test_bytes_that_are_no_certificate_are_passed_over():
+def test_unparsable_server_certificate_is_ignored():
     assert list(check_presented({"u": HandshakeResult(b"x")}, now=NOW)) == []
 
 
-def test_what_members_tell_of_their_files_is_told_when_it_ends_soon():
+def test_expiring_certificates_in_member_metrics_are_reported():
     metrics = {
         "kvd_certificate_days_left{file=server.pem}": 200,
         "kvd_certificate_days_left{file=peer.pem}": 3.2,

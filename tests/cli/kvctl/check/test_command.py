@@ -1,4 +1,4 @@
-"""``check`` without a reachable member: it says so, and what it finds all the same."""
+"""Tests for ``kvctl check`` when no member is reachable."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ NOBODY = ("--endpoints", "http://127.0.0.1:1")
 
 @pytest.fixture(autouse=True)
 def mounts(tmp_path, monkeypatch):
-    """The tests' folders are on a disk, also where /tmp is not, as in Debian 13."""
+    """
+    Pretend that the temporary directory is on a disk (Debian 13 uses tmpfs for /tmp).
+    """
     file = tmp_path / "mounts"
     file.write_text("/dev/sda1 / ext4 rw 0 0\n")
     monkeypatch.setattr(command, "MOUNTS", str(file))
@@ -36,7 +38,7 @@ def found(*words):
         (("--endpoints", "127.0.0.1:2"), "expected scheme://host:port"),
     ],
 )
-def test_flags_that_lead_nowhere_are_a_finding_beside_the_others(tmp_path, flags, said):
+def test_invalid_flags_are_reported_along_with_other_findings(tmp_path, flags, said):
     status, findings = found(*flags, "check", "--data-dir", str(tmp_path))
     assert status == 1
     told = {each["about"]: each["seen"] for each in findings}
@@ -44,14 +46,14 @@ def test_flags_that_lead_nowhere_are_a_finding_beside_the_others(tmp_path, flags
     assert "p99 write and fsync latency is" in told["disk"]
 
 
-def test_each_endpoint_that_does_not_answer_is_told():
+def test_unreachable_endpoint_is_reported():
     status, findings = found(*NOBODY, "check")
     assert status == 1
     (told,) = [each["seen"] for each in findings]
     assert told == "http://127.0.0.1:1 is not responding: connection refused"
 
 
-def test_a_member_that_waits_for_a_majority_is_not_sought_elsewhere():
+def test_unresponsive_endpoint_gets_lost_quorum_advice():
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
         _, findings = found("--endpoints", url, "--timeout", "0.2s", "check")
@@ -60,12 +62,12 @@ def test_a_member_that_waits_for_a_majority_is_not_sought_elsewhere():
     assert "docs/recovery.rst, Majority failure" in told["advice"]
 
 
-def test_a_member_that_is_down_has_no_trouble_with_its_certificate():
+def test_unreachable_https_member_has_no_certificate_finding():
     _, findings = found("--endpoints", "https://127.0.0.1:1", "check")
     assert {each["about"] for each in findings} == {"quorum"}
 
 
-def test_a_folder_that_is_to_be_made_is_judged_by_where_it_would_be(tmp_path, mounts):
+def test_missing_data_dir_is_checked_by_its_parent_file_system(tmp_path, mounts):
     mounts.write_text(f"/dev/sda1 / ext4 rw 0 0\nnone {tmp_path} tmpfs rw 0 0\n")
     file = tmp_path / "kvd.yml"
     file.write_text(f"data-dir: {tmp_path}/not/there/yet\n")
@@ -75,8 +77,8 @@ def test_a_folder_that_is_to_be_made_is_judged_by_where_it_would_be(tmp_path, mo
     assert told["level"] == "problem"
 
 
-def test_a_configuration_is_checked_before_the_first_start(tmp_path):
-    """No member answers then, which is no problem."""
+def test_config_file_is_checked_without_contacting_the_cluster(tmp_path):
+    """No member is running before the first start, and that must not be a problem."""
     file = tmp_path / "kvd.yml"
     file.write_text(f"data-dir: {tmp_path}/new\n")
     status, findings = found("check", "--config", str(file))
@@ -86,7 +88,7 @@ def test_a_configuration_is_checked_before_the_first_start(tmp_path):
     assert found("check", "--config", str(file))[0] == 1
 
 
-def test_without_json_it_is_for_reading():
+def test_default_output_is_plain_text_with_summary():
     ended = typed(*NOBODY, "check")
     assert ended.status == 1
     assert ended.out.startswith("problem  quorum  http://127.0.0.1:1 is not responding")

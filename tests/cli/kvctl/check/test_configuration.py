@@ -1,4 +1,4 @@
-"""Configuration files, judged as a member would and a little beyond."""
+"""Tests for ``kvctl check --config``."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ def of_cluster(*hosts, name="m1", **more):
     }
 
 
-def test_the_defaults_are_well():
+def test_default_configuration_is_valid():
     (finding,) = checked(b"{}")
     assert finding.level is Level.OK
     assert finding.seen == f"{PATH}: the configuration is valid"
 
 
-def test_the_configuration_is_handed_on():
+def test_check_returns_the_loaded_config():
     findings = checking({"data-dir": "/srv/kvd"}, lambda _: False)
     with pytest.raises(StopIteration) as end:
         while True:
@@ -65,11 +65,11 @@ def test_the_configuration_is_handed_on():
         ({"heartbeat-interval": 100, "election-timeout": 200}, "election-timeout"),
     ],
 )
-def test_what_keeps_a_member_from_starting_is_a_problem(text, words):
+def test_startup_error_is_reported_as_problem(text, words):
     assert words in told(text, Level.PROBLEM)[0]
 
 
-def test_what_a_member_only_warns_of_is_a_warning():
+def test_unknown_option_is_reported_as_warning():
     (line,) = told({"no-such-option": 1}, Level.WARNING)
     assert (
         "unknown option 'no-such-option' is ignored" in line or "no-such-option" in line
@@ -82,7 +82,7 @@ def test_warnings_beside_a_problem_stay_warnings():
     assert len(told(both, Level.PROBLEM)) == 1
 
 
-def test_loopback_towards_other_machines_is_a_problem():
+def test_loopback_peer_url_in_multi_host_cluster_is_a_problem():
     text = of_cluster("127.0.0.1", "10.0.0.2", "10.0.0.3")
     (line,) = told(text, Level.PROBLEM)
     assert line.startswith("m1: the advertised peer URL is a loopback address")
@@ -128,8 +128,8 @@ def test_peers_without_certificates_are_a_warning_even_over_https():
     assert any(line.startswith("peer-client-cert-auth is off") for line in lines)
 
 
-def test_a_data_folder_in_use_is_not_founded_again():
-    # Of an old member initial-cluster need not name it.
+def test_initial_cluster_is_not_validated_for_existing_data_dir():
+    # An existing member does not have to appear in initial-cluster.
     text = of_cluster("10.0.0.1", "10.0.0.2", "10.0.0.3") | {"name": "other"}
     assert told(text, Level.PROBLEM)
     old = "/srv/kvd/member/identity"

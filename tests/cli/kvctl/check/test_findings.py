@@ -1,4 +1,4 @@
-"""Output of findings, and the exit status that they lead to."""
+"""Tests for the output formats and exit status of ``kvctl check``."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ BAD = problem("disk", "on tmpfs", "a disk")
 @pytest.mark.parametrize(
     ("findings", "status"), [([], 0), ([GOOD], 0), ([GOOD, ODD], 0), ([BAD, GOOD], 1)]
 )
-def test_a_problem_alone_fails_a_check(findings, status):
+def test_only_problems_cause_nonzero_exit_status(findings, status):
     assert exit_status(findings) == status
 
 
-def test_what_to_do_stands_under_what_was_seen():
+def test_text_output_shows_advice_below_each_finding():
     assert format_text([GOOD, ODD, BAD]) == [
         "ok       quorum  3 of 3",
         "warning  clock   2 s apart",
@@ -32,7 +32,7 @@ def test_what_to_do_stands_under_what_was_seen():
     ]
 
 
-def test_programs_get_json():
+def test_json_output_has_current_and_deprecated_field_names():
     assert json.loads(format_json([ODD])) == [
         {
             "level": "warning",
@@ -45,7 +45,7 @@ def test_programs_get_json():
     ]
 
 
-def test_what_a_member_says_does_not_reach_the_terminal_as_it_is():
+def test_control_characters_in_findings_are_escaped():
     hostile = "\x1b[31m\x07\n"
     lines = format_text([problem("size", hostile, hostile)])
     assert all(line.isprintable() for line in lines)

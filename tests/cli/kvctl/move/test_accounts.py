@@ -1,11 +1,11 @@
-"""Users and roles of both APIs in a move."""
+"""Tests for copying v2 and v3 users and roles during ``kvctl move``."""
 
 from __future__ import annotations
 
 from kvd.cli.kvctl.move.accounts import copy_v2_accounts, copy_v3_accounts
 
 
-def test_users_and_roles_are_created_and_those_without_a_password_are_told(clusters):
+def test_v2_accounts_are_copied_with_a_password_reset_notice(clusters):
     source, target = clusters.source, clusters.target
     auth = source.v2.auth
     source.do(auth.create_role("reader", read=["/a/*"], write=["/b"]))
@@ -19,7 +19,7 @@ def test_users_and_roles_are_created_and_those_without_a_password_are_told(clust
     assert target.do(target.v2.auth.role("reader")) == source.do(auth.role("reader"))
 
 
-def test_users_and_roles_of_the_v3_api_are_created(clusters):
+def test_v3_users_and_roles_are_copied(clusters):
     source, target = clusters.source, clusters.target
 
     def call(cluster, method, **message):
@@ -32,7 +32,7 @@ def test_users_and_roles_of_the_v3_api_are_created(clusters):
     call(source, "role/grant", name="writer", perm=permission)
     call(
         source, "role/add", name="root"
-    )  # it shows a permission that cannot be granted
+    )  # root lists a permission that cannot be granted
     call(source, "user/add", name="ann", password="sesame")
     call(source, "user/grant", user="ann", role="writer")
     for _ in range(2):

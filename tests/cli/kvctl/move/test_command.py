@@ -30,14 +30,14 @@ from tests.cli.kvctl.conftest import typed
         ("move --from m1 --from-cert c", "KeyFile and CertFile must both be present"),
     ],
 )
-def test_flags_that_cannot_be_meant_are_named(line, said):
+def test_invalid_move_flags_are_rejected(line, said):
     ended = typed(*line.split())
     assert ended.status == 1
     assert said in ended.err
 
 
-def test_only_members_that_were_named_are_asked():
-    """Advertised URLs, such as localhost, may be the other cluster from here."""
+def test_clients_use_only_the_given_urls():
+    """An advertised URL such as localhost could reach the other cluster."""
     with InMemoryMember() as member:
         given = "http://10.0.0.1:2379"
         assert member.url != given
@@ -48,7 +48,7 @@ def test_only_members_that_were_named_are_asked():
             member.result_of(client.close())
 
 
-def test_a_cluster_that_never_answered_is_waited_for_for_some_seconds_only(clusters):
+def test_unreachable_cluster_fails_after_short_initial_wait(clusters):
     target = clusters.target
     target.member.stop()
     reaching = clusters.begin(check_reachable("to", target.side))

@@ -1,4 +1,4 @@
-"""Keys as both sides of a move are compared by them, and how much of them is kept."""
+"""Tests for key comparison and write batching in ``kvctl move``."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from kvd.cli.kvctl.transfer.records import Record
         (Record(b"a", b"1", ttl=9), Record(b"a", b"1", ttl=6), False),
     ],
 )
-def test_answers_take_some_time_of_a_key_and_nothing_else(source, target, same):
+def test_comparison_tolerates_only_small_ttl_differences(source, target, same):
     comparison = Comparison(1)
     assert (comparison.add(source, target) is None) == same
     assert comparison.different.count == (not same)
 
 
-def test_a_key_that_is_about_to_end_may_be_gone_on_one_side():
+def test_key_about_to_expire_may_be_missing_on_one_cluster():
     comparison = Comparison(1)
     assert comparison.add(Record(b"a", b"1", ttl=2), None) is None
     assert comparison.add(None, Record(b"a", b"1", ttl=2)) is None
@@ -49,7 +49,7 @@ def test_a_report_has_a_limited_number_of_names_and_subtrees():
     assert sum(each.count for each in comparison.subtrees.values()) == 1000
 
 
-def test_a_batch_has_the_newest_of_each_key_and_ends_where_a_request_does():
+def test_batch_keeps_newest_change_per_key_within_request_limits():
     batch = Batch()
     for number in range(500):
         changes = (Record(b"a", b"%d" % number), Record(b"b", None))

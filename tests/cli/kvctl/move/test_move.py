@@ -1,4 +1,4 @@
-"""A move of both APIs between two clusters that are written to, stopped and full of odd keys."""
+"""Tests for ``kvctl move`` with concurrent writes, failures and unusual keys."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def put_all(cluster, keys):
     cluster.do(cluster.v3.txn(then=[Put(*each) for each in keys.items()]))
 
 
-def test_keys_of_any_bytes_are_the_same_afterwards(clusters):
+def test_binary_v3_keys_are_migrated_unchanged(clusters):
     put_all(clusters.source, ODD)
     move = clusters.moved(clusters.move(3))
     assert move.is_equal
@@ -36,7 +36,7 @@ def test_keys_of_any_bytes_are_the_same_afterwards(clusters):
     assert len(clusters.target.values_by_key()) == len(ODD)
 
 
-def test_a_tree_is_the_same_afterwards(clusters):
+def test_v2_tree_is_migrated_with_ttls(clusters):
     source = clusters.source
     for key, value in {"/a/b": "1", "/a-b": "2", "/a/ä +%": "", "/a.b/c": "3"}.items():
         source.do(source.v2.set(key, value))
@@ -51,7 +51,7 @@ def test_a_tree_is_the_same_afterwards(clusters):
         assert ttl - 10 < left <= ttl
 
 
-def test_a_directory_that_is_there_gets_the_time_to_live_of_the_source(clusters):
+def test_existing_target_directory_gets_source_ttl(clusters):
     source, target = clusters.source, clusters.target
     source.do(source.v2.mkdir("/brief", ttl=500))
     source.do(source.v2.mkdir("/plain"))
@@ -63,7 +63,7 @@ def test_a_directory_that_is_there_gets_the_time_to_live_of_the_source(clusters)
     assert target.do(target.v2.get("/brief")).node.ttl > 400
 
 
-def test_changes_follow_while_programs_write(clusters):
+def test_writes_during_migration_reach_the_target(clusters):
     source, target = clusters.source, clusters.target
     put_all(source, {"/kept": "1", "/removed": "1"})
     source.do(source.v2.set("/removed/a", "1"))
@@ -90,7 +90,7 @@ def test_changes_follow_while_programs_write(clusters):
     assert target.tree() == source.tree() == {"/new": "2"}
 
 
-def test_a_lease_has_its_id_in_the_target_and_lives_as_long_as_in_the_source(clusters):
+def test_mirrored_lease_keeps_its_id_and_lives_as_long_as_the_source_lease(clusters):
     source, target = clusters.source, clusters.target
     lease = source.do(source.v3.lease(3))
     source.do(source.v3.put("/session", "ann", lease=lease))
@@ -108,7 +108,7 @@ def test_a_lease_has_its_id_in_the_target_and_lives_as_long_as_in_the_source(clu
 
 
 def begun(clusters, *apis):
-    """A move that follows the source's changes, and the list of its result."""
+    """Start a migration and wait until it is in sync. Return it and its result list."""
     move = clusters.move(*apis, when_equal=False)
     clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     ends = clusters.begin(move.run())
@@ -124,12 +124,12 @@ def switched(clusters, move, ends):
     assert clusters.target.tree() == clusters.source.tree()
 
 
-def test_lost_history_leads_to_another_comparison(clusters):
+def test_compacted_source_history_triggers_another_comparison(clusters):
     source, target = clusters.source, clusters.target
     put_all(source, {"/a": "1", "/b": "1"})
     source.do(source.v2.set("/a/b", "1"))
     move, ends = begun(clusters, 2, 3)
-    target.member.stop()  # what the move has to write has to wait
+    target.member.stop()  # blocks the migration's writes
     for number in range(5):
         put_all(source, {"/a": f"{number}", f"/new/{number}": "2"})
         source.do(source.v2.set("/a/b", f"{number}"))
@@ -139,12 +139,12 @@ def test_lost_history_leads_to_another_comparison(clusters):
     source.do(source.v3.compact(source.do(source.v3.range("/a")).revision))
     source.member.clear_history()
     source.member.restart()
-    target.member.advance(5)  # the move tries, and is refused
+    target.member.advance(5)  # the migration retries and gets connection refused
     target.member.start()
     switched(clusters, move, ends)
 
 
-def test_an_interrupted_move_goes_on_with_what_was_changed_and_removed_meanwhile(
+def test_resumed_migration_applies_deletes_made_while_interrupted(
     clusters,
 ):
     source, target = clusters.source, clusters.target
@@ -168,7 +168,7 @@ def test_an_interrupted_move_goes_on_with_what_was_changed_and_removed_meanwhile
     assert target.tree() == {"/kept": "1"}
 
 
-def test_a_move_that_goes_on_renews_the_leases_of_keys_that_are_there(clusters):
+def test_resumed_migration_renews_leases_of_already_copied_keys(clusters):
     source, target = clusters.source, clusters.target
     lease = source.do(source.v3.lease(6))
     source.do(source.v3.put("/session", "ann", lease=lease))
@@ -183,8 +183,8 @@ def test_a_move_that_goes_on_renews_the_leases_of_keys_that_are_there(clusters):
     source.do(lease.release())
 
 
-def test_leases_without_keys_are_in_the_target_too(clusters):
-    """A client that waits to take a lock has one, and goes on renewing it."""
+def test_leases_without_keys_are_migrated(clusters):
+    """A client waiting for a lock has such a lease and keeps renewing it."""
     source, target = clusters.source, clusters.target
     source.do(source.side.call("lease/grant", ID=1, TTL=60))
     move, ends = begun(clusters, 3)
@@ -195,7 +195,7 @@ def test_leases_without_keys_are_in_the_target_too(clusters):
 
 
 def lose_data(cluster):
-    """Let a member begin anew with an empty disk; its cluster has the same id."""
+    """Restart a member with an empty disk, keeping the same cluster ID."""
     cluster.member.kill()
     cluster.member._host.disk = SimulatedDisk(Random(0))
     cluster.member.start()
@@ -203,7 +203,7 @@ def lose_data(cluster):
 
 
 @pytest.mark.parametrize("api", [2, 3])
-def test_a_source_that_loses_its_data_takes_nothing_from_the_target(clusters, api):
+def test_source_data_loss_does_not_delete_target_keys(clusters, api):
     source, target = clusters.source, clusters.target
     for number in range(9):
         put_all(source, {f"/{number}": "1"})
@@ -219,8 +219,8 @@ def test_a_source_that_loses_its_data_takes_nothing_from_the_target(clusters, ap
 
 
 @pytest.mark.parametrize("api", [2, 3])
-def test_a_name_that_is_given_to_the_target_too_early_ends_the_move(clusters, api):
-    """The target is equal to itself, whatever it lacks."""
+def test_migration_fails_if_source_urls_start_pointing_to_the_target(clusters, api):
+    """Otherwise the target would be compared with itself and always match."""
     _, ends = begun(clusters, api)
     there, here = clusters.source.side, clusters.target.side
     there.v2, there.v3 = here.v2, here.v3
@@ -229,8 +229,8 @@ def test_a_name_that_is_given_to_the_target_too_early_ends_the_move(clusters, ap
 
 
 @pytest.mark.parametrize("api", [2, 3])
-def test_a_move_from_a_cluster_to_itself_is_refused(clusters, api):
-    """Its two readings would differ by what programs write, and take that back."""
+def test_migration_from_a_cluster_to_itself_is_rejected(clusters, api):
+    """Two reads of one cluster would differ by concurrent writes, and revert them."""
     source = clusters.source
     put_all(source, {"/a": "1"})
     source.do(source.v2.set("/a", "1"))
@@ -241,11 +241,11 @@ def test_a_move_from_a_cluster_to_itself_is_refused(clusters, api):
     clusters.target.side = ClusterClients(
         "target", clusters.target.v2, clusters.target.v3, print
     )
-    clusters.moved(clusters.move(api))  # no mark has stayed there
+    clusters.moved(clusters.move(api))  # no marker was left behind
 
 
 @pytest.mark.parametrize("api", [2, 3])
-def test_a_target_with_other_keys_is_left_alone(clusters, api):
+def test_target_with_existing_keys_requires_delete_others(clusters, api):
     source, target = clusters.source, clusters.target
     put_all(source, {"/a": "new"})
     source.do(source.v2.set("/a", "new"))
@@ -257,19 +257,19 @@ def test_a_target_with_other_keys_is_left_alone(clusters, api):
     assert target.tree() == {"/a": "old"}
     clusters.moved(clusters.move(2, 3), delete_others=True)
     assert target.values_by_key() == target.tree() == {"/a": "new"}
-    # The source of a moment ago is a live cluster like any other now.
+    # The former source is now protected like any other live cluster.
     with pytest.raises(CommandError, match="--delete-others"):
         clusters.moved(clusters.move(api, back=True))
 
 
-def test_a_move_from_its_own_target_is_refused(clusters):
+def test_migration_from_an_unfinished_target_is_rejected(clusters):
     put_all(clusters.source, {"/a": "1"})
     begun(clusters, 3)
     with pytest.raises(CommandError, match="are not swapped"):
         clusters.moved(clusters.move(3, back=True), delete_others=True)
 
 
-def test_a_full_target_costs_time_only(clusters):
+def test_migration_waits_while_target_has_nospace_alarm(clusters):
     source, target = clusters.source, clusters.target
     put_all(source, {"/a": "1"})
     move, ends = begun(clusters, 2, 3)
@@ -281,8 +281,8 @@ def test_a_full_target_costs_time_only(clusters):
     switched(clusters, move, ends)
 
 
-def test_a_value_that_the_target_does_not_read_is_not_waited_for():
-    """Its refusal has the status of a full target."""
+def test_oversized_value_is_rejected_instead_of_retried():
+    """ "Request too large" has the same status as a full target, which is retried."""
     with closing(TwoClusters()) as both:
         put_all(both.source, {"/a": "1"})
         move = both.move(3)
@@ -302,7 +302,7 @@ class Swollen(V3Store):
             yield attrs.evolve(each, value=b"x" * (12 << 20))
 
 
-def test_a_writer_that_pauses_for_less_than_the_quiet_time_is_waited_for(clusters):
+def test_switchover_waits_for_writer_that_pauses_less_than_quiet_time(clusters):
     source = clusters.source
     put_all(source, {"/a": "1"})
     move = clusters.move(2, 3, quiet=4)
@@ -316,7 +316,7 @@ def test_a_writer_that_pauses_for_less_than_the_quiet_time_is_waited_for(cluster
     switched(clusters, move, ends)
 
 
-def test_a_client_that_only_deletes_keys_of_a_lease_is_waited_for(clusters):
+def test_deletes_of_leased_keys_count_as_writes_during_switchover(clusters):
     source = clusters.source
     source.do(source.side.call("lease/grant", ID=1, TTL=600))
     for number in range(5):
@@ -332,7 +332,7 @@ def test_a_client_that_only_deletes_keys_of_a_lease_is_waited_for(clusters):
     switched(clusters, move, ends)
 
 
-def test_keys_whose_lease_ends_in_the_target_alone_at_the_end_are_written_again(
+def test_keys_are_rewritten_if_lease_expires_only_on_the_target(
     clusters,
 ):
     source, target = clusters.source, clusters.target
@@ -348,7 +348,7 @@ def test_keys_whose_lease_ends_in_the_target_alone_at_the_end_are_written_again(
     source.do(lease.release())
 
 
-def test_writers_of_other_directories_do_not_hold_up_a_part_of_the_tree(clusters):
+def test_writes_outside_the_subtree_do_not_delay_the_switchover(clusters):
     source = clusters.source
     source.do(source.v2.set("/app/a", "1"))
     move = clusters.move("/app", quiet=2)
@@ -359,7 +359,7 @@ def test_writers_of_other_directories_do_not_hold_up_a_part_of_the_tree(clusters
     assert clusters.target.tree() == {"/app": None, "/app/a": "1"}
 
 
-def test_an_old_value_that_the_target_does_not_let_go_is_named_among_many_keys(
+def test_rejected_overwrite_is_detected_in_large_store(
     clusters,
 ):
     source, target = clusters.source, clusters.target
@@ -374,7 +374,7 @@ def test_an_old_value_that_the_target_does_not_let_go_is_named_among_many_keys(
 
 
 def slow(store, clock, seconds):
-    """Let each key that a store reads take some time."""
+    """Add a delay to each key that the store reads."""
 
     class Slow(type(store)):
         __slots__ = ()
@@ -390,9 +390,7 @@ def slow(store, clock, seconds):
 @pytest.mark.parametrize(
     ("apis", "few_keys"), [((2,), 99), ((2, "/_x"), 99), ((3,), 99), ((3,), 50)]
 )
-def test_sessions_that_go_on_expiring_do_not_hold_the_switch_up(
-    clusters, apis, few_keys
-):
+def test_expiring_sessions_do_not_delay_the_switchover(clusters, apis, few_keys):
     source, target = clusters.source, clusters.target
     for ttl in range(10, 70):
         source.do(source.v2.set(f"/{ttl}", "1", ttl=ttl))
@@ -407,14 +405,14 @@ def test_sessions_that_go_on_expiring_do_not_hold_the_switch_up(
     move.request_switchover()
     clusters.finish(ends)
     assert move.is_equal
-    assert move.read_only_seconds < 5  # simulated ones
+    assert move.read_only_seconds < 5  # simulated seconds
     keys = Cluster.tree if apis[0] == 2 else Cluster.values_by_key
     assert "/40" in keys(source)
     assert keys(source).keys() <= keys(target).keys()
     assert "/13" not in keys(target)
 
 
-def test_a_time_to_live_is_what_is_left_when_its_key_is_written(clusters):
+def test_copied_ttl_accounts_for_time_spent_reading(clusters):
     source, target = clusters.source, clusters.target
     for number in range(300):
         source.do(source.v2.set(f"/{number:03}", "1", ttl=600))
@@ -428,19 +426,19 @@ def test_a_time_to_live_is_what_is_left_when_its_key_is_written(clusters):
     switched(clusters, move, ends)
 
 
-def test_a_hidden_key_outlives_its_directory_being_made_anew(clusters):
+def test_hidden_key_survives_recreation_of_its_directory(clusters):
     source, target = clusters.source, clusters.target
     source.do(source.v2.set_dir("/app", ttl=100))
     source.do(source.v2.set("/app/_x", "1"))
     source.do(source.v2.set("/a", "1"))
     move, ends = begun(clusters, 2, "/app/_x")
     slow(move.migrators[0].source, source.side.v3.clock, 1)
-    source.do(source.v2.refresh("/app", ttl=900))  # which no watch tells
+    source.do(source.v2.refresh("/app", ttl=900))  # watches do not report a refresh
     switched(clusters, move, ends)
     assert target.do(target.v2.get("/app/_x")).node.value == "1"
 
 
-def test_what_is_too_long_for_one_answer_is_read_in_pieces():
+def test_oversized_responses_are_read_in_smaller_parts():
     with closing(TwoClusters(Limits(body_bytes_max=3000, request_seconds=30))) as both:
         source = both.source
         for number in range(12):
@@ -452,12 +450,12 @@ def test_what_is_too_long_for_one_answer_is_read_in_pieces():
         assert both.target.values_by_key() == source.values_by_key()
 
 
-def test_keys_that_may_have_other_bytes_leave_a_move_that_can_go_on(clusters):
-    """The v2 API shows such bytes as U+FFFD."""
+def test_lossy_keys_make_migration_unequal_but_resumable(clusters):
+    """The v2 API returns invalid UTF-8 as U+FFFD."""
     source = clusters.source
     source.do(source.v2.set("/raw", b"\xff"))
     source.do(source.v2.set("/a", "1"))
-    for _ in range(2):  # the second one needs no --delete-others
+    for _ in range(2):  # the second run needs no --delete-others
         move = clusters.moved(clusters.move(2))
         assert not move.is_equal
         assert len(move.migrators[0].full_comparison.lossy.lines) == 1
@@ -477,7 +475,7 @@ class Dying(V3Store):
         return 1, ""
 
 
-def test_a_source_that_is_lost_while_it_is_compared_removes_nothing(clusters):
+def test_source_data_loss_during_comparison_deletes_nothing(clusters):
     source, target = clusters.source, clusters.target
     for each in (source, target):
         put_all(each, {f"/{number}": "1" for number in range(9)})
@@ -490,7 +488,7 @@ def test_a_source_that_is_lost_while_it_is_compared_removes_nothing(clusters):
 
 
 class Silent(V3Store):
-    """A source whose changes are late."""
+    """A source whose watch never delivers an event."""
 
     def watch(self, after):
         return SilentWatch()
@@ -501,10 +499,10 @@ class SilentWatch:
         return Deferred()
 
     def close(self):
-        """Nothing comes any more, as before."""
+        """Do nothing."""
 
 
-def test_a_target_that_lacks_a_change_is_not_level_at_the_first_look(clusters):
+def test_lagging_target_is_not_in_sync_after_first_poll(clusters):
     source = clusters.source
     put_all(source, {"/a": "1"})
     move = clusters.move(3, when_equal=False)
@@ -520,7 +518,7 @@ def test_a_target_that_lacks_a_change_is_not_level_at_the_first_look(clusters):
     running.cancel()
 
 
-def test_keys_that_were_written_are_remembered_up_to_some_bytes(clusters):
+def test_written_key_tracking_is_limited_by_size(clusters):
     source, target = clusters.source, clusters.target
     for each in (source, target):
         put_all(each, {f"/{number}": "1" for number in range(9)})
@@ -538,7 +536,9 @@ def test_keys_that_were_written_are_remembered_up_to_some_bytes(clusters):
 
 
 class Choosy(V3Store):
-    """A target that refuses a key, as for another limit than the source's."""
+    """
+    A target that rejects one key, as if its size limit were lower than the source's.
+    """
 
     async def import_all(self, records):
         if any(each.key == b"/a" for each in records):
@@ -546,7 +546,7 @@ class Choosy(V3Store):
         await super().import_all(records)
 
 
-def test_a_key_that_the_target_refuses_is_named_and_the_others_are_moved(clusters):
+def test_rejected_key_is_reported_and_other_keys_are_migrated(clusters):
     put_all(clusters.source, {"/a": "1", "/b": "1"})
     move = clusters.move(3)
     sides = clusters.source.side, clusters.target.side
@@ -559,7 +559,7 @@ def test_a_key_that_the_target_refuses_is_named_and_the_others_are_moved(cluster
     assert clusters.target.values_by_key().keys() == {"/b", "kvctl-move"}
 
 
-def test_a_tree_becomes_keys_of_the_v3_api_and_they_are_kept_current(clusters):
+def test_v2_to_v3_migration_copies_tree_and_follows_changes(clusters):
     source = clusters.source
     for key in ("/app/a", "/app/dir/b", "/app/dir-c", "/other"):
         source.do(source.v2.set(key, "1"))
@@ -588,7 +588,7 @@ def test_a_tree_becomes_keys_of_the_v3_api_and_they_are_kept_current(clusters):
     assert source.values_by_key() == {"/app/a": "2", "/app/dir-c": "1", "/apple": "v3"}
 
 
-def test_of_many_keys_only_those_written_since_the_last_comparison_are_read_at_the_end(
+def test_final_comparison_of_large_store_reads_only_changed_keys(
     clusters,
 ):
     source, target = clusters.source, clusters.target
@@ -599,20 +599,20 @@ def test_of_many_keys_only_those_written_since_the_last_comparison_are_read_at_t
     clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
     ends = clusters.begin(move.run())
     clusters.until(lambda: only.is_in_sync)
-    assert not only.is_ready  # the first copy has written more keys than are remembered
+    assert not only.is_ready  # the initial copy wrote too many keys to track
     move.request_switchover()
     clusters.until(lambda: only.is_switching)
     source.do(source.v3.txn(then=[Put("/1", "2"), Delete("/2")]))
     clusters.finish(ends)
     assert only.full_comparison.count == 9
-    assert only.comparison.count == 1  # and the other one is in neither
-    assert move.read_only_seconds < 5  # simulated ones: round trips and pauses
+    assert only.comparison.count == 1  # the deleted key is in neither cluster
+    assert move.read_only_seconds < 5  # simulated seconds
     assert move.is_equal
     assert target.values_by_key() == source.values_by_key()
 
 
 class Ending(V3Store):
-    """A target in which a lease lives for a moment longer than in the source."""
+    """A target on which a lease expires slightly later than on the source."""
 
     counts = 0
 
@@ -621,7 +621,7 @@ class Ending(V3Store):
         return await super().count() + (self.counts == 1)
 
 
-def test_a_key_that_ends_at_the_switch_leads_to_no_comparison_of_all(clusters):
+def test_expiry_during_switchover_does_not_force_full_comparison(clusters):
     source, target = clusters.source, clusters.target
     for each in (source, target):
         put_all(each, {f"/{number}": "1" for number in range(9)})
@@ -638,7 +638,7 @@ def test_a_key_that_ends_at_the_switch_leads_to_no_comparison_of_all(clusters):
 
 
 class Restless(V3Store):
-    """A source that changes once between the end of a watch and the comparison after it."""
+    """A source that is written to between closing the watch and the next comparison."""
 
     late_write = None
 
@@ -666,7 +666,7 @@ class ClosedLate:
             self._store = None
 
 
-def test_a_change_just_before_the_last_comparison_is_followed(clusters):
+def test_write_just_before_final_comparison_is_migrated(clusters):
     source, target = clusters.source, clusters.target
     for each in (source, target):
         put_all(each, {f"/{number}": "1" for number in range(9)})
@@ -684,13 +684,13 @@ def test_a_change_just_before_the_last_comparison_is_followed(clusters):
 
 
 class EndedLeases(LeaseMirror):
-    """The source says that they have ended, and will remove their keys in a moment."""
+    """Reports every source lease as expired, before its keys have been deleted."""
 
     async def source_ttl(self, lease_id):
         return 0
 
 
-def test_a_key_whose_lease_has_just_ended_is_no_difference(clusters):
+def test_key_with_just_expired_lease_is_not_a_difference(clusters):
     source, target = clusters.source, clusters.target
     lease = source.do(source.v3.lease(60))
     put_all(source, {"/a": "1"})
@@ -709,7 +709,7 @@ def test_a_key_whose_lease_has_just_ended_is_no_difference(clusters):
     assert target.values_by_key() == {"/a": "1"}
 
 
-def test_a_key_that_the_target_has_lost_leads_to_a_comparison_of_all(
+def test_key_lost_on_target_forces_full_comparison(
     clusters,
 ):
     source, target = clusters.source, clusters.target
@@ -725,7 +725,7 @@ def test_a_key_that_the_target_has_lost_leads_to_a_comparison_of_all(
     assert target.values_by_key() == source.values_by_key()
 
 
-def test_a_bar_shows_the_keys_that_are_compared_and_then_the_changes_behind(clusters):
+def test_progress_bar_shows_compared_keys_then_replication_lag(clusters):
     source, target, shown = clusters.source, clusters.target, []
 
     def fill(action):
@@ -744,13 +744,14 @@ def test_a_bar_shows_the_keys_that_are_compared_and_then_the_changes_behind(clus
     fill("ACTIVATE")
     ends = clusters.begin(move.run())
     clusters.until(lambda: (129, 200) in [told[:2] for told in shown])
-    assert move.migrators[0].source.size == 27  # seven directories are keys, too
+    assert move.migrators[0].source.size == 27  # 20 keys and 7 directories
     fill("DEACTIVATE")
     clusters.until(lambda: shown[-1] == (1, 1, "v2: 0 changes behind"))
     fill("ACTIVATE")
     put_all(source, {"/0": "2"})
     before = source.member.seconds
-    clusters.until(lambda: source.member.seconds > before + 1)  # it is being written
+    # the write is now in flight
+    clusters.until(lambda: source.member.seconds > before + 1)
     for number in range(5):
         put_all(source, {"/0": f"{number}"})
     clusters.until(lambda: shown[-1] == (0, 6, "v3: 6 changes behind"))

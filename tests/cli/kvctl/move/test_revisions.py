@@ -1,4 +1,4 @@
-"""Revisions after a move, on targets with and without import."""
+"""Tests for revisions after a migration, on targets with and without import support."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ targets = pytest.mark.parametrize("imports", [True, False], ids=["import", "repl
 
 
 class WithoutImport:
-    """A target like etcd or kvd 1.0."""
+    """A target without import support, like etcd or kvd 1.0."""
 
     __slots__ = ()
     history_length = 0  # saves 1,000 writes
@@ -125,7 +125,7 @@ def assert_history_is_gone(cluster, api, after):
 @apis
 @targets
 @pytest.mark.parametrize("other_writes", [0, 10, 90])
-def test_revisions_or_their_order_survive_whatever_the_target_had(
+def test_revisions_or_their_order_are_preserved_on_a_used_target(
     clusters, api, imports, other_writes
 ):
     random = Random(other_writes)
@@ -182,9 +182,7 @@ def delay_writes(store, clock, seconds):
 
 @apis
 @targets
-def test_a_move_catches_up_with_a_source_that_outpaces_the_target_requests(
-    clusters, api, imports
-):
+def test_migration_catches_up_with_source_faster_than_target(clusters, api, imports):
     source, random = clusters.source, Random(0)
     move = move_of(clusters, api, imports, when_equal=False)
     (mover,) = move.migrators
@@ -294,7 +292,7 @@ def test_a_watcher_that_resumes_on_the_target_gets_compacted(clusters, api, impo
 
 @apis
 @targets
-def test_a_move_from_a_restored_cluster_ends_and_warns_if_the_target_is_behind(
+def test_migration_from_restored_cluster_warns_if_target_revision_is_lower(
     clusters, api, imports
 ):
     jump(clusters.source, api, RESTORED)
@@ -308,7 +306,7 @@ def test_a_move_from_a_restored_cluster_ends_and_warns_if_the_target_is_behind(
 
 
 @apis
-def test_a_source_that_is_restored_during_the_move_stops_it(clusters, api):
+def test_restoring_the_source_aborts_the_migration(clusters, api):
     move = clusters.move(api, when_equal=False)
     ends = start(clusters, move)
     clusters.until(lambda: move.migrators[0].is_in_sync)
@@ -334,7 +332,7 @@ def test_keys_in_the_right_order_are_rewritten_if_their_revisions_are_lower(
 
 
 @pytest.mark.parametrize(("key", "is_new"), [(KEYS[0], False), (KEYS[-1], True)])
-def test_a_repair_at_the_switchover_compares_all_keys_only_if_it_moves_an_old_key(
+def test_switchover_repair_compares_all_keys_only_if_an_old_key_is_rewritten(
     clusters, key, is_new
 ):
     source, target = clusters.source, clusters.target
@@ -392,7 +390,7 @@ def test_hidden_keys_and_directories_keep_their_indexes(clusters):
 
 
 @pytest.mark.parametrize("index", [50, RESTORED])
-def test_v2_to_v3_keeps_the_order_and_ends_above_the_index(clusters, index):
+def test_v2_to_v3_keeps_key_order_and_revision_exceeds_v2_index(clusters, index):
     cluster, side = clusters.source, clusters.source.side
     jump(cluster, 2, index)
     keys = ["/app/c", "/app/a", "/app/b"]
@@ -421,7 +419,9 @@ def test_v2_to_v3_keeps_the_order_and_ends_above_the_index(clusters, index):
 @pytest.mark.parametrize(
     ("status", "message"), [(404, "Not Found"), (400, "etcdserver: not capable")]
 )
-def test_etcd_and_mixed_clusters_count_as_without_import(clusters, status, message):
+def test_etcd_and_mixed_version_clusters_are_treated_as_lacking_import(
+    clusters, status, message
+):
     async def rejected(*error):
         raise RequestRejected(*error)
 

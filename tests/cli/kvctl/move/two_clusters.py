@@ -1,4 +1,4 @@
-"""Two clusters in memory, each with a time of its own, and a move between them."""
+"""Two in-memory clusters with separate clocks, for migration tests."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ STEPS_MAX = 4000
 
 class Cluster:
     """
-    One side of a move: a cluster of one member.
+    A single-member cluster that is the source or target of a migration.
 
-    :ivar v2: a client of the test; the move has its own ones.
+    :ivar v2: the test's own client, separate from the migration's.
     """
 
     def __init__(self, name, tell, limits=LIMITS):
@@ -42,15 +42,15 @@ class Cluster:
         return {kv.name: kv.text for kv in found.kvs}
 
     def tree(self):
-        """All keys of the v2 API, with their values; None: a directory."""
+        """Return all v2 keys with their values. A directory's value is None."""
         return {node.key: node.value for node in self.do(self.v2.ls(recursive=True))}
 
 
 class TwoClusters:
     """
-    A source and a target.
+    A source cluster and a target cluster.
 
-    :ivar told: what the move has said.
+    :ivar told: the messages that the migration has reported.
     """
 
     def __init__(self, limits=LIMITS):
@@ -63,7 +63,9 @@ class TwoClusters:
             each.member.close()
 
     def move(self, *apis, when_equal=True, back=False, advance=None, quiet=0):
-        """A move of the keys of these APIs, or of hidden keys by their names, from one to the other."""
+        """
+        Create a migration for the given API versions (2, 3) or hidden v2 key names.
+        """
         ends = self.source.side, self.target.side
         source, target = reversed(ends) if back else ends
         leases = LeaseMirror(source, target)
@@ -80,12 +82,12 @@ class TwoClusters:
         )
 
     def pass_time(self):
-        """Let a moment pass in both clusters."""
+        """Advance both clusters' clocks by one step."""
         for each in (self.source, self.target):
             each.member.advance(STEP_SECONDS)
 
     def until(self, holds):
-        """Let time pass until something holds."""
+        """Advance time until the condition is true."""
         for _ in range(STEPS_MAX):
             if holds():
                 return
@@ -93,7 +95,7 @@ class TwoClusters:
         raise AssertionError(f"it did not come; told: {self.told}")
 
     def begin(self, awaited):
-        """Begin something that needs both clusters; returns the list of its result."""
+        """Start a coroutine, and return a list that will receive its result."""
         ends = []
         Deferred.fromCoroutine(awaited).addBoth(ends.append)
         return ends
@@ -105,7 +107,7 @@ class TwoClusters:
         return ends[0]
 
     def moved(self, move, **claim):
-        """Carry out a whole move."""
+        """Run a migration to completion."""
         self.finish(self.begin(move.claim_target(**{"delete_others": False, **claim})))
         self.finish(self.begin(move.run()))
         return move

@@ -1,4 +1,4 @@
-"""A store that is not there: as much of a server as an import talks to."""
+"""A minimal fake of the v2 keys API, for import tests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kvd.cli.kvctl.transport import EndpointResponse
 
 
 def v2_record(key, value=None, **others):
-    """A record of the v2 API; without a value it is a directory."""
+    """Build a v2 record. Without a value, it is a directory."""
     if value is None:
         return Record(f"{key}/".encode(), b"", **others)
     return Record(key.encode(), value, **others)
@@ -25,15 +25,15 @@ def said(status, body):
 
 
 class Store:
-    """Keys to nodes; bytes, as a server keeps them."""
+    """An in-memory v2 store that keeps values as bytes, like a real server."""
 
     def __init__(self):
         self.nodes = {}
         self.asked = []
-        self.next = []  # answers that come before all others
+        self.next = []  # scripted responses, returned before real ones
 
     def cluster(self):
-        """The cluster that has this store."""
+        """Return a cluster that sends its requests to this store."""
         return Cluster(
             [parse_endpoint("http://m1:2379")],
             StoreWire(self),
@@ -92,7 +92,7 @@ class Store:
 
 
 class StoreWire:
-    """The way to a store, from any thread."""
+    """A thread-safe fake transport that forwards requests to a fake store."""
 
     authorization = ""
     answers = asked = ()

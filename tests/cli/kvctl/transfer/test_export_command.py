@@ -1,4 +1,4 @@
-"""``export``: what is asked, what is written, and what is said."""
+"""Tests for the requests, files and messages of ``kvctl export``."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ COUNT = "/v3/kv/range"
 
 
 def run(line, first, *others, keys_of_v3="0"):
-    """The outcome of an export, which asks for the number of keys of the other API, too."""
+    """Run an export, supplying the response to its count of v3 keys."""
     ended = fake_transport.run(line, first, {"count": keys_of_v3}, *others)
     return ended._replace(asked=[each for each in ended.asked if each[1] != COUNT])
 
@@ -39,7 +39,7 @@ def keys(out):
     return [json.loads(line).get("key") for line in out.splitlines()[1:-1]]
 
 
-def test_the_whole_tree_is_read_at_once_by_a_quorum():
+def test_export_reads_whole_tree_in_one_quorum_request():
     ended = run("export -", TREE)
     assert ended.status == 0
     assert ended.asked == [("GET", f"/v2/keys/?{RECURSIVE}", "")]
@@ -48,7 +48,7 @@ def test_the_whole_tree_is_read_at_once_by_a_quorum():
     assert "1 records are marked as lossy" in ended.err
 
 
-def test_keys_of_the_other_api_are_counted_and_told():
+def test_export_warns_about_keys_of_the_other_api():
     ended = run("export -", TREE, keys_of_v3="3")
     left_out = (
         "kvctl: 3 keys of the v3 API were not exported; use kvctl --api 3 export "
@@ -63,7 +63,7 @@ def test_a_prefix_is_escaped():
     assert keys(ended.out) == ["/a b/?"]
 
 
-def test_piece_by_piece_no_answer_is_recursive():
+def test_piecewise_export_sends_no_recursive_requests():
     top = answer(
         dir=True, nodes=[{"key": "/a", "dir": True}, {"key": "/g", "dir": True}]
     )
@@ -79,7 +79,7 @@ def test_piece_by_piece_no_answer_is_recursive():
     assert '"consistency":"directory"' in ended.out
 
 
-def test_a_file_is_for_its_owner_and_takes_the_place_of_an_older_one(tmp_path):
+def test_export_replaces_old_file_with_owner_only_permissions(tmp_path):
     file = tmp_path / "x"
     file.write_text("old")
     file.chmod(0o644)
@@ -89,7 +89,7 @@ def test_a_file_is_for_its_owner_and_takes_the_place_of_an_older_one(tmp_path):
     assert os.listdir(tmp_path) == ["x"]
 
 
-def test_a_file_that_is_not_finished_is_not_there(tmp_path):
+def test_failed_export_leaves_old_file_unchanged(tmp_path):
     file = tmp_path / "x"
     file.write_text("old")
     top = answer(dir=True, nodes=[{"key": "/a", "dir": True}])
@@ -109,15 +109,15 @@ def test_an_export_does_not_write_into_a_file_prepared_by_another_user(tmp_path)
     assert (tmp_path / "x.tmp").read_text() == "mine"
 
 
-def test_where_a_link_leads_to_is_replaced_and_not_the_link(tmp_path):
+def test_export_through_symlink_replaces_the_link_target(tmp_path):
     (tmp_path / "link").symlink_to("file")
-    for _ in range(2):  # the first time it leads nowhere yet
+    for _ in range(2):  # the link dangles the first time
         assert run(f"export {tmp_path / 'link'}", TREE).status == 0
         assert (tmp_path / "link").is_symlink()
         assert len((tmp_path / "file").read_text().splitlines()) == 4
 
 
-def test_what_is_no_file_is_written_to_and_stays_what_it_is(tmp_path):
+def test_export_to_fifo_does_not_replace_it(tmp_path):
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     reading = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
@@ -131,13 +131,13 @@ def test_what_is_no_file_is_written_to_and_stays_what_it_is(tmp_path):
     assert os.listdir(tmp_path) == ["pipe"]
 
 
-def test_a_folder_is_no_file(tmp_path):
+def test_export_to_a_directory_fails(tmp_path):
     ended = run(f"export {tmp_path}", TREE)
     assert ended.status == 1
     assert ended.err == f"export: {tmp_path}: is a directory\n"
 
 
-def test_an_answer_that_cannot_be_read_may_be_asked_for_in_pieces():
+def test_unreadable_response_suggests_piecewise():
     ended = fake_transport.run("export -", b"<html>")
     assert ended.status == 4
     assert ended.err.endswith(
@@ -145,14 +145,14 @@ def test_an_answer_that_cannot_be_read_may_be_asked_for_in_pieces():
     )
 
 
-def test_what_is_not_there_cannot_be_exported():
+def test_export_of_missing_prefix_fails():
     ended = fake_transport.run("export - --prefix /none", NOT_FOUND)
     assert (ended.status, ended.out) == (4, "")
     assert "100: Key not found" in ended.err
 
 
 @pytest.mark.parametrize("line", ["export", "export a b"])
-def test_one_file_is_wanted(line):
+def test_export_requires_exactly_one_file_argument(line):
     ended = fake_transport.run(line)
     assert ended.status == 1
     assert ended.err == "export: expected one file, or - for standard output\n"
@@ -161,11 +161,11 @@ def test_one_file_is_wanted(line):
 @pytest.mark.parametrize(
     ("text", "prefix"), [("", "/"), ("/", "/"), ("a", "/a"), ("/a/b/", "/a/b")]
 )
-def test_a_prefix_is_read_as_a_key(text, prefix):
+def test_prefix_is_normalized(text, prefix):
     assert normalize_prefix(text) == prefix
 
 
 @pytest.mark.parametrize("text", ["/a//b", "/a/../b", "/./a", "/\udcff"])
-def test_what_is_no_key_is_no_prefix(text):
+def test_invalid_prefix_is_rejected(text):
     with pytest.raises(CommandError, match="--prefix"):
         normalize_prefix(text)

@@ -1,4 +1,4 @@
-"""``import``: what comes of a file, and how it is told."""
+"""Tests for the effects and messages of ``kvctl import``."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def imported(store, line="import -", text=None):
     return ended(context)
 
 
-def test_a_file_is_put_where_it_was_and_lossy_records_are_left_out(store):
+def test_import_restores_keys_and_omits_lossy_records(store):
     came = imported(store)
     assert came.status == 1
     assert came.out == "4 created, 1 left out; 5 in the file\n"
@@ -50,7 +50,7 @@ def test_a_file_is_put_where_it_was_and_lossy_records_are_left_out(store):
     }
 
 
-def test_all_of_it_can_be_meant(store):
+def test_lossy_and_prefix_flags_import_all_records_under_new_prefix(store):
     came = imported(store, "import - --lossy --prefix other")
     assert (came.status, came.err) == (0, "")
     assert came.out == "5 created; 5 in the file\n"
@@ -59,7 +59,7 @@ def test_all_of_it_can_be_meant(store):
     }
 
 
-def test_a_dry_run_tells_and_writes_nothing(store):
+def test_dry_run_reports_outcomes_without_writing(store):
     store.put("/p/a", b"other")
     came = imported(store, "import - --dry-run")
     assert came.status == 1
@@ -70,7 +70,7 @@ def test_a_dry_run_tells_and_writes_nothing(store):
     assert store.nodes == {"/p/a": (b"other", False)}
 
 
-def test_a_conflict_ends_it(store):
+def test_conflict_stops_the_import(store):
     store.put("/p/a", b"other")
     came = imported(store, "import - --jobs 1")
     assert came.status == 1
@@ -81,7 +81,7 @@ def test_a_conflict_ends_it(store):
     assert "stopped after line 1;" in came.err
 
 
-def test_what_a_file_says_does_not_reach_the_terminal_as_it_is(store):
+def test_control_characters_in_imported_keys_are_escaped_in_messages(store):
     key = "/p/\x1b[31m"
     store.put(key, b"other")
     lossy = v2_record(key, "\ufffd".encode(), lossy=True)
@@ -92,14 +92,14 @@ def test_what_a_file_says_does_not_reach_the_terminal_as_it_is(store):
         assert all(line.isprintable() for line in came.err.splitlines())
 
 
-def test_a_cluster_that_refuses_ends_it_with_its_words(store):
+def test_rejected_write_stops_import_with_server_error(store):
     store.next = [refusal(110, "Not allowed", cause="/p/a")]
     came = imported(store, "import - --jobs 1")
     assert came.status == 4
     assert "kvctl: line 2: /p/a: 110: Not allowed (/p/a) [9]\n" in came.err
 
 
-def test_a_cluster_that_does_not_answer_ends_it(store):
+def test_unreachable_cluster_stops_the_import(store):
     store.next = [EndpointFailed("http://m1:2379", "connection refused")]
     came = imported(store, "import - --jobs 1")
     assert came.status == 4
@@ -107,7 +107,7 @@ def test_a_cluster_that_does_not_answer_ends_it(store):
     assert "stopped after line 1;" in came.err
 
 
-def test_an_interruption_is_told_and_handed_on(store):
+def test_ctrl_c_during_import_is_reraised(store):
     store.next = [KeyboardInterrupt()]
     with pytest.raises(KeyboardInterrupt):
         imported(store, "import - --jobs 1")
@@ -118,7 +118,7 @@ def test_an_empty_export_is_imported_by_doing_nothing(store):
     assert (came.status, came.out) == (0, "nothing imported; 0 in the file\n")
 
 
-def test_a_pipe_is_read_but_once(store):
+def test_import_reads_from_a_pipe(store):
     reading, writing = os.pipe()
     try:
         os.write(writing, text_of(v2_record("/p/a", b"1")))
@@ -129,7 +129,7 @@ def test_a_pipe_is_read_but_once(store):
     assert came.out == "1 created; 1 in the file\n"
 
 
-def test_a_broken_file_is_not_begun(store):
+def test_invalid_file_imports_nothing(store):
     came = imported(store, text=text_of(*RECORDS, count=9))
     assert came.status == 1
     assert came.err == (
@@ -157,7 +157,7 @@ def test_a_broken_file_is_not_begun(store):
         ),
     ],
 )
-def test_what_cannot_be_meant_is_refused_before_anything_is_done(store, line, said):
+def test_invalid_import_arguments_send_no_request(store, line, said):
     came = imported(store, line)
     assert (came.status, came.out, came.err) == (1, "", f"{said}\n")
     assert store.asked == []

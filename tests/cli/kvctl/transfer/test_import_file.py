@@ -1,4 +1,4 @@
-"""A whole file: all problems at once, by line, before anything is written."""
+"""Tests for validating an export file before anything is imported."""
 
 from __future__ import annotations
 
@@ -31,18 +31,18 @@ def problems(*lines):
     return list(raised.value.problems)
 
 
-def test_a_good_file_is_counted_and_then_read_from_its_start():
+def test_valid_file_is_counted_and_rewound():
     file = file_of(HEADER, A, B, EndMarker(2))
     assert validate_file(file) == (HEADER, 2)
     assert list(records(file)) == [(2, A), (3, B)]
 
 
-def test_the_prefix_itself_may_be_in_it():
+def test_file_may_contain_the_prefix_key_itself():
     one = Record(b"/p", b"")
     assert validate_file(file_of(HEADER, one, EndMarker(1))) == (HEADER, 1)
 
 
-def test_a_file_that_is_cut_off_is_broken():
+def test_truncated_file_is_invalid():
     assert problems(HEADER, A) == [
         "the end marker is missing: the export did not finish, or the file is truncated"
     ]
@@ -55,17 +55,17 @@ def test_a_file_that_is_cut_off_is_broken():
     ]
 
 
-def test_a_file_in_which_a_line_is_missing_is_broken():
+def test_wrong_record_count_is_invalid():
     assert problems(HEADER, A, EndMarker(2)) == [
         "the end marker counts 2 keys, but the file has 1"
     ]
 
 
-def test_an_empty_file_is_broken():
+def test_empty_file_is_invalid():
     assert problems() == ["line 1: expected the header of an export"]
 
 
-def test_every_bad_line_is_told_with_its_number():
+def test_every_invalid_line_is_reported_with_its_number():
     bad = b'{"key":"x","value":""}\n'
     found = problems(
         HEADER, bad, A, HEADER, A, Record(b"/q/", b""), b"\n", EndMarker(1), B
@@ -78,37 +78,37 @@ def test_every_bad_line_is_told_with_its_number():
     assert "after the end marker" in found[5]
 
 
-def test_a_missing_header_is_told_once():
+def test_missing_header_is_reported_once():
     found = problems(A, B, EndMarker(2))
     assert found == ["line 1: expected the header of an export on the first line"]
 
 
-def test_a_neighbour_with_the_same_beginning_is_not_below():
+def test_sibling_with_same_string_prefix_is_outside_the_export():
     assert (
         "outside the exported prefix /p"
         in problems(HEADER, Record(b"/pa", b""), EndMarker(1))[0]
     )
 
 
-def test_the_root_is_no_record():
+def test_root_directory_record_is_rejected():
     everything = Header(prefix="/", index=1)
     assert (
         "the root" in problems(everything, b'{"key":"/","dir":true}\n', EndMarker(1))[0]
     )
 
 
-def test_keys_that_are_only_shown_alike_may_stand_twice():
+def test_identical_lossy_keys_are_not_duplicates():
     same = Record("/p/\ufffd".encode(), b"", lossy=True)
     assert validate_file(file_of(HEADER, same, same, EndMarker(2))) == (HEADER, 2)
 
 
-def test_problems_are_told_up_to_a_limit():
+def test_number_of_reported_problems_is_limited():
     found = problems(HEADER, *[b"\n"] * (PROBLEMS_MAX + 5))
     assert len(found) == PROBLEMS_MAX + 1
     assert found[-1] == "too many errors; the rest of the file was not checked"
 
 
-def test_a_line_that_is_too_long_is_told_and_passed_over(monkeypatch):
+def test_overlong_line_is_reported_and_skipped(monkeypatch):
     monkeypatch.setattr(import_file, "LINE_BYTES_MAX", 200)
     long = Record(b"/p/long", b"x" * 1000)
     assert problems(HEADER, long, A, EndMarker(1)) == [

@@ -1,4 +1,4 @@
-"""Many records: in which order, how many at a time, and how far."""
+"""Tests for the ordering, concurrency and progress of an import."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.cli.kvctl.transfer.fake_store import v2_record
 
 
 class AtOnce(Executor):
-    """Runs a job when it is handed over."""
+    """An executor that runs each job synchronously on submission."""
 
     def submit(self, job, /, *arguments):
         future = Future()
@@ -33,7 +33,9 @@ def keys(count):
 
 
 class Puts:
-    """Puts what the test says, into another place."""
+    """
+    A fake record writer that calls the given function and prefixes keys with /new.
+    """
 
     def __init__(self, put):
         self.put = put
@@ -53,7 +55,7 @@ def importing(put, executor=None, *, jobs=2, stop=True, done=lambda _: None, **m
     )
 
 
-def test_every_outcome_is_counted_and_told_step_by_step():
+def test_outcomes_are_counted_and_progress_is_reported_per_group():
     outcomes = [Outcome.CREATED, Outcome.UNCHANGED, Outcome.CREATED]
     steps = []
     running = importing(
@@ -65,7 +67,7 @@ def test_every_outcome_is_counted_and_told_step_by_step():
     assert steps == [4, 8, 9]
 
 
-def test_no_more_records_are_handed_over_than_agreed():
+def test_read_ahead_is_bounded_by_job_count():
     done, ahead = [], []
 
     def read():
@@ -78,7 +80,7 @@ def test_no_more_records_are_handed_over_than_agreed():
     assert max(ahead) == 3 * 4 - 1
 
 
-def test_a_directory_that_expires_is_there_before_what_it_holds():
+def test_directory_with_ttl_is_written_before_its_contents():
     order = []
     steps = []
     importing(
@@ -94,10 +96,10 @@ def test_a_directory_that_expires_is_there_before_what_it_holds():
         )
     )
     assert order == [b"/a", b"/d/", b"/d/x", b"/e/"]
-    assert steps == [2, 4]  # each step waits for all before it
+    assert steps == [2, 4]  # each group waits for the previous one
 
 
-def test_a_conflict_ends_it_and_says_how_far_it_came():
+def test_conflict_stops_import_and_records_last_completed_line():
     def put(record):
         return Outcome.CONFLICT if record.key == b"/5" else Outcome.CREATED
 
@@ -109,12 +111,12 @@ def test_a_conflict_ends_it_and_says_how_far_it_came():
     ):
         running.run(keys(30))
     assert running.line == 6
-    # What was handed over before the outcome was known is done, and counted.
+    # Records submitted before the conflict was known are completed and counted.
     assert running.counts[Outcome.CREATED] > 5
     assert running.counts[Outcome.CONFLICT] == 1
 
 
-def test_with_another_policy_a_conflict_is_noted_and_the_rest_goes_on():
+def test_conflicts_are_noted_when_not_stopping_at_conflict():
     running = importing(lambda _: Outcome.CONFLICT, stop=False)
     running.run(keys(NOTES_MAX + 5))
     assert running.counts == {Outcome.CONFLICT: NOTES_MAX + 5}
@@ -122,7 +124,7 @@ def test_with_another_policy_a_conflict_is_noted_and_the_rest_goes_on():
     assert running.notes[0] == "line 2: /new/0: in conflict"
 
 
-def test_a_refusal_ends_it_with_the_line():
+def test_rejected_record_stops_import_with_line_number():
     def put(record):
         if record.key == b"/3":
             raise RequestRejected(413, "too large")
@@ -134,7 +136,7 @@ def test_a_refusal_ends_it_with_the_line():
     assert running.line == 4
 
 
-def test_an_interruption_leaves_what_was_not_begun():
+def test_interruption_skips_unsubmitted_records():
     begun = []
 
     def interrupted():
@@ -149,14 +151,14 @@ def test_an_interruption_leaves_what_was_not_begun():
 
 
 class Queued(Future):
-    """A job that has not begun; a thread of the executor sees that it is cancelled."""
+    """A queued job whose cancellation is acknowledged as a worker thread would."""
 
     def cancel(self):
         return super().cancel() and not self.set_running_or_notify_cancel()
 
 
 class Interrupted(AtOnce):
-    """Ctrl-C comes when some jobs are done, one has not begun and others are not known yet."""
+    """An executor that raises KeyboardInterrupt with some jobs done and one queued."""
 
     def submit(self, job, /, *arguments):
         match arguments[0].key:
@@ -167,14 +169,14 @@ class Interrupted(AtOnce):
         return super().submit(job, *arguments)
 
 
-def test_an_interruption_counts_what_is_done():
+def test_interruption_counts_completed_records():
     running = importing(lambda _: Outcome.CREATED, Interrupted())
     with pytest.raises(KeyboardInterrupt):
         running.run(keys(8))
     assert (running.line, running.counts) == (4, {Outcome.CREATED: 3})
 
 
-def test_an_error_of_the_program_is_not_hidden():
+def test_unexpected_exception_propagates():
     def put(record):
         raise ZeroDivisionError
 

@@ -1,4 +1,4 @@
-"""One record: what comes of it depends on what is there."""
+"""Tests for importing one record, depending on what the cluster already has."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def putting(store, otherwise=Outcome.CONFLICT, source="/", destination="/", **op
         v2_record("/a", ttl=5),
     ],
 )
-def test_a_record_is_created_once_and_then_left_as_it_is(store, otherwise, record):
+def test_writing_a_record_twice_is_idempotent(store, otherwise, record):
     put = putting(store, otherwise).put
     assert put(record) is Outcome.CREATED
     before = dict(store.nodes)
@@ -73,7 +73,7 @@ def test_a_record_is_created_once_and_then_left_as_it_is(store, otherwise, recor
         ((None, False), v2_record("/a", ttl=5)),
     ],
 )
-def test_the_otherwise_decides_about_what_is_there(
+def test_conflict_policy_decides_outcome_for_existing_key(
     store, otherwise, outcome, there, record
 ):
     store.nodes["/a"] = there
@@ -88,7 +88,7 @@ def test_the_otherwise_decides_about_what_is_there(
     assert store.nodes["/a"] == (changed if outcome is Outcome.REPLACED else there)
 
 
-def test_a_directory_is_never_removed_for_a_key(store):
+def test_directory_is_never_replaced_by_a_key(store):
     store.put("/a")
     put = putting(store, Outcome.REPLACED).put
     assert put(v2_record("/a", b"1")) is Outcome.CONFLICT
@@ -96,7 +96,7 @@ def test_a_directory_is_never_removed_for_a_key(store):
 
 
 @pytest.mark.parametrize("dry", [False, True])
-def test_a_key_where_a_directory_has_to_be_is_a_conflict(store, dry):
+def test_key_in_place_of_parent_directory_is_a_conflict(store, dry):
     store.put("/a", b"1")
     record = v2_record("/a/b", b"2")
     assert putting(store, dry=dry).put(record) is Outcome.CONFLICT
@@ -113,14 +113,14 @@ def test_a_dry_run_writes_nothing(store):
     assert {method for method, _, _ in store.asked} == {"GET"}
 
 
-def test_bytes_that_are_not_certain_are_left_out_unless_wanted(store):
+def test_lossy_record_is_omitted_unless_requested(store):
     record = v2_record("/a", "\ufffd".encode(), lossy=True)
     assert putting(store).put(record) is Outcome.LEFT_OUT
     assert store.asked == []
     assert putting(store, lossy=True).put(record) is Outcome.CREATED
 
 
-def test_a_tree_can_go_elsewhere(store):
+def test_records_can_be_written_under_another_prefix(store):
     put = putting(store, source="/p", destination="/other/place").put
     assert put(v2_record("/p/a b", b"1")) is Outcome.CREATED
     assert store.nodes == {"/other/place/a b": (b"1", False)}
@@ -129,13 +129,13 @@ def test_a_tree_can_go_elsewhere(store):
     assert "/a" in store.nodes
 
 
-def test_names_that_mean_something_in_a_url_arrive_as_they_are(store):
+def test_url_special_characters_in_keys_are_preserved(store):
     for key in ("/a?b", "/a#b", "/a%41", "/ä/ö", "/a+b&c=d"):
         assert putting(store).put(v2_record(key, b"&=+%")) is Outcome.CREATED
         assert store.nodes[key] == (b"&=+%", False)
 
 
-def test_a_key_that_vanishes_meanwhile_is_created_after_all(store):
+def test_concurrently_deleted_key_is_created_on_retry(store):
     store.next = [refusal(105, "Key already exists"), refusal(100, "Key not found")]
     assert putting(store).put(v2_record("/a", b"1")) is Outcome.CREATED
     assert store.nodes == {"/a": (b"1", False)}
@@ -152,13 +152,13 @@ def test_a_key_that_vanishes_meanwhile_is_created_after_all(store):
         (said(400, b"[]"), r"^400: \[\]"),
     ],
 )
-def test_what_the_cluster_refuses_is_told_in_its_words(store, answer, words):
+def test_rejected_write_raises_server_error_message(store, answer, words):
     store.next = [answer]
     with pytest.raises(ClientError, match=words):
         putting(store).put(v2_record("/a", b"1"))
 
 
-def test_an_answer_of_no_member_is_none(store):
+def test_empty_response_is_an_invalid_response(store):
     store.next = [said(200, b"")]
     with pytest.raises(
         InvalidResponse, match="probably not valid etcd cluster endpoint"
@@ -166,7 +166,7 @@ def test_an_answer_of_no_member_is_none(store):
         putting(store).put(v2_record("/a", b"1"))
 
 
-def test_a_value_that_changes_while_it_is_replaced_is_told(store):
+def test_key_that_becomes_a_directory_during_replace_is_a_conflict(store):
     store.put("/a", b"1")
     store.next = [refusal(105, ""), store.send("GET", "/v2/keys/a", b"")]
     store.nodes["/a"] = (None, False)
@@ -174,14 +174,14 @@ def test_a_value_that_changes_while_it_is_replaced_is_told(store):
     assert put(v2_record("/a", b"2")) is Outcome.CONFLICT
 
 
-def test_bytes_are_shown_as_a_server_shows_them():
-    # Each byte by itself, as Go does: these three begin a character that does not end.
+def test_lossy_encoding_matches_the_v2_server():
+    # Like Go, replace each byte of this truncated UTF-8 sequence separately.
     text = b"\xf0\x9f\x98".decode(errors="surrogateescape")
     assert encode_lossy(text) == ("\ufffd" * 3).encode()
     assert encode_lossy("ä") == "ä".encode()
 
 
-def test_a_name_that_cannot_be_shown_may_have_an_empty_value(store):
+def test_lossy_key_with_empty_value_is_imported_idempotently(store):
     record = v2_record("/\ufffd", b"")
     put = putting(store, lossy=True).put
     assert [put(record), put(record)] == [Outcome.CREATED, Outcome.UNCHANGED]

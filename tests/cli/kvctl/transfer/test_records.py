@@ -1,4 +1,4 @@
-"""The lines of an export."""
+"""Tests for encoding and decoding the lines of an export file."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ ENDS = st.builds(EndMarker, st.integers(0, 10**9))
 
 
 @given(RECORDS | HEADERS | ENDS)
-def test_what_was_written_is_read_again(line):
+def test_export_lines_round_trip(line):
     data = encode(line)
     assert data.endswith(b"\n")
     assert data.count(b"\n") == 1
     assert decode(data) == line
 
 
-def test_the_form_is_as_documented():
+def test_export_format_matches_the_documentation():
     header = Header(prefix="/", index=9)
     assert [
         encode(each)
@@ -113,7 +113,7 @@ BAD = {
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_a_bad_line_says_what_was_expected(name):
+def test_malformed_line_error_says_what_was_expected(name):
     line, expected = BAD[name]
     data = line if isinstance(line, bytes) else json.dumps(line).encode()
     with pytest.raises(MalformedLine, match=r"expected|must") as raised:

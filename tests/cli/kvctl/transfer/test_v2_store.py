@@ -1,4 +1,4 @@
-"""The records made of a tree."""
+"""Tests for converting a v2 tree to export records."""
 
 from __future__ import annotations
 
@@ -28,7 +28,9 @@ def root(*nodes):
 
 
 def store_of(*answers, **options):
-    """A store whose cluster gives these answers, and the requests for them."""
+    """
+    Return a store with scripted responses, and the list that records its requests.
+    """
     context = fake_transport.context_of("export -", *answers)
     return V2Store(
         make_blocking_clients(context.cluster), implied=False, **options
@@ -41,7 +43,9 @@ def exported(top):
 
 
 def in_pieces(*answers):
-    """The keys of a tree that is read a directory at a time, and the requests."""
+    """
+    Read a tree one directory at a time, and return the records and requested paths.
+    """
     nodes = [
         each if isinstance(each, tuple) else {"action": "get", "node": each}
         for each in answers
@@ -51,12 +55,12 @@ def in_pieces(*answers):
     return records, [target.partition("?")[0] for _, target, _ in asked]
 
 
-def test_keys_come_in_order_and_directories_with_what_is_in_them():
+def test_keys_are_sorted_and_nonempty_directories_are_implied():
     tree = root(folder("/a", leaf("/a/1"), folder("/a/2", leaf("/a/2/x"))), leaf("/b"))
     assert [each.key for each in exported(tree)] == [b"/a/1", b"/a/2/x", b"/b"]
 
 
-def test_an_empty_directory_and_one_that_expires_are_records():
+def test_empty_and_expiring_directories_are_exported():
     tree = root(folder("/empty"), folder("/short", leaf("/short/x"), ttl=5))
     assert exported(tree) == [
         v2_record("/empty"),
@@ -66,19 +70,19 @@ def test_an_empty_directory_and_one_that_expires_are_records():
     assert exported(root(folder("/last"))) == [v2_record("/last")]
 
 
-def test_the_root_is_no_record():
+def test_root_directory_is_not_exported():
     assert exported(root()) == []
 
 
-def test_one_key_is_one_record():
+def test_single_key_is_exported_as_one_record():
     assert exported(leaf("/a/b", "1", ttl=3)) == [v2_record("/a/b", b"1", ttl=3)]
 
 
-def test_an_empty_value_is_a_value():
+def test_empty_value_is_exported():
     assert exported(leaf("/a", "")) == [v2_record("/a", b"")]
 
 
-def test_what_is_overdue_is_left_out_with_all_below_it():
+def test_expired_nodes_and_their_descendants_are_skipped():
     tree = root(
         Node("/late", "v", expiration="2030", ttl=0),
         leaf("/later", ttl=-1),
@@ -93,19 +97,19 @@ def test_replaced_characters_make_a_record_lossy():
     assert [each.lossy for each in exported(tree)] == [True, False, True, True]
 
 
-def test_a_deep_tree_needs_no_stack():
+def test_deep_tree_is_exported_without_recursion():
     node = leaf("/x" * 2001)
     for depth in range(2000, 0, -1):
         node = folder("/x" * depth, node)
     assert len(exported(node)) == 1
 
 
-def test_what_is_no_character_is_shown_as_none():
+def test_lone_surrogates_are_exported_as_replacement_characters():
     (record,) = exported(leaf("/a\udcff", "x\ud800"))
     assert record == v2_record("/a\ufffd", "x\ufffd".encode(), lossy=True)
 
 
-def test_piece_by_piece_each_directory_is_asked_for_once():
+def test_piecewise_read_requests_each_directory_once():
     found, asked = in_pieces(
         {
             "dir": True,
@@ -119,7 +123,7 @@ def test_piece_by_piece_each_directory_is_asked_for_once():
     assert asked == ["/v2/keys/", "/v2/keys/a", "/v2/keys/a/2", "/v2/keys/e"]
 
 
-def test_piece_by_piece_a_directory_may_be_gone_or_have_become_a_key():
+def test_piecewise_read_tolerates_deleted_or_replaced_directory():
     found, _ = in_pieces(
         {
             "dir": True,
@@ -131,7 +135,7 @@ def test_piece_by_piece_a_directory_may_be_gone_or_have_become_a_key():
     assert found == [v2_record("/b", b"now")]
 
 
-def test_a_directory_whose_name_cannot_be_asked_for_is_lossy():
+def test_unreadable_directory_with_lossy_name_is_exported_as_lossy():
     found, _ = in_pieces(
         {"dir": True, "nodes": [{"key": "/a\ufffd", "dir": True}]}, NOT_FOUND
     )

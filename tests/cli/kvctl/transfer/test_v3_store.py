@@ -1,4 +1,4 @@
-"""Keys of the v3 API in exports and imports: leases that are shared, refusals, other files."""
+"""Tests for exporting and importing v3 keys and their leases."""
 
 from __future__ import annotations
 
@@ -34,7 +34,9 @@ def refused(message):
 
 
 def writer(*answers):
-    """A writer below another prefix, and the list of its requests."""
+    """
+    Return a writer that imports under ``/b``, and the list that records its requests.
+    """
     context = fake_transport.context_of("import -", *answers)
     side = make_blocking_clients(context.cluster)
     store = V3Store(side, LeaseMirror(side, side))
@@ -43,7 +45,7 @@ def writer(*answers):
     ), context.transport.asked
 
 
-def test_keys_share_a_new_lease_which_is_granted_once_and_found_by_a_second_run():
+def test_imported_keys_share_one_lease_that_a_second_run_reuses():
     exists = refused("lease already exists")
     first, asked = writer({}, CREATED, CREATED)
     assert [first.put(RECORD), first.put(RECORD)] == [Outcome.CREATED] * 2
@@ -59,14 +61,14 @@ def test_keys_share_a_new_lease_which_is_granted_once_and_found_by_a_second_run(
     assert [json.loads(body) for _, _, body in asked] == [granted, written]
 
 
-def test_a_lease_that_ends_during_an_import_is_granted_anew():
+def test_lease_that_expires_during_import_is_granted_again():
     ended = refused("requested lease not found")
     late, asked = writer({}, ended, {}, CREATED)
     assert late.put(RECORD) is Outcome.CREATED
     assert len(asked) == 4
 
 
-def test_an_export_asks_once_for_the_time_of_each_lease_that_it_remembers(monkeypatch):
+def test_export_caches_lease_ttls_up_to_a_limit(monkeypatch):
     leased = [
         {"key": "L2E=", "lease": each, "mod_revision": 1} for each in (7, 7, 8, 7)
     ]
@@ -88,7 +90,7 @@ def test_an_export_asks_once_for_the_time_of_each_lease_that_it_remembers(monkey
         assert [each["ID"] for each in bodies[1:]] == asked_for
 
 
-def test_a_refusal_ends_the_import_and_so_does_silence():
+def test_rejection_or_connection_failure_stops_v3_import():
     record = Record(b"/a/1", b"")
     with pytest.raises(RequestRejected, match="no space"):
         writer(refused("no space"))[0].put(record)
@@ -96,7 +98,7 @@ def test_a_refusal_ends_the_import_and_so_does_silence():
         writer(EndpointFailed("http://m1", "refused"))[0].put(record)
 
 
-def test_lines_of_v3_keys_are_read_as_they_were_written():
+def test_v3_export_lines_round_trip_and_are_validated():
     for line in (HEADER, RECORD, Record(b"no slash//", b"")):
         assert decode(encode(line, "3"), "3") == line
     for fields in (
@@ -109,7 +111,7 @@ def test_lines_of_v3_keys_are_read_as_they_were_written():
             decode(f'{{"key":"a",{fields}}}'.encode(), "3")
 
 
-def test_a_file_of_the_other_api_is_told_with_the_command_for_it():
+def test_file_for_other_api_suggests_correct_import_command():
     for header, api, other in (
         (HEADER, "2", "3"),
         (Header(prefix="/", index=1), "3", "2"),

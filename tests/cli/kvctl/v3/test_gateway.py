@@ -1,4 +1,4 @@
-"""The v3 API as kvctl calls it: tokens, refusals, and what is sent again."""
+"""Tests for kvctl's v3 gateway client: tokens, errors and retries."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ HEADER = {"revision": "9007199254740993"}
 
 
 def gateway(*answers, auth=("ann", "sesame")):
-    """A gateway of two endpoints that give these answers, and what they hear."""
+    """Return a two-endpoint gateway with scripted responses, and its fake transport."""
     wire = Wire(answers)
     endpoints = [parse_endpoint(f"http://m{number}") for number in (1, 2)]
     cluster = Cluster(endpoints, wire, total_seconds=5.0, shuffle=lambda given: given)
@@ -29,7 +29,7 @@ def logins(wire):
     return [json.loads(body) for _, target, body in wire.asked if "/auth/" in target]
 
 
-def test_one_login_serves_all_requests_until_its_token_is_refused():
+def test_auth_token_is_reused_until_it_is_rejected():
     first, second = {"token": "one"}, {"token": "two"}
     v3, wire = gateway(first, {}, {}, OLD, second, {"header": HEADER})
     for _ in range(2):
@@ -40,14 +40,14 @@ def test_one_login_serves_all_requests_until_its_token_is_refused():
     assert logins(wire) == [{"name": "ann", "password": "sesame"}] * 2
 
 
-def test_a_second_refusal_is_an_error():
+def test_second_token_rejection_is_an_error():
     v3, wire = gateway({"token": "one"}, OLD, {"token": "two"}, OLD)
     with pytest.raises(CommandError, match="invalid auth token"):
         v3.call("kv/range", {})
     assert not wire.answers
 
 
-def test_a_cluster_without_users_takes_every_user():
+def test_credentials_are_ignored_when_auth_is_disabled():
     off = (400, {"message": "etcdserver: authentication is not enabled", "code": 9})
     v3, wire = gateway(off, {}, {})
     v3.call("kv/range", {})
@@ -55,7 +55,7 @@ def test_a_cluster_without_users_takes_every_user():
     assert len(logins(wire)) == 1
 
 
-def test_a_write_whose_answer_is_lost_is_not_sent_again_a_read_is():
+def test_lost_response_retries_reads_but_not_writes():
     lost = EndpointFailed("http://m1", "cut off")
     v3, wire = gateway(lost, auth=None)
     with pytest.raises(CommandError, match="cut off"):
@@ -66,7 +66,7 @@ def test_a_write_whose_answer_is_lost_is_not_sent_again_a_read_is():
     assert wire.endpoints == ["http://m1", "http://m2"]
 
 
-def test_what_is_no_v3_server_is_said_so_with_what_may_be_the_cause():
+def test_non_v3_server_error_hints_at_gateway_option():
     v3, _ = gateway((404, b"404 page not found"), auth=None)
     with pytest.raises(
         CommandError, match="not valid JSON: b'404 page not found'"

@@ -1,4 +1,4 @@
-"""Ranges that are read in pages, and trees made of them."""
+"""Tests for the paginated reads and trees of ``kvctl --api 3 ls``."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def kvs(*keys, value="1"):
 
 
 class Pages:
-    """A gateway with one key a page, whose revision goes on."""
+    """A fake gateway that returns one key per page, with an increasing revision."""
 
     def __init__(self, *keys):
         self.kvs = kvs(*keys)
@@ -34,7 +34,7 @@ class Pages:
         return {"header": header, "kvs": [found], "more": found is not self.kvs[-1]}
 
 
-def test_all_pages_are_of_the_first_ones_revision():
+def test_all_pages_are_read_at_the_first_pages_revision():
     pages = Pages("/a", "/b", "/c")
     assert list(scan(pages, b"/", values=True)) == pages.kvs
     assert pages.asked == [(b"/", 0), (b"/a\0", 7), (b"/b\0", 7)]
@@ -44,11 +44,11 @@ def test_all_pages_are_of_the_first_ones_revision():
     ("prefix", "end"),
     [(b"/a/", b"/a0"), (b"a\xff\xff", b"b"), (b"\xff", b"\0"), (b"", b"\0")],
 )
-def test_a_prefix_ends_before_the_next_key_that_has_another(prefix, end):
+def test_prefix_range_end_is_first_key_without_the_prefix(prefix, end):
     assert prefix_range_end(prefix) == end
 
 
-def test_a_tree_has_a_limit_in_bytes_and_one_in_depth():
+def test_tree_is_limited_in_size_and_depth():
     with pytest.raises(CommandError, match="--response-bytes-max"):
         build_tree("/", kvs("/a", "/b", value="x" * 100), 200)
     deep = "/" + "a/" * 5 * DEPTH_MAX

@@ -1,4 +1,6 @@
-"""A watch, a renewed lease and a guarded write, at a gateway that loses connections."""
+"""
+Tests for watch, lease keep-alive and guarded put when the gateway drops connections.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,9 @@ HEADER = {"revision": "7"}
 
 @pytest.fixture
 def gateway():
-    """Answers each request with the next lines, and then closes the connection."""
+    """
+    A server that sends the next scripted lines for each request, then disconnects.
+    """
 
     class Answering(BaseHTTPRequestHandler):
         def do_POST(self):
@@ -50,7 +54,7 @@ def changed(revision):
     return {"events": [{"kv": kv}]}
 
 
-def test_a_watch_goes_on_behind_the_last_change_that_it_has_seen(gateway):
+def test_watch_resumes_after_last_seen_revision(gateway):
     ended = {"canceled": True, "cancel_reason": "etcdserver: that is all"}
     gateway.lines = [[{"created": True}], [{"created": True}, changed(9)], [ended]]
     status, out, err = kvctl(gateway, "watch", "a")
@@ -60,14 +64,14 @@ def test_a_watch_goes_on_behind_the_last_change_that_it_has_seen(gateway):
     assert err.startswith("watch was canceled (etcdserver: that is all)\n")
 
 
-def test_a_lease_is_renewed_until_there_is_none(gateway):
+def test_keep_alive_renews_lease_until_it_expires(gateway):
     gateway.lines = [[{"ID": "7", "TTL": "1"}], [{"ID": "7"}]]
     lines = "lease {0} keepalived with TTL(1)\nlease {0} expired or revoked.\n"
     ended = kvctl(gateway, "lease", "keep-alive", "7")
     assert ended == (0, lines.format("0000000000000007"), "")
 
 
-def test_an_older_value_is_not_put_back_over_a_change_that_was_not_seen(gateway):
+def test_put_from_revision_does_not_overwrite_concurrent_change(gateway):
     gateway.lines = [[{"kvs": [{"value": "b2xk"}]}], [{}]]
     ended = kvctl(gateway, "put", "a", "--from-revision", "3")
     guard = {"target": "MOD", "result": "LESS", "mod_revision": 8, "key": "YQ=="}
@@ -76,7 +80,7 @@ def test_an_older_value_is_not_put_back_over_a_change_that_was_not_seen(gateway)
     assert ended == (1, "", left_alone)
 
 
-def test_a_cluster_that_never_answered_is_an_error(gateway):
+def test_streaming_commands_fail_if_first_request_fails(gateway):
     for words in (["watch", "a"], ["lease", "keep-alive", "7"]):
         ended = kvctl(gateway, *words)
         assert (ended.status, ended.out) == (1, "")
