@@ -21,19 +21,19 @@ from tests.replica.storage.fakes import entries, meta_at, state
 from tests.replica.storage.test_disk import opened
 
 
-class Shell:
+class BackupRunner:
     """Runs the backup command in-process and captures its output."""
 
-    def __init__(self, folder):
-        self.folder = folder
+    def __init__(self, directory):
+        self.directory = directory
         self.out = ""
         self.err = ""
 
     def path(self, name):
-        return str(self.folder / name)
+        return str(self.directory / name)
 
     def run(self, *arguments, **others):
-        (made,) = (each for each in PROGRAM.subcommands if each.name == "backup")
+        (made,) = (item for item in PROGRAM.subcommands if item.name == "backup")
         made = made._replace(run=partial(backup.run, **others))
         out, err = io.StringIO(), io.StringIO()
         status = run_standalone(made, arguments, Streams(io.BytesIO(), out, err))
@@ -47,11 +47,11 @@ class Shell:
 
 @pytest.fixture
 def shell(tmp_path):
-    return Shell(tmp_path)
+    return BackupRunner(tmp_path)
 
 
 @pytest.fixture
-def running(tmp_path):
+def running_member(tmp_path):
     """The open, locked storage of a running member, in the subdirectory ``d``."""
     persistence, _, worker = opened(tmp_path)
     worker.finish(persistence.save(state(commit=6), entries(1, 6), None))
@@ -62,13 +62,13 @@ def running(tmp_path):
     worker.finish(persistence.close())
 
 
-def test_a_running_member_is_backed_up(shell, running):
+def test_a_running_member_is_backed_up(shell, running_member):
     os.umask(os.umask(0o022))
     assert shell.backup() == 0
-    folder = shell.path("b")
+    directory = shell.path("b")
     lines = shell.out.splitlines()
     assert lines[0] == (
-        "backup of member 8e9e05c52164694d of cluster cdf818194e3a8c32 in " + folder
+        "backup of member 8e9e05c52164694d of cluster cdf818194e3a8c32 in " + directory
     )
     assert lines[1:3] == [
         "snapshot at index 4, 3000 bytes",
@@ -79,24 +79,24 @@ def test_a_running_member_is_backed_up(shell, running):
         "to restore it, start a copy with: kvd --force-new-cluster --data-dir COPY"
     )
     assert shell.err == "kvd: verifying the backup\n"
-    for found, _, files in os.walk(folder):
+    for found, _, files in os.walk(directory):
         assert stat.S_IMODE(os.stat(found).st_mode) == 0o700
         assert {stat.S_IMODE(os.stat(f"{found}/{f}").st_mode) for f in files} <= {0o600}
-    assert sorted(os.listdir(shell.folder)) == ["b", "d"]
+    assert sorted(os.listdir(shell.directory)) == ["b", "d"]
     # Each backup has its own IDs but the same contents.
     ids = {
-        DataDir(RealDisk(), StorageSettings(data_dir=folder)).peek_identity(),
+        DataDir(RealDisk(), StorageSettings(data_dir=directory)).peek_identity(),
     }
     assert shell.backup(to="c") == 0
     assert shell.out.splitlines()[1:4] == lines[1:4]
     ids.add(
         DataDir(RealDisk(), StorageSettings(data_dir=shell.path("c"))).peek_identity()
     )
-    assert len({each.member_id for each in ids}) == 2
-    assert len({each.cluster_id for each in ids}) == 2
+    assert len({item.member_id for item in ids}) == 2
+    assert len({item.cluster_id for item in ids}) == 2
 
 
-def test_backup_accepts_etcdctl_flags(shell, running):
+def test_backup_accepts_etcdctl_flags(shell, running_member):
     status = shell.run(
         f"-data-dir={shell.path('d')}",
         "-backup-dir",
@@ -148,7 +148,7 @@ def test_separate_wal_dir_must_be_passed_with_wal_dir_flag(shell, tmp_path):
 def test_invalid_backup_arguments_print_one_line_per_error(shell, arguments, lines):
     assert shell.run(*arguments) == 1
     assert shell.err.splitlines() == lines
-    assert os.listdir(shell.folder) == []
+    assert os.listdir(shell.directory) == []
 
 
 def test_help_lists_every_flag(shell):
@@ -165,15 +165,15 @@ def test_directory_without_member_data_is_reported(shell):
         f"kvd: data-dir: {shell.path('d')}: no member data found; expected a member's "
         "data directory\n"
     )
-    (shell.folder / "d").write_text("a file")
+    (shell.directory / "d").write_text("a file")
     assert shell.backup() == 1
     assert "identity: Not a directory" in shell.err
     assert not os.path.exists(shell.path("b"))
 
 
-def test_nonempty_backup_dir_is_left_unchanged(shell, running):
+def test_nonempty_backup_dir_is_left_unchanged(shell, running_member):
     os.mkdir(shell.path("b"))
-    (shell.folder / "b" / "precious").write_text("x")
+    (shell.directory / "b" / "precious").write_text("x")
     assert shell.backup() == 1
     assert shell.err == (
         f"kvd: backup-dir: {shell.path('b')}: the directory is not empty; use a "
@@ -184,7 +184,7 @@ def test_nonempty_backup_dir_is_left_unchanged(shell, running):
     assert shell.backup() == 0
 
 
-def test_backup_dir_inside_data_dir_or_symlink_is_rejected(shell, running):
+def test_backup_dir_inside_data_dir_or_symlink_is_rejected(shell, running_member):
     for place in ("d", "d/member/wal/b", "d/x"):
         assert shell.backup(to=place) == 1
         assert "is inside data-dir; choose a directory outside it" in shell.err
@@ -200,7 +200,7 @@ def test_backup_dir_inside_data_dir_or_symlink_is_rejected(shell, running):
     assert sorted(os.listdir(shell.path("d/member/wal"))) == [f"{0:016x}-{1:016x}.wal"]
 
 
-def test_symlink_in_data_dir_is_not_followed(shell, running):
+def test_symlink_in_data_dir_is_not_followed(shell, running_member):
     (name,) = os.listdir(shell.path("d/member/wal"))
     path = shell.path(f"d/member/wal/{name}")
     os.rename(path, shell.path("moved"))
@@ -212,7 +212,7 @@ def test_symlink_in_data_dir_is_not_followed(shell, running):
     )
 
 
-def test_corrupt_wal_is_reported_with_file_and_offset(shell, running):
+def test_corrupt_wal_is_reported_with_file_and_offset(shell, running_member):
     (name,) = os.listdir(shell.path("d/member/wal"))
     path = shell.path(f"d/member/wal/{name}")
     with open(path, "r+b") as file:
@@ -223,10 +223,10 @@ def test_corrupt_wal_is_reported_with_file_and_offset(shell, running):
     assert line.startswith(f"kvd: data-dir: {path} at offset 88: corrupt WAL record")
     assert "back up another member instead, and replace this one" in line
     assert line.endswith("if no healthy member is left, use kvd salvage")
-    assert sorted(os.listdir(shell.folder)) == ["d"]
+    assert sorted(os.listdir(shell.directory)) == ["d"]
 
 
-def test_full_disk_leaves_no_partial_backup(shell, running, monkeypatch):
+def test_full_disk_leaves_no_partial_backup(shell, running_member, monkeypatch):
     def full(*_):
         raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -237,10 +237,10 @@ def test_full_disk_leaves_no_partial_backup(shell, running, monkeypatch):
     )
     assert shell.err.endswith(": No space left on device\n")
     monkeypatch.undo()
-    assert sorted(os.listdir(shell.folder)) == ["d"]
+    assert sorted(os.listdir(shell.directory)) == ["d"]
 
 
-def test_corrupt_snapshot_is_reported_as_a_warning(shell, tmp_path, running):
+def test_corrupt_snapshot_is_reported_as_a_warning(shell, tmp_path, running_member):
     (name,) = os.listdir(shell.path("d/member/snap"))
     path = shell.path(f"d/member/snap/{name}")
     with open(path, "r+b") as file:
@@ -251,7 +251,7 @@ def test_corrupt_snapshot_is_reported_as_a_warning(shell, tmp_path, running):
     assert "6 log entries" in shell.out
 
 
-def test_sigterm_removes_partial_backup(shell, running):
+def test_sigterm_removes_partial_backup(shell, running_member):
     before = signal.getsignal(signal.SIGTERM)
     disk = RealDisk()
 
@@ -265,7 +265,7 @@ def test_sigterm_removes_partial_backup(shell, running):
     )
     assert status == 1
     assert shell.err == "kvd: interrupted; the partial backup was removed\n"
-    assert sorted(os.listdir(shell.folder)) == ["d"]
+    assert sorted(os.listdir(shell.directory)) == ["d"]
     assert signal.getsignal(signal.SIGTERM) is before
 
 
@@ -292,7 +292,7 @@ def test_backup_module_runs_with_python_m():
     assert done.stderr.startswith(b"kvd: data-dir: this flag is required")
 
 
-def test_keep_limits_the_number_of_timestamped_backups(shell, running):
+def test_keep_limits_the_number_of_timestamped_backups(shell, running_member):
     """Old backups are deleted only after the new one is complete."""
     os.makedirs(shell.path("b/mine"))
     for day in range(4):
@@ -310,7 +310,7 @@ def test_keep_limits_the_number_of_timestamped_backups(shell, running):
     assert len(os.listdir(shell.path("b"))) == 3
 
 
-def test_future_dated_backups_are_deleted_first(shell, running):
+def test_future_dated_backups_are_deleted_first(shell, running_member):
     for day in (365, 366, 1, 2, 3):
         assert shell.backup("--keep=2", now=lambda day=day: 86_400.0 * day) == 0
     assert sorted(os.listdir(shell.path("b"))) == [
@@ -319,7 +319,7 @@ def test_future_dated_backups_are_deleted_first(shell, running):
     ]
 
 
-def test_old_partial_backups_are_deleted(shell, running):
+def test_old_partial_backups_are_deleted(shell, running_member):
     for killed in ("19700102T000000Z.unfinished", "19700109T000000Z.unfinished"):
         os.makedirs(shell.path(f"b/{killed}"))
     for day in (2, 3, 4):
@@ -338,6 +338,6 @@ def test_invalid_keep_value_is_rejected(shell, keep):
     assert not os.path.exists(shell.path("b"))
 
 
-def test_keep_cannot_be_combined_with_backup_wal_dir(shell, running):
+def test_keep_cannot_be_combined_with_backup_wal_dir(shell, running_member):
     assert shell.backup("--keep=1", "--backup-wal-dir", shell.path("w")) == 1
     assert shell.err == "kvd: keep: cannot be combined with backup-wal-dir\n"

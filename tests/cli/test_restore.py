@@ -35,7 +35,7 @@ def database(subject):
     return b"".join(file.pages())
 
 
-def filled():
+def populated_store():
     """Return a store with history, leases and users."""
     subject = Subject()
     subject.grant(-7, 60)
@@ -59,7 +59,7 @@ def filled():
     return subject
 
 
-def restored(data, **options):
+def restore_store(data, **options):
     other = Subject()
     run_to_completion(
         other.v3.restoring(
@@ -69,20 +69,20 @@ def restored(data, **options):
     return other
 
 
-def everything(subject, revision=0):
+def all_keys(subject, revision=0):
     return subject.range(b"\0", b"\0", revision=revision)[0]
 
 
 @pytest.mark.parametrize("compacted", [0, 2, 42, 43, 60, 127])
 def test_restore_preserves_history_leases_and_accounts(compacted):
-    subject = filled()
+    subject = populated_store()
     if compacted:
         subject.compact(compacted)
-    other = restored(database(subject))
+    other = restore_store(database(subject))
     own = subject.v3
     assert (other.v3.revision, other.v3.compacted_revision) == (own.revision, compacted)
     for revision in range(max(compacted, 1), own.revision + 1):
-        assert everything(other, revision) == everything(subject, revision)
+        assert all_keys(other, revision) == all_keys(subject, revision)
         assert finished(other.v3.hash_kv(revision)) == finished(own.hash_kv(revision))
     (lease,) = other.v3.leases.values()
     assert (lease.ttl, len(lease.keys)) == (60, len(own.leases[-7].keys))
@@ -97,33 +97,33 @@ def test_restore_preserves_history_leases_and_accounts(compacted):
 
 
 def test_empty_store_can_be_restored():
-    other = restored(database(Subject()))
-    assert (other.v3.revision, everything(other)) == (1, [])
+    other = restore_store(database(Subject()))
+    assert (other.v3.revision, all_keys(other)) == (1, [])
     other.put(b"a")
 
 
 def test_bumped_revisions_count_as_compacted():
-    subject = filled()
-    other = restored(database(subject), bump=1000)
+    subject = populated_store()
+    other = restore_store(database(subject), bump=1000)
     revision = subject.v3.revision + 1000
     assert (other.v3.revision, other.v3.compacted_revision) == (revision, revision)
-    assert everything(other) == everything(subject)
+    assert all_keys(other) == all_keys(subject)
     assert other.put(b"new").revision == revision + 1
 
 
 def test_restore_rejects_revision_near_the_maximum():
     """Otherwise a later write would crash the member, and so would every restart."""
-    data = database(filled())
-    last = REVISION_MAX - filled().v3.revision
-    assert restored(data, bump=last).put(b"new").revision == REVISION_MAX + 1
+    data = database(populated_store())
+    last = REVISION_MAX - populated_store().v3.revision
+    assert restore_store(data, bump=last).put(b"new").revision == REVISION_MAX + 1
     with pytest.raises(StorageError, match="too high to allow further writes"):
-        restored(data, bump=last + 1)
+        restore_store(data, bump=last + 1)
     raised = {(REVISION_MAX + 1).to_bytes(8, "big") + b"_" + bytes(8): b""}
     with pytest.raises(StorageError, match="too high to allow further writes"):
-        restored(written(key=raised))
+        restore_store(bolt_database(key=raised))
 
 
-def written(**buckets):
+def bolt_database(**buckets):
     file = BoltFile(
         {
             name.encode(): lambda items=items: iter([sorted(items.items())])
@@ -155,12 +155,12 @@ def compaction(revision):
 def test_revision_gap_is_accepted_only_if_compacted():
     """Any other gap means that part of the file is corrupt."""
     items = puts(2, 3, 700, 701)
-    other = restored(written(key=items, meta=compaction(699)))
+    other = restore_store(bolt_database(key=items, meta=compaction(699)))
     assert (other.v3.revision, other.v3.compacted_revision) == (701, 699)
-    assert [kv.key for kv in everything(other)] == [b"2", b"3", b"700", b"701"]
+    assert [kv.key for kv in all_keys(other)] == [b"2", b"3", b"700", b"701"]
     for compacted, first in ((0, 4), (698, 699)):
         with pytest.raises(StorageError, match=f"revisions {first} to 699"):
-            restored(written(key=items, meta=compaction(compacted)))
+            restore_store(bolt_database(key=items, meta=compaction(compacted)))
 
 
 def test_bump_revision_marker_is_not_restored_as_a_key():
@@ -168,9 +168,9 @@ def test_bump_revision_marker_is_not_restored_as_a_key():
     ``etcdutl snapshot restore --bump-revision`` writes such an entry, with no value.
     """
     items = puts(2, 3) | {(900).to_bytes(8, "big") + b"_" + bytes(8): b""}
-    other = restored(written(key=items))
+    other = restore_store(bolt_database(key=items))
     assert (other.v3.revision, other.v3.compacted_revision) == (900, 900)
-    assert [kv.key for kv in everything(other)] == [b"2", b"3"]
+    assert [kv.key for kv in all_keys(other)] == [b"2", b"3"]
     assert other.put(b"new").revision == 901
 
 
@@ -179,11 +179,13 @@ def test_keys_are_detached_from_missing_lease(compacted):
     """
     Otherwise members would disagree on the lease's keys if its ID were granted again.
     """
-    other = restored(written(key=puts(2, 3, lease=7), meta=compaction(compacted)))
-    assert [kv.lease for kv in everything(other)] == [0, 0]
+    other = restore_store(
+        bolt_database(key=puts(2, 3, lease=7), meta=compaction(compacted))
+    )
+    assert [kv.lease for kv in all_keys(other)] == [0, 0]
     other.grant(7, 60)
     other.revoke(7)
-    assert len(everything(other)) == 2
+    assert len(all_keys(other)) == 2
 
 
 @pytest.mark.parametrize("puts_last", [True, False])
@@ -198,9 +200,9 @@ def test_a_key_that_changes_twice_in_a_revision_has_its_last_state(puts_last):
         third + put: again.SerializeToString(),
         third + deletion: pb.KeyValue(key=b"2").SerializeToString(),
     }
-    other = restored(written(key=items))
+    other = restore_store(bolt_database(key=items))
     assert (other.v3.revision, other.v3.compacted_revision) == (4, 3)
-    assert [kv.key for kv in everything(other, 3)] == [b"2"] * puts_last
+    assert [kv.key for kv in all_keys(other, 3)] == [b"2"] * puts_last
     section = other.v3.snapshot()
     run_to_completion(
         Subject().v3.restoring(version=section.version, chunks=section.chunks)
@@ -210,7 +212,9 @@ def test_a_key_that_changes_twice_in_a_revision_has_its_last_state(puts_last):
 def test_restore_invalidates_earlier_auth_tokens():
     """This must also hold for a store that has users but no auth revision."""
     user = pb.User(name=b"ann", password=b"$2a$").SerializeToString()
-    other = restored(written(auth={b"authEnabled": b"\1"}, authUsers={b"ann": user}))
+    other = restore_store(
+        bolt_database(auth={b"authEnabled": b"\1"}, authUsers={b"ann": user})
+    )
     accounts = other.v3.accounts
     assert not accounts.is_current(Principal("ann", 1))
     assert accounts.is_current(Principal("ann", accounts.revision))
@@ -223,7 +227,7 @@ def test_restore_invalidates_earlier_auth_tokens():
     assert list(again.v3.accounts.users) == ["ann"]
 
 
-DATA = database(filled())
+DATA = database(populated_store())
 
 
 @settings(max_examples=60, suppress_health_check=[HealthCheck.too_slow])
@@ -234,17 +238,17 @@ DATA = database(filled())
 @example([], 100)
 @example([(3 * 4096 + 8, 1)], len(DATA))
 def test_corrupt_database_is_rejected_or_read_without_crashing(changes, size):
-    damaged = bytearray(DATA[:size])
+    corrupt = bytearray(DATA[:size])
     for at, byte in changes:
         if at < size:
-            damaged[at] = byte
+            corrupt[at] = byte
     with suppress(StorageError):
-        restored(bytes(damaged))
+        restore_store(bytes(corrupt))
 
 
 def test_page_cycle_in_database_is_rejected():
     file = BoltFile(
-        {b"key": lambda: iter([[(b"%05d" % each, b"v") for each in range(999)]])}
+        {b"key": lambda: iter([[(b"%05d" % number, b"v") for number in range(999)]])}
     )
     finished(file.measure())
     data = bytearray(b"".join(file.pages()))
@@ -278,7 +282,7 @@ def test_page_with_several_parents_is_rejected():
 
 
 def test_overlapping_items_are_rejected_as_corrupt():
-    data = bytearray(written(key={b"%04d" % each: b"" for each in range(99)}))
+    data = bytearray(bolt_database(key={b"%04d" % number: b"" for number in range(99)}))
     end = data.index(b"0000")
     for at in range(end - 99 * 16, end, 16):
         data[at + 12 : at + 16] = (end // 2).to_bytes(4, "little")  # the value's size
@@ -287,7 +291,7 @@ def test_overlapping_items_are_rejected_as_corrupt():
 
 
 def test_unsorted_keys_are_rejected_as_corrupt():
-    data = bytearray(written(key={b"first": b"", b"later": b""}))
+    data = bytearray(bolt_database(key={b"first": b"", b"later": b""}))
     at = data.index(b"first")
     data[at : at + 5] = b"other"
     with pytest.raises(StorageError, match="out of order"):
@@ -297,10 +301,10 @@ def test_unsorted_keys_are_rejected_as_corrupt():
 # -- the command ------------------------------------------------------------------------------
 
 
-class Shell:
-    def __init__(self, folder):
-        self.folder = folder
-        self.file = folder / "s.db"
+class RestoreRunner:
+    def __init__(self, directory):
+        self.directory = directory
+        self.file = directory / "s.db"
         self.file.write_bytes(DATA + hashlib.sha256(DATA).digest())
 
     def run(self, *arguments):
@@ -312,11 +316,11 @@ class Shell:
 
 @pytest.fixture
 def shell(tmp_path):
-    return Shell(tmp_path)
+    return RestoreRunner(tmp_path)
 
 
 def test_restore_creates_a_usable_data_directory(shell):
-    target = shell.folder / "k"
+    target = shell.directory / "k"
     assert shell.run(shell.file, "--data-dir", target) == 0
     assert shell.out == (
         "revision 127, 34 keys, 1 leases, 2 users\n"
@@ -333,9 +337,10 @@ def test_restore_creates_a_usable_data_directory(shell):
 
 def test_database_of_stopped_etcd_is_accepted(shell):
     shell.file.write_bytes(DATA)
-    assert shell.run("--data-dir", shell.folder / "k", shell.file) == 0
+    assert shell.run("--data-dir", shell.directory / "k", shell.file) == 0
     assert (
-        shell.run(shell.file, "--bump-revision=5", f"--data-dir={shell.folder}/l") == 0
+        shell.run(shell.file, "--bump-revision=5", f"--data-dir={shell.directory}/l")
+        == 0
     )
     assert shell.out.startswith("revision 132, ")
 
@@ -343,7 +348,7 @@ def test_database_of_stopped_etcd_is_accepted(shell):
 def test_database_of_running_etcd_is_rejected(shell):
     with shell.file.open("rb") as held:
         fcntl.flock(held, fcntl.LOCK_EX)
-        assert shell.run(shell.file, "--data-dir", shell.folder / "k") == 1
+        assert shell.run(shell.file, "--data-dir", shell.directory / "k") == 1
     assert shell.err.endswith(
         "the database is in use by a running etcd; take a snapshot with etcdctl "
         "snapshot save\n"
@@ -387,22 +392,22 @@ def test_truncated_or_modified_snapshot_is_rejected(shell):
     data = bytearray(shell.file.read_bytes())
     data[5000] ^= 1
     shell.file.write_bytes(data)
-    assert shell.run(shell.file, "--data-dir", shell.folder / "k") == 1
+    assert shell.run(shell.file, "--data-dir", shell.directory / "k") == 1
     assert (
         shell.err
         == f"kvd: {shell.file}: the snapshot's checksum does not match its contents\n"
     )
-    asked = (shell.file, "--data-dir", shell.folder / "k")
+    asked = (shell.file, "--data-dir", shell.directory / "k")
     assert shell.run("--skip-hash-check=false", *asked) == 1
     assert shell.run("--skip-hash-check", "--mark-compacted", *asked) == 0
     shell.file.write_bytes(data[:-1])
-    assert shell.run(shell.file, "--data-dir", shell.folder / "k") == 1
+    assert shell.run(shell.file, "--data-dir", shell.directory / "k") == 1
     assert (
         shell.err
         == f"kvd: {shell.file}: the file is truncated or is not an etcd snapshot\n"
     )
     shell.file.write_bytes(b"")
-    assert shell.run(shell.file, "--data-dir", shell.folder / "k") == 1
+    assert shell.run(shell.file, "--data-dir", shell.directory / "k") == 1
     assert shell.err == f"kvd: {shell.file}: the snapshot file is empty\n"
 
 

@@ -35,16 +35,16 @@ def clean_environment(monkeypatch, tmp_path):
         monkeypatch.delenv(name, raising=False)
 
 
-def parsed(*arguments):
+def parse_options(*arguments):
     options = Options()
     options.parseOptions(list(arguments))
     return options.loaded
 
 
-def ended(capsys, *arguments):
+def parse_and_exit(capsys, *arguments):
     """Exit status, standard output and standard error of a command line."""
     with pytest.raises(SystemExit) as caught:
-        parsed(*arguments)
+        parse_options(*arguments)
     out, err = capsys.readouterr()
     return caught.value.code, out, err
 
@@ -79,7 +79,7 @@ def test_flags_are_parsed_like_etcd_flags(arguments, flags):
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "message"),
     [
         (["file"], "'file' is not a valid flag"),
         (["--pre-vote", "false"], "'false' is not a valid flag"),
@@ -92,8 +92,8 @@ def test_flags_are_parsed_like_etcd_flags(arguments, flags):
         (["--name"], "flag needs an argument: -name"),
     ],
 )
-def test_a_command_line_that_cannot_be_understood_is_a_usage_error(arguments, said):
-    with pytest.raises(FlagError, match=said):
+def test_a_command_line_that_cannot_be_understood_is_a_usage_error(arguments, message):
+    with pytest.raises(FlagError, match=message):
         split_flags(arguments)
 
 
@@ -105,12 +105,14 @@ def test_no_options_give_default_member_config(monkeypatch):
 
 
 def test_force_new_cluster_check_accepts_etcd_data_but_not_empty_dir(capsys, tmp_path):
-    _, _, said = ended(capsys, "--force-new-cluster", "--data-dir", "old")
-    assert "contains no member data" in said
-    assert "omit force-new-cluster for a first start" in said
+    _, _, message = parse_and_exit(capsys, "--force-new-cluster", "--data-dir", "old")
+    assert "contains no member data" in message
+    assert "omit force-new-cluster for a first start" in message
     (tmp_path / "old/member/snap").mkdir(parents=True)
     (tmp_path / "old/member/snap/db").touch()
-    assert parsed("--force-new-cluster", "--data-dir", "old").config.force_new_cluster
+    assert parse_options(
+        "--force-new-cluster", "--data-dir", "old"
+    ).config.force_new_cluster
 
 
 def test_options_come_from_file_environment_and_flags(monkeypatch, tmp_path):
@@ -118,7 +120,7 @@ def test_options_come_from_file_environment_and_flags(monkeypatch, tmp_path):
     file.write_text("name: file\nmax-wals: 1\nmax-snapshots: 1\n")
     monkeypatch.setenv("KVD_MAX_WALS", "2")
     monkeypatch.setenv("KVD_MAX_SNAPSHOTS", "2")
-    loaded = parsed("--config", str(file), "--max-snapshots", "3")
+    loaded = parse_options("--config", str(file), "--max-snapshots", "3")
     assert loaded.config.name == "file"
     assert loaded.config.max_wals == 2
     assert loaded.config.max_snapshots == 3
@@ -126,7 +128,7 @@ def test_options_come_from_file_environment_and_flags(monkeypatch, tmp_path):
 
 
 def test_invalid_flags_print_one_line_each_and_exit_2(capsys, tmp_path):
-    status, out, err = ended(
+    status, out, err = parse_and_exit(
         capsys, "--snapshot-count", "x", "--pre-vote=maybe", "--config", "none.yml"
     )
     assert status == 2
@@ -143,7 +145,7 @@ def test_invalid_flags_print_one_line_each_and_exit_2(capsys, tmp_path):
 
 def test_warnings_are_printed_along_with_errors(capsys, monkeypatch):
     monkeypatch.setenv("KVD_NAMEE", "a")
-    status, _, err = ended(capsys, "--max-wals", "x")
+    status, _, err = parse_and_exit(capsys, "--max-wals", "x")
     assert status == 2
     assert err.splitlines() == [
         (
@@ -169,7 +171,7 @@ def test_warnings_are_printed_along_with_errors(capsys, monkeypatch):
     ],
 )
 def test_semantic_option_errors_exit_1_like_etcd(capsys, arguments):
-    status, _, err = ended(capsys, *arguments)
+    status, _, err = parse_and_exit(capsys, *arguments)
     assert status == 1
     assert len(err.splitlines()) == 1
 
@@ -177,16 +179,18 @@ def test_semantic_option_errors_exit_1_like_etcd(capsys, arguments):
 def test_invalid_value_exits_2_from_flag_and_1_from_file_or_environment(
     capsys, monkeypatch, tmp_path
 ):
-    assert ended(capsys, "--quota-backend-bytes", "x")[0] == 2
-    assert ended(capsys, "--initial-cluster-state", "x", "--logger", "y")[0] == 2
+    assert parse_and_exit(capsys, "--quota-backend-bytes", "x")[0] == 2
+    assert (
+        parse_and_exit(capsys, "--initial-cluster-state", "x", "--logger", "y")[0] == 2
+    )
     file = tmp_path / "kvd.yml"
     file.write_text("initial-cluster-state: x\n")
-    assert ended(capsys, "--config", str(file))[0] == 1
+    assert parse_and_exit(capsys, "--config", str(file))[0] == 1
     monkeypatch.setenv("ETCD_MAX_WALS", "x")
-    assert ended(capsys)[0] == 1
+    assert parse_and_exit(capsys)[0] == 1
     # systemd would retry forever on status 1
     monkeypatch.setenv("NOTIFY_SOCKET", "@systemd")
-    assert ended(capsys)[0] == 78
+    assert parse_and_exit(capsys)[0] == 78
 
 
 def test_errors_caused_by_unmounted_disk_let_systemd_retry(capsys, monkeypatch):
@@ -194,14 +198,16 @@ def test_errors_caused_by_unmounted_disk_let_systemd_retry(capsys, monkeypatch):
     Some options are invalid only while the data directory is missing or unmounted.
     """
     monkeypatch.setenv("NOTIFY_SOCKET", "@systemd")
-    assert ended(capsys, "--initial-cluster", "other=http://127.0.0.1:1")[0] == 1
-    assert ended(capsys, "--force-new-cluster")[0] == 1
-    assert ended(capsys, "--config", "none.yml")[0] == 1
-    assert ended(capsys, "--election-timeout", "400")[0] == 78
+    assert (
+        parse_and_exit(capsys, "--initial-cluster", "other=http://127.0.0.1:1")[0] == 1
+    )
+    assert parse_and_exit(capsys, "--force-new-cluster")[0] == 1
+    assert parse_and_exit(capsys, "--config", "none.yml")[0] == 1
+    assert parse_and_exit(capsys, "--election-timeout", "400")[0] == 78
 
 
 def test_a_wrong_command_line_is_exit_status_2(capsys):
-    status, out, err = ended(capsys, "--nme=x")
+    status, out, err = parse_and_exit(capsys, "--nme=x")
     assert status == 2
     assert out == ""
     assert err == (
@@ -213,7 +219,7 @@ def test_a_wrong_command_line_is_exit_status_2(capsys):
 def test_error_list_is_truncated_after_100_lines(capsys, tmp_path):
     file = tmp_path / "kvd.yml"
     file.write_text("a: 1\n" * 1000)
-    status, _, err = ended(capsys, "--config", str(file))
+    status, _, err = parse_and_exit(capsys, "--config", str(file))
     assert status == 1
     assert len(err.splitlines()) == 101
     # including the warning that "a" is unknown
@@ -223,13 +229,13 @@ def test_error_list_is_truncated_after_100_lines(capsys, tmp_path):
 def test_oversized_config_file_is_rejected(capsys, tmp_path):
     file = tmp_path / "kvd.yml"
     file.write_text("#" * 1_000_000)
-    status, _, err = ended(capsys, "--config", str(file))
+    status, _, err = parse_and_exit(capsys, "--config", str(file))
     assert status == 1
     assert err == f"kvd: {file}: the configuration file is larger than 65536 bytes\n"
 
 
 def test_version_flag_prints_etcd_kvd_twisted_and_python_versions(capsys):
-    status, out, err = ended(capsys, "--version")
+    status, out, err = parse_and_exit(capsys, "--version")
     assert (status, err) == (0, "")
     lines = out.splitlines()
     assert lines[:2] == [
@@ -242,7 +248,7 @@ def test_version_flag_prints_etcd_kvd_twisted_and_python_versions(capsys):
 
 
 def test_help_names_every_option_with_its_default(capsys):
-    status, out, err = ended(capsys, "--name", "x", "--help")
+    status, out, err = parse_and_exit(capsys, "--name", "x", "--help")
     assert (status, err) == (0, "")
     text = " ".join(out.split())
     for option in OPTIONS:
@@ -254,10 +260,10 @@ def test_help_names_every_option_with_its_default(capsys):
 
 def test_initial_cluster_options_are_not_checked_for_existing_member(tmp_path, capsys):
     arguments = ("--initial-cluster=a=http://127.0.0.1:1", "--data-dir=d")
-    assert ended(capsys, *arguments)[0] == 1
+    assert parse_and_exit(capsys, *arguments)[0] == 1
     (tmp_path / "d" / "member").mkdir(parents=True)
     (tmp_path / "d" / "member" / "identity").touch()
-    assert parsed(*arguments).config.data_dir == "d"
+    assert parse_options(*arguments).config.data_dir == "d"
 
 
 def test_root_does_not_write_into_the_data_of_another_user(tmp_path, monkeypatch):
@@ -299,14 +305,14 @@ def test_root_does_not_write_into_the_data_of_another_user(tmp_path, monkeypatch
 
 def test_initial_cluster_options_are_not_checked_for_existing_proxy(tmp_path, capsys):
     arguments = ("--initial-cluster=a=http://127.0.0.1:1", "--data-dir=d")
-    assert ended(capsys, *arguments)[0] == 1
+    assert parse_and_exit(capsys, *arguments)[0] == 1
     (tmp_path / "d" / "proxy").mkdir(parents=True)
-    assert parsed(*arguments).config.proxy == "off"
+    assert parse_options(*arguments).config.proxy == "off"
 
 
 def test_a_member_on_all_interfaces_advertises_the_default_route(monkeypatch):
     monkeypatch.setattr(tap, "_default_host", lambda: "192.0.2.7")
-    loaded = parsed("--listen-peer-urls", "http://0.0.0.0:3380")
+    loaded = parse_options("--listen-peer-urls", "http://0.0.0.0:3380")
     assert loaded.config.initial_cluster == (("default", ("http://192.0.2.7:3380",)),)
 
 
@@ -339,7 +345,7 @@ def test_twistd_finds_the_plugin():
 
 
 @pytest.fixture
-def handlers():
+def restore_signal_handlers():
     """Restore the signal handlers and GC thresholds after the test."""
     numbers = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
     before = {number: signal.getsignal(number) for number in numbers}
@@ -350,7 +356,7 @@ def handlers():
         signal.signal(number, handler)
 
 
-@pytest.mark.usefixtures("handlers")
+@pytest.mark.usefixtures("restore_signal_handlers")
 def test_the_command_is_twistd_in_the_foreground_without_a_pid_file(monkeypatch):
     seen = []
     monkeypatch.setattr(sys, "argv", ["kvd", "--name", "a"])

@@ -16,7 +16,7 @@ from unittest.mock import ANY
 
 import pytest
 
-from tests.cli.kvctl.conftest import typed
+from tests.cli.kvctl.conftest import run_kvctl
 from tests.integration.secure import Folder, secure_port, secured
 from tests.patience import PATIENCE_SECONDS, until
 from tests.servers import HOST, Make, cluster, kill_all, lone_member, start_all
@@ -69,14 +69,14 @@ def at(servers):
 
 
 def well(servers, *words, **more):
-    ended = typed(*at(servers), *words, **more)
+    ended = run_kvctl(*at(servers), *words, **more)
     assert ended.status == 0, ended
     return ended
 
 
 def found(servers, *words, flags=()):
     """Findings of a check: level and text by what they are about; and the status."""
-    ended = typed(*at(servers), *flags, "-o", "json", "check", *words)
+    ended = run_kvctl(*at(servers), *flags, "-o", "json", "check", *words)
     findings = json.loads(ended.out)
     bad = any(each["level"] == "problem" for each in findings)
     assert ended.status == int(bad)
@@ -176,7 +176,9 @@ def test_a_disk_and_a_configuration_are_checked_without_a_cluster(tmp_path):
     nobody = ["--endpoints", "http://127.0.0.1:1", "-o", "json"]
     good = tmp_path / "good.yml"
     good.write_text(f"data-dir: {tmp_path}/data\n")
-    ended = typed(*nobody, "check", "--data-dir", str(tmp_path), "--config", str(good))
+    ended = run_kvctl(
+        *nobody, "check", "--data-dir", str(tmp_path), "--config", str(good)
+    )
     findings = json.loads(ended.out)
     assert ended.status == 1
     assert "p99 write and fsync latency is" in ended.out
@@ -187,7 +189,7 @@ def test_a_disk_and_a_configuration_are_checked_without_a_cluster(tmp_path):
     assert sorted(os.listdir(tmp_path)) == ["good.yml"]
     bad = tmp_path / "bad.yml"
     bad.write_text("election-timeout: never\n")
-    ended = typed(
+    ended = run_kvctl(
         *nobody, "check", "--data-dir", str(tmp_path / "none"), "--config", str(bad)
     )
     assert "cannot write to " in ended.out
@@ -210,20 +212,20 @@ def test_certificates_are_checked_as_members_show_them(sealed, tmp_path):
     server, files = sealed
     url = f"https://127.0.0.1:{secure_port(server)}"
     trusted = ["--endpoints", url, *flags_of(files), "-o", "json", "check"]
-    shown = json.loads(typed(*trusted).out)
+    shown = json.loads(run_kvctl(*trusted).out)
     seen = [each for each in shown if each["about"] == "certificates"]
     assert {each["level"] for each in seen} == {"ok"}
     assert any(each["seen"].startswith(f"{url}: ") for each in seen)
     other = Folder(tmp_path)
     strange = ["--endpoints", url, *flags_of(other), "-o", "json", "check"]
-    ended = typed(*strange)
+    ended = run_kvctl(*strange)
     assert ended.status == 1
     assert (
         "self-signed certificate in certificate chain; the certificate is for"
         in ended.out
     )
     crossed = [*flags_of(files)[:4], "--key-file", files.file("client-bert.key")]
-    ended = typed("--endpoints", url, *crossed, "-o", "json", "check")
+    ended = run_kvctl("--endpoints", url, *crossed, "-o", "json", "check")
     assert ended.status == 1
     assert "--key-file does not match --cert-file" in ended.out
 
@@ -292,7 +294,7 @@ def test_a_tree_goes_from_kvd_to_etcd_and_back(three, etcd, tmp_path, back):
 
     dry = well(target, "import", file, "--prefix", "/copy", "--dry-run").out
     assert dry == "8 would be created; 8 in the file\n"
-    assert typed(*at(target), "ls", "/copy").status == 4
+    assert run_kvctl(*at(target), "ls", "/copy").status == 4
     done = well(target, "import", file, "--prefix", "/copy").out
     assert done == "8 created; 8 in the file\n"
     assert exported(target, "--prefix", "/copy") == below("/copy")
@@ -307,7 +309,7 @@ def test_what_is_there_stays_unless_it_is_to_be_replaced(servers, tmp_path):
     file = str(tmp_path / "tree.jsonl")
     well(servers, "export", "--prefix", "/tree", file)
     well(servers, "set", "/tree/b/c", "mine")
-    ended = typed(*at(servers), "import", file)
+    ended = run_kvctl(*at(servers), "import", file)
     assert ended.status == 1
     assert (
         "line 3: /tree/b/c already exists with different content; use --overwrite "
@@ -331,7 +333,7 @@ def test_what_is_there_stays_unless_it_is_to_be_replaced(servers, tmp_path):
 def test_bytes_that_are_no_utf8_are_told_and_not_made_worse(servers):
     server = servers[0]
     assert server.ask("/v2/keys/raw/bytes", "PUT", "value=%ff%fe")[0] == 201
-    ended = typed(*at(servers), "export", "-", "--prefix", "/raw")
+    ended = run_kvctl(*at(servers), "export", "-", "--prefix", "/raw")
     assert ended.status == 0
     assert "1 records are marked as lossy" in ended.err
     assert json.loads(ended.out.splitlines()[1]) == {
@@ -340,7 +342,9 @@ def test_bytes_that_are_no_utf8_are_told_and_not_made_worse(servers):
         "value": "\ufffd\ufffd",
         "lossy": True,
     }
-    again = typed(*at(servers), "import", "-", "--overwrite", stdin=ended.out.encode())
+    again = run_kvctl(
+        *at(servers), "import", "-", "--overwrite", stdin=ended.out.encode()
+    )
     assert again.status == 1
     assert again.out == "1 left out; 1 in the file\n"
     # Raw bytes in a file arrive as they are: the server compares them with what it has.
@@ -353,22 +357,22 @@ def test_bytes_that_are_no_utf8_are_told_and_not_made_worse(servers):
 def test_a_broken_file_is_told_by_line_and_changes_nothing(servers, tmp_path):
     file = tmp_path / "broken.jsonl"
     file.write_text(f'{HEADER}\n{{"key":"/broken/a","value":"1"}}\n{{"key":"/bro')
-    ended = typed(*at(servers), "import", str(file))
+    ended = run_kvctl(*at(servers), "import", str(file))
     assert ended.status == 1
     assert ended.err == (
         f"{file}: line 3: expected one JSON object per line\n{file}: the end marker "
         "is missing: the export did not finish, or the file is truncated\nkvctl: "
         "nothing was imported\n"
     )
-    assert typed(*at(servers), "get", "/broken/a").status == 4
+    assert run_kvctl(*at(servers), "get", "/broken/a").status == 4
 
 
 def test_an_export_that_fails_leaves_no_file(servers, tmp_path):
     file = tmp_path / "none.jsonl"
-    ended = typed(*at(servers), "export", str(file), "--prefix", "/not/there")
+    ended = run_kvctl(*at(servers), "export", str(file), "--prefix", "/not/there")
     assert (ended.status, ended.out) == (4, "")
     assert "100: Key not found (/not)" in ended.err
-    ended = typed(*at(servers), "export", str(tmp_path / "no" / "x"))
+    ended = run_kvctl(*at(servers), "export", str(tmp_path / "no" / "x"))
     assert ended.status == 1
     assert ended.err.endswith("no such file or directory\n")
     assert os.listdir(tmp_path) == []
@@ -489,7 +493,7 @@ def test_a_bench_that_is_interrupted_tells_what_it_has_and_cleans_up(three):
     ],
 )
 def test_a_bench_has_bounds(words, said):
-    assert typed("bench", *words) == (1, "", f"{said}\n")
+    assert run_kvctl("bench", *words) == (1, "", f"{said}\n")
 
 
 # A terminal, and a shell

@@ -15,7 +15,7 @@ import pytest
 
 from kvd.cli.kvctl import program
 from kvd.cli.kvctl.streams import Streams
-from tests.cli.kvctl.conftest import typed
+from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import PATIENTLY
 from tests.integration.conftest import COMMAND_SECONDS
 from tests.servers import Make, kill_all, lone_member, start_all
@@ -66,7 +66,7 @@ def etcdctl(member, *words, stdin=""):
 
 def kvctl(member, *words, stdin=""):
     environ = environment(member)
-    return tuple(typed(*PATIENTLY, *words, stdin=stdin.encode(), environ=environ))
+    return tuple(run_kvctl(*PATIENTLY, *words, stdin=stdin.encode(), environ=environ))
 
 
 def told(program, member, rows):

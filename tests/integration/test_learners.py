@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cli.kvctl.conftest import typed
+from tests.cli.kvctl.conftest import run_kvctl
 from tests.integration.conftest import SUBJECT
 from tests.integration.growing import Growing, ask_v3, votes
 from tests.patience import until
@@ -74,6 +74,6 @@ def test_a_learner_copies_the_data_and_votes_once_it_is_promoted(growing):
 
 def test_a_check_does_not_count_a_learner_that_was_never_started(growing):
     growing.add_learner("m3")
-    checked = typed("--endpoints", growing.leader().url, "check")
+    checked = run_kvctl("--endpoints", growing.leader().url, "check")
     assert "2 of 2 voting members are healthy" in checked.out
     assert "has never been started (" in checked.out

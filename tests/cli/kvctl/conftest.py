@@ -11,19 +11,19 @@ from kvd.cli.kvctl import program
 from kvd.cli.kvctl.streams import Streams
 
 
-class Ended(NamedTuple):
+class CommandResult(NamedTuple):
     status: int
     out: str
     err: str
 
 
-def typed(*words: str, stdin: bytes = b"", environ: dict[str, str] | None = None):
+def run_kvctl(*words: str, stdin: bytes = b"", environ: dict[str, str] | None = None):
     """Run a kvctl command line, and return its exit status and output."""
     streams = Streams(io.BytesIO(stdin), io.StringIO(), io.StringIO())
     status = program.run(words, environ or {}, streams)
-    return Ended(status, streams.out.getvalue(), streams.err.getvalue())
+    return CommandResult(status, streams.out.getvalue(), streams.err.getvalue())
 
 
 @pytest.fixture
 def kvctl():
-    return typed
+    return run_kvctl

@@ -20,32 +20,32 @@ from kvd.cli.kvctl.transport import EndpointResponse
 URL = "http://m1:2379"
 
 
-class Ended(NamedTuple):
+class CommandResult(NamedTuple):
     """
     The exit status, output and requests of a command.
 
-    :ivar asked: method, target and body of each request.
+    :ivar sent: method, target and body of each request.
     :ivar hint: the hint that a terminal would show.
     """
 
     status: int
     out: str
     err: str
-    asked: list[tuple[str, str, str]]
+    sent: list[tuple[str, str, str]]
     hint: str
 
 
-class Wire:
+class FakeTransport:
     """
     A fake ``HttpTransport`` that records requests and returns scripted responses.
 
-    :param answers: one item per request: a JSON document or bytes (status 200), a
+    :param responses: one item per request: a JSON document or bytes (status 200), a
         (status, body) pair, or an exception to raise.
     """
 
-    def __init__(self, answers):
-        self.answers = list(answers)
-        self.asked = []
+    def __init__(self, responses):
+        self.responses = list(responses)
+        self.sent = []
         self.authorization = ""
         self.endpoints = []
         self.anonymous = []
@@ -54,11 +54,11 @@ class Wire:
         self.endpoints.append(endpoint.url)
         self.anonymous.append(request.anonymous)
         body = (request.body or b"").decode()
-        self.asked.append((request.method, request.target, body))
-        answer = self.answers.pop(0)
-        if isinstance(answer, BaseException):
-            raise answer
-        status, document = answer if isinstance(answer, tuple) else (200, answer)
+        self.sent.append((request.method, request.target, body))
+        response = self.responses.pop(0)
+        if isinstance(response, BaseException):
+            raise response
+        status, document = response if isinstance(response, tuple) else (200, response)
         if not isinstance(document, bytes):
             document = json.dumps(document).encode()
         return EndpointResponse(endpoint.url, status, {}, document)
@@ -71,32 +71,32 @@ def _connect(context, _sync):
     )
 
 
-def context_of(line: str, *answers, stdin: bytes = b"") -> Context:
+def make_context(line: str, *responses, stdin: bytes = b"") -> Context:
     """Build the context for a command line whose flags follow the command name."""
     path, words = [PROGRAM], shlex.split(line)
     while path[-1].subcommands:
         word = words.pop(0)
-        path.extend(each for each in path[-1].subcommands if each.is_named(word))
+        path.extend(item for item in path[-1].subcommands if item.is_named(word))
     values = {flag.name: flag.default_value for flag in GLOBAL_FLAGS} | {"api": "2"}
     given, args = parse(path[-1].flags, move_flags_to_front(path[-1].flags, words))
     streams = Streams(io.BytesIO(stdin), io.StringIO(), io.StringIO())
     context = Context(path, args, values | given, streams, {}, _connect)
-    context.transport = Wire(answers)
+    context.transport = FakeTransport(responses)
     return context
 
 
-def ended(context: Context, run=None, **others) -> Ended:
+def run_command(context: Context, run=None, **others) -> CommandResult:
     """Run the context's command, or ``run`` if given, and return the result."""
     run = run or context.path[-1].run
     try:
-        status, said, hint = run(context, **others) or 0, "", ""
+        status, message, hint = run(context, **others) or 0, "", ""
     except (CommandError, ClusterError) as error:
         failure = error if isinstance(error, CommandError) else to_command_error(error)
-        status, said, hint = failure.status, f"{failure.text}\n", failure.hint
-    out, err = (each.getvalue() for each in context.streams[1:])
-    assert not context.transport.answers, "nobody asked for the rest"
-    return Ended(status, out, err + said, context.transport.asked, hint)
+        status, message, hint = failure.status, f"{failure.text}\n", failure.hint
+    out, err = (item.getvalue() for item in context.streams[1:])
+    assert not context.transport.responses, "nobody asked for the rest"
+    return CommandResult(status, out, err + message, context.transport.sent, hint)
 
 
-def run(line: str, *answers, stdin: bytes = b"") -> Ended:
-    return ended(context_of(line, *answers, stdin=stdin))
+def run(line: str, *responses, stdin: bytes = b"") -> CommandResult:
+    return run_command(make_context(line, *responses, stdin=stdin))

@@ -11,9 +11,9 @@ def leaf(key, value="v", *, ttl=None):
     return Node(key, False, value, None, 1, 1, "" if ttl is None else TIME, ttl or 0)
 
 
-def folder(key, *nodes, ttl=None):
+def directory(key, *nodes, ttl=None):
     return Node(key, True, "", nodes, 1, 1, "" if ttl is None else TIME, ttl or 0)
 
 
 def root(*nodes):
-    return folder("", *nodes)
+    return directory("", *nodes)

@@ -12,7 +12,7 @@ from kvd.frontend.checks.member import Member
 from kvd.frontend.checks.observations import Observation
 
 
-def member(name, *, port=1, host="10.0.0.1", **more):
+def make_member(name, *, port=1, host="10.0.0.1", **more):
     given = {
         "member_id": f"a{name}",
         "name": name,
@@ -23,7 +23,7 @@ def member(name, *, port=1, host="10.0.0.1", **more):
     return Member(**(given | more))
 
 
-def seen(name="m1", *, metrics=None, at=0.0, **more):
+def healthy_observation(name="m1", *, metrics=None, at=0.0, **more):
     """
     Return an observation of a healthy member.
 
@@ -40,28 +40,28 @@ def seen(name="m1", *, metrics=None, at=0.0, **more):
         "version": "3.4.23",
         "cluster_id": "c",
     }
-    who = more.pop("member", None) or member(name)
-    named = {_name(text): value for text, value in (metrics or {}).items()}
+    who = more.pop("member", None) or make_member(name)
+    named = {_parse_metric_name(text): value for text, value in (metrics or {}).items()}
     return Observation(member=who, at_seconds=at, metrics=named, **(given | more))
 
 
-def missing(name="m3", trouble="connection refused", **more):
-    who = more.pop("member", None) or member(name)
+def unreachable_observation(name="m3", trouble="connection refused", **more):
+    who = more.pop("member", None) or make_member(name)
     return Observation(member=who, at_seconds=0.0, trouble=trouble)
 
 
-def _name(text):
+def _parse_metric_name(text):
     name, _, labels = text.partition("{")
     pairs = [pair.split("=") for pair in labels.rstrip("}").split(",") if pair]
     return name, tuple(sorted((label, value) for label, value in pairs))
 
 
-def said(document, status=200, **headers):
+def json_response(document, status=200, **headers):
     body = document if isinstance(document, bytes) else json.dumps(document).encode()
     return EndpointResponse("", status, headers, body)
 
 
-class Cluster:
+class FakeCluster:
     """A fake cluster that looks up responses by endpoint and request target."""
 
     def __init__(self, answers, *endpoints):
@@ -69,13 +69,13 @@ class Cluster:
         self.endpoints = endpoints
 
     def query_endpoint(self, url, target, body=None):
-        answer = self.answers.get((url, target))
-        if answer is None:
+        response = self.answers.get((url, target))
+        if response is None:
             raise EndpointFailed(url, f"{url}{target}: connection refused")
-        return answer
+        return response
 
 
-class InTurn:
+class SynchronousJobs:
     """A fake job pool that runs jobs synchronously."""
 
     def map(self, job, items):
@@ -85,6 +85,8 @@ class InTurn:
         return partial(job, *args)
 
 
-def survey(answers, *given):
+def make_survey(answers, *given):
     """Return a survey of a fake cluster with these responses, with the clock at 7 s."""
-    return MemberSurvey(Cluster(answers, *given), InTurn(), clock=lambda: 7.0)
+    return MemberSurvey(
+        FakeCluster(answers, *given), SynchronousJobs(), clock=lambda: 7.0
+    )

@@ -19,32 +19,32 @@ def member(tmp_path):
 
 
 def test_a_member_is_backed_up(member):
-    ended = run(
+    result = run(
         f"backup --data-dir {member}/d --backup-dir={member}/b "
         f"--backup-wal-dir {member}/log --with-v3"
     )
-    assert ended.status == 0
-    assert "6 log entries" in ended.out
+    assert result.status == 0
+    assert "6 log entries" in result.out
     assert (
         "with-v3 is not needed: a backup always includes both v2 and v3 data"
-        in ended.err
+        in result.err
     )
     assert sorted(os.listdir(member)) == ["b", "d", "log"]
 
 
 def test_keep_limits_the_number_of_timestamped_backups(member):
     for _ in range(2):
-        ended = run(f"backup --data-dir {member}/d --backup-dir {member}/b --keep 1")
-        if ended.status:  # two backups in one second get the same name
-            assert "use a directory that is empty" in ended.err
+        result = run(f"backup --data-dir {member}/d --backup-dir {member}/b --keep 1")
+        if result.status:  # two backups in one second get the same name
+            assert "use a directory that is empty" in result.err
     assert len(os.listdir(member / "b")) == 1
 
 
 def test_invalid_directories_are_rejected_before_writing(tmp_path):
-    ended = run(f"backup --backup-dir {tmp_path}/b --wal-dir {tmp_path}/w")
-    assert (ended.status, ended.out) == (1, "")
-    assert "data-dir: this flag is required" in ended.err
-    ended = run(f"backup --data-dir {tmp_path}/d --backup-dir {tmp_path}/b")
-    assert ended.status == 1
-    assert f"data-dir: {tmp_path}/d" in ended.err
+    result = run(f"backup --backup-dir {tmp_path}/b --wal-dir {tmp_path}/w")
+    assert (result.status, result.out) == (1, "")
+    assert "data-dir: this flag is required" in result.err
+    result = run(f"backup --data-dir {tmp_path}/d --backup-dir {tmp_path}/b")
+    assert result.status == 1
+    assert f"data-dir: {tmp_path}/d" in result.err
     assert os.listdir(tmp_path) == []

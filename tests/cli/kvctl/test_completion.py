@@ -14,7 +14,7 @@ import pytest
 
 from kvd.cli.kvctl.completion import SHELLS
 from kvd.cli.kvctl.table import PROGRAM
-from tests.cli.kvctl.conftest import typed
+from tests.cli.kvctl.conftest import run_kvctl
 from tests.integration.conftest import require
 from tests.servers import missing_tools
 
@@ -28,9 +28,9 @@ def server():
     An HTTP server that returns a fixed key listing and records the requested paths.
     """
 
-    class Listing(BaseHTTPRequestHandler):
+    class ListingHandler(BaseHTTPRequestHandler):
         def do_GET(self):
-            server.asked.append(self.path.partition("?")[0])
+            server.sent.append(self.path.partition("?")[0])
             is_keys = self.path.startswith("/v2/keys/")
             self.send_response(200 if is_keys else 404)
             self.end_headers()
@@ -40,8 +40,8 @@ def server():
         def log_message(self, *_):
             pass
 
-    server = HTTPServer(("127.0.0.1", 0), Listing)
-    server.asked = []
+    server = HTTPServer(("127.0.0.1", 0), ListingHandler)
+    server.sent = []
     server.url = f"http://127.0.0.1:{server.server_port}"
     thread = Thread(target=server.serve_forever)
     thread.start()
@@ -52,23 +52,23 @@ def server():
 
 
 @pytest.fixture
-def place(tmp_path):
+def script_dir(tmp_path):
     program = tmp_path / "kvctl"
     program.write_text(f'#!/bin/sh\nexec {sys.executable} -m kvd.cli.kvctl "$@"\n')
     program.chmod(0o755)
     for shell in SHELLS:
-        (tmp_path / f"complete.{shell}").write_text(typed("completion", shell).out)
+        (tmp_path / f"complete.{shell}").write_text(run_kvctl("completion", shell).out)
     return tmp_path
 
 
-def shell(place, *command, **environ):
-    path = f"{place}:{os.environ['PATH']}"
+def shell(script_dir, *command, **environ):
+    path = f"{script_dir}:{os.environ['PATH']}"
     done = subprocess.run(
         command,
-        cwd=place,
+        cwd=script_dir,
         env={
             "PATH": path,
-            "HOME": str(place),
+            "HOME": str(script_dir),
             "TERM": "dumb",
             "PYTHONPATH": os.pathsep.join(sys.path),
             **environ,
@@ -93,37 +93,37 @@ printf '%s\n' "${COMPREPLY[@]}"
 
 
 @pytest.fixture
-def bash(place):
+def bash(script_dir):
     return lambda line, **environ: [
-        each
-        for each in shell(place, "bash", "-c", IN_BASH, LINE=line, **environ)
-        if each
+        item
+        for item in shell(script_dir, "bash", "-c", IN_BASH, LINE=line, **environ)
+        if item
     ]
 
 
 def names(command):
-    return [each.name for each in command.subcommands]
+    return [item.name for item in command.subcommands]
 
 
 def test_every_command_and_flag_of_the_table_is_a_candidate():
     waiting = [(PROGRAM, ())]
     while waiting:
         command, words = waiting.pop()
-        found = typed("completion", "candidates", "--", *words, "-").out
+        found = run_kvctl("completion", "candidates", "--", *words, "-").out
         for flag in command.flags:
             for name in flag.dashed_names:
                 assert f"{name}\t{flag.help}\n" in found
-        found = typed("completion", "candidates", "--", *words, "").out
-        for each in command.subcommands:
-            assert f"{each.name}\t{each.help}\n" in found
-            waiting.append((each, (*words, each.name)))
+        found = run_kvctl("completion", "candidates", "--", *words, "").out
+        for item in command.subcommands:
+            assert f"{item.name}\t{item.help}\n" in found
+            waiting.append((item, (*words, item.name)))
 
 
 def test_unknown_shell_is_rejected():
     for words in ([], ["tcsh"], ["bash", "zsh"]):
-        ended = typed("completion", *words)
-        assert (ended.status, ended.out) == (1, "")
-        assert ended.err == "completion: expected one of bash, zsh, fish\n"
+        result = run_kvctl("completion", *words)
+        assert (result.status, result.out) == (1, "")
+        assert result.err == "completion: expected one of bash, zsh, fish\n"
 
 
 def test_bash_completes_commands(bash):
@@ -158,32 +158,32 @@ def test_bash_offers_no_candidates_for_free_form_values(bash):
 def test_bash_key_completion_uses_the_typed_endpoint_flags(bash, server):
     found = bash(f"kvctl --endpoints {server.url},http://i:2 --no-sync get /a/b")
     assert found == ["/a/bee/", "/a/b\\ c"]
-    assert server.asked == ["/v2/keys/a"]
+    assert server.sent == ["/v2/keys/a"]
 
 
 def test_bash_adds_no_space_after_a_directory_key(bash, server):
     environ = {"KVCTL_ENDPOINTS": server.url}
     assert bash("kvctl get /a/bee", **environ) == ["option: -o nospace", "/a/bee/"]
     assert bash("kvctl ls /", **environ) != []
-    assert server.asked[-1] == "/v2/keys/"
+    assert server.sent[-1] == "/v2/keys/"
 
 
 def test_bash_completes_key_after_a_colon(bash, server):
     assert bash("kvctl get /x:", KVCTL_ENDPOINTS=server.url) == ["y"]
 
 
-def test_completed_keys_are_not_executed_by_the_shell(bash, place, server):
+def test_completed_keys_are_not_executed_by_the_shell(bash, script_dir, server):
     environ = {"KVCTL_ENDPOINTS": server.url}
     assert bash("kvctl get /a/$", **environ) == ["/a/\\$\\(touch\\ owned\\)"]
     assert bash("kvctl get /a/", **environ)
-    assert not (place / "owned").exists()
+    assert not (script_dir / "owned").exists()
 
 
 @pytest.mark.parametrize("name", ["bash", "zsh", "fish"])
-def test_completion_script_has_valid_syntax(place, name):
+def test_completion_script_has_valid_syntax(script_dir, name):
     if name != "bash" and shutil.which(name) is None:
         pytest.skip(f"{name} is not installed")
-    assert shell(place, name, "-n", f"complete.{name}") == []
+    assert shell(script_dir, name, "-n", f"complete.{name}") == []
 
 
 # Calls the completion function as zsh would, and prints the candidates.
@@ -197,31 +197,33 @@ _kvctl
 """
 
 
-def test_zsh_completes_commands_flags_files_and_keys(place, server):
+def test_zsh_completes_commands_flags_files_and_keys(script_dir, server):
     require(not missing_tools("zsh"), "zsh")
 
     def zsh(line):
         environ = {"LINE": line, "KVCTL_ENDPOINTS": server.url}
-        return [each for each in shell(place, "zsh", "-fc", IN_ZSH, **environ) if each]
+        return [
+            item for item in shell(script_dir, "zsh", "-fc", IN_ZSH, **environ) if item
+        ]
 
     assert zsh("kvctl setd") == ["setdir"]
     assert zsh("kvctl ls --rec") == ["--recursive"]
     assert zsh("kvctl --ca-file x") == ["files"]
     assert zsh("kvctl get /a/b") == ["/a/bee/", "/a/b c"]
     assert zsh("kvctl get /a/b\\ ") == ["/a/b c"]
-    assert not (place / "owned").exists()
+    assert not (script_dir / "owned").exists()
 
 
 FISH = ["fish", "--no-config", "-c", 'source complete.fish; complete -C "$LINE"']
 
 
 @pytest.mark.skipif(shutil.which("fish") is None, reason="fish is not installed")
-def test_fish_completes_commands_flags_and_keys(place, server):
+def test_fish_completes_commands_flags_and_keys(script_dir, server):
     def fish(line):
-        found = shell(place, *FISH, LINE=line, KVCTL_ENDPOINTS=server.url)
-        return [each.partition("\t")[0] for each in found]
+        found = shell(script_dir, *FISH, LINE=line, KVCTL_ENDPOINTS=server.url)
+        return [item.partition("\t")[0] for item in found]
 
     assert fish("kvctl setd") == ["setdir"]
     assert fish("kvctl ls --rec") == ["--recursive"]
     assert "/a/bee/" in fish("kvctl get /a/")
-    assert not (place / "owned").exists()
+    assert not (script_dir / "owned").exists()

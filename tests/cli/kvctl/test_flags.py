@@ -24,7 +24,7 @@ FLAGS = parse_flag_declarations(
 )
 
 
-def read(line: str):
+def parse_line(line: str):
     return parse(FLAGS, line.split())
 
 
@@ -61,7 +61,7 @@ def read(line: str):
     ],
 )
 def test_flags_are_parsed_up_to_first_positional_argument(line, name, value, words):
-    values, rest = read(line)
+    values, rest = parse_line(line)
     assert values[name] == value
     assert rest == words
 
@@ -94,7 +94,7 @@ def test_flags_are_parsed_up_to_first_positional_argument(line, name, value, wor
 )
 def test_invalid_flag_reports_go_style_error(line, problem):
     with pytest.raises(CommandError) as caught:
-        read(line)
+        parse_line(line)
     assert str(caught.value) == problem
 
 

@@ -4,10 +4,10 @@ import pytest
 
 from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
 from kvd.cli.kvctl.members import check_health, health_summary, parse_health
-from tests.cli.kvctl.fake_transport import context_of, ended, run
+from tests.cli.kvctl.fake_transport import make_context, run, run_command
 
-WELL = {"health": "true"}
-ILL = (503, {"health": "false"})
+HEALTHY = {"health": "true"}
+UNHEALTHY = (503, {"health": "false"})
 TWO = {
     "members": [
         {"id": "a", "clientURLs": ["http://a:1", "http://a:2"]},
@@ -18,7 +18,7 @@ REFUSED = EndpointFailed("http://a:1", "connection refused")
 
 
 @pytest.mark.parametrize(
-    ("healthy", "of", "said"),
+    ("healthy", "of", "result"),
     [
         (3, 3, "healthy"),
         (2, 3, "degraded"),
@@ -27,8 +27,8 @@ REFUSED = EndpointFailed("http://a:1", "connection refused")
         (0, 0, "healthy"),  # matches etcdctl
     ],
 )
-def test_health_summary_depends_on_healthy_member_count(healthy, of, said):
-    assert health_summary(healthy, total=of) == f"cluster is {said}"
+def test_health_summary_depends_on_healthy_member_count(healthy, of, result):
+    assert health_summary(healthy, total=of) == f"cluster is {result}"
 
 
 @pytest.mark.parametrize(
@@ -54,14 +54,14 @@ def test_malformed_health_response_is_an_error(body):
 
 
 def test_all_members_healthy_exits_zero():
-    said = run("cluster-health", TWO, WELL, WELL)
-    assert said.status == 0
-    assert said.out == (
+    result = run("cluster-health", TWO, HEALTHY, HEALTHY)
+    assert result.status == 0
+    assert result.out == (
         "member a is healthy: got healthy result from http://a:1\n"
         "member b is healthy: got healthy result from http://b:1\n"
         "cluster is healthy\n"
     )
-    assert [target for _, target, _ in said.asked] == [
+    assert [target for _, target, _ in result.sent] == [
         "/v2/members",
         "/health",
         "/health",
@@ -69,10 +69,10 @@ def test_all_members_healthy_exits_zero():
 
 
 def test_first_responding_url_determines_member_health():
-    context = context_of("cluster-health", TWO, REFUSED, WELL, ILL)
-    said = ended(context)
-    assert said.status == 5
-    assert said.out == (
+    context = make_context("cluster-health", TWO, REFUSED, HEALTHY, UNHEALTHY)
+    result = run_command(context)
+    assert result.status == 5
+    assert result.out == (
         'failed to check the health of member a on http://a:1: Get "http://a:1/health": '
         "connection refused\n"
         "member a is healthy: got healthy result from http://a:2\n"
@@ -85,9 +85,9 @@ def test_first_responding_url_determines_member_health():
 
 def test_unreachable_and_unpublished_members_are_reported():
     document = {"members": [TWO["members"][0], {"id": "n"}]}
-    said = run("cluster-health", document, DeadlineExceeded(), b"?")
-    assert said.status == 5
-    assert said.out.splitlines() == [
+    result = run("cluster-health", document, DeadlineExceeded(), b"?")
+    assert result.status == 5
+    assert result.out.splitlines() == [
         (
             'failed to check the health of member a on http://a:1: Get "http://a:1/health": '
             "context deadline exceeded"
@@ -103,22 +103,24 @@ def test_unreachable_and_unpublished_members_are_reported():
 
 
 def test_invalid_client_url_is_reported_without_a_request():
-    said = run("cluster-health", {"members": [{"id": "a", "clientURLs": ["::"]}]})
-    assert said.status == 5
-    assert 'failed to check the health of member a on ::: Get "::/health": ' in said.out
+    result = run("cluster-health", {"members": [{"id": "a", "clientURLs": ["::"]}]})
+    assert result.status == 5
+    assert (
+        'failed to check the health of member a on ::: Get "::/health": ' in result.out
+    )
 
 
 def test_health_without_a_list_of_members_fails():
-    said = run("cluster-health", REFUSED)
-    assert said.status == 4
-    assert said.out == "cluster may be unhealthy: failed to list members\n"
+    result = run("cluster-health", REFUSED)
+    assert result.status == 4
+    assert result.out == "cluster may be unhealthy: failed to list members\n"
     refused = "error #0: http://a:1: connection refused\n\n"
-    assert said.err == (
+    assert result.err == (
         "Error:  client: etcd cluster is unavailable or misconfigured; "
         f"{refused}{refused}"
     )
-    said = run("cluster-health", (404, b""))
-    assert (said.status, said.err) == (4, "Error:  unexpected status code 404\n")
+    result = run("cluster-health", (404, b""))
+    assert (result.status, result.err) == (4, "Error:  unexpected status code 404\n")
 
 
 def interrupted_after(rounds, pauses):
@@ -132,11 +134,13 @@ def interrupted_after(rounds, pauses):
 
 def test_forever_repeats_check_until_interrupted():
     pauses = []
-    context = context_of("cluster-health -f", TWO, WELL, ILL, ILL, ILL)
-    said = ended(context, check_health, pause=interrupted_after(2, pauses))
-    assert (said.status, pauses) == (0, [10, 10])
+    context = make_context(
+        "cluster-health -f", TWO, HEALTHY, UNHEALTHY, UNHEALTHY, UNHEALTHY
+    )
+    result = run_command(context, check_health, pause=interrupted_after(2, pauses))
+    assert (result.status, pauses) == (0, [10, 10])
     between = "\nnext check after 10 second...\n\n"
-    first, second, rest = said.out.split(between)
+    first, second, rest = result.out.split(between)
     assert first.endswith("cluster is degraded\n")
     assert second.endswith("cluster is unavailable\n")
     assert rest == ""

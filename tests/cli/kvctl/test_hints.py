@@ -17,24 +17,24 @@ class Terminal(io.StringIO):
         return True
 
 
-def told(*words, err):
+def run_with_stderr(*words, err):
     streams = Streams(io.BytesIO(), io.StringIO(), err)
     status = program.run(words, {}, streams)
     return status, streams.err.getvalue()
 
 
-NOBODY = ("--endpoints", "http://127.0.0.1:1,http://127.0.0.1:2", "get", "/a")
+UNREACHABLE = ("--endpoints", "http://127.0.0.1:1,http://127.0.0.1:2", "get", "/a")
 
 
 def test_hints_are_omitted_when_stderr_is_not_a_terminal():
-    status, err = told(*NOBODY, err=io.StringIO())
+    status, err = run_with_stderr(*UNREACHABLE, err=io.StringIO())
     assert status == 2
     assert "hint" not in err
     assert err.count("connection refused") == 4
 
 
 def test_terminal_hint_lists_endpoints_and_their_errors():
-    status, err = told(*NOBODY, err=Terminal())
+    status, err = run_with_stderr(*UNREACHABLE, err=Terminal())
     plain, hint = err.split("hint: ")
     assert status == 2
     assert plain.startswith("Error:  client: etcd cluster is unavailable")
@@ -45,7 +45,7 @@ def test_terminal_hint_lists_endpoints_and_their_errors():
 
 
 def test_v2_endpoint_without_scheme_gets_a_hint():
-    status, err = told("--endpoints", "127.0.0.1:2379", "ls", err=Terminal())
+    status, err = run_with_stderr("--endpoints", "127.0.0.1:2379", "ls", err=Terminal())
     assert status == 1
     assert err.endswith(
         "hint: v2 endpoints must be URLs, such as http://127.0.0.1:2379\n"
@@ -97,8 +97,8 @@ def test_unknown_connection_error_is_shown_without_hint():
 )
 def test_mistyped_command_gets_a_suggestion(words, unknown, hint):
     line = f"No help topic for '{unknown}'\n"
-    assert told(*words, err=Terminal()) == (3, line + hint)
-    assert told(*words, err=io.StringIO()) == (3, line)
+    assert run_with_stderr(*words, err=Terminal()) == (3, line + hint)
+    assert run_with_stderr(*words, err=io.StringIO()) == (3, line)
 
 
 def test_dissimilar_command_gets_no_suggestion():

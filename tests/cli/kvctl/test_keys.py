@@ -7,7 +7,7 @@ import pytest
 from kvd.cli.kvctl.errors import AllEndpointsFailed, EndpointFailed
 from kvd.cli.kvctl.node import KeysResponse, Node, response_json
 from kvd.cli.kvctl.watch_commands import run_on_each_change
-from tests.cli.kvctl.fake_transport import URL, context_of, ended, run
+from tests.cli.kvctl.fake_transport import URL, make_context, run, run_command
 
 FILE = {
     "action": "set",
@@ -65,17 +65,17 @@ def event(**fields):
 def test_each_key_command_sends_the_expected_request(line, asked):
     done = run(line, FILE)
     assert done.status == 0
-    assert done.asked == [asked]
+    assert done.sent == [asked]
 
 
 def test_missing_value_is_read_verbatim_from_stdin():
     done = run("set /a", FILE, stdin=b"two\nlines \xff\n")
-    assert done.asked == [("PUT", "/v2/keys/a", "value=two%0Alines+%FF%0A")]
+    assert done.sent == [("PUT", "/v2/keys/a", "value=two%0Alines+%FF%0A")]
 
 
 def test_server_error_shows_code_cause_and_index():
-    refusal = {"errorCode": 105, "message": "Key already exists", "cause": "/a"}
-    done = run("mk /a 1", (412, refusal | {"index": 7}))
+    error = {"errorCode": 105, "message": "Key already exists", "cause": "/a"}
+    done = run("mk /a 1", (412, error | {"index": 7}))
     assert (done.status, done.out) == (4, "")
     assert done.err == "Error:  105: Key already exists (/a) [7]\n"
 
@@ -89,16 +89,16 @@ def test_connection_failure_lists_all_endpoints():
     )
 
 
-def deep(levels):
+def nested_response(levels):
     before, after = '{"key":"/k","dir":true,"nodes":[', "]}"
     node = f'{before * levels}{{"key":"/k","value":"v"}}{after * levels}'
     return f'{{"action":"get","node":{node}}}'.encode()
 
 
 def test_ls_handles_deep_nesting_and_rejects_excessive_depth():
-    done = run("ls -r /", deep(300))
+    done = run("ls -r /", nested_response(300))
     assert (done.status, done.out) == (0, "/k\n" * 300)
-    done = run("ls -r /", deep(100_000))
+    done = run("ls -r /", nested_response(100_000))
     assert (done.status, done.out) == (4, "")
     assert done.err == (
         "Error:  client: the directories in the response are nested too deeply to "
@@ -138,7 +138,7 @@ def test_watch_resumes_after_last_index_and_skips_directories():
     directory = event(node={"key": "/a/d", "dir": True, "modifiedIndex": 20})
     done = run("watch -r --after-index 7 /a", directory, FILE)
     assert done.out == "[set] /a\n1\n"
-    assert [target.partition("waitIndex=")[2] for _, target, _ in done.asked] == [
+    assert [target.partition("waitIndex=")[2] for _, target, _ in done.sent] == [
         "8",
         "21",
     ]
@@ -185,16 +185,18 @@ def test_json_output_is_escaped_like_go(text, shown):
 
 def test_json_output_keeps_server_expiration_format():
     node = FILE["node"] | {"expiration": "2030-01-02T03:04:05.6Z", "ttl": 7}
-    context = context_of("set /a 1", {"action": "set", "node": node, "prevNode": None})
+    context = make_context(
+        "set /a 1", {"action": "set", "node": node, "prevNode": None}
+    )
     context._values["output"] = "json"
-    assert ended(context).out == (
+    assert run_command(context).out == (
         '{"action":"set","node":{"key":"/a","value":"1","nodes":null,'
         '"createdIndex":8,"modifiedIndex":9,'
         '"expiration":"2030-01-02T03:04:05.6Z","ttl":7},"prevNode":null}\n'
     )
 
 
-class Process:
+class FakeProcess:
     """A fake subprocess that exits when it is waited for."""
 
     def __init__(self, order):
@@ -213,10 +215,10 @@ def test_exec_watch_limits_concurrency_by_waiting_for_oldest_command():
     waited, started = [], []
 
     def start(*_):
-        started.append(Process(waited))
+        started.append(FakeProcess(waited))
         return started[-1]
 
-    context = context_of("exec-watch /a true", *[FILE] * 4, KeyboardInterrupt())
+    context = make_context("exec-watch /a true", *[FILE] * 4, KeyboardInterrupt())
     with pytest.raises(KeyboardInterrupt):
         run_on_each_change(context, "/a", ["true"], running_max=2, start=start)
     assert len(started) == 4

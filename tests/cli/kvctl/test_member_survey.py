@@ -7,7 +7,7 @@ import json
 import pytest
 
 from kvd.cli.kvctl.member_survey import MemberListUnavailable
-from tests.cli.kvctl.observations import said, survey
+from tests.cli.kvctl.observations import json_response, make_survey
 
 M1, M2, M3, PROXY = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3, 9))
 LIST = {
@@ -19,24 +19,24 @@ LIST = {
 }
 
 
-def answers_of(url, member_id):
+def member_responses(url, member_id):
     return {
-        (url, "/v2/members"): said(LIST),
-        (url, "/health"): said({"health": "true"}),
-        (url, "/debug/vars"): said({"raft.status": {"id": member_id}}),
-        (url, "/metrics"): said(b""),
-        (url, "/version"): said({"etcdserver": "3.4.23"}),
+        (url, "/v2/members"): json_response(LIST),
+        (url, "/health"): json_response({"health": "true"}),
+        (url, "/debug/vars"): json_response({"raft.status": {"id": member_id}}),
+        (url, "/metrics"): json_response(b""),
+        (url, "/version"): json_response({"etcdserver": "3.4.23"}),
     }
 
 
-def observed(answers, *given):
-    looking = survey(answers, *given)
-    return looking.observe(looking.find())
+def observe(responses, *given):
+    member_survey = make_survey(responses, *given)
+    return member_survey.observe(member_survey.find())
 
 
 def test_each_member_is_queried_at_its_own_client_url():
-    seen = observed(answers_of(M1, "a1") | answers_of(M2, "a2"), M1)
-    assert [(each.member.shown, each.endpoint) for each in seen] == [
+    seen = observe(member_responses(M1, "a1") | member_responses(M2, "a2"), M1)
+    assert [(item.member.shown, item.endpoint) for item in seen] == [
         ("m1", M1),
         ("m2", M2),
         ("a3", ""),
@@ -46,61 +46,66 @@ def test_each_member_is_queried_at_its_own_client_url():
 
 def test_survey_falls_back_to_v3_member_list():
     listed = {"ID": str(0xA1), "name": "m1", "clientURLs": [M1]}
-    answers = answers_of(M1, "a1") | {
-        (M1, "/v2/members"): said(b"404 page not found", 404),
-        (M1, "/v3/cluster/member/list"): said({"members": [listed]}),
+    responses = member_responses(M1, "a1") | {
+        (M1, "/v2/members"): json_response(b"404 page not found", 404),
+        (M1, "/v3/cluster/member/list"): json_response({"members": [listed]}),
     }
-    (seen,) = observed(answers, M1)
+    (seen,) = observe(responses, M1)
     assert (seen.member.member_id, seen.endpoint) == ("a1", M1)
 
 
 def test_member_list_comes_from_first_responding_endpoint():
-    seen = observed(answers_of(M2, "a2"), M1, M2)
-    assert [each.answers for each in seen] == [False, True, False]
+    seen = observe(member_responses(M2, "a2"), M1, M2)
+    assert [item.answers for item in seen] == [False, True, False]
     assert seen[0].trouble == f"{M1}/debug/vars: connection refused"
 
 
 def test_unadvertised_endpoint_is_used_to_reach_its_member():
     inside = "http://192.168.0.1:2379"
-    seen = observed(answers_of(inside, "a1"), inside)
-    assert [each.endpoint for each in seen] == [inside, "", ""]
+    seen = observe(member_responses(inside, "a1"), inside)
+    assert [item.endpoint for item in seen] == [inside, "", ""]
 
 
 def test_advertised_url_is_preferred_over_proxy_endpoint():
-    found = survey(answers_of(PROXY, "a1") | answers_of(M1, "a1"), PROXY).find()
+    found = make_survey(
+        member_responses(PROXY, "a1") | member_responses(M1, "a1"), PROXY
+    ).find()
     assert found.endpoints == {"a1": M1}
 
 
 def test_learner_flags_come_from_any_member_that_serves_them():
-    answers = answers_of(M1, "a1") | answers_of(M2, "a2")
-    looking = survey(answers, M1)
-    assert [each.learner for each in looking.with_learners(looking.find()).members] == [
+    responses = member_responses(M1, "a1") | member_responses(M2, "a2")
+    member_survey = make_survey(responses, M1)
+    assert [
+        item.learner
+        for item in member_survey.with_learners(member_survey.find()).members
+    ] == [
         None,
         None,
         None,
     ]
     # Lists a1 and a3 only, as a member would that has not yet learned of a2.
     listed = {"members": [{"ID": "161"}, {"ID": "163", "isLearner": True}]}
-    refused = said({"error": "etcdserver: rpc not supported for learner"}, 400)
-    answers |= {
+    refused = json_response({"error": "etcdserver: rpc not supported for learner"}, 400)
+    responses |= {
         (M1, "/v3/cluster/member/list"): refused,
-        (M2, "/v3/cluster/member/list"): said(listed),
+        (M2, "/v3/cluster/member/list"): json_response(listed),
     }
-    members = looking.with_learners(looking.find()).members
-    assert [each.learner for each in members] == [False, None, True]
+    members = member_survey.with_learners(member_survey.find()).members
+    assert [item.learner for item in members] == [False, None, True]
 
 
 def test_non_numeric_v3_member_id_leaves_learner_flag_unknown():
-    listed = said({"members": [{"ID": "a1"}]})
-    looking = survey(
-        answers_of(M1, "a1") | {(M1, "/v3/cluster/member/list"): listed}, M1
+    listed = json_response({"members": [{"ID": "a1"}]})
+    member_survey = make_survey(
+        member_responses(M1, "a1") | {(M1, "/v3/cluster/member/list"): listed}, M1
     )
-    assert looking.with_learners(looking.find()).members[0].learner is None
+    assert member_survey.with_learners(member_survey.find()).members[0].learner is None
 
 
 def test_survey_failure_lists_each_endpoints_error():
     with pytest.raises(MemberListUnavailable) as raised:
-        survey({(M2, "/v2/members"): said(b"", 404)}, M1, M2, M3).find()
+        make_survey({(M2, "/v2/members"): json_response(b"", 404)}, M1, M2, M3).find()
     assert raised.value.errors == {
         M1: f"{M1}/v2/members: connection refused",
         M2: f"{M2}/v3/cluster/member/list: connection refused",
@@ -111,4 +116,4 @@ def test_survey_failure_lists_each_endpoints_error():
 def test_invalid_or_empty_member_list_fails_the_survey():
     for body in (b"<html>", b"{}", json.dumps({"members": []}).encode()):
         with pytest.raises(MemberListUnavailable):
-            survey({(M1, "/v2/members"): said(body)}, M1).find()
+            make_survey({(M1, "/v2/members"): json_response(body)}, M1).find()

@@ -24,7 +24,7 @@ def test_member_list_shows_leader_and_unstarted_members():
         "isLeader=true\n"
         "b2[unstarted]: peerURLs=http://b:1\n"
     )
-    assert [target for _, target, _ in said.asked] == [
+    assert [target for _, target, _ in said.sent] == [
         "/v2/members",
         "/v2/members/leader",
     ]
@@ -32,7 +32,7 @@ def test_member_list_shows_leader_and_unstarted_members():
 
 
 @pytest.mark.parametrize(
-    ("answers", "said"),
+    ("responses", "said"),
     [
         ([(404, b"")], "unexpected status code 404"),
         ([(401, {"message": "no"})], "unexpected status code 401"),
@@ -67,15 +67,15 @@ def test_member_list_shows_leader_and_unstarted_members():
         ),
     ],
 )
-def test_member_list_failure_reports_the_reason(answers, said):
-    ended = run("member list", *answers)
-    assert (ended.status, ended.out, ended.err) == (1, "", f"{said}\n")
+def test_member_list_failure_reports_the_reason(responses, said):
+    result = run("member list", *responses)
+    assert (result.status, result.out, result.err) == (1, "", f"{said}\n")
 
 
 @pytest.mark.parametrize("document", [{}, None, {"members": None}, {"members": []}])
 def test_empty_member_list_is_not_an_error(document):
-    ended = run("member list", document, {})
-    assert (ended.status, ended.out, ended.err) == (0, "", "")
+    result = run("member list", document, {})
+    assert (result.status, result.out, result.err) == (0, "", "")
 
 
 def test_new_member_environment_lists_all_peer_urls():
@@ -91,18 +91,18 @@ def test_new_member_environment_lists_all_peer_urls():
 
 
 def test_member_add_prints_startup_environment():
-    ended = run("member add two http://b:1", (201, NEW), BOTH)
-    first, empty, *environ = ended.out.splitlines()
-    assert (ended.status, first) == (0, "Added member named two with ID b2 to cluster")
+    result = run("member add two http://b:1", (201, NEW), BOTH)
+    first, empty, *environ = result.out.splitlines()
+    assert (result.status, first) == (0, "Added member named two with ID b2 to cluster")
     assert (empty, environ[0]) == ("", 'ETCD_NAME="two"')
-    assert ended.asked[0] == ("POST", "/v2/members", '{"peerURLs":["http://b:1"]}')
+    assert result.sent[0] == ("POST", "/v2/members", '{"peerURLs":["http://b:1"]}')
 
 
 def test_member_add_reports_success_even_if_listing_fails():
-    ended = run("member add two http://b:1", (201, NEW), (404, b""))
-    assert ended.status == 1
-    assert ended.out == "Added member named two with ID b2 to cluster\n"
-    assert ended.err == "unexpected status code 404\n"
+    result = run("member add two http://b:1", (201, NEW), (404, b""))
+    assert result.status == 1
+    assert result.out == "Added member named two with ID b2 to cluster\n"
+    assert result.err == "unexpected status code 404\n"
 
 
 @pytest.mark.parametrize(
@@ -118,13 +118,13 @@ def test_member_add_reports_success_even_if_listing_fails():
     ],
 )
 def test_invalid_member_arguments_send_no_request(line, said):
-    ended = run(line)
-    assert (ended.status, ended.asked) == (1, [])
-    assert ended.err.startswith(said)
+    result = run(line)
+    assert (result.status, result.sent) == (1, [])
+    assert result.err.startswith(said)
 
 
 @pytest.mark.parametrize(
-    ("answer", "said"),
+    ("response", "said"),
     [
         (
             (409, {"message": "membership: peerURL exists"}),
@@ -134,47 +134,47 @@ def test_invalid_member_arguments_send_no_request(line, said):
         ((400, {"message": "bad"}), "unexpected status code 400"),
     ],
 )
-def test_rejected_member_add_or_update_prints_error(answer, said):
+def test_rejected_member_add_or_update_prints_error(response, said):
     for line in ("member add two http://b:1", "member update b2 http://b:1"):
-        ended = run(line, answer)
-        assert (ended.status, ended.out, ended.err) == (1, "", f"{said}\n")
+        result = run(line, response)
+        assert (result.status, result.out, result.err) == (1, "", f"{said}\n")
 
 
 def test_member_update_sorts_urls_and_cleans_id_path():
-    ended = run("member update b2/../b3 http://b:2,http://b:1", (204, b""))
-    assert ended.out == "Updated member with ID b2/../b3 in cluster\n"
-    assert ended.asked == [
+    result = run("member update b2/../b3 http://b:2,http://b:1", (204, b""))
+    assert result.out == "Updated member with ID b2/../b3 in cluster\n"
+    assert result.sent == [
         ("PUT", "/v2/members/b3", '{"peerURLs":["http://b:1","http://b:2"]}')
     ]
 
 
 @pytest.mark.parametrize("status", [204, 410])
 def test_member_remove_succeeds_if_already_removed(status):
-    ended = run("member remove b2", BOTH, (status, b""))
-    assert (ended.status, ended.out) == (0, "Removed member b2 from cluster\n")
-    assert ended.asked[1][:2] == ("DELETE", "/v2/members/b2")
+    result = run("member remove b2", BOTH, (status, b""))
+    assert (result.status, result.out) == (0, "Removed member b2 from cluster\n")
+    assert result.sent[1][:2] == ("DELETE", "/v2/members/b2")
 
 
 def test_rejected_member_remove_prints_error():
-    ended = run("member remove b2", BOTH, (404, b""))
-    assert (ended.status, ended.out) == (1, "")
-    assert ended.err == (
+    result = run("member remove b2", BOTH, (404, b""))
+    assert (result.status, result.out) == (1, "")
+    assert result.err == (
         "Received an error trying to remove member b2: unexpected status code 404\n"
     )
-    ended = run("member remove b2", (404, b""))
-    assert ended.err == (
+    result = run("member remove b2", (404, b""))
+    assert result.err == (
         "Error while verifying ID against known members: unexpected status code 404\n"
     )
 
 
 def test_member_remove_by_name_suggests_matching_ids():
     twice = {"members": [ONE, {**ONE, "id": "c3"}]}
-    ended = run("member remove one", twice)
-    assert ended.status == 1
-    assert ended.err.count("Found a member named one") == 2
-    assert "\tkvctl member remove a1\n" in ended.err
-    assert "\tkvctl member remove c3\n" in ended.err
-    assert ended.err.endswith(
+    result = run("member remove one", twice)
+    assert result.status == 1
+    assert result.err.count("Found a member named one") == 2
+    assert "\tkvctl member remove a1\n" in result.err
+    assert "\tkvctl member remove c3\n" in result.err
+    assert result.err.endswith(
         "Couldn't find a member in the cluster with an ID of one.\n"
     )
 
@@ -188,10 +188,10 @@ def test_member_remove_by_name_suggests_matching_ids():
     ],
 )
 def test_status_500_on_membership_change_hints_at_strict_reconfig_check(line, before):
-    ended = run(line, *before, (500, {"message": "Internal Server Error"}))
-    assert ended.status == 1
-    assert "has no leader" in ended.err
-    assert "strict-reconfig-check" in ended.hint
+    result = run(line, *before, (500, {"message": "Internal Server Error"}))
+    assert result.status == 1
+    assert "has no leader" in result.err
+    assert "strict-reconfig-check" in result.hint
     nobody = EndpointFailed("http://m1:2379", "dial tcp: no", connection=True)
     assert run(line, *before, nobody).hint == ""
     assert run(line, *before, (400, {})).hint == ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 
 from kvd.cli.kvctl.progress import progress_bar
-from tests.cli.kvctl.fake_transport import context_of
+from tests.cli.kvctl.fake_transport import make_context
 
 
 class Terminal(io.StringIO):
@@ -13,8 +13,8 @@ class Terminal(io.StringIO):
         return True
 
 
-def shown(err, total):
-    context = context_of("export -")
+def render_bar(err, total):
+    context = make_context("export -")
     context.streams = context.streams._replace(err=err)
     with progress_bar(context, "export", total) as advance:
         advance(1)
@@ -23,19 +23,19 @@ def shown(err, total):
 
 
 def test_no_progress_bar_without_a_terminal():
-    assert shown(io.StringIO(), 2) == ""
+    assert render_bar(io.StringIO(), 2) == ""
 
 
 def test_progress_bar_is_shown_and_erased_on_a_terminal():
     for total in (2, None):
-        text = shown(Terminal(), total)
+        text = render_bar(Terminal(), total)
         assert "export" in text
         assert text.endswith("\x1b[2K")
         assert "\x1b[?25h" in text
 
 
 def test_warnings_are_printed_above_the_progress_bar():
-    context = context_of("export -")
+    context = make_context("export -")
     err = Terminal()
     streams = context.streams = context.streams._replace(err=err)
     with progress_bar(context, "export", 2) as advance:

@@ -13,52 +13,52 @@ R = {"role": "r", "permissions": NONE}
 GONE = (404, {"message": "auth: Role r does not exist."})
 
 
-def permitted(read, write):
+def role_document(read, write):
     return {"role": "r", "permissions": {"kv": {"read": read, "write": write}}}
 
 
 def test_role_list_prints_role_names():
     assert run("role list", {"roles": [R, {"role": "root"}]}).out == "r\nroot\n"
     assert run("role list", {"roles": None}).out == ""
-    ended = run("role list", (401, {"message": "Insufficient credentials"}))
-    assert (ended.status, ended.err) == (1, "unexpected status code 401\n")
+    result = run("role list", (401, {"message": "Insufficient credentials"}))
+    assert (result.status, result.err) == (1, "unexpected status code 401\n")
 
 
 def test_role_get_shows_key_patterns():
-    ended = run("role get r", permitted(["/a", "/b*"], ["/w"]))
-    assert ended.out == "Role: r\nKV Read:\n\t/a\n\t/b*\nKV Write:\n\t/w\n"
-    for document in (R, {"role": "r"}, permitted([], [])):
+    result = run("role get r", role_document(["/a", "/b*"], ["/w"]))
+    assert result.out == "Role: r\nKV Read:\n\t/a\n\t/b*\nKV Write:\n\t/w\n"
+    for document in (R, {"role": "r"}, role_document([], [])):
         assert run("role get r", document).out == "Role: r\nKV Read:\nKV Write:\n"
 
 
 @pytest.mark.parametrize(
-    ("answer", "said"),
+    ("response", "message"),
     [
         (GONE, "auth: Role r does not exist."),
         ({"permissions": 5}, "response field permissions is not of type object: 5"),
         ({"permissions": {"kv": []}}, "response field kv is not of type object: []"),
-        (permitted("/a", None), "response field read is not of type list: '/a'"),
+        (role_document("/a", None), "response field read is not of type list: '/a'"),
         (
-            permitted(None, [1]),
+            role_document(None, [1]),
             "response field write is not a list of strings: [1]",
         ),
     ],
 )
-def test_role_get_failure_reports_the_reason(answer, said):
-    ended = run("role get r", answer)
-    assert (ended.status, ended.out, ended.err) == (1, "", f"{said}\n")
+def test_role_get_failure_reports_the_reason(response, message):
+    result = run("role get r", response)
+    assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
 
 
 @pytest.mark.parametrize("found", [GONE, (401, {"message": "no"}), (503, b""), b""])
 def test_role_add_fails_only_if_role_exists_or_server_rejects_it(found):
-    ended = run("role add r", found, (201, R))
-    assert (ended.status, ended.out) == (0, "Role r created\n")
-    assert ended.asked[1][:2] == ("PUT", "/v2/auth/roles/r")
-    assert json.loads(ended.asked[1][2]) == R
-    ended = run("role add r", R)
-    assert (ended.status, ended.err) == (1, "Role r already exists\n")
-    ended = run("role add r", found, (409, {"message": "No"}))
-    assert (ended.status, ended.out, ended.err) == (1, "", "No\n")
+    result = run("role add r", found, (201, R))
+    assert (result.status, result.out) == (0, "Role r created\n")
+    assert result.sent[1][:2] == ("PUT", "/v2/auth/roles/r")
+    assert json.loads(result.sent[1][2]) == R
+    result = run("role add r", R)
+    assert (result.status, result.err) == (1, "Role r already exists\n")
+    result = run("role add r", found, (409, {"message": "No"}))
+    assert (result.status, result.out, result.err) == (1, "", "No\n")
 
 
 def test_a_role_is_removed():
@@ -77,9 +77,9 @@ def test_a_role_is_removed():
 )
 @pytest.mark.parametrize("verb", ["grant", "revoke"])
 def test_role_grant_and_revoke_send_permissions(verb, flag, patterns):
-    ended = run(f"role {verb} r --path /a {flag}", R, permitted(*patterns))
-    assert (ended.status, ended.out) == (0, "Role r updated\n")
-    (read, write), (method, target, body) = patterns, ended.asked[1]
+    result = run(f"role {verb} r --path /a {flag}", R, role_document(*patterns))
+    assert (result.status, result.out) == (0, "Role r updated\n")
+    (read, write), (method, target, body) = patterns, result.sent[1]
     assert (method, target) == ("PUT", "/v2/auth/roles/r")
     assert json.loads(body) == {
         "role": "r",
@@ -92,20 +92,20 @@ def test_role_grant_and_revoke_send_permissions(verb, flag, patterns):
     ("verb", "done"), [("grant", "granted"), ("revoke", "revoked")]
 )
 def test_no_op_permission_change_is_reported_as_unchanged(verb, done):
-    ended = run(f"role {verb} r --path /a --read", R, R)
-    assert ended.out == f"Role unchanged; already {done}\nRole r updated\n"
+    result = run(f"role {verb} r --path /a --read", R, R)
+    assert result.out == f"Role unchanged; already {done}\nRole r updated\n"
     # A change from null to an empty list counts as a change.
-    ended = run(f"role {verb} r --path /a --read", R, permitted([], []))
-    assert ended.out == "Role r updated\n"
+    result = run(f"role {verb} r --path /a --read", R, role_document([], []))
+    assert result.out == "Role r updated\n"
 
 
 @pytest.mark.parametrize(
     "answers", [[GONE], [R, (409, {"message": "auth: Role r does not exist."})]]
 )
 def test_rejected_role_change_prints_error(answers):
-    ended = run("role grant r --path /a --rw", *answers)
-    assert (ended.status, ended.out) == (1, "")
-    assert ended.err == "auth: Role r does not exist.\n"
+    result = run("role grant r --path /a --rw", *answers)
+    assert (result.status, result.out) == (1, "")
+    assert result.err == "auth: Role r does not exist.\n"
 
 
 @pytest.mark.parametrize(
@@ -133,7 +133,7 @@ def test_canonical_permission_path_is_accepted(path):
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "message"),
     [
         ("role list all", "No arguments accepted"),
         ("role add", "Please provide a role name"),
@@ -152,7 +152,7 @@ def test_canonical_permission_path_is_accepted(path):
         ("role grant --path /a --read", "Please provide a role name"),
     ],
 )
-def test_invalid_role_arguments_send_no_request(line, said):
-    ended = run(line)
-    assert (ended.status, ended.out, ended.err) == (1, "", f"{said}\n")
-    assert ended.asked == []
+def test_invalid_role_arguments_send_no_request(line, message):
+    result = run(line)
+    assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
+    assert result.sent == []

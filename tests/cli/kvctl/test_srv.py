@@ -11,7 +11,7 @@ from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.srv import TARGETS_MAX, client_urls
 
 
-class Dns(Resolver):
+class FakeResolver(Resolver):
     """
     A fake DNS resolver.
 
@@ -37,10 +37,10 @@ class Dns(Resolver):
 
 @pytest.fixture
 def records():
-    return Dns()
+    return FakeResolver()
 
 
-def found(records, domain="d.example", service=""):
+def lookup_urls(records, domain="d.example", service=""):
     return client_urls(domain, service, records)
 
 
@@ -49,17 +49,20 @@ def test_endpoints_with_tls_come_first(records):
         "_etcd-client._tcp.d.example": [("m1.example.", 2379)],
         "_etcd-client-ssl._tcp.d.example": [("m2.example.", 2380)],
     }
-    assert found(records) == ["https://m2.example.:2380", "http://m1.example.:2379"]
+    assert lookup_urls(records) == [
+        "https://m2.example.:2380",
+        "http://m1.example.:2379",
+    ]
 
 
 def test_service_name_selects_suffixed_srv_records(records):
     records.records = {"_etcd-client-ssl-blue._tcp.d.example": [("m1.example.", 1)]}
-    assert found(records, service="blue") == ["https://m1.example.:1"]
+    assert lookup_urls(records, service="blue") == ["https://m1.example.:1"]
 
 
 def test_missing_srv_records_error_names_both_lookups(records):
     with pytest.raises(CommandError) as caught:
-        found(records)
+        lookup_urls(records)
     assert caught.value.status == 1
     both = (
         "lookup _etcd-client-ssl._tcp.d.example: ",
@@ -71,13 +74,13 @@ def test_missing_srv_records_error_names_both_lookups(records):
 def test_srv_target_dot_means_no_service(records):
     records.records = {"_etcd-client._tcp.d.example": [(".", 0)]}
     with pytest.raises(CommandError, match="dns lookup errors"):
-        found(records)
+        lookup_urls(records)
 
 
 def test_number_of_srv_targets_is_limited(records):
     many = [("m.example.", port) for port in range(1, TARGETS_MAX + 50)]
     records.records = {"_etcd-client._tcp.d.example": many}
-    assert len(found(records)) == TARGETS_MAX
+    assert len(lookup_urls(records)) == TARGETS_MAX
 
 
 @pytest.mark.parametrize("domain", ["a" * 64 + ".example", "a..b", "\udcff.example"])

@@ -14,44 +14,45 @@ from tests.certificates import make_certificates
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory):
+def cert_dir(tmp_path_factory):
     made = tmp_path_factory.mktemp("certificates")
     make_certificates([str(made), "--client", "anna", "--client", "bert"])
     (made / "text.pem").write_text("no certificate")
     return made
 
 
-def files(folder, *names):
-    return TlsFiles(*(str(folder / name) if name else "" for name in names))
+def files(cert_dir, *names):
+    return TlsFiles(*(str(cert_dir / name) if name else "" for name in names))
 
 
-def problem(given):
+def check_error(given):
     with pytest.raises(CommandError) as caught:
         given.check()
     assert caught.value.status == 1
     return caught.value.text
 
 
-def test_valid_or_absent_tls_files_are_accepted(folder):
+def test_valid_or_absent_tls_files_are_accepted(cert_dir):
     TlsFiles().check()
-    files(folder, "ca.pem").check()
-    files(folder, "ca.pem", "client-anna.pem", "client-anna.key").check()
+    files(cert_dir, "ca.pem").check()
+    files(cert_dir, "ca.pem", "client-anna.pem", "client-anna.key").check()
 
 
-def test_certificate_without_key_is_rejected(folder):
-    cert = str(folder / "client-anna.pem")
+def test_certificate_without_key_is_rejected(cert_dir):
+    cert = str(cert_dir / "client-anna.pem")
     text = f"KeyFile and CertFile must both be present[key: , cert: {cert}]"
-    assert problem(TlsFiles(certificate=cert)) == text
+    assert check_error(TlsFiles(certificate=cert)) == text
 
 
 @pytest.mark.parametrize(
     "names",
     [("no.pem",), ("", "no.pem", "client-anna.key"), ("", "client-anna.pem", "no.pem")],
 )
-def test_missing_tls_file_is_named_in_error(folder, names):
-    missing = folder / "no.pem"
+def test_missing_tls_file_is_named_in_error(cert_dir, names):
+    missing = cert_dir / "no.pem"
     assert (
-        problem(files(folder, *names)) == f"open {missing}: no such file or directory"
+        check_error(files(cert_dir, *names))
+        == f"open {missing}: no such file or directory"
     )
 
 
@@ -63,8 +64,8 @@ def test_missing_tls_file_is_named_in_error(folder, names):
         (("", "client-anna.pem", "client-bert.key"), "client-bert.key"),
     ],
 )
-def test_invalid_tls_file_is_named_in_error(folder, names, named):
-    assert named in problem(files(folder, *names))
+def test_invalid_tls_file_is_named_in_error(cert_dir, names, named):
+    assert named in check_error(files(cert_dir, *names))
 
 
 def tls_error(reason):

@@ -17,8 +17,12 @@ from kvd.cli.kvctl.top import (
     format_plain,
 )
 from kvd.frontend.checks.observations import format_bytes, replication_lag
-from tests.cli.kvctl.conftest import typed
-from tests.cli.kvctl.observations import member, missing, seen
+from tests.cli.kvctl.conftest import run_kvctl
+from tests.cli.kvctl.observations import (
+    healthy_observation,
+    make_member,
+    unreachable_observation,
+)
 
 NAMES = [heading.lower() for heading in HEADINGS]
 GETS, PUTS = (
@@ -27,46 +31,51 @@ GETS, PUTS = (
 )
 
 
-class Looking:
+class FakeSurvey:
     """A fake survey that returns prepared observations, or fails for None."""
 
-    def __init__(self, *looks):
-        self.looks = list(looks)
+    def __init__(self, *observations):
+        self.observations = list(observations)
 
     def find(self):
-        if self.looks[0] is None:
-            self.looks.pop(0)
+        if self.observations[0] is None:
+            self.observations.pop(0)
             raise MemberListUnavailable(
                 {"http://m1": "refused", "http://m2": "timed out"}
             )
-        return self.looks.pop(0)
+        return self.observations.pop(0)
 
     def observe(self, found):
         return found
 
 
-def tables(*looks):
+def tables(*observations):
     pauses = []
-    made = top._poll_tables(Looking(*looks), lambda: pauses.append(1))
-    return [next(made) for _ in looks], pauses
+    made = top._poll_tables(FakeSurvey(*observations), lambda: pauses.append(1))
+    return [next(made) for _ in observations], pauses
 
 
 def test_rates_are_computed_from_previous_observation():
     first, second = tables(
-        [seen(metrics={GETS: 1}, at=0.0)], [seen(metrics={GETS: 7}, at=2.0)]
+        [healthy_observation(metrics={GETS: 1}, at=0.0)],
+        [healthy_observation(metrics={GETS: 7}, at=2.0)],
     )[0]
     assert first[0].cells[5] == "-"
     assert second[0].cells[5] == "3.0"
 
 
 def test_temporarily_unreachable_member_has_row_without_rate():
-    found, pauses = tables([seen()], [missing("m1")], [seen()])
+    found, pauses = tables(
+        [healthy_observation()],
+        [unreachable_observation("m1")],
+        [healthy_observation()],
+    )
     assert [rows[0].cells[5] for rows in found] == ["-", "-", "-"]
     assert len(pauses) == 2
 
 
 def test_top_reports_unreachable_cluster_and_keeps_polling():
-    (gone, back), _ = tables(None, [seen()])
+    (gone, back), _ = tables(None, [healthy_observation()])
     assert gone == (
         "could not get the member list from any endpoint:\n  http://m1: refused\n  "
         "http://m2: timed out"
@@ -86,13 +95,18 @@ class Context:
 
 
 def test_live_table_refreshes_until_interrupted():
-    def shown():
-        yield top.build_rows([seen("m1", state="leader"), missing("m2", "[red]x")])
+    def frames():
+        yield top.build_rows(
+            [
+                healthy_observation("m1", state="leader"),
+                unreachable_observation("m2", "[red]x"),
+            ]
+        )
         yield "nobody"
         raise KeyboardInterrupt
 
     context = Context()
-    top._show_live(context, shown())
+    top._show_live(context, frames())
     out = context.out.getvalue()
     assert "unreachable" in out
     assert "[red]x" in out  # server text is not interpreted as markup
@@ -102,15 +116,17 @@ def test_live_table_refreshes_until_interrupted():
 
 @pytest.mark.parametrize("interval", ["0", "50ms", "-1s"])
 def test_an_interval_has_a_lower_bound(interval):
-    ended = typed("top", "--interval", interval)
-    assert (ended.status, ended.err) == (1, "--interval must be at least 0.1s\n")
+    result = run_kvctl("top", "--interval", interval)
+    assert (result.status, result.err) == (1, "--interval must be at least 0.1s\n")
 
 
 def test_top_fails_with_endpoint_errors_if_no_member_responds():
     with suppress(KeyError):
-        ended = typed("--endpoints", "http://127.0.0.1:1", "top", "--interval", "100ms")
-    assert ended.status == 2
-    assert ended.err == (
+        result = run_kvctl(
+            "--endpoints", "http://127.0.0.1:1", "top", "--interval", "100ms"
+        )
+    assert result.status == 2
+    assert result.err == (
         "could not get the member list from any endpoint:\n  http://127.0.0.1:1: "
         "connection refused\n"
     )
@@ -121,7 +137,7 @@ def cells(row):
 
 
 def test_kvd_member_fills_every_column():
-    before = {"am1": seen(metrics={GETS: 10, PUTS: 1}, at=5.0)}
+    before = {"am1": healthy_observation(metrics={GETS: 10, PUTS: 1}, at=5.0)}
     metrics = {
         GETS: 40,
         "etcd_http_received_total{method=QGET}": 5,
@@ -131,7 +147,9 @@ def test_kvd_member_fills_every_column():
         "kvd_snapshot_bytes": 2048,
         "process_resident_memory_bytes": 50 << 20,
     }
-    (row,) = build_rows([seen(metrics=metrics, at=7.0, state="leader")], before)
+    (row,) = build_rows(
+        [healthy_observation(metrics=metrics, at=7.0, state="leader")], before
+    )
     assert cells(row) == {
         "member": "m1",
         "state": "leader",
@@ -150,7 +168,9 @@ def test_kvd_member_fills_every_column():
 
 
 def test_missing_values_are_shown_as_dashes():
-    bare = seen(state=None, term=None, applied=None, commit=None, version="")
+    bare = healthy_observation(
+        state=None, term=None, applied=None, commit=None, version=""
+    )
     row = cells(build_rows([bare])[0])
     assert {name for name, cell in row.items() if cell == "-"} == {*NAMES} - {
         "member",
@@ -159,20 +179,22 @@ def test_missing_values_are_shown_as_dashes():
 
 
 def test_first_observation_has_no_rates():
-    row = cells(build_rows([seen(metrics={GETS: 5})])[0])
+    row = cells(build_rows([healthy_observation(metrics={GETS: 5})])[0])
     assert (row["reads/s"], row["writes/s"]) == ("-", "-")
 
 
 @pytest.mark.parametrize(("older", "at"), [(9, 1.0), (1, 0.0)])
 def test_no_rate_after_restart_or_zero_interval(older, at):
-    before = {"am1": seen(metrics={GETS: older})}
-    row = cells(build_rows([seen(metrics={GETS: 5}, at=at)], before)[0])
+    before = {"am1": healthy_observation(metrics={GETS: older})}
+    row = cells(build_rows([healthy_observation(metrics={GETS: 5}, at=at)], before)[0])
     assert row["reads/s"] == "-"
 
 
 def test_unreachable_member_row_shows_the_error():
-    leader = seen(state="leader", metrics={"kvd_follower_lag_entries{To=am3}": 12})
-    found = build_rows([missing(trouble="connection refused"), leader])
+    leader = healthy_observation(
+        state="leader", metrics={"kvd_follower_lag_entries{To=am3}": 12}
+    )
+    found = build_rows([unreachable_observation(trouble="connection refused"), leader])
     assert [row.bad for row in found] == [False, True]
     lost = cells(found[1])
     assert (lost["member"], lost["state"]) == ("m3", "unreachable")
@@ -182,13 +204,23 @@ def test_unreachable_member_row_shows_the_error():
 
 def test_unstarted_member_is_shown_by_id():
     (row,) = build_rows(
-        [missing(member=member("", member_id="beef"), trouble="not yet")]
+        [
+            unreachable_observation(
+                member=make_member("", member_id="beef"), trouble="not yet"
+            )
+        ]
     )
     assert row.cells[:2] == ("beef", "unstarted")
 
 
 def test_rows_are_in_the_order_of_names():
-    found = build_rows([seen("m3"), seen("m1"), missing("m2")])
+    found = build_rows(
+        [
+            healthy_observation("m3"),
+            healthy_observation("m1"),
+            unreachable_observation("m2"),
+        ]
+    )
     assert [row.cells[0] for row in found] == ["m1", "m2", "m3"]
 
 
@@ -202,33 +234,50 @@ def test_rows_are_in_the_order_of_names():
     ],
 )
 def test_note_column_describes_the_problem(look, note):
-    assert cells(build_rows([seen(**look)])[0])["note"] == note
+    assert cells(build_rows([healthy_observation(**look)])[0])["note"] == note
 
 
 def test_state_column_marks_learners():
-    row = build_rows([seen(metrics={"etcd_server_is_learner": 1})])[0]
+    row = build_rows([healthy_observation(metrics={"etcd_server_is_learner": 1})])[0]
     assert cells(row)["state"] == "learner"
 
 
 def test_lag_is_taken_from_kvd_or_etcd_leader_status():
-    follower = seen("m2", applied=90)
-    kvd = seen(state="leader", metrics={"kvd_follower_lag_entries{To=am2}": 7})
-    etcd = seen(state="leader", lags={"am2": 5})
-    silent = seen(state="leader", commit=101)
+    follower = healthy_observation("m2", applied=90)
+    kvd = healthy_observation(
+        state="leader", metrics={"kvd_follower_lag_entries{To=am2}": 7}
+    )
+    etcd = healthy_observation(state="leader", lags={"am2": 5})
+    silent = healthy_observation(state="leader", commit=101)
     assert replication_lag(follower, [kvd, follower]) == 7
     assert replication_lag(follower, [etcd, follower]) == 5
     assert replication_lag(follower, [silent, follower]) == 11
     assert replication_lag(kvd, [kvd]) == 0
-    assert replication_lag(seen("m2", applied=None), [silent]) is None
-    assert replication_lag(seen("m2", commit=None, applied=4), []) is None
+    assert replication_lag(healthy_observation("m2", applied=None), [silent]) is None
+    assert (
+        replication_lag(healthy_observation("m2", commit=None, applied=4), []) is None
+    )
 
 
 def test_lag_is_never_negative():
-    assert replication_lag(seen("m2", applied=105), [seen("m1", commit=100)]) == 0
+    assert (
+        replication_lag(
+            healthy_observation("m2", applied=105),
+            [healthy_observation("m1", commit=100)],
+        )
+        == 0
+    )
 
 
 def test_plain_table_columns_are_aligned():
-    lines = format_plain(build_rows([seen("m1"), missing("long-name", trouble="gone")]))
+    lines = format_plain(
+        build_rows(
+            [
+                healthy_observation("m1"),
+                unreachable_observation("long-name", trouble="gone"),
+            ]
+        )
+    )
     assert len(lines) == 3
     assert (
         len(
@@ -244,7 +293,7 @@ def test_plain_table_columns_are_aligned():
 
 
 @pytest.mark.parametrize(
-    ("value", "shown"),
+    ("value", "frames"),
     [
         (None, "-"),
         (0, "0 B"),
@@ -254,12 +303,14 @@ def test_plain_table_columns_are_aligned():
         (1 << 60, "1048576.0 TiB"),
     ],
 )
-def test_byte_sizes_are_formatted_with_units(value, shown):
-    assert format_bytes(value) == shown
+def test_byte_sizes_are_formatted_with_units(value, frames):
+    assert format_bytes(value) == frames
 
 
 def headings(width):
-    found = build_rows([seen("m1", state="leader"), missing("m2")])
+    found = build_rows(
+        [healthy_observation("m1", state="leader"), unreachable_observation("m2")]
+    )
     return [HEADINGS[at] for at in columns_that_fit(found, width)]
 
 
@@ -275,11 +326,18 @@ def test_optional_columns_are_dropped_on_narrow_terminal():
 
 
 def test_notes_are_formatted_as_separate_lines():
-    assert format_notes(build_rows([seen("m1"), missing("m2", "gone")])) == ["m2: gone"]
+    assert format_notes(
+        build_rows([healthy_observation("m1"), unreachable_observation("m2", "gone")])
+    ) == ["m2: gone"]
 
 
 def test_control_characters_from_members_are_escaped():
     hostile = "\x1b[31m\x07\n"
-    found = build_rows([seen(hostile, state=hostile), missing("m2", trouble=hostile)])
+    found = build_rows(
+        [
+            healthy_observation(hostile, state=hostile),
+            unreachable_observation("m2", trouble=hostile),
+        ]
+    )
     assert all(cell.isprintable() for row in found for cell in row.cells)
     assert all(line.isprintable() for line in format_notes(found))

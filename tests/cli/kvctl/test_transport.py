@@ -15,17 +15,19 @@ from kvd.cli.kvctl.transport import (
 from tests.conformance.oddserver import EVENT, odd_server
 
 
-def wire(body_bytes_max=100, **options):
+def make_transport(body_bytes_max=100, **options):
     settings = TransportSettings(20.0, dial_seconds=20.0, body_bytes_max=body_bytes_max)
     return HttpTransport(settings, **options)
 
 
 def test_expired_deadline_fails_before_sending_but_logs_request():
-    told = []
-    asking = wire(debug_log=told.append, clock=lambda: 10.0)
+    logged = []
+    transport = make_transport(debug_log=logged.append, clock=lambda: 10.0)
     with pytest.raises(DeadlineExceeded):
-        asking.send(parse_endpoint("http://m1:1"), Request("GET", "/v2/keys/a"), 10.0)
-    assert told == ["cURL Command: curl -X GET http://m1:1/v2/keys/a"]
+        transport.send(
+            parse_endpoint("http://m1:1"), Request("GET", "/v2/keys/a"), 10.0
+        )
+    assert logged == ["cURL Command: curl -X GET http://m1:1/v2/keys/a"]
 
 
 @pytest.mark.parametrize(
@@ -45,7 +47,9 @@ def test_a_request_is_shown_as_curls_command_line(body, shown):
 
 def test_port_above_65535_is_rejected():
     with pytest.raises(EndpointFailed, match="invalid port 65537") as caught:
-        wire().send(parse_endpoint("http://127.0.0.1:65537"), Request("GET", "/"), None)
+        make_transport().send(
+            parse_endpoint("http://127.0.0.1:65537"), Request("GET", "/"), None
+        )
     assert caught.value.connection
 
 
@@ -54,14 +58,16 @@ def test_debug_output_omits_login_password():
     assert "sesame" not in curl_command(parse_endpoint("http://m1:1"), request)
 
 
-def streamed(how, **settings):
+def stream_lines(how, **settings):
     with odd_server() as url:
         request = Request("GET", f"/{how}", streamed=True)
-        yield from wire(**settings).send(parse_endpoint(url), request, None).lines
+        yield from (
+            make_transport(**settings).send(parse_endpoint(url), request, None).lines
+        )
 
 
 def test_streamed_response_yields_lines_until_connection_is_lost():
-    lines = streamed("torn")
+    lines = stream_lines("torn")
     assert next(lines) == EVENT
     with pytest.raises(EndpointFailed):
         next(lines)
@@ -69,11 +75,11 @@ def test_streamed_response_yields_lines_until_connection_is_lost():
 
 def test_streamed_line_is_subject_to_response_size_limit():
     with pytest.raises(InvalidResponse, match="larger than 10 bytes"):
-        next(streamed("torn", body_bytes_max=10))
+        next(stream_lines("torn", body_bytes_max=10))
 
 
 def test_redirect_is_reported_and_not_followed():
-    asking = wire()
+    transport = make_transport()
     with odd_server() as url, pytest.raises(EndpointFailed, match="localhost/whoami"):
-        asking.send(parse_endpoint(url), Request("GET", "/there"), None)
-    asking.close()
+        transport.send(parse_endpoint(url), Request("GET", "/there"), None)
+    transport.close()

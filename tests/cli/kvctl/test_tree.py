@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from kvd.cli.kvctl.tree import ASCII, UTF8, draw_tree, printable, style_for_locale
-from tests.cli.kvctl.nodes import folder, leaf, root
+from tests.cli.kvctl.nodes import directory, leaf, root
 
 TREE = root(
-    folder("/a", folder("/a/b", leaf("/a/b/c", "1")), leaf("/a/d", "two\nlines")),
-    folder("/e"),
+    directory("/a", directory("/a/b", leaf("/a/b/c", "1")), leaf("/a/d", "two\nlines")),
+    directory("/e"),
     leaf("/f", "x" * 100),
 )
 
@@ -42,13 +42,15 @@ def test_single_key_is_drawn_as_one_line():
 
 
 def test_control_characters_in_key_names_are_escaped():
-    assert list(draw_tree(folder("/", leaf("/\x1b[2Jä")), ASCII))[1] == "`-- \\x1b[2Jä"
+    assert (
+        list(draw_tree(directory("/", leaf("/\x1b[2Jä")), ASCII))[1] == "`-- \\x1b[2Jä"
+    )
 
 
 def test_deep_tree_is_drawn_without_recursion():
     node = leaf("/x")
     for _ in range(5000):
-        node = folder("/x", node)
+        node = directory("/x", node)
     assert len(list(draw_tree(node, ASCII))) == 5001
 
 

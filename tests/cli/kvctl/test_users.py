@@ -11,8 +11,8 @@ NO_ROLE = (404, {"message": "auth: Role r does not exist."})
 ANN = {"user": "ann", "roles": None}
 
 
-def body(ended, at=-1):
-    return json.loads(ended.asked[at][2])
+def body(result, at=-1):
+    return json.loads(result.sent[at][2])
 
 
 def test_user_list_prints_only_names():
@@ -33,13 +33,13 @@ def test_user_list_prints_only_names():
     ],
 )
 def test_a_user_is_shown_with_roles(roles, shown):
-    ended = run("user get ann", {"user": "ann", "roles": roles})
-    assert ended.out == f"User: ann\nRoles: {shown}\n"
-    assert ended.asked == [("GET", "/v2/auth/users/ann", "")]
+    result = run("user get ann", {"user": "ann", "roles": roles})
+    assert result.out == f"User: ann\nRoles: {shown}\n"
+    assert result.sent == [("GET", "/v2/auth/users/ann", "")]
 
 
 @pytest.mark.parametrize(
-    ("answer", "said"),
+    ("response", "message"),
     [
         (GONE, "auth: User ann does not exist."),
         ((401, {"message": "Insufficient credentials"}), "Insufficient credentials"),
@@ -61,9 +61,9 @@ def test_a_user_is_shown_with_roles(roles, shown):
         ),
     ],
 )
-def test_user_get_failure_reports_the_reason(answer, said):
-    ended = run("user get ann", answer)
-    assert (ended.status, ended.out, ended.err) == (1, "", f"{said}\n")
+def test_user_get_failure_reports_the_reason(response, message):
+    result = run("user get ann", response)
+    assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
 
 
 @pytest.mark.parametrize(
@@ -79,11 +79,11 @@ def test_user_get_failure_reports_the_reason(answer, said):
 def test_a_user_is_added_with_the_password_that_was_given_or_typed(
     line, stdin, name, password
 ):
-    ended = run(line, (201, ANN), stdin=stdin)
+    result = run(line, (201, ANN), stdin=stdin)
     prompt = "New password: \n" if stdin else ""
-    assert (ended.status, ended.out) == (0, f"{prompt}User {name} created\n")
-    assert ended.asked[0][:2] == ("PUT", f"/v2/auth/users/{name}")
-    assert body(ended) == {"user": name, "password": password, "roles": None}
+    assert (result.status, result.out) == (0, f"{prompt}User {name} created\n")
+    assert result.sent[0][:2] == ("PUT", f"/v2/auth/users/{name}")
+    assert body(result) == {"user": name, "password": password, "roles": None}
 
 
 @pytest.mark.parametrize(
@@ -91,31 +91,31 @@ def test_a_user_is_added_with_the_password_that_was_given_or_typed(
 )
 def test_empty_password_is_validated_by_the_server(line, stdin):
     words = "auth: Cannot create user ann with an empty password"
-    ended = run(line, (400, {"message": words}), stdin=stdin)
-    assert (ended.status, ended.err) == (1, f"{words}\n")
-    assert body(ended) == {"user": "ann", "roles": None}
+    result = run(line, (400, {"message": words}), stdin=stdin)
+    assert (result.status, result.err) == (1, f"{words}\n")
+    assert body(result) == {"user": "ann", "roles": None}
 
 
 @pytest.mark.parametrize("found", [ANN, NO_ROLE])
 def test_a_password_is_changed(found):
-    ended = run("user passwd ann", found, ANN, stdin=b"new\n")
-    assert (ended.status, ended.out) == (0, "New password: \nPassword updated\n")
-    assert [method for method, _, _ in ended.asked] == ["GET", "PUT"]
-    assert body(ended) == {"user": "ann", "password": "new", "roles": None}
+    result = run("user passwd ann", found, ANN, stdin=b"new\n")
+    assert (result.status, result.out) == (0, "New password: \nPassword updated\n")
+    assert [method for method, _, _ in result.sent] == ["GET", "PUT"]
+    assert body(result) == {"user": "ann", "password": "new", "roles": None}
 
 
 @pytest.mark.parametrize(
-    ("answer", "said"),
+    ("response", "message"),
     [
         (GONE, "auth: User ann does not exist."),
         ((404, b""), "the response is not valid JSON: b''"),
         ((401, {"message": "Insufficient credentials"}), "Insufficient credentials"),
     ],
 )
-def test_passwd_does_not_create_a_missing_user(answer, said):
-    ended = run("user passwd ann", answer, stdin=b"new\n")
-    assert (ended.status, ended.err) == (1, f"{said}\n")
-    assert [method for method, _, _ in ended.asked] == ["GET"]
+def test_passwd_does_not_create_a_missing_user(response, message):
+    result = run("user passwd ann", response, stdin=b"new\n")
+    assert (result.status, result.err) == (1, f"{message}\n")
+    assert [method for method, _, _ in result.sent] == ["GET"]
 
 
 @pytest.mark.parametrize(
@@ -123,29 +123,29 @@ def test_passwd_does_not_create_a_missing_user(answer, said):
     [("user passwd ann", [ANN]), ("user grant ann --roles r", [])],
 )
 def test_non_json_response_is_an_error(line, before):
-    ended = run(line, *before, b"<html>", stdin=b"new\n")
-    assert ended.status == 1
-    assert ended.err == "the response is not valid JSON: b'<html>'\n"
+    result = run(line, *before, b"<html>", stdin=b"new\n")
+    assert result.status == 1
+    assert result.err == "the response is not valid JSON: b'<html>'\n"
 
 
 @pytest.mark.parametrize("verb", ["grant", "revoke"])
 def test_roles_flag_is_not_split_on_commas(verb):
-    ended = run(f"user {verb} ann --roles r,s --roles t", ANN)
-    assert ended.out == "User ann updated\n"
-    assert body(ended) == {"user": "ann", "roles": None, verb: ["r,s", "t"]}
-    ended = run(f"user {verb} ann --roles r", (409, {"message": "No"}))
-    assert (ended.status, ended.out, ended.err) == (1, "", "No\n")
+    result = run(f"user {verb} ann --roles r,s --roles t", ANN)
+    assert result.out == "User ann updated\n"
+    assert body(result) == {"user": "ann", "roles": None, verb: ["r,s", "t"]}
+    result = run(f"user {verb} ann --roles r", (409, {"message": "No"}))
+    assert (result.status, result.out, result.err) == (1, "", "No\n")
 
 
 def test_a_user_is_removed():
-    ended = run("user remove 'a b/../c?'", b"")
-    assert ended.out == "User a b/../c? removed\n"
-    assert ended.asked == [("DELETE", "/v2/auth/users/c%3F", "")]
+    result = run("user remove 'a b/../c?'", b"")
+    assert result.out == "User a b/../c? removed\n"
+    assert result.sent == [("DELETE", "/v2/auth/users/c%3F", "")]
     assert run("user remove ann", GONE).err == "auth: User ann does not exist.\n"
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "message"),
     [
         ("user list all", "No arguments accepted"),
         ("user add", "Please provide a username"),
@@ -159,25 +159,25 @@ def test_a_user_is_removed():
         ("auth disable all", "No arguments accepted"),
     ],
 )
-def test_invalid_user_arguments_send_no_request(line, said):
-    ended = run(line)
-    assert (ended.status, ended.out, ended.err) == (1, "", f"{said}\n")
-    assert ended.asked == []
+def test_invalid_user_arguments_send_no_request(line, message):
+    result = run(line)
+    assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
+    assert result.sent == []
 
 
 @pytest.mark.parametrize(
-    ("line", "method", "said"),
+    ("line", "method", "message"),
     [
         ("auth enable", "PUT", "Authentication Enabled"),
         ("auth disable", "DELETE", "Authentication Disabled"),
     ],
 )
-def test_auth_enable_and_disable_send_the_expected_request(line, method, said):
-    ended = run(line, b"")
-    assert (ended.status, ended.out) == (0, f"{said}\n")
-    assert ended.asked == [(method, "/v2/auth/enable", "")]
-    ended = run(line, (409, {"message": "auth: already so"}))
-    assert (ended.status, ended.out, ended.err) == (1, "", "auth: already so\n")
+def test_auth_enable_and_disable_send_the_expected_request(line, method, message):
+    result = run(line, b"")
+    assert (result.status, result.out) == (0, f"{message}\n")
+    assert result.sent == [(method, "/v2/auth/enable", "")]
+    result = run(line, (409, {"message": "auth: already so"}))
+    assert (result.status, result.out, result.err) == (1, "", "auth: already so\n")
 
 
 @pytest.mark.parametrize(
@@ -185,6 +185,6 @@ def test_auth_enable_and_disable_send_the_expected_request(line, method, said):
     ["user list", "user get ann", "user add a:b", "role list", "auth enable"],
 )
 def test_a_401_without_a_username_has_a_hint(line):
-    ended = run(line, (401, {"message": "Insufficient credentials"}))
-    assert (ended.status, "--username" in ended.hint) == (1, True)
+    result = run(line, (401, {"message": "Insufficient credentials"}))
+    assert (result.status, "--username" in result.hint) == (1, True)
     assert run(line, (404, {"message": "none"})).hint == ""

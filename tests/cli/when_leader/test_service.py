@@ -25,7 +25,7 @@ from tests.embedding.test_inprocess import Inside
 PATH = "/elections/x"
 
 
-class Work(Service):
+class FakeService(Service):
     """
     The service that the leader runs. If ``slow`` is set, it stops only on ``end()``.
     """
@@ -56,7 +56,7 @@ class Work(Service):
         self.stopped.callback(None)
 
 
-class Silent:
+class NullWatchdog:
     """A fake watchdog that never fires."""
 
     def arm(self, seconds):
@@ -90,7 +90,7 @@ class Candidate:
             reactor=world.inside.clock,
             client=self.client,
             settings=self.settings,
-            program=Program("work", lambda: Work(self)),
+            program=Program("work", lambda: FakeService(self)),
             guard=self,
         )
 
@@ -129,12 +129,12 @@ class World:
                 self.inside.member.propose("v2", body)
                 self.inside.member.turn(now_ns=now_ns)
 
-    def said(self, text):
+    def log_lines_with(self, text):
         return [line for line in self.lines if text in line]
 
     def keys(self):
         found = self.inside.port.v2.get(PATH, recursive=True, sorted=True).node
-        return [each.key for each in found.nodes or ()]
+        return [item.key for item in found.nodes or ()]
 
 
 @pytest.fixture
@@ -158,14 +158,14 @@ def test_only_the_elected_candidate_runs_the_service(world):
     world.run(60)
     assert len(first.running) == 1
     assert second.running == []
-    assert world.said("current leader: a")
-    assert world.said("elected leader with fencing token")
+    assert world.log_lines_with("current leader: a")
+    assert world.log_lines_with("elected leader with fencing token")
 
 
 def test_candidate_name_defaults_to_host_and_pid(world):
     Candidate(world, "").start()
     Candidate(world, "b").start()
-    (*_, line) = world.said("current leader: ")
+    (*_, line) = world.log_lines_with("current leader: ")
     assert line == f"current leader: {socket.gethostname()}:{os.getpid()}"
 
 
@@ -206,7 +206,7 @@ def test_leader_that_cannot_renew_stops_before_its_key_expires(world):
         world.run(0.1)
     assert world.inside.clock.seconds() - begun <= 16.5
     assert first.until is None
-    assert world.said("lost leadership: the TTL could not be renewed in time")
+    assert world.log_lines_with("lost leadership: the TTL could not be renewed in time")
     world.cut = False
     world.run(30)
     assert len(first.running) == 1, "it stands again"
@@ -243,7 +243,7 @@ def test_blocked_reactor_does_not_extend_watchdog_deadline(world):
     assert first.service.running
     assert first.until <= clock.seconds() + 3
     clock.advance(2.9)  # in one jump, so overdue timers all fire now
-    assert world.said("lost leadership: ")
+    assert world.log_lines_with("lost leadership: ")
     assert first.until <= created + 19, (
         "a quarter of the margin before the key runs out"
     )
@@ -256,7 +256,7 @@ def test_leader_whose_key_is_deleted_stops_and_campaigns_again(world):
     deleted = world.inside.client().delete(key)
     world.run(8)
     assert deleted.called
-    assert world.said("lost leadership: the key expired or was deleted")
+    assert world.log_lines_with("lost leadership: the key expired or was deleted")
     (again,) = first.running
     assert again is not work
     assert again.token > work.token
@@ -291,14 +291,14 @@ def test_candidate_stopped_while_winning_does_not_start_service(world):
     held.callback(Held())
     world.run(1)
     assert first.running == []
-    assert world.said("released")
+    assert world.log_lines_with("released")
 
 
 def test_failed_service_start_releases_leadership(world):
     first = Candidate(world, "a")
     first.start_problem = CannotListenError("", 80, OSError("in use"))
     first.start()
-    assert world.said("cannot start work: Couldn't listen on any:80: in use.")
+    assert world.log_lines_with("cannot start work: Couldn't listen on any:80: in use.")
     assert list(first.service) == []
     second = Candidate(world, "b").start()
     assert len(second.running) == 1
@@ -310,7 +310,7 @@ def test_service_start_and_stop_exceptions_are_logged(world, logged_failures):
     first = Candidate(world, "a")
     first.start_problem = ZeroDivisionError()
     first.start()
-    assert [each.type for each in logged_failures] == [ZeroDivisionError]
+    assert [item.type for item in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
     first.start_problem = None
     world.run(RETRY_SECONDS + 1)
@@ -319,7 +319,7 @@ def test_service_start_and_stop_exceptions_are_logged(world, logged_failures):
     stopped = first.service.stopService()
     world.run(1)
     assert stopped.called
-    assert [each.type for each in logged_failures] == [ZeroDivisionError]
+    assert [item.type for item in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
     assert world.keys() == []
 
@@ -328,7 +328,7 @@ def test_system_exit_during_service_start_releases_leadership(world):
     first = Candidate(world, "a")
     first.start_problem = SystemExit("no database")
     first.start()
-    assert world.said("cannot start work: SystemExit: no database")
+    assert world.log_lines_with("cannot start work: SystemExit: no database")
     assert first.until is None
     second = Candidate(world, "b").start()
     assert len(second.running) == 1
@@ -342,7 +342,7 @@ def test_unexpected_error_is_logged_and_campaign_restarts(world, logged_failures
     first = Candidate(world, "a")
     leader, first.service._election.leader = first.service._election.leader, lambda: 1
     first.start()
-    assert [each.type for each in logged_failures] == [TypeError]
+    assert [item.type for item in logged_failures] == [TypeError]
     logged_failures.clear()
     first.service._election.leader = leader
     world.run(RETRY_SECONDS + 1)
@@ -358,8 +358,8 @@ def test_repeated_permission_error_is_logged_once(world):
     first.service._election._client = asks_as
     first.start()
     world.run(4 * RETRY_SECONDS)
-    assert len(world.said("cannot campaign for leadership: ")) == 1
-    assert "nsufficient" in world.said("cannot campaign for leadership: ")[0]
+    assert len(world.log_lines_with("cannot campaign for leadership: ")) == 1
+    assert "nsufficient" in world.log_lines_with("cannot campaign for leadership: ")[0]
     stopped = first.service.stopService()
     world.run(0.5)
     assert stopped.called
@@ -369,7 +369,7 @@ def test_unreachable_cluster_is_logged_once(world):
     world.cut = True
     first = Candidate(world, "a").start()
     world.run(30)
-    (line,) = world.said("cannot campaign for leadership: ")
+    (line,) = world.log_lines_with("cannot campaign for leadership: ")
     assert "http://localhost:80: no response within" in line
     world.cut = False
     world.run(RETRY_SECONDS + 1)
@@ -399,7 +399,7 @@ def test_election_works_with_v3_api(member):
             client=member.v3_client(),
             settings=settings,
             program=Program("work", lambda: started.append(name) or Service()),
-            guard=Silent(),
+            guard=NullWatchdog(),
         )
         service.startService()
         member.advance(1)
@@ -409,7 +409,7 @@ def test_election_works_with_v3_api(member):
     reader = member.v3_client()
     member.result_of(second.stopService())
     keys = member.result_of(reader.range(prefix("boss/"))).kvs
-    assert sorted(each.text for each in keys) == ["a", "c"]
+    assert sorted(item.text for item in keys) == ["a", "c"]
     member.result_of(first.stopService())
     member.advance(1)
     assert started == ["a", "c"]

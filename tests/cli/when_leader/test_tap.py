@@ -35,13 +35,13 @@ def application(tmp_path, monkeypatch):
     return tmp_path
 
 
-def parsed(*arguments):
+def parse_options(*arguments):
     options = Options()
     options.parseOptions(["--election", "/x", *arguments])
     return options
 
 
-def refused(capsys, *arguments):
+def usage_error_line(capsys, *arguments):
     """Parse invalid arguments and return the single error line."""
     with pytest.raises(SystemExit) as caught:
         Options().parseOptions(list(arguments))
@@ -70,7 +70,7 @@ def test_help_begins_with_one_line_of_usage(capsys):
 
 
 def test_omitted_options_have_defaults():
-    settings = parsed("x.tac").settings
+    settings = parse_options("x.tac").settings
     assert settings == Settings(
         endpoints=("http://127.0.0.1:2379",),
         election="/x",
@@ -84,7 +84,7 @@ def test_omitted_options_have_defaults():
 def test_all_options_are_parsed_into_settings(tmp_path):
     make_certificates([str(tmp_path), "--client", "ann"])
     (tmp_path / "password").write_text("not for everybody\nnot this\n")
-    settings = parsed(
+    settings = parse_options(
         "--endpoints=https://a:1,https://b:2",
         "--api=3",
         "--name=n",
@@ -169,11 +169,11 @@ def test_all_options_are_parsed_into_settings(tmp_path):
 def test_invalid_option_prints_one_error_line(capsys, application, arguments, line):
     (application / "latin").write_bytes(b"\xe9\n")
     (application / "bad.py").write_text("def\n")
-    assert refused(capsys, *arguments).startswith(line)
+    assert usage_error_line(capsys, *arguments).startswith(line)
 
 
 def test_application_file_is_reloaded_for_each_run(application):
-    program = parsed("x.tac").program
+    program = parse_options("x.tac").program
     assert program.name == "x.tac"
     first, second = program.make(), program.make()
     assert first is not second
@@ -183,32 +183,34 @@ def test_application_file_is_reloaded_for_each_run(application):
 
 
 def test_application_file_is_found_after_chdir(application, monkeypatch):
-    program = parsed("x.tac").program
+    program = parse_options("x.tac").program
     monkeypatch.chdir("/")
     assert list(program.make())
 
 
 def test_a_plugin_is_made_with_its_options():
-    program = parsed("--", "portforward", "--port=tcp:0", "--dest_port=7").program
+    program = parse_options(
+        "--", "portforward", "--port=tcp:0", "--dest_port=7"
+    ).program
     assert program.name == "portforward"
     made = program.make()
     assert made is not program.make()
     assert made.factory.port == 7
 
 
-class Curious(usage.Options):
+class ParentReadingOptions(usage.Options):
     optParameters = [["x", None, "1"]]
 
     def postOptions(self):
         self["reactor"] = self.parent["reactor"]
 
 
-class Maker:
+class FakeServiceMaker:
     """A plugin whose options look at twistd's."""
 
     tapname = "curious"
 
-    options = Curious
+    options = ParentReadingOptions
 
     def makeService(self, options):
         return dict(options)
@@ -216,7 +218,9 @@ class Maker:
 
 def test_plugin_options_can_access_twistd_options():
     parent = {"reactor": "epoll"}
-    program = load_program(["curious", "--x", "2"], makers=[Maker()], parent=parent)
+    program = load_program(
+        ["curious", "--x", "2"], makers=[FakeServiceMaker()], parent=parent
+    )
     assert program.make() == {"x": "2", "reactor": "epoll"}
 
 

@@ -9,7 +9,7 @@ from kvd.cli.when_leader.service import Settings, WhenLeader
 from kvd.client import Limits
 from kvd.client.recipes import DoubleBarrier, Election, Lock, Queue, ServiceRegistry
 from kvd.testing import InMemoryCluster
-from tests.cli.when_leader.test_service import Silent
+from tests.cli.when_leader.test_service import NullWatchdog
 
 DEADLINE = Limits().release_seconds
 
@@ -133,7 +133,7 @@ def test_when_leader_stops_within_one_deadline(cluster, client, cut_off, is_lead
             margin_seconds=4.0,
         ),
         program=Program("work", Service),
-        guard=Silent(),
+        guard=NullWatchdog(),
     )
     service.startService()
     cluster.advance(1)

@@ -15,7 +15,7 @@ from kvd.frontend.checks.disk import (
     measure_fsync_latency,
 )
 from kvd.frontend.checks.findings import Level
-from tests.cli.kvctl.observations import seen
+from tests.cli.kvctl.observations import healthy_observation
 
 MOUNTS = """\
 /dev/sda1 / ext4 rw 0 0
@@ -133,18 +133,27 @@ def fsyncs(*counts):
     ],
 )
 def test_what_members_measured_is_judged_by_its_bucket(counts, level, words):
-    (finding,) = check_members_disks([seen("m1", metrics=fsyncs(*counts))])
+    (finding,) = check_members_disks(
+        [healthy_observation("m1", metrics=fsyncs(*counts))]
+    )
     assert finding.level is level
     assert words in finding.seen
 
 
 def test_few_syncs_are_no_alarm():
     """One slow sync of ten is what every cluster begins with."""
-    (finding,) = check_members_disks([seen("m1", metrics=fsyncs(0, 9, 10, 10))])
+    (finding,) = check_members_disks(
+        [healthy_observation("m1", metrics=fsyncs(0, 9, 10, 10))]
+    )
     assert finding.level is Level.OK
     assert "too few WAL fsyncs" in finding.seen
 
 
 def test_a_member_that_has_not_synced_yet_is_not_judged():
-    assert list(check_members_disks([seen("m1")])) == []
-    assert list(check_members_disks([seen("m1", metrics=fsyncs(0, 0, 0, 0))])) == []
+    assert list(check_members_disks([healthy_observation("m1")])) == []
+    assert (
+        list(
+            check_members_disks([healthy_observation("m1", metrics=fsyncs(0, 0, 0, 0))])
+        )
+        == []
+    )

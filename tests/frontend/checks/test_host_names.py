@@ -6,7 +6,7 @@ import pytest
 
 from kvd.frontend.checks.findings import Level
 from kvd.frontend.checks.host_names import advertised_hosts, check_names, host_of
-from tests.cli.kvctl.observations import member
+from tests.cli.kvctl.observations import make_member
 
 DNS = {
     "a.example": ["10.0.0.1"],
@@ -25,7 +25,7 @@ def resolve(host):
 
 
 def findings(*hosts):
-    members = [member(f"m{n}", host=host) for n, host in enumerate(hosts, start=1)]
+    members = [make_member(f"m{n}", host=host) for n, host in enumerate(hosts, start=1)]
     return list(check_names(members, resolve))
 
 
@@ -80,5 +80,9 @@ def test_the_host_of_a_url(url, host):
 
 def test_each_host_is_looked_up_once():
     assert advertised_hosts(
-        [member("m1", host="b"), member("m2", host="a"), member("m3", host="b")]
+        [
+            make_member("m1", host="b"),
+            make_member("m2", host="a"),
+            make_member("m3", host="b"),
+        ]
     ) == ["a", "b"]

@@ -7,7 +7,7 @@ import pytest
 from kvd.cli.kvctl.errors import InvalidResponse
 from kvd.cli.kvctl.member_survey import DiscoveredCluster
 from kvd.frontend.checks.observations import parse_metrics, unreachable_observation
-from tests.cli.kvctl.observations import member, said, survey
+from tests.cli.kvctl.observations import json_response, make_member, make_survey
 
 URL = "http://m1"
 METRICS = b"""\
@@ -23,8 +23,8 @@ kvd_follower_lag_entries{To="b"} 4
 process_resident_memory_bytes 6.9e+07
 """
 ANSWERS = {
-    (URL, "/health"): said({"health": "true"}),
-    (URL, "/debug/vars"): said(
+    (URL, "/health"): json_response({"health": "true"}),
+    (URL, "/debug/vars"): json_response(
         {
             "raft.status": {
                 "id": "a1",
@@ -37,9 +37,11 @@ ANSWERS = {
             }
         }
     ),
-    (URL, "/metrics"): said(METRICS),
-    (URL, "/version"): said({"etcdserver": "3.4.23", "etcdcluster": "3.4.0"}),
-    (URL, "/v2/members"): said({"members": []}, **{"x-etcd-cluster-id": "cafe"}),
+    (URL, "/metrics"): json_response(METRICS),
+    (URL, "/version"): json_response({"etcdserver": "3.4.23", "etcdcluster": "3.4.0"}),
+    (URL, "/v2/members"): json_response(
+        {"members": []}, **{"x-etcd-cluster-id": "cafe"}
+    ),
 }
 
 
@@ -47,9 +49,9 @@ def observed(changes=None, without=()):
     answers = {**ANSWERS, **{(URL, target): a for target, a in (changes or {}).items()}}
     for target in without:
         del answers[URL, target]
-    who = member("m1")
+    who = make_member("m1")
     found = DiscoveredCluster([who], {who.member_id: URL}, {})
-    (seen,) = survey(answers).observe(found)
+    (seen,) = make_survey(answers).observe(found)
     return seen
 
 
@@ -78,7 +80,7 @@ def test_metrics_are_found_by_name_and_labels():
 
 
 def test_without_metrics_there_are_no_sums():
-    seen = observed({"/metrics": said(b"", 404)})
+    seen = observed({"/metrics": json_response(b"", 404)})
     assert seen.total("etcd_http_received_total", method=("GET",)) is None
     assert seen.trouble == "http://m1/metrics returned HTTP status 404"
     assert seen.is_reachable
@@ -94,12 +96,12 @@ def test_a_member_without_any_answer_does_not_answer():
 @pytest.mark.parametrize(
     ("answer", "healthy"),
     [
-        (said({"health": "true"}), True),
-        (said(b'{"health": "true"}'), True),
-        (said({"health": True}), True),
-        (said(b'{"health":"false"}\n', 503), False),
-        (said(b"", 503), False),
-        (said([]), False),
+        (json_response({"health": "true"}), True),
+        (json_response(b'{"health": "true"}'), True),
+        (json_response({"health": True}), True),
+        (json_response(b'{"health":"false"}\n', 503), False),
+        (json_response(b"", 503), False),
+        (json_response([]), False),
     ],
 )
 def test_health_is_what_any_version_of_etcd_calls_so(answer, healthy):
@@ -109,27 +111,31 @@ def test_health_is_what_any_version_of_etcd_calls_so(answer, healthy):
 @pytest.mark.parametrize("otherwise", [True, False])
 def test_a_full_v3_store_does_not_hide_the_rest_of_the_health(otherwise):
     full = {"health": "false", "reason": "ALARM NOSPACE"}
-    rest = said({"health": str(otherwise).lower()}, 200 if otherwise else 503)
-    seen = observed({"/health": said(full, 503), "/health?exclude=NOSPACE": rest})
+    rest = json_response({"health": str(otherwise).lower()}, 200 if otherwise else 503)
+    seen = observed(
+        {"/health": json_response(full, 503), "/health?exclude=NOSPACE": rest}
+    )
     assert (seen.healthy, seen.store_is_full) == (otherwise, True)
     assert not observed().store_is_full
 
 
 def test_what_a_member_does_not_tell_is_none():
-    seen = observed({"/debug/vars": said({}), "/health": said(b"", 404)})
+    seen = observed(
+        {"/debug/vars": json_response({}), "/health": json_response(b"", 404)}
+    )
     assert (seen.healthy, seen.state, seen.leader, seen.term) == (None,) * 4
     assert seen.lags == {}
 
 
 def test_no_leader_is_told_from_an_unknown_leader():
     status = {"raft.status": {"lead": "0", "raftState": "StateCandidate", "term": "x"}}
-    seen = observed({"/debug/vars": said(status)})
+    seen = observed({"/debug/vars": json_response(status)})
     assert (seen.leader, seen.state, seen.term) == ("", "candidate", None)
 
 
 @pytest.mark.parametrize("body", [b"{", b"[]", b"1"])
 def test_an_answer_of_something_else_is_trouble(body):
-    assert "JSON" in observed({"/version": said(body)}).trouble
+    assert "JSON" in observed({"/version": json_response(body)}).trouble
 
 
 def test_text_that_is_no_metrics_is_none():
@@ -137,24 +143,32 @@ def test_text_that_is_no_metrics_is_none():
 
 
 def test_an_endpoint_says_which_member_it_is():
-    assert survey(ANSWERS)._fetch_member_id(URL) == "a1"
-    for other in (said({}), said({"raft.status": {"id": 5}}), said(b"", 500)):
+    assert make_survey(ANSWERS)._fetch_member_id(URL) == "a1"
+    for other in (
+        json_response({}),
+        json_response({"raft.status": {"id": 5}}),
+        json_response(b"", 500),
+    ):
         answers = {(URL, "/debug/vars"): other}
         with pytest.raises(InvalidResponse):
-            survey(answers)._fetch_member_id(URL)
+            make_survey(answers)._fetch_member_id(URL)
 
 
 @pytest.mark.parametrize(
     ("who", "trouble"),
     [
-        (member("m1"), "refused; timed out"),
-        (member("", member_id="a"), "the member has not been started yet"),
-        (member("m1", client_urls=()), "the member has not published any client URLs"),
+        (make_member("m1"), "refused; timed out"),
+        (make_member("", member_id="a"), "the member has not been started yet"),
+        (
+            make_member("m1", client_urls=()),
+            "the member has not published any client URLs",
+        ),
     ],
 )
 def test_why_a_member_cannot_be_asked_is_told(who, trouble):
     seen = unreachable_observation(who, ["refused", "timed out"], at_seconds=1.0)
     assert (seen.trouble, seen.is_reachable) == (trouble, False)
     assert (
-        unreachable_observation(member("m1"), [], at_seconds=0).trouble == "no response"
+        unreachable_observation(make_member("m1"), [], at_seconds=0).trouble
+        == "no response"
     )

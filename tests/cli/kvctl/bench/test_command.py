@@ -10,15 +10,15 @@ from kvd.cli.kvctl.bench.command import remove_keys
 from kvd.cli.kvctl.bench.load import LoadResult
 from kvd.cli.kvctl.bench.report import build_report, format_report
 from kvd.cli.kvctl.errors import EndpointFailed
-from tests.cli.kvctl.fake_transport import context_of
+from tests.cli.kvctl.fake_transport import make_context
 
 SETTING = {"kind": "put", "clients": 2, "keys": 3, "sizeBytes": 4, "endpoints": 1}
 
 
-def result(*seconds, taken=0.5, **errors):
+def make_result(*seconds, taken=0.5, **errors):
     made = LoadResult(elapsed_seconds=taken)
-    for each in seconds:
-        made.record_response(200, each)
+    for latency in seconds:
+        made.record_response(200, latency)
     for why, count in errors.items():
         made.errors[why] = count
     return made
@@ -26,7 +26,7 @@ def result(*seconds, taken=0.5, **errors):
 
 def test_text_report_shows_throughput_latency_and_errors():
     lines = format_report(
-        build_report(SETTING, result(0.001, 0.003, refused=2, late=5))
+        build_report(SETTING, make_result(0.001, 0.003, refused=2, late=5))
     )
     assert lines[:3] == [
         "put: 2 clients, 3 keys, 4-byte values, 1 endpoints",
@@ -39,7 +39,7 @@ def test_text_report_shows_throughput_latency_and_errors():
 
 
 def test_report_without_responses_omits_latency():
-    assert format_report(build_report(SETTING, result(taken=0.0)))[1:] == [
+    assert format_report(build_report(SETTING, make_result(taken=0.0)))[1:] == [
         "completed   0 requests in 0.00 s",
         "throughput  0.0 requests/s",
         "errors      0",
@@ -47,28 +47,28 @@ def test_report_without_responses_omits_latency():
 
 
 def test_json_report_gives_latencies_in_seconds():
-    document = json.loads(json.dumps(build_report(SETTING, result(0.25))))
+    document = json.loads(json.dumps(build_report(SETTING, make_result(0.25))))
     assert (document["answered"], document["rate"], document["errors"]) == (1, 2.0, {})
     assert document["latencySeconds"]["longest"] == 0.25
     assert (document["completed"], document["latencySeconds"]["max"]) == (1, 0.25)
     assert document["kind"] == "put"
 
 
-GONE = (404, {"errorCode": 100, "message": "Key not found", "index": 7})
+NOT_FOUND = (404, {"errorCode": 100, "message": "Key not found", "index": 7})
 DONE = {"action": "delete", "node": {"key": "/b", "dir": True}}
 
 
-def removed(*answers):
-    context = context_of("bench", *answers)
+def run_cleanup(*responses):
+    context = make_context("bench", *responses)
     pauses = []
     remove_keys(context, "/b", pauses.append)
-    assert context.transport.answers == []
+    assert context.transport.responses == []
     return context, pauses
 
 
 def test_cleanup_deletes_benchmark_keys_and_verifies_they_are_gone():
-    context, pauses = removed(DONE, GONE)
-    assert [(method, target) for method, target, _ in context.transport.asked] == [
+    context, pauses = run_cleanup(DONE, NOT_FOUND)
+    assert [(method, target) for method, target, _ in context.transport.sent] == [
         ("DELETE", "/v2/keys/b?recursive=true&dir=true"),
         ("GET", "/v2/keys/b?quorum=true"),
     ]
@@ -77,8 +77,8 @@ def test_cleanup_deletes_benchmark_keys_and_verifies_they_are_gone():
 
 
 def test_cleanup_retries_when_late_writes_recreate_keys():
-    context, _ = removed(DONE, DONE, DONE, GONE)
-    assert [method for method, _, _ in context.transport.asked] == [
+    context, _ = run_cleanup(DONE, DONE, DONE, NOT_FOUND)
+    assert [method for method, _, _ in context.transport.sent] == [
         "DELETE",
         "GET",
         "DELETE",
@@ -88,7 +88,7 @@ def test_cleanup_retries_when_late_writes_recreate_keys():
 
 
 @pytest.mark.parametrize(
-    ("answers", "why"),
+    ("responses", "why"),
     [
         ([(401, b"no\n")], "no"),
         (
@@ -98,8 +98,8 @@ def test_cleanup_retries_when_late_writes_recreate_keys():
         ([DONE] * 20, "keep recreating it"),
     ],
 )
-def test_failed_cleanup_prints_manual_delete_command(answers, why):
-    context, _ = removed(*answers)
+def test_failed_cleanup_prints_manual_delete_command(responses, why):
+    context, _ = run_cleanup(*responses)
     first, second = context.streams.err.getvalue().splitlines()[-2:]
     assert why in context.streams.err.getvalue()
     assert first.startswith("kvctl: /b could not be removed: ") or "error #0" in first

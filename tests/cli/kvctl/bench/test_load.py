@@ -19,10 +19,10 @@ from kvd.cli.kvctl.transport import Request
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 GET = Request("GET", "/v2/keys/a")
 SECONDS = 30
-HEAD = encode_common_headers(parse_endpoint("http://m1"), "Basic eA==")
+HEADERS = encode_common_headers(parse_endpoint("http://m1"), "Basic eA==")
 
 
-class Connection:
+class FakeConnection:
     """
     A fake socket connection with scripted responses.
 
@@ -50,16 +50,16 @@ class Connection:
     def recv(self, _):
         if not self.answers:
             return b""
-        answer = self.answers.pop(0)
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+        chunk = self.answers.pop(0)
+        if isinstance(chunk, Exception):
+            raise chunk
+        return chunk
 
     def close(self):
         self.closed = True
 
 
-class Wire:
+class FakeTransport:
     """
     A fake transport that hands out prepared connections and records the endpoints.
     """
@@ -75,20 +75,20 @@ class Wire:
         return self.connections.pop(0)
 
 
-def loaded(*connections, requests, clients=1, endpoints=("http://m1", "http://m2")):
-    wire, result = Wire(*connections), LoadResult()
-    places = [parse_endpoint(each) for each in endpoints]
-    LoadGenerator(wire, places, clients, 10.0, iter([GET] * requests), result).run(
+def run_load(*connections, requests, clients=1, endpoints=("http://m1", "http://m2")):
+    transport, result = FakeTransport(*connections), LoadResult()
+    parsed = [parse_endpoint(item) for item in endpoints]
+    LoadGenerator(transport, parsed, clients, 10.0, iter([GET] * requests), result).run(
         print
     )
-    assert all(each.closed for each in connections)
-    return result, wire.endpoints
+    assert all(item.closed for item in connections)
+    return result, transport.endpoints
 
 
 def test_client_sends_next_request_after_previous_response():
-    connection = Connection(OK[:10], OK[10:], OK)
-    result, _ = loaded(connection, requests=2)
-    assert connection.sent == [encode_request(GET, HEAD)] * 2
+    connection = FakeConnection(OK[:10], OK[10:], OK)
+    result, _ = run_load(connection, requests=2)
+    assert connection.sent == [encode_request(GET, HEADERS)] * 2
     assert connection.answers == []
     assert connection.seconds == 10
     assert (result.latencies.total(), result.errors) == (2, {})
@@ -98,18 +98,20 @@ def test_client_sends_next_request_after_previous_response():
 def test_chunked_response_is_parsed_when_received_byte_by_byte():
     chunked = OK.replace(b"Content-Length: 2", b"Transfer-Encoding: chunked")
     data = chunked.replace(b"ok", b"2;x=y\r\nok\r\n0\r\n\r\n") + OK
-    result, _ = loaded(Connection(*(bytes([each]) for each in data)), requests=2)
+    result, _ = run_load(FakeConnection(*(bytes([item]) for item in data)), requests=2)
     assert (result.latencies.total(), result.errors) == (2, {})
 
 
 def test_clients_are_spread_over_the_endpoints():
-    meeting = Barrier(4)  # stops one client from taking all the requests
+    barrier = Barrier(4)  # stops one client from taking all the requests
 
-    class Meeting(Connection):
+    class BarrierConnection(FakeConnection):
         def connect(self):
-            meeting.wait(SECONDS)
+            barrier.wait(SECONDS)
 
-    result, endpoints = loaded(*(Meeting(OK) for _ in range(4)), requests=4, clients=4)
+    result, endpoints = run_load(
+        *(BarrierConnection(OK) for _ in range(4)), requests=4, clients=4
+    )
     assert result.latencies.total() == 4
     assert sorted(endpoints) == ["http://m1"] * 2 + ["http://m2"] * 2
 
@@ -118,30 +120,30 @@ def test_clients_are_spread_over_the_endpoints():
     ("lost", "why"),
     [
         (
-            Connection(refused=ConnectionRefusedError(111, "Connection refused")),
+            FakeConnection(refused=ConnectionRefusedError(111, "Connection refused")),
             "refused",
         ),
-        (Connection(), "the connection was closed"),
-        (Connection(TimeoutError("timed out")), "timed out"),
-        (Connection(b"SSH-2.0\r\n\r\n"), "HTTP"),
+        (FakeConnection(), "the connection was closed"),
+        (FakeConnection(TimeoutError("timed out")), "timed out"),
+        (FakeConnection(b"SSH-2.0\r\n\r\n"), "HTTP"),
     ],
 )
 def test_connection_failure_counts_as_error_and_tries_next_endpoint(lost, why):
-    result, endpoints = loaded(lost, Connection(OK), requests=2)
+    result, endpoints = run_load(lost, FakeConnection(OK), requests=2)
     assert endpoints == ["http://m1", "http://m2"]
     assert result.latencies.total() == 1
-    assert [why in each for each in result.errors] == [True], result.errors
+    assert [why in item for item in result.errors] == [True], result.errors
 
 
 def test_server_error_is_counted_by_http_status():
-    result, _ = loaded(Connection(OK.replace(b"200", b"500"), OK), requests=2)
+    result, _ = run_load(FakeConnection(OK.replace(b"200", b"500"), OK), requests=2)
     assert result.errors == {"status 500": 1}
     assert result.latencies.total() == 1
 
 
 def test_interrupted_benchmark_stops_sending_requests():
     result = LoadResult()
-    connection = Connection(*[OK] * 1000)
+    connection = FakeConnection(*[OK] * 1000)
 
     def requests():
         while True:
@@ -151,7 +153,12 @@ def test_interrupted_benchmark_stops_sending_requests():
         raise KeyboardInterrupt
 
     load = LoadGenerator(
-        Wire(connection), [parse_endpoint("http://m1")], 1, 10.0, requests(), result
+        FakeTransport(connection),
+        [parse_endpoint("http://m1")],
+        1,
+        10.0,
+        requests(),
+        result,
     )
     with pytest.raises(KeyboardInterrupt):
         load.run(interrupt)
@@ -159,7 +166,12 @@ def test_interrupted_benchmark_stops_sending_requests():
 
 
 def test_interrupted_benchmark_waits_for_in_flight_requests():
-    result, connection, sent, answered = LoadResult(), Connection(), Event(), Event()
+    result, connection, sent, answered = (
+        LoadResult(),
+        FakeConnection(),
+        Event(),
+        Event(),
+    )
     connection.recv = lambda _: sent.set() or (answered.wait(SECONDS) and OK)
 
     def interrupt(_):
@@ -169,9 +181,9 @@ def test_interrupted_benchmark_waits_for_in_flight_requests():
 
     endpoints = [parse_endpoint("http://m1")]
     with pytest.raises(KeyboardInterrupt):
-        LoadGenerator(Wire(connection), endpoints, 1, 10.0, iter([GET]), result).run(
-            interrupt
-        )
+        LoadGenerator(
+            FakeTransport(connection), endpoints, 1, 10.0, iter([GET]), result
+        ).run(interrupt)
     assert result.done == 1
 
 
@@ -186,8 +198,8 @@ def test_number_of_distinct_error_messages_is_limited():
 
 
 def test_encoded_request_has_host_auth_and_content_headers():
-    ask = Request("PUT", "/v2/keys/a", b"value=1")
-    assert encode_request(ask, HEAD) == (
+    request = Request("PUT", "/v2/keys/a", b"value=1")
+    assert encode_request(request, HEADERS) == (
         b"PUT /v2/keys/a HTTP/1.1\r\nHost: m1\r\nUser-Agent: kvctl\r\n"
         b"Authorization: Basic eA==\r\n"
         b"Content-Type: application/x-www-form-urlencoded\r\n"

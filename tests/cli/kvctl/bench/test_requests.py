@@ -12,7 +12,7 @@ from kvd.cli.kvctl.transport import Request
 WRITES = build_writes("/bench", keys=3, size=4)
 
 
-def drawn(kind, count, writes=WRITES):
+def sample_requests(kind, count, writes=WRITES):
     return list(islice(generate_requests(kind, writes, Random(1)), count))
 
 
@@ -23,16 +23,18 @@ def test_preload_has_one_put_per_key():
 
 
 def test_put_workload_writes_every_key():
-    assert set(drawn("put", 50)) == set(WRITES)
+    assert set(sample_requests("put", 50)) == set(WRITES)
 
 
 def test_read_workloads_send_gets_with_optional_quorum_flag():
-    assert set(drawn("get", 9, WRITES[:1])) == {Request("GET", "/v2/keys/bench/0")}
-    assert set(drawn("quorum-get", 9, WRITES[:1])) == {
+    assert set(sample_requests("get", 9, WRITES[:1])) == {
+        Request("GET", "/v2/keys/bench/0")
+    }
+    assert set(sample_requests("quorum-get", 9, WRITES[:1])) == {
         Request("GET", "/v2/keys/bench/0?quorum=true")
     }
 
 
 def test_mixed_workload_is_80_percent_reads():
-    methods = Counter(each.method for each in drawn("mixed", 10_000))
+    methods = Counter(request.method for request in sample_requests("mixed", 10_000))
     assert 7_700 < methods["GET"] < 8_300

@@ -21,7 +21,7 @@ from kvd.cli.kvctl.tls import TlsFiles
 from kvd.frontend.checks.certificate_expiry import check_reported_certificates
 from kvd.frontend.checks.findings import Level
 from kvd.net.tls.certificates import issue, make_ca
-from tests.cli.kvctl.observations import seen
+from tests.cli.kvctl.observations import healthy_observation
 
 NOW = datetime(2026, 6, 1, tzinfo=UTC)
 CA = make_ca("authority", now=NOW, days=365)
@@ -31,7 +31,7 @@ ANN = issue(CA, "ann", now=NOW, days=100)
 
 @pytest.fixture
 def files(tmp_path):
-    def made(issued=ANN, *, chain=b"", key=None, authority=CA, mode=0o600):
+    def write_files(issued=ANN, *, chain=b"", key=None, authority=CA, mode=0o600):
         contents = {
             "ca": authority.certificate_pem,
             "certificate": issued.certificate_pem + chain,
@@ -42,21 +42,25 @@ def files(tmp_path):
         (tmp_path / "key").chmod(mode)
         return TlsFiles(**{name: str(tmp_path / name) for name in contents})
 
-    return made
+    return write_files
 
 
 def findings(given, now=NOW):
     return list(check_files(given, now=now))
 
 
-def worst(given, now=NOW):
-    return [each.seen for each in findings(given, now) if each.level is not Level.OK]
+def problem_messages(given, now=NOW):
+    return [
+        finding.seen
+        for finding in findings(given, now)
+        if finding.level is not Level.OK
+    ]
 
 
 def test_matching_certificate_and_key_pass_the_check(files):
     found = findings(files())
-    assert {each.level for each in found} == {Level.OK}
-    assert [each.seen for each in found] == [
+    assert {finding.level for finding in found} == {Level.OK}
+    assert [finding.seen for finding in found] == [
         "--cert-file: ann is valid for 100 days",
         "--ca-file: authority is valid for 365 days",
     ]
@@ -83,17 +87,23 @@ def test_not_yet_valid_certificate_is_a_problem(files):
     later = issue(
         CA, "ann", now=NOW, days=9, not_before=datetime(2026, 6, 5, tzinfo=UTC)
     )
-    assert "not valid until 2026-06-05 00:00:00+00:00" in worst(files(later))[0]
+    assert (
+        "not valid until 2026-06-05 00:00:00+00:00" in problem_messages(files(later))[0]
+    )
 
 
 def test_mismatched_private_key_is_a_problem(files):
     other = issue(CA, "bob", now=NOW, days=9)
-    assert worst(files(key=other.key_pem)) == ["--key-file does not match --cert-file"]
+    assert problem_messages(files(key=other.key_pem)) == [
+        "--key-file does not match --cert-file"
+    ]
 
 
 @pytest.mark.parametrize("key", [b"", b"no key", CA.certificate_pem])
 def test_unreadable_private_key_is_a_problem(files, key):
-    assert worst(files(key=key)) == ["--key-file contains no readable private key"]
+    assert problem_messages(files(key=key)) == [
+        "--key-file contains no readable private key"
+    ]
 
 
 def test_encrypted_private_key_is_reported_as_unreadable(files):
@@ -101,11 +111,13 @@ def test_encrypted_private_key_is_reported_as_unreadable(files):
     locked = key.private_bytes(
         Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret")
     )
-    assert worst(files(key=locked)) == ["--key-file contains no readable private key"]
+    assert problem_messages(files(key=locked)) == [
+        "--key-file contains no readable private key"
+    ]
 
 
 def test_a_key_that_others_can_read_is_a_warning(files):
-    assert worst(files(mode=0o644)) == [
+    assert problem_messages(files(mode=0o644)) == [
         "--key-file is accessible to other users (mode 644)"
     ]
 
@@ -114,7 +126,7 @@ def test_invalid_certificate_file_is_reported_by_flag_name(tmp_path):
     for name, content in (("x", "x"), ("y", "-----BEGIN CERTIFICATE-----\nx\n")):
         (tmp_path / name).write_text(content)
     bad = TlsFiles(certificate=str(tmp_path / "x"), ca=str(tmp_path / "y"))
-    assert worst(bad) == [
+    assert problem_messages(bad) == [
         "--cert-file contains no readable certificate",
         "--ca-file contains no readable certificate",
     ]
@@ -122,13 +134,13 @@ def test_invalid_certificate_file_is_reported_by_flag_name(tmp_path):
 
 def test_certificate_chain_with_intermediate_ca_is_accepted(files):
     leaf = issue(BETWEEN, "ann", now=NOW, days=100)
-    assert worst(files(leaf, chain=BETWEEN.certificate_pem)) == []
-    assert "was not issued by a CA" in worst(files(leaf))[0]
+    assert problem_messages(files(leaf, chain=BETWEEN.certificate_pem)) == []
+    assert "was not issued by a CA" in problem_messages(files(leaf))[0]
 
 
 def test_different_ca_with_same_name_is_not_the_issuer(files):
     other = make_ca("authority", now=NOW, days=365)
-    assert "was not issued by a CA" in worst(files(authority=other))[0]
+    assert "was not issued by a CA" in problem_messages(files(authority=other))[0]
 
 
 def der(issued):
@@ -180,8 +192,10 @@ def test_expiring_certificates_in_member_metrics_are_reported():
         "kvd_certificate_days_left{file=ca.pem}": -1.0,
     }
     assert [
-        (each.level, each.seen)
-        for each in check_reported_certificates([seen(metrics=metrics)])
+        (finding.level, finding.seen)
+        for finding in check_reported_certificates(
+            [healthy_observation(metrics=metrics)]
+        )
     ] == [
         (Level.PROBLEM, "m1: ca.pem expired 1 days ago"),
         (Level.WARNING, "m1: peer.pem expires in 3 days"),

@@ -12,11 +12,11 @@ from kvd.frontend.checks.findings import Level
 PATH = "/etc/kvd.yml"
 
 
-def checked(text, *, exists=lambda _: False):
-    return list(checking(text, exists))
+def findings_for(text, *, exists=lambda _: False):
+    return list(start_check(text, exists))
 
 
-def checking(text, exists):
+def start_check(text, exists):
     def read_file(path):
         assert path == PATH
         if text is None:
@@ -26,11 +26,13 @@ def checking(text, exists):
     return check_configuration(PATH, read_file=read_file, exists=exists)
 
 
-def told(text, level, **more):
-    return [each.seen for each in checked(text, **more) if each.level is level]
+def messages(text, level, **more):
+    return [
+        finding.seen for finding in findings_for(text, **more) if finding.level is level
+    ]
 
 
-def of_cluster(*hosts, name="m1", **more):
+def cluster_config(*hosts, name="m1", **more):
     members = {f"m{n}": f"http://{host}:2380" for n, host in enumerate(hosts, start=1)}
     return {
         "name": name,
@@ -43,13 +45,13 @@ def of_cluster(*hosts, name="m1", **more):
 
 
 def test_default_configuration_is_valid():
-    (finding,) = checked(b"{}")
+    (finding,) = findings_for(b"{}")
     assert finding.level is Level.OK
     assert finding.seen == f"{PATH}: the configuration is valid"
 
 
 def test_check_returns_the_loaded_config():
-    findings = checking({"data-dir": "/srv/kvd"}, lambda _: False)
+    findings = start_check({"data-dir": "/srv/kvd"}, lambda _: False)
     with pytest.raises(StopIteration) as end:
         while True:
             next(findings)
@@ -66,11 +68,11 @@ def test_check_returns_the_loaded_config():
     ],
 )
 def test_startup_error_is_reported_as_problem(text, words):
-    assert words in told(text, Level.PROBLEM)[0]
+    assert words in messages(text, Level.PROBLEM)[0]
 
 
 def test_unknown_option_is_reported_as_warning():
-    (line,) = told({"no-such-option": 1}, Level.WARNING)
+    (line,) = messages({"no-such-option": 1}, Level.WARNING)
     assert (
         "unknown option 'no-such-option' is ignored" in line or "no-such-option" in line
     )
@@ -78,44 +80,44 @@ def test_unknown_option_is_reported_as_warning():
 
 def test_warnings_beside_a_problem_stay_warnings():
     both = {"no-such-option": 1, "election-timeout": "x"}
-    assert len(told(both, Level.WARNING)) == 1
-    assert len(told(both, Level.PROBLEM)) == 1
+    assert len(messages(both, Level.WARNING)) == 1
+    assert len(messages(both, Level.PROBLEM)) == 1
 
 
 def test_loopback_peer_url_in_multi_host_cluster_is_a_problem():
-    text = of_cluster("127.0.0.1", "10.0.0.2", "10.0.0.3")
-    (line,) = told(text, Level.PROBLEM)
+    text = cluster_config("127.0.0.1", "10.0.0.2", "10.0.0.3")
+    (line,) = messages(text, Level.PROBLEM)
     assert line.startswith("m1: the advertised peer URL is a loopback address")
 
 
 def test_all_members_on_one_machine_is_a_warning():
-    text = of_cluster("127.0.0.1", "localhost", "127.0.0.1")
+    text = cluster_config("127.0.0.1", "localhost", "127.0.0.1")
     text["initial-cluster"] = (
         "m1=http://127.0.0.1:2380,m2=http://localhost:2381,m3=http://127.0.0.1:2382"
     )
-    assert told(text, Level.PROBLEM) == []
-    assert any("fail together" in line for line in told(text, Level.WARNING))
+    assert messages(text, Level.PROBLEM) == []
+    assert any("fail together" in line for line in messages(text, Level.WARNING))
 
 
 def test_an_even_number_of_members_is_a_warning():
-    text = of_cluster("10.0.0.1", "10.0.0.2")
+    text = cluster_config("10.0.0.1", "10.0.0.2")
     assert any(
-        "2 voting members tolerate" in line for line in told(text, Level.WARNING)
+        "2 voting members tolerate" in line for line in messages(text, Level.WARNING)
     )
 
 
 def test_ports_open_to_all_hosts_are_a_warning():
-    text = of_cluster("10.0.0.1", "10.0.0.2", "10.0.0.3")
+    text = cluster_config("10.0.0.1", "10.0.0.2", "10.0.0.3")
     assert any(
         line.startswith(
             "listen-peer-urls: http://10.0.0.1:2380 is unencrypted and open"
         )
-        for line in told(text, Level.WARNING)
+        for line in messages(text, Level.WARNING)
     )
 
 
 def test_peers_without_certificates_are_a_warning_even_over_https():
-    text = of_cluster(
+    text = cluster_config(
         "10.0.0.1",
         "10.0.0.2",
         "10.0.0.3",
@@ -124,13 +126,13 @@ def test_peers_without_certificates_are_a_warning_even_over_https():
             "peer-transport-security": {"cert-file": "a.pem", "key-file": "a.key"},
         },
     )
-    lines = told(text, Level.WARNING)
+    lines = messages(text, Level.WARNING)
     assert any(line.startswith("peer-client-cert-auth is off") for line in lines)
 
 
 def test_initial_cluster_is_not_validated_for_existing_data_dir():
     # An existing member does not have to appear in initial-cluster.
-    text = of_cluster("10.0.0.1", "10.0.0.2", "10.0.0.3") | {"name": "other"}
-    assert told(text, Level.PROBLEM)
+    text = cluster_config("10.0.0.1", "10.0.0.2", "10.0.0.3") | {"name": "other"}
+    assert messages(text, Level.PROBLEM)
     old = "/srv/kvd/member/identity"
-    assert told(text, Level.PROBLEM, exists=lambda path: path == old) == []
+    assert messages(text, Level.PROBLEM, exists=lambda path: path == old) == []

@@ -8,11 +8,11 @@ from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.move.command import check_reachable, make_clients
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.testing import InMemoryMember
-from tests.cli.kvctl.conftest import typed
+from tests.cli.kvctl.conftest import run_kvctl
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "message"),
     [
         ("move", "move: --from is required: give the source's"),
         ("move --from http://m1", "move: --to is required: give the target's"),
@@ -30,10 +30,10 @@ from tests.cli.kvctl.conftest import typed
         ("move --from m1 --from-cert c", "KeyFile and CertFile must both be present"),
     ],
 )
-def test_invalid_move_flags_are_rejected(line, said):
-    ended = typed(*line.split())
-    assert ended.status == 1
-    assert said in ended.err
+def test_invalid_move_flags_are_rejected(line, message):
+    result = run_kvctl(*line.split())
+    assert result.status == 1
+    assert message in result.err
 
 
 def test_clients_use_only_the_given_urls():
@@ -51,12 +51,12 @@ def test_clients_use_only_the_given_urls():
 def test_unreachable_cluster_fails_after_short_initial_wait(clusters):
     target = clusters.target
     target.member.stop()
-    reaching = clusters.begin(check_reachable("to", target.side))
+    reaching = clusters.start(check_reachable("to", target.side))
     before = target.member.seconds
     clusters.until(lambda: target.member.seconds > before + 1)
     target.member.start()
     clusters.finish(reaching)
     target.member.stop()
     with pytest.raises(CommandError, match=f"^move: --to: {target.member.url}: "):
-        clusters.finish(clusters.begin(check_reachable("to", target.side)))
-    assert not clusters.told
+        clusters.finish(clusters.start(check_reachable("to", target.side)))
+    assert not clusters.messages

@@ -21,59 +21,65 @@ from kvd.client.v3 import Delete, Put
 from kvd.testing.disk import SimulatedDisk
 from tests.cli.kvctl.move.two_clusters import Cluster, TwoClusters
 
-ODD = {b"/a/\xff\x00": b"\x00\xff", b"a": b"", b"/a": b"1", b"/a/": b"2", b"/a-b": b"3"}
+UNUSUAL_KEYS = {
+    b"/a/\xff\x00": b"\x00\xff",
+    b"a": b"",
+    b"/a": b"1",
+    b"/a/": b"2",
+    b"/a-b": b"3",
+}
 
 
 def put_all(cluster, keys):
-    cluster.do(cluster.v3.txn(then=[Put(*each) for each in keys.items()]))
+    cluster.result_of(cluster.v3.txn(then=[Put(*item) for item in keys.items()]))
 
 
 def test_binary_v3_keys_are_migrated_unchanged(clusters):
-    put_all(clusters.source, ODD)
-    move = clusters.moved(clusters.move(3))
+    put_all(clusters.source, UNUSUAL_KEYS)
+    move = clusters.run_migration(clusters.move(3))
     assert move.is_equal
     assert clusters.target.values_by_key() == clusters.source.values_by_key()
-    assert len(clusters.target.values_by_key()) == len(ODD)
+    assert len(clusters.target.values_by_key()) == len(UNUSUAL_KEYS)
 
 
 def test_v2_tree_is_migrated_with_ttls(clusters):
     source = clusters.source
     for key, value in {"/a/b": "1", "/a-b": "2", "/a/ä +%": "", "/a.b/c": "3"}.items():
-        source.do(source.v2.set(key, value))
-    source.do(source.v2.mkdir("/empty"))
-    source.do(source.v2.mkdir("/brief", ttl=500))
-    source.do(source.v2.create_in_order("/queue", "first"))
-    source.do(source.v2.set("/brief/session", "ann", ttl=300))
-    clusters.moved(clusters.move(2))
+        source.result_of(source.v2.set(key, value))
+    source.result_of(source.v2.mkdir("/empty"))
+    source.result_of(source.v2.mkdir("/brief", ttl=500))
+    source.result_of(source.v2.create_in_order("/queue", "first"))
+    source.result_of(source.v2.set("/brief/session", "ann", ttl=300))
+    clusters.run_migration(clusters.move(2))
     assert clusters.target.tree() == source.tree()
     for key, ttl in {"/brief": 500, "/brief/session": 300}.items():
-        left = clusters.target.do(clusters.target.v2.get(key)).node.ttl
+        left = clusters.target.result_of(clusters.target.v2.get(key)).node.ttl
         assert ttl - 10 < left <= ttl
 
 
 def test_existing_target_directory_gets_source_ttl(clusters):
     source, target = clusters.source, clusters.target
-    source.do(source.v2.mkdir("/brief", ttl=500))
-    source.do(source.v2.mkdir("/plain"))
-    source.do(source.v2.set("/brief/a/b", "1"))
+    source.result_of(source.v2.mkdir("/brief", ttl=500))
+    source.result_of(source.v2.mkdir("/plain"))
+    source.result_of(source.v2.set("/brief/a/b", "1"))
     for key in ("/brief/a/b", "/plain/c"):
-        target.do(target.v2.set(key, "1"))
-    clusters.moved(clusters.move(2), delete_others=True)
+        target.result_of(target.v2.set(key, "1"))
+    clusters.run_migration(clusters.move(2), delete_others=True)
     assert target.tree() == source.tree()
-    assert target.do(target.v2.get("/brief")).node.ttl > 400
+    assert target.result_of(target.v2.get("/brief")).node.ttl > 400
 
 
 def test_writes_during_migration_reach_the_target(clusters):
     source, target = clusters.source, clusters.target
     put_all(source, {"/kept": "1", "/removed": "1"})
-    source.do(source.v2.set("/removed/a", "1"))
+    source.result_of(source.v2.set("/removed/a", "1"))
     move = clusters.move(2, 3, when_equal=False)
-    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
-    ends = clusters.begin(move.run())
-    clusters.until(lambda: all(each.is_in_sync for each in move.migrators))
-    source.do(source.v3.txn(then=[Put("/new", "2"), Delete("/removed")]))
-    source.do(source.v2.set("/new", "2"))
-    source.do(source.v2.delete("/removed", recursive=True))
+    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    results = clusters.start(move.run())
+    clusters.until(lambda: all(item.is_in_sync for item in move.migrators))
+    source.result_of(source.v3.txn(then=[Put("/new", "2"), Delete("/removed")]))
+    source.result_of(source.v2.set("/new", "2"))
+    source.result_of(source.v2.delete("/removed", recursive=True))
     clusters.until(
         lambda: "/new" in target.values_by_key() and "/removed" not in target.tree()
     )
@@ -82,43 +88,43 @@ def test_writes_during_migration_reach_the_target(clusters):
         "/new": "2",
         "kvctl-move": target.values_by_key()["kvctl-move"],
     }
-    assert not ends
+    assert not results
     move.request_switchover()
-    clusters.finish(ends)
-    assert "stop all clients that write to the source now" in clusters.told
+    clusters.finish(results)
+    assert "stop all clients that write to the source now" in clusters.messages
     assert target.values_by_key() == source.values_by_key()
     assert target.tree() == source.tree() == {"/new": "2"}
 
 
 def test_mirrored_lease_keeps_its_id_and_lives_as_long_as_the_source_lease(clusters):
     source, target = clusters.source, clusters.target
-    lease = source.do(source.v3.lease(3))
-    source.do(source.v3.put("/session", "ann", lease=lease))
+    lease = source.result_of(source.v3.lease(3))
+    source.result_of(source.v3.put("/session", "ann", lease=lease))
     move = clusters.move(3, when_equal=False)
-    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
-    ends = clusters.begin(move.run())
+    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    results = clusters.start(move.run())
     before = source.member.seconds
     clusters.until(lambda: source.member.seconds > before + 9)
-    (found,) = target.do(target.v3.range("/session")).kvs
+    (found,) = target.result_of(target.v3.range("/session")).kvs
     assert found.lease == lease.id
-    source.do(lease.release())
+    source.result_of(lease.release())
     clusters.until(lambda: "/session" not in target.values_by_key())
     move.request_switchover()
-    clusters.finish(ends)
+    clusters.finish(results)
 
 
-def begun(clusters, *apis):
+def start_and_sync(clusters, *apis):
     """Start a migration and wait until it is in sync. Return it and its result list."""
     move = clusters.move(*apis, when_equal=False)
-    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
-    ends = clusters.begin(move.run())
-    clusters.until(lambda: all(each.is_in_sync for each in move.migrators))
-    return move, ends
+    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    results = clusters.start(move.run())
+    clusters.until(lambda: all(item.is_in_sync for item in move.migrators))
+    return move, results
 
 
-def switched(clusters, move, ends):
+def switch_over(clusters, move, results):
     move.request_switchover()
-    clusters.finish(ends)
+    clusters.finish(results)
     assert move.is_equal
     assert clusters.target.values_by_key() == clusters.source.values_by_key()
     assert clusters.target.tree() == clusters.source.tree()
@@ -127,21 +133,23 @@ def switched(clusters, move, ends):
 def test_compacted_source_history_triggers_another_comparison(clusters):
     source, target = clusters.source, clusters.target
     put_all(source, {"/a": "1", "/b": "1"})
-    source.do(source.v2.set("/a/b", "1"))
-    move, ends = begun(clusters, 2, 3)
+    source.result_of(source.v2.set("/a/b", "1"))
+    move, results = start_and_sync(clusters, 2, 3)
     target.member.stop()  # blocks the migration's writes
     for number in range(5):
         put_all(source, {"/a": f"{number}", f"/new/{number}": "2"})
-        source.do(source.v2.set("/a/b", f"{number}"))
-        source.do(source.v2.set(f"/a/{number}", "2"))
-    clusters.until(lambda: any("for the target" in line for line in clusters.told))
-    source.do(source.v3.delete("/b"))
-    source.do(source.v3.compact(source.do(source.v3.range("/a")).revision))
+        source.result_of(source.v2.set("/a/b", f"{number}"))
+        source.result_of(source.v2.set(f"/a/{number}", "2"))
+    clusters.until(lambda: any("for the target" in line for line in clusters.messages))
+    source.result_of(source.v3.delete("/b"))
+    source.result_of(
+        source.v3.compact(source.result_of(source.v3.range("/a")).revision)
+    )
     source.member.clear_history()
     source.member.restart()
     target.member.advance(5)  # the migration retries and gets connection refused
     target.member.start()
-    switched(clusters, move, ends)
+    switch_over(clusters, move, results)
 
 
 def test_resumed_migration_applies_deletes_made_while_interrupted(
@@ -149,49 +157,49 @@ def test_resumed_migration_applies_deletes_made_while_interrupted(
 ):
     source, target = clusters.source, clusters.target
     put_all(source, {"/kept": "1", "/removed": "1"})
-    source.do(source.v2.set("/removed", "1"))
-    source.do(source.v2.set("/kept", "1"))
+    source.result_of(source.v2.set("/removed", "1"))
+    source.result_of(source.v2.set("/kept", "1"))
     first = clusters.move(2, 3, when_equal=False)
-    clusters.finish(clusters.begin(first.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(first.claim_target(delete_others=False)))
     running = Deferred.fromCoroutine(first.run())
-    ends = []
-    running.addBoth(ends.append)
+    results = []
+    running.addBoth(results.append)
     clusters.until(
         lambda: "/removed" in target.values_by_key() and "/removed" in target.tree()
     )
     running.cancel()
-    clusters.until(lambda: ends)
-    source.do(source.v3.delete("/removed"))
-    source.do(source.v2.delete("/removed"))
-    clusters.moved(clusters.move(2, 3))
+    clusters.until(lambda: results)
+    source.result_of(source.v3.delete("/removed"))
+    source.result_of(source.v2.delete("/removed"))
+    clusters.run_migration(clusters.move(2, 3))
     assert target.values_by_key() == source.values_by_key() == {"/kept": "1"}
     assert target.tree() == {"/kept": "1"}
 
 
 def test_resumed_migration_renews_leases_of_already_copied_keys(clusters):
     source, target = clusters.source, clusters.target
-    lease = source.do(source.v3.lease(6))
-    source.do(source.v3.put("/session", "ann", lease=lease))
-    clusters.moved(clusters.move(3))
+    lease = source.result_of(source.v3.lease(6))
+    source.result_of(source.v3.put("/session", "ann", lease=lease))
+    clusters.run_migration(clusters.move(3))
     move = clusters.move(3, when_equal=False)
-    clusters.finish(clusters.begin(move.claim_target(delete_others=True)))
-    ends = clusters.begin(move.run())
+    clusters.finish(clusters.start(move.claim_target(delete_others=True)))
+    results = clusters.start(move.run())
     before = source.member.seconds
     clusters.until(lambda: source.member.seconds > before + 12)
     assert "/session" in target.values_by_key()
-    switched(clusters, move, ends)
-    source.do(lease.release())
+    switch_over(clusters, move, results)
+    source.result_of(lease.release())
 
 
 def test_leases_without_keys_are_migrated(clusters):
     """A client waiting for a lock has such a lease and keeps renewing it."""
     source, target = clusters.source, clusters.target
-    source.do(source.side.call("lease/grant", ID=1, TTL=60))
-    move, ends = begun(clusters, 3)
-    source.do(source.side.call("lease/grant", ID=2, TTL=60))
-    switched(clusters, move, ends)
-    found = target.do(target.side.call("lease/leases"))
-    assert {int(each["ID"]) for each in found["leases"]} == {1, 2}
+    source.result_of(source.side.call("lease/grant", ID=1, TTL=60))
+    move, results = start_and_sync(clusters, 3)
+    source.result_of(source.side.call("lease/grant", ID=2, TTL=60))
+    switch_over(clusters, move, results)
+    found = target.result_of(target.side.call("lease/leases"))
+    assert {int(item["ID"]) for item in found["leases"]} == {1, 2}
 
 
 def lose_data(cluster):
@@ -207,13 +215,13 @@ def test_source_data_loss_does_not_delete_target_keys(clusters, api):
     source, target = clusters.source, clusters.target
     for number in range(9):
         put_all(source, {f"/{number}": "1"})
-        source.do(source.v2.set(f"/{number}", "1"))
-    _, ends = begun(clusters, api)
+        source.result_of(source.v2.set(f"/{number}", "1"))
+    _, results = start_and_sync(clusters, api)
     lose_data(source)
     with pytest.raises(CommandError, match="has lost writes"):
-        clusters.finish(ends)
+        clusters.finish(results)
     with pytest.raises(CommandError, match="--delete-others"):
-        clusters.moved(clusters.move(api))
+        clusters.run_migration(clusters.move(api))
     held = target.tree() if api == 2 else target.values_by_key()
     assert {f"/{number}" for number in range(9)} <= held.keys()
 
@@ -221,11 +229,11 @@ def test_source_data_loss_does_not_delete_target_keys(clusters, api):
 @pytest.mark.parametrize("api", [2, 3])
 def test_migration_fails_if_source_urls_start_pointing_to_the_target(clusters, api):
     """Otherwise the target would be compared with itself and always match."""
-    _, ends = begun(clusters, api)
+    _, results = start_and_sync(clusters, api)
     there, here = clusters.source.side, clusters.target.side
     there.v2, there.v3 = here.v2, here.v3
     with pytest.raises(CommandError, match="point to the target"):
-        clusters.finish(ends)
+        clusters.finish(results)
 
 
 @pytest.mark.parametrize("api", [2, 3])
@@ -233,52 +241,54 @@ def test_migration_from_a_cluster_to_itself_is_rejected(clusters, api):
     """Two reads of one cluster would differ by concurrent writes, and revert them."""
     source = clusters.source
     put_all(source, {"/a": "1"})
-    source.do(source.v2.set("/a", "1"))
+    source.result_of(source.v2.set("/a", "1"))
     clusters.target.side = source.side
     with pytest.raises(CommandError, match="are the same cluster"):
-        clusters.moved(clusters.move(api), delete_others=True)
+        clusters.run_migration(clusters.move(api), delete_others=True)
     assert source.values_by_key() == source.tree() == {"/a": "1"}
     clusters.target.side = ClusterClients(
         "target", clusters.target.v2, clusters.target.v3, print
     )
-    clusters.moved(clusters.move(api))  # no marker was left behind
+    clusters.run_migration(clusters.move(api))  # no marker was left behind
 
 
 @pytest.mark.parametrize("api", [2, 3])
 def test_target_with_existing_keys_requires_delete_others(clusters, api):
     source, target = clusters.source, clusters.target
     put_all(source, {"/a": "new"})
-    source.do(source.v2.set("/a", "new"))
+    source.result_of(source.v2.set("/a", "new"))
     put_all(target, {"/a": "old", "/b": "1"})
-    target.do(target.v2.set("/a", "old"))
+    target.result_of(target.v2.set("/a", "old"))
     with pytest.raises(CommandError, match="--delete-others"):
-        clusters.moved(clusters.move(api))
+        clusters.run_migration(clusters.move(api))
     assert target.values_by_key() == {"/a": "old", "/b": "1"}
     assert target.tree() == {"/a": "old"}
-    clusters.moved(clusters.move(2, 3), delete_others=True)
+    clusters.run_migration(clusters.move(2, 3), delete_others=True)
     assert target.values_by_key() == target.tree() == {"/a": "new"}
     # The former source is now protected like any other live cluster.
     with pytest.raises(CommandError, match="--delete-others"):
-        clusters.moved(clusters.move(api, back=True))
+        clusters.run_migration(clusters.move(api, back=True))
 
 
 def test_migration_from_an_unfinished_target_is_rejected(clusters):
     put_all(clusters.source, {"/a": "1"})
-    begun(clusters, 3)
+    start_and_sync(clusters, 3)
     with pytest.raises(CommandError, match="are not swapped"):
-        clusters.moved(clusters.move(3, back=True), delete_others=True)
+        clusters.run_migration(clusters.move(3, back=True), delete_others=True)
 
 
 def test_migration_waits_while_target_has_nospace_alarm(clusters):
     source, target = clusters.source, clusters.target
     put_all(source, {"/a": "1"})
-    move, ends = begun(clusters, 2, 3)
+    move, results = start_and_sync(clusters, 2, 3)
     alarm = {"action": "ACTIVATE", "alarm": "NOSPACE"}
-    target.do(target.v3.call("maintenance/alarm", alarm))
+    target.result_of(target.v3.call("maintenance/alarm", alarm))
     put_all(source, {"/b": "1"})
-    clusters.until(lambda: any("space exceeded" in line for line in clusters.told))
-    target.do(target.v3.call("maintenance/alarm", alarm | {"action": "DEACTIVATE"}))
-    switched(clusters, move, ends)
+    clusters.until(lambda: any("space exceeded" in line for line in clusters.messages))
+    target.result_of(
+        target.v3.call("maintenance/alarm", alarm | {"action": "DEACTIVATE"})
+    )
+    switch_over(clusters, move, results)
 
 
 def test_oversized_value_is_rejected_instead_of_retried():
@@ -287,74 +297,74 @@ def test_oversized_value_is_rejected_instead_of_retried():
         put_all(both.source, {"/a": "1"})
         move = both.move(3)
         source = both.source.side
-        move.migrators[0].source = Swollen(
+        move.migrators[0].source = OversizedSource(
             source, LeaseMirror(source, both.target.side)
         )
-        both.moved(move)
+        both.run_migration(move)
         assert move.migrators[0].comparison.rejected.count == 1
 
 
-class Swollen(V3Store):
+class OversizedSource(V3Store):
     """A source with a higher ``max-request-bytes`` than the target."""
 
     async def records(self, only=None):
-        async for each in super().records(only):
-            yield attrs.evolve(each, value=b"x" * (12 << 20))
+        async for item in super().records(only):
+            yield attrs.evolve(item, value=b"x" * (12 << 20))
 
 
 def test_switchover_waits_for_writer_that_pauses_less_than_quiet_time(clusters):
     source = clusters.source
     put_all(source, {"/a": "1"})
     move = clusters.move(2, 3, quiet=4)
-    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
-    ends = clusters.begin(move.run())
+    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    results = clusters.start(move.run())
     for number in range(4):
         before = source.member.seconds
         clusters.until(lambda before=before: source.member.seconds > before + 3)
-        assert not ends
+        assert not results
         put_all(source, {"/a": f"{number}"})
-    switched(clusters, move, ends)
+    switch_over(clusters, move, results)
 
 
 def test_deletes_of_leased_keys_count_as_writes_during_switchover(clusters):
     source = clusters.source
-    source.do(source.side.call("lease/grant", ID=1, TTL=600))
+    source.result_of(source.side.call("lease/grant", ID=1, TTL=600))
     for number in range(5):
-        source.do(source.side.call("kv/put", key=b"/%d" % number, lease=1))
+        source.result_of(source.side.call("kv/put", key=b"/%d" % number, lease=1))
     move = clusters.move(3, quiet=4)
-    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
-    ends = clusters.begin(move.run())
+    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    results = clusters.start(move.run())
     for number in range(4):
         before = source.member.seconds
         clusters.until(lambda before=before: source.member.seconds > before + 3)
-        assert not ends
-        source.do(source.v3.delete(f"/{number}"))
-    switched(clusters, move, ends)
+        assert not results
+        source.result_of(source.v3.delete(f"/{number}"))
+    switch_over(clusters, move, results)
 
 
 def test_keys_are_rewritten_if_lease_expires_only_on_the_target(
     clusters,
 ):
     source, target = clusters.source, clusters.target
-    lease = source.do(source.v3.lease(6))
-    source.do(source.v3.put("/session", "ann", lease=lease))
+    lease = source.result_of(source.v3.lease(6))
+    source.result_of(source.v3.put("/session", "ann", lease=lease))
     move = clusters.move(3, quiet=9)
-    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
-    ends = clusters.begin(move.run())
+    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    results = clusters.start(move.run())
     before = source.member.seconds
     clusters.until(lambda: source.member.seconds > before + 4)
-    target.do(target.side.call("lease/revoke", ID=lease.id))
-    switched(clusters, move, ends)
-    source.do(lease.release())
+    target.result_of(target.side.call("lease/revoke", ID=lease.id))
+    switch_over(clusters, move, results)
+    source.result_of(lease.release())
 
 
 def test_writes_outside_the_subtree_do_not_delay_the_switchover(clusters):
     source = clusters.source
-    source.do(source.v2.set("/app/a", "1"))
+    source.result_of(source.v2.set("/app/a", "1"))
     move = clusters.move("/app", quiet=2)
-    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
-    ends = clusters.begin(move.run())
-    clusters.until(lambda: source.do(source.v2.set("/other", "1")) and ends)
+    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    results = clusters.start(move.run())
+    clusters.until(lambda: source.result_of(source.v2.set("/other", "1")) and results)
     assert move.is_equal
     assert clusters.target.tree() == {"/app": None, "/app/a": "1"}
 
@@ -363,28 +373,28 @@ def test_rejected_overwrite_is_detected_in_large_store(
     clusters,
 ):
     source, target = clusters.source, clusters.target
-    for each in (source, target):
-        put_all(each, {"/a": each.side.name} | dict.fromkeys("bcdefgh", "1"))
+    for item in (source, target):
+        put_all(item, {"/a": item.side.name} | dict.fromkeys("bcdefgh", "1"))
     move = clusters.move(3)
     (only,) = move.migrators
     only.small_store_keys = 3
-    only.target = Choosy(target.side, LeaseMirror(source.side, target.side))
-    clusters.moved(move, delete_others=True)
+    only.target = RejectingTarget(target.side, LeaseMirror(source.side, target.side))
+    clusters.run_migration(move, delete_others=True)
     assert not move.is_equal
 
 
-def slow(store, clock, seconds):
+def slow_down_reads(store, clock, seconds):
     """Add a delay to each key that the store reads."""
 
-    class Slow(type(store)):
+    class SlowStore(type(store)):
         __slots__ = ()
 
         async def records(self, only=None):
-            async for each in super().records(only):
-                yield each
+            async for item in super().records(only):
+                yield item
                 await deferLater(clock, seconds)
 
-    store.__class__ = Slow
+    store.__class__ = SlowStore
 
 
 @pytest.mark.parametrize(
@@ -393,17 +403,17 @@ def slow(store, clock, seconds):
 def test_expiring_sessions_do_not_delay_the_switchover(clusters, apis, few_keys):
     source, target = clusters.source, clusters.target
     for ttl in range(10, 70):
-        source.do(source.v2.set(f"/{ttl}", "1", ttl=ttl))
-        source.do(source.side.call("lease/grant", ID=ttl, TTL=ttl))
-        source.do(source.side.call("kv/put", key=b"/%d" % ttl, lease=ttl))
+        source.result_of(source.v2.set(f"/{ttl}", "1", ttl=ttl))
+        source.result_of(source.side.call("lease/grant", ID=ttl, TTL=ttl))
+        source.result_of(source.side.call("kv/put", key=b"/%d" % ttl, lease=ttl))
     move = clusters.move(*apis, when_equal=False, quiet=2)
     move.migrators[0].small_store_keys = few_keys
-    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
-    ends = clusters.begin(move.run())
+    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    results = clusters.start(move.run())
     clusters.until(lambda: "/12" not in source.tree())
-    slow(move.migrators[0].source, source.side.v3.clock, 0.04)
+    slow_down_reads(move.migrators[0].source, source.side.v3.clock, 0.04)
     move.request_switchover()
-    clusters.finish(ends)
+    clusters.finish(results)
     assert move.is_equal
     assert move.read_only_seconds < 5  # simulated seconds
     keys = Cluster.tree if apis[0] == 2 else Cluster.values_by_key
@@ -415,36 +425,40 @@ def test_expiring_sessions_do_not_delay_the_switchover(clusters, apis, few_keys)
 def test_copied_ttl_accounts_for_time_spent_reading(clusters):
     source, target = clusters.source, clusters.target
     for number in range(300):
-        source.do(source.v2.set(f"/{number:03}", "1", ttl=600))
+        source.result_of(source.v2.set(f"/{number:03}", "1", ttl=600))
     move = clusters.move(2, when_equal=False)
-    slow(move.migrators[0].source, source.side.v3.clock, 0.03)
-    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
-    ends = clusters.begin(move.run())
+    slow_down_reads(move.migrators[0].source, source.side.v3.clock, 0.03)
+    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    results = clusters.start(move.run())
     clusters.until(lambda: move.migrators[0].is_in_sync)
-    left = [each.do(each.v2.get("/299")).node.ttl for each in (source, target)]
+    left = [item.result_of(item.v2.get("/299")).node.ttl for item in (source, target)]
     assert abs(left[0] - left[1]) <= 4
-    switched(clusters, move, ends)
+    switch_over(clusters, move, results)
 
 
 def test_hidden_key_survives_recreation_of_its_directory(clusters):
     source, target = clusters.source, clusters.target
-    source.do(source.v2.set_dir("/app", ttl=100))
-    source.do(source.v2.set("/app/_x", "1"))
-    source.do(source.v2.set("/a", "1"))
-    move, ends = begun(clusters, 2, "/app/_x")
-    slow(move.migrators[0].source, source.side.v3.clock, 1)
-    source.do(source.v2.refresh("/app", ttl=900))  # watches do not report a refresh
-    switched(clusters, move, ends)
-    assert target.do(target.v2.get("/app/_x")).node.value == "1"
+    source.result_of(source.v2.set_dir("/app", ttl=100))
+    source.result_of(source.v2.set("/app/_x", "1"))
+    source.result_of(source.v2.set("/a", "1"))
+    move, results = start_and_sync(clusters, 2, "/app/_x")
+    slow_down_reads(move.migrators[0].source, source.side.v3.clock, 1)
+    source.result_of(
+        source.v2.refresh("/app", ttl=900)
+    )  # watches do not report a refresh
+    switch_over(clusters, move, results)
+    assert target.result_of(target.v2.get("/app/_x")).node.value == "1"
 
 
 def test_oversized_responses_are_read_in_smaller_parts():
     with closing(TwoClusters(Limits(body_bytes_max=3000, request_seconds=30))) as both:
         source = both.source
         for number in range(12):
-            source.do(source.v2.set(f"/{number % 3}/{number % 2}/{number}", "x" * 300))
-            source.do(source.v3.put(f"/{number}", "x" * 300))
-        both.moved(both.move(2, 3))
+            source.result_of(
+                source.v2.set(f"/{number % 3}/{number % 2}/{number}", "x" * 300)
+            )
+            source.result_of(source.v3.put(f"/{number}", "x" * 300))
+        both.run_migration(both.move(2, 3))
         assert len(source.tree()) == 21
         assert both.target.tree() == source.tree()
         assert both.target.values_by_key() == source.values_by_key()
@@ -453,41 +467,41 @@ def test_oversized_responses_are_read_in_smaller_parts():
 def test_lossy_keys_make_migration_unequal_but_resumable(clusters):
     """The v2 API returns invalid UTF-8 as U+FFFD."""
     source = clusters.source
-    source.do(source.v2.set("/raw", b"\xff"))
-    source.do(source.v2.set("/a", "1"))
+    source.result_of(source.v2.set("/raw", b"\xff"))
+    source.result_of(source.v2.set("/a", "1"))
     for _ in range(2):  # the second run needs no --delete-others
-        move = clusters.moved(clusters.move(2))
+        move = clusters.run_migration(clusters.move(2))
         assert not move.is_equal
         assert len(move.migrators[0].full_comparison.lossy.lines) == 1
 
 
-class Dying(V3Store):
+class SourceLosingData(V3Store):
     """A source that loses its data while it is read."""
 
     async def records(self, only=None):
-        async for each in super().records(only):
-            if each.key == b"/5":
-                self.read_marker = self._marked_anew
+        async for item in super().records(only):
+            if item.key == b"/5":
+                self.read_marker = self._read_reset_marker
                 return
-            yield each
+            yield item
 
-    async def _marked_anew(self):
+    async def _read_reset_marker(self):
         return 1, ""
 
 
 def test_source_data_loss_during_comparison_deletes_nothing(clusters):
     source, target = clusters.source, clusters.target
-    for each in (source, target):
-        put_all(each, {f"/{number}": "1" for number in range(9)})
+    for item in (source, target):
+        put_all(item, {f"/{number}": "1" for number in range(9)})
     move = clusters.move(3)
     sides = source.side, target.side
-    move.migrators[0].source = Dying(source.side, LeaseMirror(*sides))
+    move.migrators[0].source = SourceLosingData(source.side, LeaseMirror(*sides))
     with pytest.raises(CommandError, match="has lost writes"):
-        clusters.moved(move, delete_others=True)
+        clusters.run_migration(move, delete_others=True)
     assert len(target.values_by_key().keys() - {"kvctl-move"}) == 9
 
 
-class Silent(V3Store):
+class SourceWithSilentWatch(V3Store):
     """A source whose watch never delivers an event."""
 
     def watch(self, after):
@@ -507,8 +521,10 @@ def test_lagging_target_is_not_in_sync_after_first_poll(clusters):
     put_all(source, {"/a": "1"})
     move = clusters.move(3, when_equal=False)
     (only,) = move.migrators
-    only.source = Silent(source.side, LeaseMirror(source.side, clusters.target.side))
-    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
+    only.source = SourceWithSilentWatch(
+        source.side, LeaseMirror(source.side, clusters.target.side)
+    )
+    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
     running = Deferred.fromCoroutine(move.run())
     clusters.until(lambda: only.comparison.count)
     put_all(source, {"/a": "2"})
@@ -520,28 +536,28 @@ def test_lagging_target_is_not_in_sync_after_first_poll(clusters):
 
 def test_written_key_tracking_is_limited_by_size(clusters):
     source, target = clusters.source, clusters.target
-    for each in (source, target):
-        put_all(each, {f"/{number}": "1" for number in range(9)})
+    for item in (source, target):
+        put_all(item, {f"/{number}": "1" for number in range(9)})
     move = clusters.move(3, when_equal=False)
     (only,) = move.migrators
     only.small_store_keys, only.tracked_bytes_max = 3, 1000
-    clusters.finish(clusters.begin(move.claim_target(delete_others=True)))
-    ends = clusters.begin(move.run())
+    clusters.finish(clusters.start(move.claim_target(delete_others=True)))
+    results = clusters.start(move.run())
     clusters.until(lambda: only.is_ready)
     for key, is_ready in (("/x" * 300, True), ("/x" * 300, True), ("/y" * 300, False)):
         put_all(source, {key: "1"})
         clusters.until(lambda key=key: key in target.values_by_key())
         assert only.is_ready == is_ready
-    switched(clusters, move, ends)
+    switch_over(clusters, move, results)
 
 
-class Choosy(V3Store):
+class RejectingTarget(V3Store):
     """
     A target that rejects one key, as if its size limit were lower than the source's.
     """
 
     async def import_all(self, records):
-        if any(each.key == b"/a" for each in records):
+        if any(item.key == b"/a" for item in records):
             raise RequestRejected(400, "etcdserver: request is too large")
         await super().import_all(records)
 
@@ -550,8 +566,8 @@ def test_rejected_key_is_reported_and_other_keys_are_migrated(clusters):
     put_all(clusters.source, {"/a": "1", "/b": "1"})
     move = clusters.move(3)
     sides = clusters.source.side, clusters.target.side
-    move.migrators[0].target = Choosy(sides[1], LeaseMirror(*sides))
-    clusters.moved(move)
+    move.migrators[0].target = RejectingTarget(sides[1], LeaseMirror(*sides))
+    clusters.run_migration(move)
     assert not move.is_equal
     found = move.migrators[0].comparison
     assert [*found.different.lines] == ["/a: only in the source"]
@@ -562,29 +578,29 @@ def test_rejected_key_is_reported_and_other_keys_are_migrated(clusters):
 def test_v2_to_v3_migration_copies_tree_and_follows_changes(clusters):
     source = clusters.source
     for key in ("/app/a", "/app/dir/b", "/app/dir-c", "/other"):
-        source.do(source.v2.set(key, "1"))
-    source.do(source.v2.set("/app/brief", "1", ttl=10))
+        source.result_of(source.v2.set(key, "1"))
+    source.result_of(source.v2.set("/app/brief", "1", ttl=10))
     put_all(source, {"/apple": "v3"})
     leases = LeaseMirror(source.side, source.side)
     store = V3Store(source.side, leases, b"/app/")
     clock = source.side.v3.clock
     one = StoreMigrator(MigratedStore(source.side, "/app"), store, clock)
-    move = Migration([one], leases, clock, clusters.told.append)
-    ends = clusters.begin(move.claim_target(delete_others=False))
-    clusters.finish(ends)
-    ends = clusters.begin(move.run())
+    move = Migration([one], leases, clock, clusters.messages.append)
+    results = clusters.start(move.claim_target(delete_others=False))
+    clusters.finish(results)
+    results = clusters.start(move.run())
     clusters.until(lambda: one.is_in_sync)
     assert [key for key in source.values_by_key() if key.startswith("/")] == [
         *("/app/a", "/app/brief", "/app/dir-c", "/app/dir/b", "/apple")
     ]
-    source.do(source.v2.set("/app/a", "2"))
-    source.do(source.v2.mkdir("/app/empty"))
-    source.do(source.v2.delete("/app/dir", recursive=True))
+    source.result_of(source.v2.set("/app/a", "2"))
+    source.result_of(source.v2.mkdir("/app/empty"))
+    source.result_of(source.v2.delete("/app/dir", recursive=True))
     clusters.until(lambda: "/app/dir/b" not in source.values_by_key())
     source.member.advance(10)
     clusters.until(lambda: "/app/brief" not in source.values_by_key())
     move.request_switchover()
-    clusters.finish(ends)
+    clusters.finish(results)
     assert source.values_by_key() == {"/app/a": "2", "/app/dir-c": "1", "/apple": "v3"}
 
 
@@ -596,14 +612,14 @@ def test_final_comparison_of_large_store_reads_only_changed_keys(
     move = clusters.move(3, when_equal=False)
     (only,) = move.migrators
     only.small_store_keys = 3
-    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
-    ends = clusters.begin(move.run())
+    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    results = clusters.start(move.run())
     clusters.until(lambda: only.is_in_sync)
     assert not only.is_ready  # the initial copy wrote too many keys to track
     move.request_switchover()
     clusters.until(lambda: only.is_switching)
-    source.do(source.v3.txn(then=[Put("/1", "2"), Delete("/2")]))
-    clusters.finish(ends)
+    source.result_of(source.v3.txn(then=[Put("/1", "2"), Delete("/2")]))
+    clusters.finish(results)
     assert only.full_comparison.count == 9
     assert only.comparison.count == 1  # the deleted key is in neither cluster
     assert move.read_only_seconds < 5  # simulated seconds
@@ -611,7 +627,7 @@ def test_final_comparison_of_large_store_reads_only_changed_keys(
     assert target.values_by_key() == source.values_by_key()
 
 
-class Ending(V3Store):
+class LateExpiryTarget(V3Store):
     """A target on which a lease expires slightly later than on the source."""
 
     counts = 0
@@ -623,27 +639,27 @@ class Ending(V3Store):
 
 def test_expiry_during_switchover_does_not_force_full_comparison(clusters):
     source, target = clusters.source, clusters.target
-    for each in (source, target):
-        put_all(each, {f"/{number}": "1" for number in range(9)})
+    for item in (source, target):
+        put_all(item, {f"/{number}": "1" for number in range(9)})
     move = clusters.move(3, when_equal=False)
     (only,) = move.migrators
     only.small_store_keys = 3
-    clusters.finish(clusters.begin(move.claim_target(delete_others=True)))
-    ends = clusters.begin(move.run())
+    clusters.finish(clusters.start(move.claim_target(delete_others=True)))
+    results = clusters.start(move.run())
     clusters.until(lambda: only.is_ready)
-    only.target = Ending(target.side, LeaseMirror(source.side, target.side))
-    switched(clusters, move, ends)
+    only.target = LateExpiryTarget(target.side, LeaseMirror(source.side, target.side))
+    switch_over(clusters, move, results)
     assert only.target.counts > 1
     assert only.comparison.count == 0
 
 
-class Restless(V3Store):
+class LateWriteSource(V3Store):
     """A source that is written to between closing the watch and the next comparison."""
 
     late_write = None
 
     def watch(self, after):
-        return ClosedLate(super().watch(after), self)
+        return WriteOnCloseWatch(super().watch(after), self)
 
     async def read_marker(self):
         if self.late_write is not None:
@@ -652,7 +668,7 @@ class Restless(V3Store):
         return await super().read_marker()
 
 
-class ClosedLate:
+class WriteOnCloseWatch:
     def __init__(self, watch, store):
         self.next = watch.next
         self._watch = watch
@@ -668,22 +684,22 @@ class ClosedLate:
 
 def test_write_just_before_final_comparison_is_migrated(clusters):
     source, target = clusters.source, clusters.target
-    for each in (source, target):
-        put_all(each, {f"/{number}": "1" for number in range(9)})
+    for item in (source, target):
+        put_all(item, {f"/{number}": "1" for number in range(9)})
     move = clusters.move(3, when_equal=False)
     (only,) = move.migrators
     only.small_store_keys = 3
-    only.source = Restless(source.side, LeaseMirror(source.side, target.side))
-    clusters.finish(clusters.begin(move.claim_target(delete_others=True)))
-    ends = clusters.begin(move.run())
+    only.source = LateWriteSource(source.side, LeaseMirror(source.side, target.side))
+    clusters.finish(clusters.start(move.claim_target(delete_others=True)))
+    results = clusters.start(move.run())
     clusters.until(lambda: only.is_ready)
     complete = only.full_comparison
-    switched(clusters, move, ends)
+    switch_over(clusters, move, results)
     assert "/5" not in target.values_by_key()
     assert only.full_comparison is complete
 
 
-class EndedLeases(LeaseMirror):
+class ExpiredLeases(LeaseMirror):
     """Reports every source lease as expired, before its keys have been deleted."""
 
     async def source_ttl(self, lease_id):
@@ -692,19 +708,19 @@ class EndedLeases(LeaseMirror):
 
 def test_key_with_just_expired_lease_is_not_a_difference(clusters):
     source, target = clusters.source, clusters.target
-    lease = source.do(source.v3.lease(60))
+    lease = source.result_of(source.v3.lease(60))
     put_all(source, {"/a": "1"})
-    source.do(source.v3.put("/session", "ann", lease=lease))
+    source.result_of(source.v3.put("/session", "ann", lease=lease))
     move = clusters.move(3)
     (only,) = move.migrators
-    only.target = V3Store(target.side, EndedLeases(source.side, target.side))
-    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
-    ends = clusters.begin(move.run())
+    only.target = V3Store(target.side, ExpiredLeases(source.side, target.side))
+    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    results = clusters.start(move.run())
     clusters.until(lambda: only.is_switching)
     before = source.member.seconds
     clusters.until(lambda: source.member.seconds > before + 1.5)
-    source.do(lease.release())
-    clusters.finish(ends)
+    source.result_of(lease.release())
+    clusters.finish(results)
     assert move.is_equal
     assert target.values_by_key() == {"/a": "1"}
 
@@ -717,11 +733,11 @@ def test_key_lost_on_target_forces_full_comparison(
     move = clusters.move(3)
     (only,) = move.migrators
     only.small_store_keys = 3
-    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
-    ends = clusters.begin(move.run())
+    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
+    results = clusters.start(move.run())
     clusters.until(lambda: only.is_switching)
-    target.do(target.v3.delete("/5"))
-    clusters.finish(ends)
+    target.result_of(target.v3.delete("/5"))
+    clusters.finish(results)
     assert target.values_by_key() == source.values_by_key()
 
 
@@ -730,19 +746,19 @@ def test_progress_bar_shows_compared_keys_then_replication_lag(clusters):
 
     def fill(action):
         alarm = {"action": action, "alarm": "NOSPACE"}
-        target.do(target.v3.call("maintenance/alarm", alarm))
+        target.result_of(target.v3.call("maintenance/alarm", alarm))
 
     for number in range(20):
-        source.do(source.v2.set(f"/{number % 7}/{number}", "1"))
+        source.result_of(source.v2.set(f"/{number % 7}/{number}", "1"))
     for first in (0, 100):
         keys = range(first, first + 100)
         put_all(source, {f"/{number}": "1" for number in keys})
     move = clusters.move(
         2, 3, when_equal=False, advance=lambda *told: shown.append(told)
     )
-    clusters.finish(clusters.begin(move.claim_target(delete_others=False)))
+    clusters.finish(clusters.start(move.claim_target(delete_others=False)))
     fill("ACTIVATE")
-    ends = clusters.begin(move.run())
+    results = clusters.start(move.run())
     clusters.until(lambda: (129, 200) in [told[:2] for told in shown])
     assert move.migrators[0].source.size == 27  # 20 keys and 7 directories
     fill("DEACTIVATE")
@@ -757,5 +773,5 @@ def test_progress_bar_shows_compared_keys_then_replication_lag(clusters):
     clusters.until(lambda: shown[-1] == (0, 6, "v3: 6 changes behind"))
     fill("DEACTIVATE")
     clusters.until(lambda: shown[-1][:2] == (1, 1))
-    switched(clusters, move, ends)
-    assert not any("behind" in line for line in clusters.told)
+    switch_over(clusters, move, results)
+    assert not any("behind" in line for line in clusters.messages)

@@ -18,7 +18,7 @@ from kvd.cli.kvctl.transfer.v2_store import MigratedStore, V2Store
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import EventIndexCleared, KeyNotFound, RequestRejected
 from kvd.client.v3 import Compacted, Put, prefix
-from tests.cli.kvctl.move.test_move import slow
+from tests.cli.kvctl.move.test_move import slow_down_reads
 from tests.cli.kvctl.move.two_clusters import STEP_SECONDS
 
 KEYS = [f"/{directory}/{name}" for directory in "ab" for name in "uvwxyz"]
@@ -51,7 +51,7 @@ def _small_margin(monkeypatch):
     monkeypatch.setattr(migration, "REVISION_MARGIN", 0)
 
 
-def move_of(clusters, api, imports, **options):
+def make_migration(clusters, api, imports, **options):
     move = clusters.move(api, **options)
     if not imports:
         move.migrators[0].target.__class__ = {2: OldV2Store, 3: OldV3Store}[api]
@@ -59,8 +59,8 @@ def move_of(clusters, api, imports, **options):
 
 
 def start(clusters, move):
-    clusters.finish(clusters.begin(move.claim_target(delete_others=True)))
-    return clusters.begin(move.run())
+    clusters.finish(clusters.start(move.claim_target(delete_others=True)))
+    return clusters.start(move.run())
 
 
 def write_randomly(cluster, api, random, count):
@@ -69,33 +69,37 @@ def write_randomly(cluster, api, random, count):
         (key, other), action = random.sample(KEYS, 2), random.randrange(4)
         if api == 3:
             puts = [Put(key, "1"), Put(other, "2")][:action]
-            cluster.do(cluster.v3.txn(then=puts) if puts else cluster.v3.delete(key))
+            cluster.result_of(
+                cluster.v3.txn(then=puts) if puts else cluster.v3.delete(key)
+            )
             continue
         with suppress(KeyNotFound):
             write = cluster.v2.update if action == 1 else cluster.v2.set
-            cluster.do(write(key, f"{action}") if action else cluster.v2.delete(key))
+            cluster.result_of(
+                write(key, f"{action}") if action else cluster.v2.delete(key)
+            )
 
 
 def revisions(cluster, api):
     """Return the create revision, mod revision and version of each key."""
     if api == 2:
-        nodes = cluster.do(cluster.v2.ls(recursive=True))
+        nodes = cluster.result_of(cluster.v2.ls(recursive=True))
         return {node.key: (node.created_index, node.modified_index) for node in nodes}
-    kvs = cluster.do(cluster.v3.range(prefix("/"))).kvs
+    kvs = cluster.result_of(cluster.v3.range(prefix("/"))).kvs
     return {kv.name: (kv.create_revision, kv.mod_revision, kv.version) for kv in kvs}
 
 
 def position(cluster, api):
     if api == 2:
         return cluster.member.etcd_index
-    return cluster.do(cluster.v3.range("/")).revision
+    return cluster.result_of(cluster.v3.range("/")).revision
 
 
-def jump(cluster, api, revision):
+def jump_to_revision(cluster, api, revision):
     side = cluster.side
     store = V2Store(side) if api == 2 else V3Store(side, LeaseMirror(side, side))
-    assert cluster.do(store.import_marker("jump", revision))
-    cluster.do(store.write_marker(""))
+    assert cluster.result_of(store.import_marker("jump", revision))
+    cluster.result_of(store.write_marker(""))
 
 
 def assert_preserved(clusters, api, imports, is_ahead=True):
@@ -118,7 +122,7 @@ def assert_history_is_gone(cluster, api, after):
     else:
         watch = cluster.v3.watch(prefix(""), after=after, relist=False)
     with pytest.raises((Compacted, EventIndexCleared)):
-        cluster.do(watch.next())
+        cluster.result_of(watch.next())
     watch.close()
 
 
@@ -132,7 +136,9 @@ def test_revisions_or_their_order_are_preserved_on_a_used_target(
     write_randomly(clusters.source, api, random, 50)
     write_randomly(clusters.target, api, random, other_writes)
     highest = max(position(clusters.source, api), position(clusters.target, api))
-    move = clusters.moved(move_of(clusters, api, imports), delete_others=True)
+    move = clusters.run_migration(
+        make_migration(clusters, api, imports), delete_others=True
+    )
     assert move.is_equal
     assert_preserved(clusters, api, imports)
     assert position(clusters.target, api) > highest
@@ -147,19 +153,19 @@ def test_writes_during_the_copy_and_the_watch_keep_their_order(
 ):
     random = Random(seed)
     write_randomly(clusters.source, api, random, 30)
-    move = move_of(clusters, api, imports, when_equal=False)
-    (mover,) = move.migrators
-    mover.small_store_keys = 99 if seed else 8
-    slow(mover.source, clusters.source.side.v3.clock, 0.02)
-    ends = start(clusters, move)
+    move = make_migration(clusters, api, imports, when_equal=False)
+    (migrator,) = move.migrators
+    migrator.small_store_keys = 99 if seed else 8
+    slow_down_reads(migrator.source, clusters.source.side.v3.clock, 0.02)
+    results = start(clusters, move)
     for _ in range(25):
         write_randomly(clusters.source, api, random, 2)
         clusters.pass_time()
-    clusters.until(lambda: mover.is_in_sync)
+    clusters.until(lambda: migrator.is_in_sync)
     if api == 3:  # the watch alone keeps the order, without a repair at the end
         assert_preserved(clusters, api, imports)
     move.request_switchover()
-    clusters.finish(ends)
+    clusters.finish(results)
     assert move.is_equal
     assert_preserved(clusters, api, imports)
 
@@ -184,33 +190,35 @@ def delay_writes(store, clock, seconds):
 @targets
 def test_migration_catches_up_with_source_faster_than_target(clusters, api, imports):
     source, random = clusters.source, Random(0)
-    move = move_of(clusters, api, imports, when_equal=False)
-    (mover,) = move.migrators
-    mover.small_store_keys = len(KEYS) + 1
+    move = make_migration(clusters, api, imports, when_equal=False)
+    (migrator,) = move.migrators
+    migrator.small_store_keys = len(KEYS) + 1
     for cluster in (source, clusters.target):
         put = cluster.v2.set if api == 2 else cluster.v3.put
         for number in range(
-            mover.small_store_keys
+            migrator.small_store_keys
         ):  # too many for a full final comparison
-            cluster.do(put(f"/old{number}", ""))
+            cluster.result_of(put(f"/old{number}", ""))
     write_randomly(source, api, random, 50)
     clock = source.side.v3.clock
-    delay_writes(mover.target, clock, STEP_SECONDS)
-    ends = start(clusters, move)
-    clusters.until(lambda: mover.is_in_sync)
-    complete, lags = mover.full_comparison, []
+    delay_writes(migrator.target, clock, STEP_SECONDS)
+    results = start(clusters, move)
+    clusters.until(lambda: migrator.is_in_sync)
+    complete, lags = migrator.full_comparison, []
     for step in range(120):
         write_randomly(source, api, random, 4)
         clusters.pass_time()
-        lags.append(mover.behind)
+        lags.append(migrator.behind)
         if step == 10:
             move.request_switchover()
-    assert mover.is_switching, "the switchover starts although the writer never pauses"
+    assert migrator.is_switching, (
+        "the switchover starts although the writer never pauses"
+    )
     assert max(lags) < 200
     stopped_seconds = clock.seconds()
-    clusters.finish(ends)
+    clusters.finish(results)
     assert clock.seconds() - stopped_seconds < 5
-    assert api == 2 or mover.full_comparison is complete, "no key had to be repaired"
+    assert api == 2 or migrator.full_comparison is complete, "no key had to be repaired"
     assert move.is_equal
     assert_preserved(clusters, api, imports)
     assert position(clusters.target, api) > position(source, api)
@@ -221,19 +229,19 @@ def test_coalescing_does_not_reorder_keys_and_the_deletion_of_their_directory(
     clusters, imports
 ):
     source = clusters.source
-    move = move_of(clusters, 2, imports, when_equal=False)
-    (mover,) = move.migrators
-    delay_writes(mover.target, source.side.v3.clock, 1)
-    ends = start(clusters, move)
-    clusters.until(lambda: mover.is_in_sync)
+    move = make_migration(clusters, 2, imports, when_equal=False)
+    (migrator,) = move.migrators
+    delay_writes(migrator.target, source.side.v3.clock, 1)
+    results = start(clusters, move)
+    clusters.until(lambda: migrator.is_in_sync)
     for key in ("/first", "/a/old"):
-        source.do(source.v2.set(key, "1"))
-    source.do(source.v2.delete("/a", recursive=True))
-    source.do(source.v2.set("/a/new", "1"))
+        source.result_of(source.v2.set(key, "1"))
+    source.result_of(source.v2.delete("/a", recursive=True))
+    source.result_of(source.v2.set("/a/new", "1"))
     clusters.until(lambda: "/a/new" in clusters.target.tree())
     assert clusters.target.tree() == source.tree()
     move.request_switchover()
-    clusters.finish(ends)
+    clusters.finish(results)
 
 
 @apis
@@ -248,18 +256,18 @@ def test_a_resumed_move_notices_keys_that_were_rewritten_with_the_same_value(
         else (source.v3.put, source.v3.delete)
     )
     for key in KEYS:
-        source.do(put(key, "1"))
-    first = move_of(clusters, api, imports, when_equal=False)
-    clusters.finish(clusters.begin(first.claim_target(delete_others=False)))
+        source.result_of(put(key, "1"))
+    first = make_migration(clusters, api, imports, when_equal=False)
+    clusters.finish(clusters.start(first.claim_target(delete_others=False)))
     running = Deferred.fromCoroutine(first.run())
     clusters.until(lambda: first.migrators[0].is_in_sync)
     running.addErrback(lambda _: None).cancel()
     clusters.until(lambda: running.called)
     untouched = revisions(clusters.target, api)[KEYS[-1]]
-    source.do(delete(KEYS[1]))
+    source.result_of(delete(KEYS[1]))
     for key in KEYS[:2]:
-        source.do(put(key, "1"))
-    assert clusters.moved(move_of(clusters, api, imports)).is_equal
+        source.result_of(put(key, "1"))
+    assert clusters.run_migration(make_migration(clusters, api, imports)).is_equal
     assert_preserved(clusters, api, imports)
     assert revisions(clusters.target, api)[KEYS[-1]] == untouched
 
@@ -272,17 +280,19 @@ def test_a_watcher_that_resumes_on_the_target_gets_compacted(clusters, api, impo
     write_randomly(source, api, Random(0), 20)
     for number in range(1, 31):
         if api == 2:
-            source.do(source.v2.set(f"/session/{number}", "", ttl=60))
+            source.result_of(source.v2.set(f"/session/{number}", "", ttl=60))
         else:
-            source.do(source.side.call("lease/grant", ID=number, TTL=60))
-            source.do(source.side.call("kv/put", key=b"/%d" % number, lease=number))
+            source.result_of(source.side.call("lease/grant", ID=number, TTL=60))
+            source.result_of(
+                source.side.call("kv/put", key=b"/%d" % number, lease=number)
+            )
     move = clusters.move(api)
     if not imports:
-        (mover,) = move.migrators
-        kind = type(mover.target)
+        (migrator,) = move.migrators
+        kind = type(migrator.target)
         members = {"__slots__": (), "import_marker": WithoutImport.import_marker}
-        mover.target.__class__ = type("WithFullHistory", (kind,), members)
-    clusters.moved(move)
+        migrator.target.__class__ = type("WithFullHistory", (kind,), members)
+    clusters.run_migration(move)
     at_the_switch = position(source, api)
     source.member.advance(70)
     assert position(source, api) == at_the_switch + 30
@@ -295,39 +305,41 @@ def test_a_watcher_that_resumes_on_the_target_gets_compacted(clusters, api, impo
 def test_migration_from_restored_cluster_warns_if_target_revision_is_lower(
     clusters, api, imports
 ):
-    jump(clusters.source, api, RESTORED)
+    jump_to_revision(clusters.source, api, RESTORED)
     write_randomly(clusters.source, api, Random(0), 20)
-    move = clusters.moved(move_of(clusters, api, imports))
+    move = clusters.run_migration(make_migration(clusters, api, imports))
     assert_preserved(clusters, api, imports, is_ahead=imports)
     assert (position(clusters.target, api) > RESTORED) == imports
     assert any("LOWER" in line for line in move.warnings) != imports
-    assert any("LOWER" in line for line in clusters.told[:-1]) != imports
+    assert any("LOWER" in line for line in clusters.messages[:-1]) != imports
     assert ("LOWER" in move.summary) != imports
 
 
 @apis
 def test_restoring_the_source_aborts_the_migration(clusters, api):
     move = clusters.move(api, when_equal=False)
-    ends = start(clusters, move)
+    results = start(clusters, move)
     clusters.until(lambda: move.migrators[0].is_in_sync)
     if api == 2:
         indexes = {"created_index": RESTORED, "modified_index": RESTORED}
-        clusters.source.do(clusters.source.v2.import_node("/a", "", **indexes))
+        clusters.source.result_of(clusters.source.v2.import_node("/a", "", **indexes))
     else:
         kv = {"key": b"a", "create_revision": 1, "mod_revision": RESTORED, "version": 1}
-        clusters.source.do(clusters.source.side.call("kvd/import", kvs=[kv]))
+        clusters.source.result_of(clusters.source.side.call("kvd/import", kvs=[kv]))
     with pytest.raises(CommandError, match="lost writes"):
-        clusters.finish(ends)
+        clusters.finish(results)
 
 
 @apis
 def test_keys_in_the_right_order_are_rewritten_if_their_revisions_are_lower(
     clusters, api
 ):
-    jump(clusters.source, api, 50)
+    jump_to_revision(clusters.source, api, 50)
     for cluster in (clusters.source, clusters.target):
         write_randomly(cluster, api, Random(0), 20)
-    assert clusters.moved(move_of(clusters, api, False), delete_others=True).is_equal
+    assert clusters.run_migration(
+        make_migration(clusters, api, False), delete_others=True
+    ).is_equal
     assert_preserved(clusters, api, False)
 
 
@@ -337,23 +349,23 @@ def test_switchover_repair_compares_all_keys_only_if_an_old_key_is_rewritten(
 ):
     source, target = clusters.source, clusters.target
     for name in KEYS[:-1]:
-        source.do(source.v3.put(name, "1"))
-    move = move_of(clusters, 3, False, when_equal=False)
-    (mover,) = move.migrators
-    mover.small_store_keys = 5
-    ends = start(clusters, move)
-    clusters.until(lambda: mover.is_in_sync)
+        source.result_of(source.v3.put(name, "1"))
+    move = make_migration(clusters, 3, False, when_equal=False)
+    (migrator,) = move.migrators
+    migrator.small_store_keys = 5
+    results = start(clusters, move)
+    clusters.until(lambda: migrator.is_in_sync)
     move.request_switchover()
-    clusters.until(lambda: mover.is_switching)
-    complete = mover.full_comparison
-    source.do(source.v3.put(key, "2"))
+    clusters.until(lambda: migrator.is_switching)
+    complete = migrator.full_comparison
+    source.result_of(source.v3.put(key, "2"))
     clusters.until(lambda: target.values_by_key().get(key) == "2")
-    target.do(target.v3.delete(key))
-    target.do(target.v3.put(key, "wrong"))
-    clusters.finish(ends)
+    target.result_of(target.v3.delete(key))
+    target.result_of(target.v3.put(key, "wrong"))
+    clusters.finish(results)
     assert move.is_equal
     assert_preserved(clusters, 3, False)
-    assert (mover.full_comparison is complete) == is_new
+    assert (migrator.full_comparison is complete) == is_new
 
 
 class IgnoresRevisions(V3Store):
@@ -371,20 +383,22 @@ class IgnoresWrites(OldV3Store):
 def test_equal_values_in_another_order_are_not_reported_as_equal(clusters, kind):
     for cluster, keys in ((clusters.source, "ab"), (clusters.target, "ba")):
         for key in keys:
-            cluster.do(cluster.v3.put(key, "1"))
+            cluster.result_of(cluster.v3.put(key, "1"))
     move = clusters.move(3)
     sides = clusters.source.side, clusters.target.side
     move.migrators[0].target = kind(sides[1], LeaseMirror(*sides))
-    assert not clusters.moved(move, delete_others=True).is_equal
+    assert not clusters.run_migration(move, delete_others=True).is_equal
 
 
 def test_hidden_keys_and_directories_keep_their_indexes(clusters):
     source, target = clusters.source, clusters.target
     for key in ("/other", "/app/_x/a", "/app/b", "/app/_x/c"):
-        source.do(source.v2.set(key, "1"))
-    assert clusters.moved(clusters.move(2, "/app/_x")).is_equal
+        source.result_of(source.v2.set(key, "1"))
+    assert clusters.run_migration(clusters.move(2, "/app/_x")).is_equal
     for key in ("/app", "/app/_x"):
-        ours, theirs = (side.do(side.v2.get(key)).node for side in (source, target))
+        ours, theirs = (
+            side.result_of(side.v2.get(key)).node for side in (source, target)
+        )
         assert set(ours.nodes) == set(theirs.nodes)
         assert ours.created_index == theirs.created_index
 
@@ -392,20 +406,20 @@ def test_hidden_keys_and_directories_keep_their_indexes(clusters):
 @pytest.mark.parametrize("index", [50, RESTORED])
 def test_v2_to_v3_keeps_key_order_and_revision_exceeds_v2_index(clusters, index):
     cluster, side = clusters.source, clusters.source.side
-    jump(cluster, 2, index)
+    jump_to_revision(cluster, 2, index)
     keys = ["/app/c", "/app/a", "/app/b"]
     for key in keys:
-        cluster.do(cluster.v2.set(key, "1"))
+        cluster.result_of(cluster.v2.set(key, "1"))
     leases, clock = LeaseMirror(side, side), side.v3.clock
-    mover = StoreMigrator(
+    migrator = StoreMigrator(
         MigratedStore(side, "/app"), V3Store(side, leases, b"/app/"), clock
     )
-    move = Migration([mover], leases, clock, clusters.told.append)
-    ends = start(clusters, move)
-    clusters.until(lambda: mover.is_in_sync)
-    cluster.do(cluster.v2.set("/app/c", "2"))  # v2 gives it a new createdIndex
+    move = Migration([migrator], leases, clock, clusters.messages.append)
+    results = start(clusters, move)
+    clusters.until(lambda: migrator.is_in_sync)
+    cluster.result_of(cluster.v2.set("/app/c", "2"))  # v2 gives it a new createdIndex
     move.request_switchover()
-    clusters.finish(ends)
+    clusters.finish(results)
     found = revisions(cluster, 3)
     assert move.is_equal
     assert sorted(found, key=found.get) == keys, "readers never see a key deleted"
@@ -413,7 +427,7 @@ def test_v2_to_v3_keeps_key_order_and_revision_exceeds_v2_index(clusters, index)
     assert position(cluster, 3) > position(cluster, 2)
     assert not any(key.startswith(MARKER) for key in cluster.values_by_key())
     if index < RESTORED:  # the history of the live v3 store is intact
-        cluster.do(cluster.v3.range("/", revision=1))
+        cluster.result_of(cluster.v3.range("/", revision=1))
 
 
 @pytest.mark.parametrize(
@@ -425,6 +439,6 @@ def test_etcd_and_mixed_version_clusters_are_treated_as_lacking_import(
     async def rejected(*error):
         raise RequestRejected(*error)
 
-    assert not clusters.source.do(is_supported(rejected(status, message)))
+    assert not clusters.source.result_of(is_supported(rejected(status, message)))
     with pytest.raises(RequestRejected):
-        clusters.source.do(is_supported(rejected(400, "something else")))
+        clusters.source.result_of(is_supported(rejected(400, "something else")))

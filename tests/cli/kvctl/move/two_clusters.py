@@ -25,49 +25,51 @@ class Cluster:
     :ivar v2: the test's own client, separate from the migration's.
     """
 
-    def __init__(self, name, tell, limits=LIMITS):
+    def __init__(self, name, report, limits=LIMITS):
         self.member = InMemoryMember()
         self.v2, self.v3 = self.member.client(), self.member.v3_client()
         clients = self.member.client, self.member.v3_client
         self.side = ClusterClients(
-            name, *(make(limits=limits) for make in clients), tell
+            name, *(make(limits=limits) for make in clients), report
         )
 
-    def do(self, awaited):
+    def result_of(self, awaited):
         return self.member.result_of(awaited)
 
     def values_by_key(self):
         """All keys of the v3 API, with their values as text."""
-        found = self.do(self.v3.range(prefix("")))
+        found = self.result_of(self.v3.range(prefix("")))
         return {kv.name: kv.text for kv in found.kvs}
 
     def tree(self):
         """Return all v2 keys with their values. A directory's value is None."""
-        return {node.key: node.value for node in self.do(self.v2.ls(recursive=True))}
+        return {
+            node.key: node.value for node in self.result_of(self.v2.ls(recursive=True))
+        }
 
 
 class TwoClusters:
     """
     A source cluster and a target cluster.
 
-    :ivar told: the messages that the migration has reported.
+    :ivar messages: the messages that the migration has reported.
     """
 
     def __init__(self, limits=LIMITS):
-        self.told = []
-        self.source = Cluster("source", self.told.append, limits)
-        self.target = Cluster("target", self.told.append, limits)
+        self.messages = []
+        self.source = Cluster("source", self.messages.append, limits)
+        self.target = Cluster("target", self.messages.append, limits)
 
     def close(self):
-        for each in (self.source, self.target):
-            each.member.close()
+        for cluster in (self.source, self.target):
+            cluster.member.close()
 
     def move(self, *apis, when_equal=True, back=False, advance=None, quiet=0):
         """
         Create a migration for the given API versions (2, 3) or hidden v2 key names.
         """
-        ends = self.source.side, self.target.side
-        source, target = reversed(ends) if back else ends
+        results = self.source.side, self.target.side
+        source, target = reversed(results) if back else results
         leases = LeaseMirror(source, target)
         stores = {
             2: (V2Store(source), V2Store(target)),
@@ -78,36 +80,36 @@ class TwoClusters:
         clock = source.v3.clock
         movers = [StoreMigrator(*stores[api], clock) for api in apis]
         return Migration(
-            movers, leases, clock, self.told.append, when_equal, advance, quiet
+            movers, leases, clock, self.messages.append, when_equal, advance, quiet
         )
 
     def pass_time(self):
         """Advance both clusters' clocks by one step."""
-        for each in (self.source, self.target):
-            each.member.advance(STEP_SECONDS)
+        for cluster in (self.source, self.target):
+            cluster.member.advance(STEP_SECONDS)
 
-    def until(self, holds):
+    def until(self, condition):
         """Advance time until the condition is true."""
         for _ in range(STEPS_MAX):
-            if holds():
+            if condition():
                 return
             self.pass_time()
-        raise AssertionError(f"it did not come; told: {self.told}")
+        raise AssertionError(f"it did not come; told: {self.messages}")
 
-    def begin(self, awaited):
+    def start(self, awaited):
         """Start a coroutine, and return a list that will receive its result."""
-        ends = []
-        Deferred.fromCoroutine(awaited).addBoth(ends.append)
-        return ends
+        results = []
+        Deferred.fromCoroutine(awaited).addBoth(results.append)
+        return results
 
-    def finish(self, ends):
-        self.until(lambda: ends)
-        if isinstance(ends[0], Failure):
-            ends[0].raiseException()
-        return ends[0]
+    def finish(self, results):
+        self.until(lambda: results)
+        if isinstance(results[0], Failure):
+            results[0].raiseException()
+        return results[0]
 
-    def moved(self, move, **claim):
+    def run_migration(self, move, **claim):
         """Run a migration to completion."""
-        self.finish(self.begin(move.claim_target(**{"delete_others": False, **claim})))
-        self.finish(self.begin(move.run()))
+        self.finish(self.start(move.claim_target(**{"delete_others": False, **claim})))
+        self.finish(self.start(move.run()))
         return move

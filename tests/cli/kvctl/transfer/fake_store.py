@@ -20,23 +20,23 @@ def v2_record(key, value=None, **others):
     return Record(key.encode(), value, **others)
 
 
-def said(status, body):
+def make_response(status, body):
     return EndpointResponse("http://m1", status, {"x-etcd-index": "9"}, body)
 
 
-class Store:
+class FakeStore:
     """An in-memory v2 store that keeps values as bytes, like a real server."""
 
     def __init__(self):
         self.nodes = {}
-        self.asked = []
+        self.sent = []
         self.next = []  # scripted responses, returned before real ones
 
     def cluster(self):
         """Return a cluster that sends its requests to this store."""
         return Cluster(
             [parse_endpoint("http://m1:2379")],
-            StoreWire(self),
+            FakeStoreTransport(self),
             total_seconds=5.0,
             shuffle=lambda given: given,
         )
@@ -45,13 +45,15 @@ class Store:
         self.nodes[key] = (value, expires)
 
     def send(self, method, target, form):
-        self.asked.append((method, target, form))
+        self.sent.append((method, target, form))
         if self.next:
             return self.next.pop(0)
         path = target.partition("?")[0].removeprefix("/v2/keys")
         key = unquote_to_bytes(path).decode()
-        if any(self.nodes.get(above, (None,))[0] is not None for above in _above(key)):
-            return refusal(104, "Not a directory")
+        if any(
+            self.nodes.get(above, (None,))[0] is not None for above in _ancestors(key)
+        ):
+            return error_response(104, "Not a directory")
         if method == "GET":
             return self._get(key)
         pairs = (pair.partition(b"=")[::2] for pair in form.split(b"&"))
@@ -63,7 +65,7 @@ class Store:
 
     def _get(self, key):
         if key not in self.nodes:
-            return refusal(100, "Key not found")
+            return error_response(100, "Key not found")
         value, expires = self.nodes[key]
         node = {"key": key}
         if value is None:
@@ -73,29 +75,31 @@ class Store:
             node["value"] = encode_lossy(text).decode()
         if expires:
             node |= {"expiration": "2030", "ttl": 5}
-        return said(200, json.dumps({"action": "get", "node": node}).encode())
+        return make_response(200, json.dumps({"action": "get", "node": node}).encode())
 
     def _set(self, key, fields):
-        there = self.nodes.get(key)
-        if fields.get("prevExist") == b"false" and there is not None:
-            return refusal(105, "Key already exists")
-        if fields.get("prevExist") == b"true" and there is None:
-            return refusal(100, "Key not found")
+        existing = self.nodes.get(key)
+        if fields.get("prevExist") == b"false" and existing is not None:
+            return error_response(105, "Key already exists")
+        if fields.get("prevExist") == b"true" and existing is None:
+            return error_response(100, "Key not found")
         value = None if "dir" in fields else fields["value"]
-        if "prevValue" in fields and there[0] != fields["prevValue"]:
-            return refusal(101, "Compare failed")
+        if "prevValue" in fields and existing[0] != fields["prevValue"]:
+            return error_response(101, "Compare failed")
         may = fields.get("prevExist") == b"true" and value is None
-        if there is not None and there[0] is None and not may:
-            return refusal(102, "Not a file")
+        if existing is not None and existing[0] is None and not may:
+            return error_response(102, "Not a file")
         self.nodes[key] = (value, "ttl" in fields)
-        return said(200, json.dumps({"action": "set", "node": {"key": key}}).encode())
+        return make_response(
+            200, json.dumps({"action": "set", "node": {"key": key}}).encode()
+        )
 
 
-class StoreWire:
+class FakeStoreTransport:
     """A thread-safe fake transport that forwards requests to a fake store."""
 
     authorization = ""
-    answers = asked = ()
+    responses = asked = ()
 
     def __init__(self, store):
         self._store = store
@@ -104,19 +108,19 @@ class StoreWire:
     def send(self, endpoint, request, deadline):
         with self._guard:
             form = request.body or b""
-            answer = self._store.send(request.method, request.target, form)
-        if isinstance(answer, BaseException):
-            raise answer
-        return answer
+            response = self._store.send(request.method, request.target, form)
+        if isinstance(response, BaseException):
+            raise response
+        return response
 
 
-def _above(key):
+def _ancestors(key):
     parts = key.split("/")[1:-1]
     return ["/" + "/".join(parts[:count]) for count in range(1, len(parts) + 1)]
 
 
-def refusal(code, message, **more):
-    return said(
+def error_response(code, message, **more):
+    return make_response(
         400,
         json.dumps(
             {"errorCode": code, "message": message, "index": 9, **more}

@@ -16,15 +16,15 @@ COUNT = "/v3/kv/range"
 
 def run(line, first, *others, keys_of_v3="0"):
     """Run an export, supplying the response to its count of v3 keys."""
-    ended = fake_transport.run(line, first, {"count": keys_of_v3}, *others)
-    return ended._replace(asked=[each for each in ended.asked if each[1] != COUNT])
+    result = fake_transport.run(line, first, {"count": keys_of_v3}, *others)
+    return result._replace(sent=[each for each in result.sent if each[1] != COUNT])
 
 
-def answer(**node):
+def get_response(**node):
     return {"action": "get", "node": node}
 
 
-TREE = answer(
+TREE = get_response(
     dir=True,
     nodes=[
         {"key": "/a", "dir": True, "nodes": [{"key": "/a/b", "value": "1"}]},
@@ -40,43 +40,45 @@ def keys(out):
 
 
 def test_export_reads_whole_tree_in_one_quorum_request():
-    ended = run("export -", TREE)
-    assert ended.status == 0
-    assert ended.asked == [("GET", f"/v2/keys/?{RECURSIVE}", "")]
-    assert keys(ended.out) == ["/a/b", "/c"]
-    assert ended.err.splitlines()[0] == ("kvctl: exported 2 records under / at index 0")
-    assert "1 records are marked as lossy" in ended.err
+    result = run("export -", TREE)
+    assert result.status == 0
+    assert result.sent == [("GET", f"/v2/keys/?{RECURSIVE}", "")]
+    assert keys(result.out) == ["/a/b", "/c"]
+    assert result.err.splitlines()[0] == (
+        "kvctl: exported 2 records under / at index 0"
+    )
+    assert "1 records are marked as lossy" in result.err
 
 
 def test_export_warns_about_keys_of_the_other_api():
-    ended = run("export -", TREE, keys_of_v3="3")
+    result = run("export -", TREE, keys_of_v3="3")
     left_out = (
         "kvctl: 3 keys of the v3 API were not exported; use kvctl --api 3 export "
         "for those"
     )
-    assert ended.err.splitlines()[0] == left_out
+    assert result.err.splitlines()[0] == left_out
 
 
 def test_a_prefix_is_escaped():
-    ended = run("export - --prefix 'a b/?'", answer(key="/a b/?", value="1"))
-    assert ended.asked == [("GET", f"/v2/keys/a%20b/%3F?{RECURSIVE}", "")]
-    assert keys(ended.out) == ["/a b/?"]
+    result = run("export - --prefix 'a b/?'", get_response(key="/a b/?", value="1"))
+    assert result.sent == [("GET", f"/v2/keys/a%20b/%3F?{RECURSIVE}", "")]
+    assert keys(result.out) == ["/a b/?"]
 
 
 def test_piecewise_export_sends_no_recursive_requests():
-    top = answer(
+    top = get_response(
         dir=True, nodes=[{"key": "/a", "dir": True}, {"key": "/g", "dir": True}]
     )
-    inside = answer(key="/a", dir=True, nodes=[{"key": "/a/b", "value": "1"}])
-    ended = run("export - --piecewise", top, top, inside, NOT_FOUND)
-    assert [target for _, target, _ in ended.asked] == [
+    inside = get_response(key="/a", dir=True, nodes=[{"key": "/a/b", "value": "1"}])
+    result = run("export - --piecewise", top, top, inside, NOT_FOUND)
+    assert [target for _, target, _ in result.sent] == [
         "/v2/keys/?quorum=true",
         "/v2/keys/?quorum=true",
         "/v2/keys/a?quorum=true",
         "/v2/keys/g?quorum=true",
     ]
-    assert keys(ended.out) == ["/a/b"]
-    assert '"consistency":"directory"' in ended.out
+    assert keys(result.out) == ["/a/b"]
+    assert '"consistency":"directory"' in result.out
 
 
 def test_export_replaces_old_file_with_owner_only_permissions(tmp_path):
@@ -92,11 +94,11 @@ def test_export_replaces_old_file_with_owner_only_permissions(tmp_path):
 def test_failed_export_leaves_old_file_unchanged(tmp_path):
     file = tmp_path / "x"
     file.write_text("old")
-    top = answer(dir=True, nodes=[{"key": "/a", "dir": True}])
+    top = get_response(dir=True, nodes=[{"key": "/a", "dir": True}])
     gone = EndpointFailed("http://m1:2379", "connection refused")
-    ended = run(f"export --piecewise {file}", top, top, gone)
-    assert ended.status == 4
-    assert "connection refused" in ended.err
+    result = run(f"export --piecewise {file}", top, top, gone)
+    assert result.status == 4
+    assert "connection refused" in result.err
     assert file.read_text() == "old"
     assert os.listdir(tmp_path) == ["x"]
 
@@ -122,8 +124,8 @@ def test_export_to_fifo_does_not_replace_it(tmp_path):
     os.mkfifo(pipe)
     reading = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
     try:
-        ended = run(f"export {pipe}", TREE)
-        assert ended.status == 0
+        result = run(f"export {pipe}", TREE)
+        assert result.status == 0
         assert len(os.read(reading, 10_000).splitlines()) == 4
     finally:
         os.close(reading)
@@ -132,30 +134,30 @@ def test_export_to_fifo_does_not_replace_it(tmp_path):
 
 
 def test_export_to_a_directory_fails(tmp_path):
-    ended = run(f"export {tmp_path}", TREE)
-    assert ended.status == 1
-    assert ended.err == f"export: {tmp_path}: is a directory\n"
+    result = run(f"export {tmp_path}", TREE)
+    assert result.status == 1
+    assert result.err == f"export: {tmp_path}: is a directory\n"
 
 
 def test_unreadable_response_suggests_piecewise():
-    ended = fake_transport.run("export -", b"<html>")
-    assert ended.status == 4
-    assert ended.err.endswith(
+    result = fake_transport.run("export -", b"<html>")
+    assert result.status == 4
+    assert result.err.endswith(
         "kvctl: try --piecewise, which reads one directory per request\n"
     )
 
 
 def test_export_of_missing_prefix_fails():
-    ended = fake_transport.run("export - --prefix /none", NOT_FOUND)
-    assert (ended.status, ended.out) == (4, "")
-    assert "100: Key not found" in ended.err
+    result = fake_transport.run("export - --prefix /none", NOT_FOUND)
+    assert (result.status, result.out) == (4, "")
+    assert "100: Key not found" in result.err
 
 
 @pytest.mark.parametrize("line", ["export", "export a b"])
 def test_export_requires_exactly_one_file_argument(line):
-    ended = fake_transport.run(line)
-    assert ended.status == 1
-    assert ended.err == "export: expected one file, or - for standard output\n"
+    result = fake_transport.run(line)
+    assert result.status == 1
+    assert result.err == "export: expected one file, or - for standard output\n"
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,13 @@ import pytest
 
 from kvd.cli.kvctl.errors import EndpointFailed
 from kvd.cli.kvctl.transfer.records import EndMarker, Header, encode
-from tests.cli.kvctl.fake_transport import context_of, ended
-from tests.cli.kvctl.transfer.fake_store import Store, StoreWire, refusal, v2_record
+from tests.cli.kvctl.fake_transport import make_context, run_command
+from tests.cli.kvctl.transfer.fake_store import (
+    FakeStore,
+    FakeStoreTransport,
+    error_response,
+    v2_record,
+)
 
 RECORDS = (
     v2_record("/p/a", b"1"),
@@ -20,7 +25,7 @@ RECORDS = (
 )
 
 
-def text_of(*records, count=None):
+def export_file(*records, count=None):
     lines = [Header(prefix="/p", index=3), *records]
     lines.append(EndMarker(len(records) if count is None else count))
     return b"".join(map(encode, lines))
@@ -28,20 +33,20 @@ def text_of(*records, count=None):
 
 @pytest.fixture
 def store():
-    return Store()
+    return FakeStore()
 
 
-def imported(store, line="import -", text=None):
-    context = context_of(line, stdin=text_of(*RECORDS) if text is None else text)
-    context.transport = StoreWire(store)
-    return ended(context)
+def run_import(store, line="import -", text=None):
+    context = make_context(line, stdin=export_file(*RECORDS) if text is None else text)
+    context.transport = FakeStoreTransport(store)
+    return run_command(context)
 
 
 def test_import_restores_keys_and_omits_lossy_records(store):
-    came = imported(store)
-    assert came.status == 1
-    assert came.out == "4 created, 1 left out; 5 in the file\n"
-    assert came.err == "kvctl: line 6: /p/e: left out\n"
+    result = run_import(store)
+    assert result.status == 1
+    assert result.out == "4 created, 1 left out; 5 in the file\n"
+    assert result.err == "kvctl: line 6: /p/e: left out\n"
     assert store.nodes == {
         "/p/a": (b"1", False),
         "/p/b": (b"\xff", False),
@@ -51,9 +56,9 @@ def test_import_restores_keys_and_omits_lossy_records(store):
 
 
 def test_lossy_and_prefix_flags_import_all_records_under_new_prefix(store):
-    came = imported(store, "import - --lossy --prefix other")
-    assert (came.status, came.err) == (0, "")
-    assert came.out == "5 created; 5 in the file\n"
+    result = run_import(store, "import - --lossy --prefix other")
+    assert (result.status, result.err) == (0, "")
+    assert result.out == "5 created; 5 in the file\n"
     assert set(store.nodes) == {
         f"/other/{name}" for name in ("a", "b", "c", "c/d", "e")
     }
@@ -61,9 +66,9 @@ def test_lossy_and_prefix_flags_import_all_records_under_new_prefix(store):
 
 def test_dry_run_reports_outcomes_without_writing(store):
     store.put("/p/a", b"other")
-    came = imported(store, "import - --dry-run")
-    assert came.status == 1
-    assert came.out == (
+    result = run_import(store, "import - --dry-run")
+    assert result.status == 1
+    assert result.out == (
         "3 would be created, 1 would be in conflict, 1 would be left out; "
         "5 in the file\n"
     )
@@ -72,13 +77,13 @@ def test_dry_run_reports_outcomes_without_writing(store):
 
 def test_conflict_stops_the_import(store):
     store.put("/p/a", b"other")
-    came = imported(store, "import - --jobs 1")
-    assert came.status == 1
+    result = run_import(store, "import - --jobs 1")
+    assert result.status == 1
     assert (
         "kvctl: line 2: /p/a already exists with different content; use --overwrite "
         "or --skip\n"
-    ) in came.err
-    assert "stopped after line 1;" in came.err
+    ) in result.err
+    assert "stopped after line 1;" in result.err
 
 
 def test_control_characters_in_imported_keys_are_escaped_in_messages(store):
@@ -86,61 +91,61 @@ def test_control_characters_in_imported_keys_are_escaped_in_messages(store):
     store.put(key, b"other")
     lossy = v2_record(key, "\ufffd".encode(), lossy=True)
     for hostile in (v2_record(key, b"1"), lossy):
-        came = imported(store, text=text_of(hostile))
-        assert came.status == 1
-        assert "/p/\\x1b[31m" in came.err
-        assert all(line.isprintable() for line in came.err.splitlines())
+        result = run_import(store, text=export_file(hostile))
+        assert result.status == 1
+        assert "/p/\\x1b[31m" in result.err
+        assert all(line.isprintable() for line in result.err.splitlines())
 
 
 def test_rejected_write_stops_import_with_server_error(store):
-    store.next = [refusal(110, "Not allowed", cause="/p/a")]
-    came = imported(store, "import - --jobs 1")
-    assert came.status == 4
-    assert "kvctl: line 2: /p/a: 110: Not allowed (/p/a) [9]\n" in came.err
+    store.next = [error_response(110, "Not allowed", cause="/p/a")]
+    result = run_import(store, "import - --jobs 1")
+    assert result.status == 4
+    assert "kvctl: line 2: /p/a: 110: Not allowed (/p/a) [9]\n" in result.err
 
 
 def test_unreachable_cluster_stops_the_import(store):
     store.next = [EndpointFailed("http://m1:2379", "connection refused")]
-    came = imported(store, "import - --jobs 1")
-    assert came.status == 4
-    assert "error #0: http://m1:2379: connection refused\n" in came.err
-    assert "stopped after line 1;" in came.err
+    result = run_import(store, "import - --jobs 1")
+    assert result.status == 4
+    assert "error #0: http://m1:2379: connection refused\n" in result.err
+    assert "stopped after line 1;" in result.err
 
 
 def test_ctrl_c_during_import_is_reraised(store):
     store.next = [KeyboardInterrupt()]
     with pytest.raises(KeyboardInterrupt):
-        imported(store, "import - --jobs 1")
+        run_import(store, "import - --jobs 1")
 
 
 def test_an_empty_export_is_imported_by_doing_nothing(store):
-    came = imported(store, text=text_of())
-    assert (came.status, came.out) == (0, "nothing imported; 0 in the file\n")
+    result = run_import(store, text=export_file())
+    assert (result.status, result.out) == (0, "nothing imported; 0 in the file\n")
 
 
 def test_import_reads_from_a_pipe(store):
     reading, writing = os.pipe()
     try:
-        os.write(writing, text_of(v2_record("/p/a", b"1")))
+        os.write(writing, export_file(v2_record("/p/a", b"1")))
         os.close(writing)
-        came = imported(store, f"import /dev/fd/{reading}")
+        result = run_import(store, f"import /dev/fd/{reading}")
     finally:
         os.close(reading)
-    assert came.out == "1 created; 1 in the file\n"
+    assert result.out == "1 created; 1 in the file\n"
 
 
 def test_invalid_file_imports_nothing(store):
-    came = imported(store, text=text_of(*RECORDS, count=9))
-    assert came.status == 1
-    assert came.err == (
+    result = run_import(store, text=export_file(*RECORDS, count=9))
+    assert result.status == 1
+    assert result.err == (
         "-: the end marker counts 9 keys, but the file has 5\nkvctl: nothing was "
         "imported\n"
     )
-    assert store.asked == []
+    assert store.sent == []
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "message"),
     [
         ("import", "import: expected one file, or - for standard input"),
         ("import a b", "import: expected one file, or - for standard input"),
@@ -157,7 +162,7 @@ def test_invalid_file_imports_nothing(store):
         ),
     ],
 )
-def test_invalid_import_arguments_send_no_request(store, line, said):
-    came = imported(store, line)
-    assert (came.status, came.out, came.err) == (1, "", f"{said}\n")
-    assert store.asked == []
+def test_invalid_import_arguments_send_no_request(store, line, message):
+    result = run_import(store, line)
+    assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
+    assert store.sent == []

@@ -19,7 +19,7 @@ HEADER = Header(prefix="/p", index=1)
 A, B = Record(b"/p/a", b"1"), Record(b"/p/b", b"2")
 
 
-def file_of(*lines):
+def export_file(*lines):
     return BytesIO(
         b"".join(line if isinstance(line, bytes) else encode(line) for line in lines)
     )
@@ -27,19 +27,19 @@ def file_of(*lines):
 
 def problems(*lines):
     with pytest.raises(InvalidExportFile) as raised:
-        validate_file(file_of(*lines))
+        validate_file(export_file(*lines))
     return list(raised.value.problems)
 
 
 def test_valid_file_is_counted_and_rewound():
-    file = file_of(HEADER, A, B, EndMarker(2))
+    file = export_file(HEADER, A, B, EndMarker(2))
     assert validate_file(file) == (HEADER, 2)
     assert list(records(file)) == [(2, A), (3, B)]
 
 
 def test_file_may_contain_the_prefix_key_itself():
     one = Record(b"/p", b"")
-    assert validate_file(file_of(HEADER, one, EndMarker(1))) == (HEADER, 1)
+    assert validate_file(export_file(HEADER, one, EndMarker(1))) == (HEADER, 1)
 
 
 def test_truncated_file_is_invalid():
@@ -99,7 +99,7 @@ def test_root_directory_record_is_rejected():
 
 def test_identical_lossy_keys_are_not_duplicates():
     same = Record("/p/\ufffd".encode(), b"", lossy=True)
-    assert validate_file(file_of(HEADER, same, same, EndMarker(2))) == (HEADER, 2)
+    assert validate_file(export_file(HEADER, same, same, EndMarker(2))) == (HEADER, 2)
 
 
 def test_number_of_reported_problems_is_limited():
@@ -118,4 +118,4 @@ def test_overlong_line_is_reported_and_skipped(monkeypatch):
 
 def test_a_file_that_changes_after_it_was_checked_is_noticed():
     with pytest.raises(InvalidExportFile, match="line 2: expected one JSON object"):
-        list(records(file_of(HEADER, b"x\n")))
+        list(records(export_file(HEADER, b"x\n")))

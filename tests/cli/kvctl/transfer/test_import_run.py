@@ -12,7 +12,7 @@ from kvd.client import RequestRejected
 from tests.cli.kvctl.transfer.fake_store import v2_record
 
 
-class AtOnce(Executor):
+class SynchronousExecutor(Executor):
     """An executor that runs each job synchronously on submission."""
 
     def submit(self, job, /, *arguments):
@@ -29,10 +29,10 @@ def numbered(*records):
 
 
 def keys(count):
-    return numbered(*(v2_record(f"/{each}", b"") for each in range(count)))
+    return numbered(*(v2_record(f"/{item}", b"") for item in range(count)))
 
 
-class Puts:
+class FakeWriter:
     """
     A fake record writer that calls the given function and prefixes keys with /new.
     """
@@ -44,10 +44,12 @@ class Puts:
         return b"/new" + record.key
 
 
-def importing(put, executor=None, *, jobs=2, stop=True, done=lambda _: None, **more):
+def make_import_run(
+    put, executor=None, *, jobs=2, stop=True, done=lambda _: None, **more
+):
     return ImportRun(
-        Puts(put),
-        executor or AtOnce(),
+        FakeWriter(put),
+        executor or SynchronousExecutor(),
         jobs=jobs,
         stop_at_conflict=stop,
         done=done,
@@ -58,12 +60,12 @@ def importing(put, executor=None, *, jobs=2, stop=True, done=lambda _: None, **m
 def test_outcomes_are_counted_and_progress_is_reported_per_group():
     outcomes = [Outcome.CREATED, Outcome.UNCHANGED, Outcome.CREATED]
     steps = []
-    running = importing(
+    import_run = make_import_run(
         lambda record: outcomes[int(record.key[1:]) % 3], jobs=1, done=steps.append
     )
-    running.run(keys(9))
-    assert running.counts == {Outcome.CREATED: 6, Outcome.UNCHANGED: 3}
-    assert running.line == 10
+    import_run.run(keys(9))
+    assert import_run.counts == {Outcome.CREATED: 6, Outcome.UNCHANGED: 3}
+    assert import_run.line == 10
     assert steps == [4, 8, 9]
 
 
@@ -71,11 +73,13 @@ def test_read_ahead_is_bounded_by_job_count():
     done, ahead = [], []
 
     def read():
-        for number, each in enumerate(keys(100)):
+        for number, item in enumerate(keys(100)):
             ahead.append(number - len(done))
-            yield each
+            yield item
 
-    importing(lambda record: done.append(record) or Outcome.CREATED, jobs=3).run(read())
+    make_import_run(lambda record: done.append(record) or Outcome.CREATED, jobs=3).run(
+        read()
+    )
     assert len(done) == 100
     assert max(ahead) == 3 * 4 - 1
 
@@ -83,7 +87,7 @@ def test_read_ahead_is_bounded_by_job_count():
 def test_directory_with_ttl_is_written_before_its_contents():
     order = []
     steps = []
-    importing(
+    make_import_run(
         lambda record: order.append(record.key) or Outcome.CREATED,
         jobs=50,
         done=lambda _: steps.append(len(order)),
@@ -103,25 +107,25 @@ def test_conflict_stops_import_and_records_last_completed_line():
     def put(record):
         return Outcome.CONFLICT if record.key == b"/5" else Outcome.CREATED
 
-    running = importing(put)
+    import_run = make_import_run(put)
     with pytest.raises(
         ImportStopped,
         match="line 7: /new/5 already exists with different content; use --overwrite or "
         "--skip",
     ):
-        running.run(keys(30))
-    assert running.line == 6
+        import_run.run(keys(30))
+    assert import_run.line == 6
     # Records submitted before the conflict was known are completed and counted.
-    assert running.counts[Outcome.CREATED] > 5
-    assert running.counts[Outcome.CONFLICT] == 1
+    assert import_run.counts[Outcome.CREATED] > 5
+    assert import_run.counts[Outcome.CONFLICT] == 1
 
 
 def test_conflicts_are_noted_when_not_stopping_at_conflict():
-    running = importing(lambda _: Outcome.CONFLICT, stop=False)
-    running.run(keys(NOTES_MAX + 5))
-    assert running.counts == {Outcome.CONFLICT: NOTES_MAX + 5}
-    assert len(running.notes) == NOTES_MAX
-    assert running.notes[0] == "line 2: /new/0: in conflict"
+    import_run = make_import_run(lambda _: Outcome.CONFLICT, stop=False)
+    import_run.run(keys(NOTES_MAX + 5))
+    assert import_run.counts == {Outcome.CONFLICT: NOTES_MAX + 5}
+    assert len(import_run.notes) == NOTES_MAX
+    assert import_run.notes[0] == "line 2: /new/0: in conflict"
 
 
 def test_rejected_record_stops_import_with_line_number():
@@ -130,50 +134,52 @@ def test_rejected_record_stops_import_with_line_number():
             raise RequestRejected(413, "too large")
         return Outcome.CREATED
 
-    running = importing(put)
+    import_run = make_import_run(put)
     with pytest.raises(ImportStopped, match="line 5: /new/3: 413: too large"):
-        running.run(keys(30))
-    assert running.line == 4
+        import_run.run(keys(30))
+    assert import_run.line == 4
 
 
 def test_interruption_skips_unsubmitted_records():
-    begun = []
+    started = []
 
     def interrupted():
         yield from keys(9)
         raise KeyboardInterrupt
 
-    running = importing(lambda record: begun.append(record) or Outcome.CREATED, jobs=2)
+    import_run = make_import_run(
+        lambda record: started.append(record) or Outcome.CREATED, jobs=2
+    )
     with pytest.raises(KeyboardInterrupt):
-        running.run(interrupted())
-    assert running.line == 9
-    assert len(begun) == running.counts[Outcome.CREATED] == 8
+        import_run.run(interrupted())
+    assert import_run.line == 9
+    assert len(started) == import_run.counts[Outcome.CREATED] == 8
 
 
-class Queued(Future):
+class QueuedFuture(Future):
     """A queued job whose cancellation is acknowledged as a worker thread would."""
 
     def cancel(self):
         return super().cancel() and not self.set_running_or_notify_cancel()
 
 
-class Interrupted(AtOnce):
+class InterruptedExecutor(SynchronousExecutor):
     """An executor that raises KeyboardInterrupt with some jobs done and one queued."""
 
     def submit(self, job, /, *arguments):
         match arguments[0].key:
             case b"/3":
-                return Queued()
+                return QueuedFuture()
             case b"/4":
                 raise KeyboardInterrupt
         return super().submit(job, *arguments)
 
 
 def test_interruption_counts_completed_records():
-    running = importing(lambda _: Outcome.CREATED, Interrupted())
+    import_run = make_import_run(lambda _: Outcome.CREATED, InterruptedExecutor())
     with pytest.raises(KeyboardInterrupt):
-        running.run(keys(8))
-    assert (running.line, running.counts) == (4, {Outcome.CREATED: 3})
+        import_run.run(keys(8))
+    assert (import_run.line, import_run.counts) == (4, {Outcome.CREATED: 3})
 
 
 def test_unexpected_exception_propagates():
@@ -181,4 +187,4 @@ def test_unexpected_exception_propagates():
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
-        importing(put).run(keys(1))
+        make_import_run(put).run(keys(1))

@@ -4,9 +4,9 @@ import pytest
 
 from kvd.cli.kvctl.transfer.record_writer import Outcome
 from kvd.cli.kvctl.transfer.records import Revisions, decode, encode
-from tests.cli.kvctl.transfer.fake_store import Store, v2_record
-from tests.cli.kvctl.transfer.test_import_command import imported, text_of
-from tests.cli.kvctl.transfer.test_import_run import importing, numbered
+from tests.cli.kvctl.transfer.fake_store import FakeStore, v2_record
+from tests.cli.kvctl.transfer.test_import_command import export_file, run_import
+from tests.cli.kvctl.transfer.test_import_run import make_import_run, numbered
 
 CREATED = {"/p/a": 9, "/p/b": 4, "/p/c": 30, "/p/d": 5}
 RECORDS = [
@@ -25,14 +25,16 @@ def test_a_record_has_its_create_revision(api):
     [("", sorted(CREATED, key=CREATED.get)), ("--unordered --jobs 1", list(CREATED))],
 )
 def test_keys_are_imported_in_creation_order_by_default(flags, expected):
-    store = Store()
-    assert imported(store, f"import - {flags}", text_of(*RECORDS)).status == 0
+    store = FakeStore()
+    assert run_import(store, f"import - {flags}", export_file(*RECORDS)).status == 0
     assert list(store.nodes) == expected
 
 
 def test_only_keys_of_one_revision_are_written_concurrently():
     groups = []
-    running = importing(lambda _: Outcome.CREATED, done=groups.append, ordered=True)
+    running = make_import_run(
+        lambda _: Outcome.CREATED, done=groups.append, ordered=True
+    )
     records = [v2_record("/a", b"", revisions=Revisions(n)) for n in (1, 2, 2, 2, 3)]
     running.run(numbered(*records))
     assert groups == [1, 4, 5]

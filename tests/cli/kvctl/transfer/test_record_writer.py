@@ -10,7 +10,12 @@ from kvd.cli.kvctl.transfer.record_writer import Outcome, RecordWriter
 from kvd.cli.kvctl.transfer.records import Header
 from kvd.cli.kvctl.transfer.v2_store import V2Store, encode_lossy
 from kvd.client import ClientError
-from tests.cli.kvctl.transfer.fake_store import Store, refusal, said, v2_record
+from tests.cli.kvctl.transfer.fake_store import (
+    FakeStore,
+    error_response,
+    make_response,
+    v2_record,
+)
 
 ALL = (Outcome.CONFLICT, Outcome.SKIPPED, Outcome.REPLACED)
 BYTES = b"\xff\xfe"
@@ -18,10 +23,12 @@ BYTES = b"\xff\xfe"
 
 @pytest.fixture
 def store():
-    return Store()
+    return FakeStore()
 
 
-def putting(store, otherwise=Outcome.CONFLICT, source="/", destination="/", **options):
+def make_writer(
+    store, otherwise=Outcome.CONFLICT, source="/", destination="/", **options
+):
     header = Header(prefix=source, index=1)
     return RecordWriter(
         lambda: V2Store(make_blocking_clients(store.cluster())),
@@ -45,7 +52,7 @@ def putting(store, otherwise=Outcome.CONFLICT, source="/", destination="/", **op
     ],
 )
 def test_writing_a_record_twice_is_idempotent(store, otherwise, record):
-    put = putting(store, otherwise).put
+    put = make_writer(store, otherwise).put
     assert put(record) is Outcome.CREATED
     before = dict(store.nodes)
     assert put(record) is Outcome.UNCHANGED
@@ -62,7 +69,7 @@ def test_writing_a_record_twice_is_idempotent(store, otherwise, record):
     ],
 )
 @pytest.mark.parametrize(
-    ("there", "record"),
+    ("existing", "record"),
     [
         ((b"2", False), v2_record("/a", b"1")),
         ((b"1", True), v2_record("/a", b"1")),
@@ -74,23 +81,23 @@ def test_writing_a_record_twice_is_idempotent(store, otherwise, record):
     ],
 )
 def test_conflict_policy_decides_outcome_for_existing_key(
-    store, otherwise, outcome, there, record
+    store, otherwise, outcome, existing, record
 ):
-    store.nodes["/a"] = there
+    store.nodes["/a"] = existing
     assert (
-        putting(store, otherwise, dry=True).put(record) is outcome
+        make_writer(store, otherwise, dry=True).put(record) is outcome
         or record.value == BYTES
     )
-    assert store.nodes["/a"] == there
-    assert putting(store, otherwise).put(record) is outcome
+    assert store.nodes["/a"] == existing
+    assert make_writer(store, otherwise).put(record) is outcome
     value = None if record.key == b"/a/" else record.value
     changed = (value, record.ttl is not None)
-    assert store.nodes["/a"] == (changed if outcome is Outcome.REPLACED else there)
+    assert store.nodes["/a"] == (changed if outcome is Outcome.REPLACED else existing)
 
 
 def test_directory_is_never_replaced_by_a_key(store):
     store.put("/a")
-    put = putting(store, Outcome.REPLACED).put
+    put = make_writer(store, Outcome.REPLACED).put
     assert put(v2_record("/a", b"1")) is Outcome.CONFLICT
     assert store.nodes == {"/a": (None, False)}
 
@@ -99,78 +106,81 @@ def test_directory_is_never_replaced_by_a_key(store):
 def test_key_in_place_of_parent_directory_is_a_conflict(store, dry):
     store.put("/a", b"1")
     record = v2_record("/a/b", b"2")
-    assert putting(store, dry=dry).put(record) is Outcome.CONFLICT
-    assert putting(store, Outcome.REPLACED, dry=dry).put(record) is Outcome.CONFLICT
-    assert putting(store, Outcome.SKIPPED, dry=dry).put(record) is Outcome.SKIPPED
+    assert make_writer(store, dry=dry).put(record) is Outcome.CONFLICT
+    assert make_writer(store, Outcome.REPLACED, dry=dry).put(record) is Outcome.CONFLICT
+    assert make_writer(store, Outcome.SKIPPED, dry=dry).put(record) is Outcome.SKIPPED
     assert store.nodes == {"/a": (b"1", False)}
 
 
 def test_a_dry_run_writes_nothing(store):
-    put = putting(store, Outcome.REPLACED, dry=True).put
+    put = make_writer(store, Outcome.REPLACED, dry=True).put
     assert put(v2_record("/a", b"1")) is Outcome.CREATED
     assert put(v2_record("/d", ttl=5)) is Outcome.CREATED
     assert store.nodes == {}
-    assert {method for method, _, _ in store.asked} == {"GET"}
+    assert {method for method, _, _ in store.sent} == {"GET"}
 
 
 def test_lossy_record_is_omitted_unless_requested(store):
     record = v2_record("/a", "\ufffd".encode(), lossy=True)
-    assert putting(store).put(record) is Outcome.LEFT_OUT
-    assert store.asked == []
-    assert putting(store, lossy=True).put(record) is Outcome.CREATED
+    assert make_writer(store).put(record) is Outcome.LEFT_OUT
+    assert store.sent == []
+    assert make_writer(store, lossy=True).put(record) is Outcome.CREATED
 
 
 def test_records_can_be_written_under_another_prefix(store):
-    put = putting(store, source="/p", destination="/other/place").put
+    put = make_writer(store, source="/p", destination="/other/place").put
     assert put(v2_record("/p/a b", b"1")) is Outcome.CREATED
     assert store.nodes == {"/other/place/a b": (b"1", False)}
-    up = putting(store, source="/p", destination="/").put
+    up = make_writer(store, source="/p", destination="/").put
     assert up(v2_record("/p/a", b"1")) is Outcome.CREATED
     assert "/a" in store.nodes
 
 
 def test_url_special_characters_in_keys_are_preserved(store):
     for key in ("/a?b", "/a#b", "/a%41", "/ä/ö", "/a+b&c=d"):
-        assert putting(store).put(v2_record(key, b"&=+%")) is Outcome.CREATED
+        assert make_writer(store).put(v2_record(key, b"&=+%")) is Outcome.CREATED
         assert store.nodes[key] == (b"&=+%", False)
 
 
 def test_concurrently_deleted_key_is_created_on_retry(store):
-    store.next = [refusal(105, "Key already exists"), refusal(100, "Key not found")]
-    assert putting(store).put(v2_record("/a", b"1")) is Outcome.CREATED
+    store.next = [
+        error_response(105, "Key already exists"),
+        error_response(100, "Key not found"),
+    ]
+    assert make_writer(store).put(v2_record("/a", b"1")) is Outcome.CREATED
     assert store.nodes == {"/a": (b"1", False)}
 
 
 @pytest.mark.parametrize(
-    ("answer", "words"),
+    ("response", "words"),
     [
         (
-            refusal(110, "Not allowed", cause="/a"),
+            error_response(110, "Not allowed", cause="/a"),
             "^110: Not allowed \\(/a\\) \\[9\\]$",
         ),
-        (said(413, b"too large"), "^413: too large"),
-        (said(400, b"[]"), r"^400: \[\]"),
+        (make_response(413, b"too large"), "^413: too large"),
+        (make_response(400, b"[]"), r"^400: \[\]"),
     ],
 )
-def test_rejected_write_raises_server_error_message(store, answer, words):
-    store.next = [answer]
+def test_rejected_write_raises_server_error_message(store, response, words):
+    store.next = [response]
     with pytest.raises(ClientError, match=words):
-        putting(store).put(v2_record("/a", b"1"))
+        make_writer(store).put(v2_record("/a", b"1"))
 
 
 def test_empty_response_is_an_invalid_response(store):
-    store.next = [said(200, b"")]
+    store.next = [make_response(200, b"")]
     with pytest.raises(
         InvalidResponse, match="probably not valid etcd cluster endpoint"
     ):
-        putting(store).put(v2_record("/a", b"1"))
+        make_writer(store).put(v2_record("/a", b"1"))
 
 
 def test_key_that_becomes_a_directory_during_replace_is_a_conflict(store):
     store.put("/a", b"1")
-    store.next = [refusal(105, ""), store.send("GET", "/v2/keys/a", b"")]
+    store.next = [error_response(105, ""), store.send("GET", "/v2/keys/a", b"")]
     store.nodes["/a"] = (None, False)
-    put = putting(store, Outcome.REPLACED).put
+    put = make_writer(store, Outcome.REPLACED).put
     assert put(v2_record("/a", b"2")) is Outcome.CONFLICT
 
 
@@ -183,5 +193,5 @@ def test_lossy_encoding_matches_the_v2_server():
 
 def test_lossy_key_with_empty_value_is_imported_idempotently(store):
     record = v2_record("/\ufffd", b"")
-    put = putting(store, lossy=True).put
+    put = make_writer(store, lossy=True).put
     assert [put(record), put(record)] == [Outcome.CREATED, Outcome.UNCHANGED]

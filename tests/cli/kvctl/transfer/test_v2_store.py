@@ -18,99 +18,103 @@ def leaf(key, value="v", *, ttl=None):
     return Node(key, value, expiration=ttl and "2030", ttl=ttl)
 
 
-def folder(key, *nodes, ttl=None):
+def directory(key, *nodes, ttl=None):
     end = None if ttl is None else "2030"
     return Node(key, dir=True, nodes=nodes, expiration=end, ttl=ttl)
 
 
 def root(*nodes):
-    return folder("/", *nodes)
+    return directory("/", *nodes)
 
 
-def store_of(*answers, **options):
+def make_store(*responses, **options):
     """
     Return a store with scripted responses, and the list that records its requests.
     """
-    context = fake_transport.context_of("export -", *answers)
+    context = fake_transport.make_context("export -", *responses)
     return V2Store(
         make_blocking_clients(context.cluster), implied=False, **options
-    ), context.transport.asked
+    ), context.transport.sent
 
 
-def exported(top):
-    store, _ = store_of()
+def export_records(top):
+    store, _ = make_store()
     return list(iterate_blocking(store.records(top=top)))
 
 
-def in_pieces(*answers):
+def read_piecewise(*responses):
     """
     Read a tree one directory at a time, and return the records and requested paths.
     """
     nodes = [
-        each if isinstance(each, tuple) else {"action": "get", "node": each}
-        for each in answers
+        item if isinstance(item, tuple) else {"action": "get", "node": item}
+        for item in responses
     ]
-    store, asked = store_of(*nodes, piecewise=True)
+    store, asked = make_store(*nodes, piecewise=True)
     records = list(iterate_blocking(store.records()))
     return records, [target.partition("?")[0] for _, target, _ in asked]
 
 
 def test_keys_are_sorted_and_nonempty_directories_are_implied():
-    tree = root(folder("/a", leaf("/a/1"), folder("/a/2", leaf("/a/2/x"))), leaf("/b"))
-    assert [each.key for each in exported(tree)] == [b"/a/1", b"/a/2/x", b"/b"]
+    tree = root(
+        directory("/a", leaf("/a/1"), directory("/a/2", leaf("/a/2/x"))), leaf("/b")
+    )
+    assert [item.key for item in export_records(tree)] == [b"/a/1", b"/a/2/x", b"/b"]
 
 
 def test_empty_and_expiring_directories_are_exported():
-    tree = root(folder("/empty"), folder("/short", leaf("/short/x"), ttl=5))
-    assert exported(tree) == [
+    tree = root(directory("/empty"), directory("/short", leaf("/short/x"), ttl=5))
+    assert export_records(tree) == [
         v2_record("/empty"),
         v2_record("/short", ttl=5),
         v2_record("/short/x", b"v"),
     ]
-    assert exported(root(folder("/last"))) == [v2_record("/last")]
+    assert export_records(root(directory("/last"))) == [v2_record("/last")]
 
 
 def test_root_directory_is_not_exported():
-    assert exported(root()) == []
+    assert export_records(root()) == []
 
 
 def test_single_key_is_exported_as_one_record():
-    assert exported(leaf("/a/b", "1", ttl=3)) == [v2_record("/a/b", b"1", ttl=3)]
+    assert export_records(leaf("/a/b", "1", ttl=3)) == [v2_record("/a/b", b"1", ttl=3)]
 
 
 def test_empty_value_is_exported():
-    assert exported(leaf("/a", "")) == [v2_record("/a", b"")]
+    assert export_records(leaf("/a", "")) == [v2_record("/a", b"")]
 
 
 def test_expired_nodes_and_their_descendants_are_skipped():
     tree = root(
         Node("/late", "v", expiration="2030", ttl=0),
         leaf("/later", ttl=-1),
-        folder("/gone", leaf("/gone/x"), ttl=0),
+        directory("/gone", leaf("/gone/x"), ttl=0),
         leaf("/here"),
     )
-    assert [each.key for each in exported(tree)] == [b"/here"]
+    assert [item.key for item in export_records(tree)] == [b"/here"]
 
 
 def test_replaced_characters_make_a_record_lossy():
-    tree = root(leaf("/a", "x\ufffd"), leaf("/c"), leaf("/\ufffd"), folder("/\ufffdd"))
-    assert [each.lossy for each in exported(tree)] == [True, False, True, True]
+    tree = root(
+        leaf("/a", "x\ufffd"), leaf("/c"), leaf("/\ufffd"), directory("/\ufffdd")
+    )
+    assert [item.lossy for item in export_records(tree)] == [True, False, True, True]
 
 
 def test_deep_tree_is_exported_without_recursion():
     node = leaf("/x" * 2001)
     for depth in range(2000, 0, -1):
-        node = folder("/x" * depth, node)
-    assert len(exported(node)) == 1
+        node = directory("/x" * depth, node)
+    assert len(export_records(node)) == 1
 
 
 def test_lone_surrogates_are_exported_as_replacement_characters():
-    (record,) = exported(leaf("/a\udcff", "x\ud800"))
+    (record,) = export_records(leaf("/a\udcff", "x\ud800"))
     assert record == v2_record("/a\ufffd", "x\ufffd".encode(), lossy=True)
 
 
 def test_piecewise_read_requests_each_directory_once():
-    found, asked = in_pieces(
+    found, asked = read_piecewise(
         {
             "dir": True,
             "nodes": [{"key": "/a", "dir": True}, {"key": "/e", "dir": True}],
@@ -124,7 +128,7 @@ def test_piecewise_read_requests_each_directory_once():
 
 
 def test_piecewise_read_tolerates_deleted_or_replaced_directory():
-    found, _ = in_pieces(
+    found, _ = read_piecewise(
         {
             "dir": True,
             "nodes": [{"key": "/a", "dir": True}, {"key": "/b", "dir": True}],
@@ -136,7 +140,7 @@ def test_piecewise_read_tolerates_deleted_or_replaced_directory():
 
 
 def test_unreadable_directory_with_lossy_name_is_exported_as_lossy():
-    found, _ = in_pieces(
+    found, _ = read_piecewise(
         {"dir": True, "nodes": [{"key": "/a\ufffd", "dir": True}]}, NOT_FOUND
     )
     assert found == [v2_record("/a\ufffd", lossy=True)]

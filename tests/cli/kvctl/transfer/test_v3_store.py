@@ -29,25 +29,25 @@ RECORD = Record(b"/a\xff", b"\xff", ttl=5, lease=42)
 CREATED = {"header": {"revision": "9"}, "succeeded": True, "responses": [{}]}
 
 
-def refused(message):
+def error_response(message):
     return 400, {"code": 5, "message": f"etcdserver: {message}"}
 
 
-def writer(*answers):
+def make_writer(*responses):
     """
     Return a writer that imports under ``/b``, and the list that records its requests.
     """
-    context = fake_transport.context_of("import -", *answers)
+    context = fake_transport.make_context("import -", *responses)
     side = make_blocking_clients(context.cluster)
     store = V3Store(side, LeaseMirror(side, side))
     return RecordWriter(
         lambda: store, HEADER, "/b", Outcome.CONFLICT
-    ), context.transport.asked
+    ), context.transport.sent
 
 
 def test_imported_keys_share_one_lease_that_a_second_run_reuses():
-    exists = refused("lease already exists")
-    first, asked = writer({}, CREATED, CREATED)
+    exists = error_response("lease already exists")
+    first, asked = make_writer({}, CREATED, CREATED)
     assert [first.put(RECORD), first.put(RECORD)] == [Outcome.CREATED] * 2
     assert [target for _, target, _ in asked] == [
         *("/v3/lease/grant", "/v3/kv/txn", "/v3/kv/txn")
@@ -56,46 +56,46 @@ def test_imported_keys_share_one_lease_that_a_second_run_reuses():
     put = written["success"][0]["request_put"]
     assert put == {"key": "L2L/", "value": "/w==", "lease": granted["ID"]}
     assert granted["TTL"] == 5
-    again, asked = writer(exists, CREATED)
+    again, asked = make_writer(exists, CREATED)
     assert again.put(RECORD) is Outcome.CREATED
     assert [json.loads(body) for _, _, body in asked] == [granted, written]
 
 
 def test_lease_that_expires_during_import_is_granted_again():
-    ended = refused("requested lease not found")
-    late, asked = writer({}, ended, {}, CREATED)
+    ended = error_response("requested lease not found")
+    late, asked = make_writer({}, ended, {}, CREATED)
     assert late.put(RECORD) is Outcome.CREATED
     assert len(asked) == 4
 
 
 def test_export_caches_lease_ttls_up_to_a_limit(monkeypatch):
     leased = [
-        {"key": "L2E=", "lease": each, "mod_revision": 1} for each in (7, 7, 8, 7)
+        {"key": "L2E=", "lease": item, "mod_revision": 1} for item in (7, 7, 8, 7)
     ]
     header = {"header": {"revision": "9"}}
     for leases_max, asked_for in ((2, [7, 8]), (1, [7, 8, 7])):
         monkeypatch.setattr(export_command, "LEASES_MAX", leases_max)
-        answers = [{"TTL": "5"}, {"TTL": "-1"}, {"TTL": "4"}][: len(asked_for)]
-        context = fake_transport.context_of(
-            "export -", header | {"kvs": leased}, *answers
+        responses = [{"TTL": "5"}, {"TTL": "-1"}, {"TTL": "4"}][: len(asked_for)]
+        context = fake_transport.make_context(
+            "export -", header | {"kvs": leased}, *responses
         )
         side = make_blocking_clients(context.cluster)
         store = V3Store(side, LeaseMirror(side, side), b"/a", 9)
         records = export_command.with_lease_ttls(
             side, export_command.iterate_blocking(store.records())
         )
-        assert {each.lease for each in records} == {7}
-        bodies = [json.loads(body) for _, _, body in context.transport.asked]
+        assert {item.lease for item in records} == {7}
+        bodies = [json.loads(body) for _, _, body in context.transport.sent]
         assert bodies[0]["revision"] == 9
-        assert [each["ID"] for each in bodies[1:]] == asked_for
+        assert [item["ID"] for item in bodies[1:]] == asked_for
 
 
 def test_rejection_or_connection_failure_stops_v3_import():
     record = Record(b"/a/1", b"")
     with pytest.raises(RequestRejected, match="no space"):
-        writer(refused("no space"))[0].put(record)
+        make_writer(error_response("no space"))[0].put(record)
     with pytest.raises(ClusterError, match="refused"):
-        writer(EndpointFailed("http://m1", "refused"))[0].put(record)
+        make_writer(EndpointFailed("http://m1", "refused"))[0].put(record)
 
 
 def test_v3_export_lines_round_trip_and_are_validated():

@@ -10,64 +10,68 @@ from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import CommandError, EndpointFailed
 from kvd.cli.kvctl.gateway import Gateway
-from tests.cli.kvctl.fake_transport import Wire
+from tests.cli.kvctl.fake_transport import FakeTransport
 
 OLD = (401, {"message": "etcdserver: invalid auth token", "code": 16})
 RANGE = ("POST", "/v3/kv/range", "{}")
 HEADER = {"revision": "9007199254740993"}
 
 
-def gateway(*answers, auth=("ann", "sesame")):
+def make_gateway(*responses, auth=("ann", "sesame")):
     """Return a two-endpoint gateway with scripted responses, and its fake transport."""
-    wire = Wire(answers)
+    transport = FakeTransport(responses)
     endpoints = [parse_endpoint(f"http://m{number}") for number in (1, 2)]
-    cluster = Cluster(endpoints, wire, total_seconds=5.0, shuffle=lambda given: given)
-    return Gateway(cluster, auth), wire
+    cluster = Cluster(
+        endpoints, transport, total_seconds=5.0, shuffle=lambda given: given
+    )
+    return Gateway(cluster, auth), transport
 
 
-def logins(wire):
-    return [json.loads(body) for _, target, body in wire.asked if "/auth/" in target]
+def logins(transport):
+    return [
+        json.loads(body) for _, target, body in transport.sent if "/auth/" in target
+    ]
 
 
 def test_auth_token_is_reused_until_it_is_rejected():
     first, second = {"token": "one"}, {"token": "two"}
-    v3, wire = gateway(first, {}, {}, OLD, second, {"header": HEADER})
+    v3, transport = make_gateway(first, {}, {}, OLD, second, {"header": HEADER})
     for _ in range(2):
         v3.call("kv/range", {}, reads=True)
-    assert wire.authorization == "one"
+    assert transport.authorization == "one"
     assert v3.call("kv/range", {}) == {"header": {"revision": 9007199254740993}}
-    assert wire.authorization == "two"
-    assert logins(wire) == [{"name": "ann", "password": "sesame"}] * 2
+    assert transport.authorization == "two"
+    assert logins(transport) == [{"name": "ann", "password": "sesame"}] * 2
 
 
 def test_second_token_rejection_is_an_error():
-    v3, wire = gateway({"token": "one"}, OLD, {"token": "two"}, OLD)
+    v3, transport = make_gateway({"token": "one"}, OLD, {"token": "two"}, OLD)
     with pytest.raises(CommandError, match="invalid auth token"):
         v3.call("kv/range", {})
-    assert not wire.answers
+    assert not transport.responses
 
 
 def test_credentials_are_ignored_when_auth_is_disabled():
     off = (400, {"message": "etcdserver: authentication is not enabled", "code": 9})
-    v3, wire = gateway(off, {}, {})
+    v3, transport = make_gateway(off, {}, {})
     v3.call("kv/range", {})
     v3.call("kv/range", {})
-    assert len(logins(wire)) == 1
+    assert len(logins(transport)) == 1
 
 
 def test_lost_response_retries_reads_but_not_writes():
     lost = EndpointFailed("http://m1", "cut off")
-    v3, wire = gateway(lost, auth=None)
+    v3, transport = make_gateway(lost, auth=None)
     with pytest.raises(CommandError, match="cut off"):
         v3.call("kv/put", {})
-    v3, wire = gateway(lost, {}, auth=None)
+    v3, transport = make_gateway(lost, {}, auth=None)
     v3.call("kv/range", {}, reads=True)
-    assert wire.asked == [RANGE, RANGE]
-    assert wire.endpoints == ["http://m1", "http://m2"]
+    assert transport.sent == [RANGE, RANGE]
+    assert transport.endpoints == ["http://m1", "http://m2"]
 
 
 def test_non_v3_server_error_hints_at_gateway_option():
-    v3, _ = gateway((404, b"404 page not found"), auth=None)
+    v3, _ = make_gateway((404, b"404 page not found"), auth=None)
     with pytest.raises(
         CommandError, match="not valid JSON: b'404 page not found'"
     ) as caught:

@@ -19,25 +19,25 @@ def kvs(*keys, value="1"):
     ]
 
 
-class Pages:
+class PagingGateway:
     """A fake gateway that returns one key per page, with an increasing revision."""
 
     def __init__(self, *keys):
         self.kvs = kvs(*keys)
-        self.asked = []
+        self.sent = []
 
     def call(self, method, message, *, reads):
         assert (method, reads) == ("kv/range", True)
-        self.asked.append((message["key"], message["revision"]))
-        found = self.kvs[len(self.asked) - 1]
-        header = {"revision": 6 + len(self.asked)}
+        self.sent.append((message["key"], message["revision"]))
+        found = self.kvs[len(self.sent) - 1]
+        header = {"revision": 6 + len(self.sent)}
         return {"header": header, "kvs": [found], "more": found is not self.kvs[-1]}
 
 
 def test_all_pages_are_read_at_the_first_pages_revision():
-    pages = Pages("/a", "/b", "/c")
+    pages = PagingGateway("/a", "/b", "/c")
     assert list(scan(pages, b"/", values=True)) == pages.kvs
-    assert pages.asked == [(b"/", 0), (b"/a\0", 7), (b"/b\0", 7)]
+    assert pages.sent == [(b"/", 0), (b"/a\0", 7), (b"/b\0", 7)]
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from threading import Thread
 
 import pytest
 
-from tests.cli.kvctl.conftest import typed
+from tests.cli.kvctl.conftest import run_kvctl
 
 HEADER = {"revision": "7"}
 
@@ -21,21 +21,21 @@ def gateway():
     A server that sends the next scripted lines for each request, then disconnects.
     """
 
-    class Answering(BaseHTTPRequestHandler):
+    class ScriptedHandler(BaseHTTPRequestHandler):
         def do_POST(self):
             body = self.rfile.read(int(self.headers["Content-Length"]))
-            server.asked.append(json.loads(body))
+            server.sent.append(json.loads(body))
             self.send_response(200 if server.lines else 503)
             self.end_headers()
-            for each in server.lines.pop(0) if server.lines else ():
-                document = {"result": {"header": HEADER, **each}}
+            for item in server.lines.pop(0) if server.lines else ():
+                document = {"result": {"header": HEADER, **item}}
                 self.wfile.write(json.dumps(document).encode() + b"\n")
 
         def log_message(self, *_):
             pass
 
-    server = HTTPServer(("127.0.0.1", 0), Answering)
-    server.asked, server.lines = [], []
+    server = HTTPServer(("127.0.0.1", 0), ScriptedHandler)
+    server.sent, server.lines = [], []
     thread = Thread(target=server.serve_forever)
     thread.start()
     yield server
@@ -46,19 +46,19 @@ def gateway():
 
 def kvctl(server, *words):
     endpoint = f"127.0.0.1:{server.server_port}"
-    return typed("--api", "3", "--endpoints", endpoint, *words)
+    return run_kvctl("--api", "3", "--endpoints", endpoint, *words)
 
 
-def changed(revision):
+def put_event(revision):
     kv = {"key": "YQ==", "value": "MQ==", "mod_revision": str(revision)}
     return {"events": [{"kv": kv}]}
 
 
 def test_watch_resumes_after_last_seen_revision(gateway):
     ended = {"canceled": True, "cancel_reason": "etcdserver: that is all"}
-    gateway.lines = [[{"created": True}], [{"created": True}, changed(9)], [ended]]
+    gateway.lines = [[{"created": True}], [{"created": True}, put_event(9)], [ended]]
     status, out, err = kvctl(gateway, "watch", "a")
-    first = [each["create_request"]["start_revision"] for each in gateway.asked]
+    first = [item["create_request"]["start_revision"] for item in gateway.sent]
     assert first == [0, 8, 10]
     assert (status, out) == (5, "PUT\na\n1\n")
     assert err.startswith("watch was canceled (etcdserver: that is all)\n")
@@ -75,7 +75,7 @@ def test_put_from_revision_does_not_overwrite_concurrent_change(gateway):
     gateway.lines = [[{"kvs": [{"value": "b2xk"}]}], [{}]]
     ended = kvctl(gateway, "put", "a", "--from-revision", "3")
     guard = {"target": "MOD", "result": "LESS", "mod_revision": 8, "key": "YQ=="}
-    assert gateway.asked[1]["compare"] == [guard]
+    assert gateway.sent[1]["compare"] == [guard]
     left_alone = "Error: the key was modified concurrently, so it was not overwritten\n"
     assert ended == (1, "", left_alone)
 
