@@ -54,7 +54,7 @@ class ChangeRates:
             if item[0] > changes_last_second - SECONDS_KEPT
         )
 
-    def now(self, now: int) -> int:
+    def changes_last_second(self, now: int) -> int:
         """Return the number of changes in the last complete second."""
         return self._seconds.get(now - 1, 0)
 

@@ -161,7 +161,7 @@ class ClusterPage:
                     "error while polling the members' status for the web UI",
                 )
             )
-        own = SurveyResponse(self._own.status_summary())
+        own = SurveyResponse(self._own.brief())
         return self._build_overview(
             {**self._survey.latest, self._member.node.member_id: own}
         )
