@@ -63,7 +63,9 @@ _BODY_BYTES_MAX: Final = (
 
 
 def _unaudited(handler: Handler, *, is_for_keys: bool = False) -> Handler:
-    """Leave a handler as it is, in the place of ``Audit.wrap``."""
+    """
+    Return a handler unchanged. This replaces ``Audit.wrap`` if auditing is disabled.
+    """
     del is_for_keys
     return handler
 
@@ -72,20 +74,20 @@ class ClientPort(HttpPort):
     """
     The client port of a member.
 
-    :ivar member: the member that it serves.
-    :ivar authorization: authorization of its clients.
-    :ivar roots: the only users who may write by an API without users of its own.
-    :ivar v3_authentication: checks passwords of the users of v3, for the web page.
-    :ivar keys: the operation behind ``/v2/keys``, including its audit records.
+    :ivar member: the member that this port serves.
+    :ivar authorization: checks the permissions of v2 requests.
+    :ivar roots: the root users, who alone may write through an API whose own
+        authentication is disabled.
+    :ivar v3_authentication: checks the passwords of v3 users, for the web UI.
+    :ivar keys: the handler for ``/v2/keys``, including auditing.
     :ivar gateway: the JSON gateway, or None if it is disabled.
-
     :param make_root: builds the root resource, once Klein has been imported.
-    :param checks: queue for checks of passwords.
-    :param secret: random bytes of this process, with which it hashes remembered passwords.
-    :param rpcs: the methods of the v3 API; calls of others are refused.
-    :param names_of: the names in a verified certificate of a connection's other side.
-    :param audit: writes the requests for v2 that change something; None: nothing does.
-    :param after_reading: orders the work within a turn, for all who share it.
+    :param checks: the queue for password checks.
+    :param secret: a per-process random key for hashing cached passwords.
+    :param rpcs: the v3 RPC table. Calls to other methods are rejected.
+    :param names_of: returns the names in a connection's verified client certificate.
+    :param audit: records v2 writes, or None if auditing is disabled.
+    :param after_reading: runs work after the reads of a reactor iteration.
     """
 
     def __init__(
@@ -140,7 +142,7 @@ class ClientPort(HttpPort):
         self._foreign_write = self._audited(reject_cross_origin_write)
 
     def identify(self, client: Client, transport: object) -> Client:
-        """Add the names in the certificate that the client has shown."""
+        """Return the client with the names from its TLS certificate added."""
         return Client(client.address, self._names_of(transport))
 
     def http2_connection(self, client: Client) -> PortConnection:
@@ -151,16 +153,17 @@ class ClientPort(HttpPort):
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
         """
-        Clean path, handler, and bytes of a body that it takes (0: none).
+        Return the cleaned path, the handler, and the maximum body size (0 for no body).
 
-        In etcd's order: Host, OPTIONS, ``*``, clean path, routes. Origins come before routes.
+        The checks follow etcd's order: Host, OPTIONS, ``*``, path cleaning, routes. The
+        origin is checked just before the routes.
 
         Keys and the JSON gateway take the fast path, which calls the operations behind
         their Klein routes directly. ``docs/design/http.rst`` has the measurements.
         """
         path = line.path
-        # The flag is tested here: most requests need no more, and a call would cost as much as the
-        # rest of the routing.
+        # The flag is tested inline because it usually suffices, and a method call would
+        # cost as much as the rest of the routing.
         rejecting_handler = (
             None if self.any_host else self.disallowed_host_handler(line, fields)
         )
@@ -233,11 +236,12 @@ class ClientPort(HttpPort):
 
     def _is_foreign_write(self, line: RequestLine, fields: HeaderBlock) -> bool:
         """
-        True for a write by a page of another site that no password vouches for.
+        Return whether a request is a cross-origin write that no password authorizes.
 
-        While authentication is on, ``Authorization`` is either right or refused later. Its
-        absence leaves a guest, or a browser whose certificate says nothing of the page. The
-        log level asks for no user.
+        While authentication is enabled, an ``Authorization`` header is either valid or
+        rejected later. Without that header, the request comes from a guest, or from a
+        browser whose client certificate says nothing about the page that sent it.
+        Changing the log level never requires a user.
         """
         path = line.path
         if line.method in {"GET", "HEAD"} and path != _TOKENS:

@@ -1,4 +1,6 @@
-"""Counters of gRPC calls: plain numbers, because every call passes them."""
+"""
+Per-method gRPC call counters. They are plain integers, since every call updates them.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +11,12 @@ from kvd.store.mvcc.messages import Method
 
 class CallCounts:
     """
-    Counts the calls of one method.
+    Counts the calls of one gRPC method.
 
-    :ivar started: calls that have begun, those under way among them.
-    :ivar received: requests; ``sent``: responses; both also in bytes.
-    :ivar succeeded: ended with status 0; ``failed``: with others, by status.
+    :ivar started: calls started, including those still in flight.
+    :ivar received, sent: request and response messages, also counted in bytes.
+    :ivar succeeded: calls that ended with status OK.
+    :ivar failed: other finished calls, by status code.
     """
 
     def __init__(self, method: Method) -> None:
@@ -25,12 +28,12 @@ class CallCounts:
         self.failed: dict[int, int] = {}
 
     def count_failed(self, status: int) -> None:
-        """Count a call that has ended with a refusal, or was cancelled."""
+        """Count a call that failed or was canceled."""
         self.failed[status] = self.failed.get(status, 0) + 1
 
     @property
     def kind(self) -> str:
-        """The method's kind, in the words of etcd's metrics."""
+        """The method's type, as in the ``grpc_type`` label of etcd's metrics."""
         if self.method.client_streams:
             return "bidi_stream" if self.method.server_streams else "client_stream"
         return "server_stream" if self.method.server_streams else "unary"

@@ -10,9 +10,9 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 TICK_SECONDS: Final = 0.1
 EXPIRE_BATCH_MAX: Final = 16
-"""Calls that end in one turn; to leave the line for a lock takes a transaction."""
+"""Calls expired per reactor iteration. Expiring a lock call costs a transaction."""
 
-# One hour of ticks; a call with a later deadline is looked at again after that time.
+# One hour of ticks. A call with a later deadline is rescheduled after that time.
 _TICKS_MAX: Final = 36_000
 
 
@@ -20,15 +20,16 @@ class ExpiringCall(Protocol):
     """A call with a deadline."""
 
     def expire(self) -> None:
-        """End the call: its time is over."""
+        """End the call because its deadline has passed."""
 
 
 class Deadlines:
     """
-    Ends calls that take longer than their clients want to wait.
+    Ends gRPC calls whose deadlines have passed.
 
-    Nearly all are answered before. So there is no timer for each, but one for all calls
-    that end within :data:`TICK_SECONDS`; a client does not wait for us to say so.
+    Nearly all calls complete in time, so deadlines within the same :data:`TICK_SECONDS`
+    share one timer. Precision does not matter, because clients also enforce their own
+    deadlines.
     """
 
     def __init__(self, clock: IReactorTime) -> None:
@@ -38,10 +39,11 @@ class Deadlines:
         self._ticks: list[int] = []  # a heap of the keys of _due
         self._tick_call: IDelayedCall | None = None
         self._next = 0  # the tick for which _tick_call is scheduled
-        self._overdue: deque[ExpiringCall] = deque()  # due, or removed since
+        # due calls; some may have been removed
+        self._overdue: deque[ExpiringCall] = deque()
 
     def add(self, call: ExpiringCall, seconds: float) -> None:
-        """End a call after so many seconds, unless it is removed before."""
+        """Expire a call after ``seconds``, unless it is removed first."""
         now = self._clock.seconds()
         self._add(call, now, now + seconds)
 
@@ -58,7 +60,7 @@ class Deadlines:
             due[call] = None
 
     def remove(self, call: ExpiringCall) -> None:
-        """Forget a call, which may have no deadline."""
+        """Remove a call's deadline, if it has one."""
         if self._calls:
             tick, _ = self._calls.pop(call, (0, 0.0))
             due = self._due.get(tick)
@@ -66,7 +68,9 @@ class Deadlines:
                 due.pop(call, None)
 
     def _schedule(self) -> None:
-        """Wait for the first tick, if there is one before that which is waited for."""
+        """
+        Set the timer for the earliest tick, unless it is already set early enough.
+        """
         if self._tick_call is not None:
             if self._next <= self._ticks[0]:
                 return
@@ -82,20 +86,22 @@ class Deadlines:
             self._overdue += self._due.pop(heappop(self._ticks))
         if not is_expiring:
             self._expire_batch()
-        # Ticks whose calls are all answered need not wake the process.
+        # Ticks whose calls have all completed need not wake the process.
         while self._ticks and not self._due[self._ticks[0]]:
             del self._due[heappop(self._ticks)]
         if self._ticks:
             self._schedule()
 
     def _expire_batch(self) -> None:
-        """End some of the calls that are due, and the others in the next turns."""
+        """
+        Expire one batch of overdue calls, and schedule the rest for later iterations.
+        """
         now = self._clock.seconds()
         for _ in range(min(len(self._overdue), EXPIRE_BATCH_MAX)):
             call = self._overdue.popleft()
             known = self._calls.pop(call, None)
             if known is None:
-                continue  # removed by one before it
+                continue  # already removed
             _, deadline = known
             if deadline > now:
                 self._add(call, now, deadline)

@@ -1,5 +1,5 @@
 """
-Messages in the body of a gRPC call.
+gRPC message framing: each message has a compression flag and a length prefix.
 
 ::
 
@@ -17,13 +17,13 @@ PREFIX_BYTES: Final = 5
 
 
 def prefix(size: int) -> bytes:
-    """Encode what stands before a message of this size."""
+    """Encode the 5-byte prefix for an uncompressed message of the given size."""
     return size.to_bytes(PREFIX_BYTES, "big")
 
 
 class MessageReader:
     """
-    Takes a body apart into messages, whatever the frames that it comes in.
+    Splits a request body into gRPC messages, independently of HTTP/2 frame boundaries.
 
     :param bytes_max: maximum size of a message.
     """
@@ -31,36 +31,36 @@ class MessageReader:
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._data = bytearray()
-        self._at = 0  # read so far
+        self._at = 0  # bytes consumed so far
 
     def feed(self, data: bytes) -> None:
-        """Add a part of the body."""
+        """Append received body data to the buffer."""
         self.release()
         self._data += data
 
     def release(self) -> None:
-        """Free the memory of the messages that were taken."""
+        """Free the buffer space of the messages that were already consumed."""
         if self._at:
             del self._data[: self._at]
             self._at = 0
 
     @property
     def unread(self) -> int:
-        """Number of bytes that belong to no message yet."""
+        """Number of buffered bytes that have not been returned as a message yet."""
         return len(self._data) - self._at
 
     @property
     def missing(self) -> int:
-        """Number of bytes that the next message lacks, as far as is known."""
+        """Minimum number of bytes still needed to complete the next message."""
         if self.unread < PREFIX_BYTES:
             return PREFIX_BYTES - self.unread
         return max(self._size() + PREFIX_BYTES - self.unread, 0)
 
     def next(self) -> bytes | None:
         """
-        Take the next message; None if it is not complete.
+        Return the next message, or None if it is still incomplete.
 
-        :raises Refused: it can never be.
+        :raises RequestRejected: the message is too large or compressed.
         """
         if self.unread < PREFIX_BYTES:
             return None
@@ -78,7 +78,7 @@ class MessageReader:
         return bytes(self._data[begin : self._at])
 
     def put_back(self, message: bytes) -> None:
-        """Leave the message that was taken last for the next time."""
+        """Undo the last :meth:`next`, so that the same message is returned again."""
         self._at -= PREFIX_BYTES + len(message)
 
     def _size(self) -> int:

@@ -21,35 +21,35 @@ _RESERVED_HEADERS: Final = frozenset(
 _ESCAPED: Final = re.compile(rb"[^ -$&-~]")
 
 RESPONSE_HEADERS: Final = HeaderFrame(block(200, [_TYPE_FIELD]), ends_stream=False)
-"""The head of an answer that begins."""
+"""The HEADERS frame that starts a gRPC response."""
 
 OK_TRAILERS: Final = HeaderFrame(field(STATUS, b"0"), ends_stream=True)
-"""The trailers of a call without a refusal."""
+"""The trailers of a successful call."""
 
 
 def error_fields(refusal: Rejection) -> list[Field]:
-    """Make the trailers of a refusal."""
+    """Return the ``grpc-status`` and ``grpc-message`` fields for an error."""
     text = _ESCAPED.sub(lambda byte: b"%%%02X" % byte[0][0], refusal.text.encode())
     return [(STATUS, b"%d" % refusal.status), (b"grpc-message", text)]
 
 
 def error_trailers(refusal: Rejection) -> HeaderFrame:
-    """Encode the end of a call that has sent something."""
+    """Encode the error trailers of a call whose response headers were already sent."""
     fields = [field(name, value) for name, value in error_fields(refusal)]
     return HeaderFrame(b"".join(fields), ends_stream=True)
 
 
 def trailers_only_error(refusal: Rejection) -> HeaderFrame:
-    """Encode an answer that consists of a refusal."""
+    """Encode a Trailers-Only response, which consists of just an error status."""
     fields = [_TYPE_FIELD, *error_fields(refusal)]
     return HeaderFrame(block(200, fields), ends_stream=True)
 
 
 def read_metadata(fields: list[Field]) -> dict[str, bytes]:
     """
-    Read what belongs to neither HTTP/2 nor gRPC. The first field of a name counts.
+    Extract custom metadata from request headers. The first value of each name is used.
 
-    :raises ValueError: a value is no base64.
+    :raises ValueError: a binary value is not valid base64.
     """
     metadata: dict[str, bytes] = {}
     for name, value in fields:
@@ -62,6 +62,8 @@ def read_metadata(fields: list[Field]) -> dict[str, bytes]:
 
 
 def _from_base64(value: bytes) -> bytes:
-    """Decode the first value of a field, which may have no padding."""
+    """
+    Decode the first of a header's comma-separated base64 values. Padding is optional.
+    """
     first = value.partition(b",")[0].rstrip(b"=")
     return b64decode(first + b"=" * (-len(first) % 4), validate=True)

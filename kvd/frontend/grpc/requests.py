@@ -1,4 +1,4 @@
-"""Parser of the requests of a method; refuses those that would take long."""
+"""Parses gRPC requests, and rejects those that would be too expensive to parse."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from kvd.store.mvcc.rpc_errors import TOO_MANY_OPS, Rejection, RequestRejected, 
 
 FIELDS_MAX: Final = 20_000
 """
-Maximum number of fields of a request, with those of all messages in it. A transaction of 128
-operations and as many comparisons has 2,000; a million of them take 0.2 s to parse.
+Maximum number of fields in a request, including nested messages. A transaction with 128
+operations and 128 comparisons has 2,000. A million fields take 0.2 s to parse.
 """
 
 # A request up to this size cannot have enough fields to matter, so they are not counted.
@@ -22,10 +22,10 @@ _PADDING_BYTES_MAX: Final = 512  # that a long-lived call may retain with its re
 
 class MessageShape:
     """
-    The fields of a message class that hold many values, by number.
+    The field numbers of a message type that can contain further values.
 
-    :ivar messages: fields that hold messages.
-    :ivar packed: fields that hold numbers, one behind the other.
+    :ivar messages: the submessage fields, with their shapes.
+    :ivar packed: the packed repeated fields.
     """
 
     def __init__(self) -> None:
@@ -34,9 +34,10 @@ class MessageShape:
 
 
 def shape_of(
-    descriptor: Any, known: dict[str, MessageShape] | None = None
-) -> MessageShape:  # noqa: ANN401 -- protobuf has no type for one
-    """Make the shape of a message class; one may contain itself."""
+    descriptor: Any,  # noqa: ANN401 -- protobuf has no type for descriptors
+    known: dict[str, MessageShape] | None = None,
+) -> MessageShape:
+    """Build the shape of a protobuf message type, which may be recursive."""
     shapes = {} if known is None else known
     shape = shapes.get(descriptor.full_name)
     if shape is None:
@@ -51,9 +52,10 @@ def shape_of(
 
 def exceeds_field_limit(shape: MessageShape, body: bytes, fields_max: int) -> bool:
     """
-    Tell whether a message has more fields than that; looks at no more of them.
+    Return whether an encoded message has more than ``fields_max`` fields.
 
-    False for bytes that are no message: the parser finds that out as soon.
+    Scanning stops at the limit. Malformed input returns False, since the parser rejects
+    it just as quickly.
     """
     outer: list[tuple[MessageShape, int]] = []
     at, end, left = 0, len(body), fields_max
@@ -95,7 +97,7 @@ def exceeds_field_limit(shape: MessageShape, body: bytes, fields_max: int) -> bo
 
 
 def _varint(body: bytes, at: int) -> tuple[int, int]:
-    """Read a number, and where it ends."""
+    """Decode a varint, and return its value and the position after it."""
     value = shift = 0
     for position in range(at, at + _VARINT_BYTES_MAX):
         byte = body[position]
@@ -126,7 +128,7 @@ class RequestParser:
         """
         Parse a request.
 
-        :raises Refused: it is no such message, or has too many fields.
+        :raises RequestRejected: the request is malformed or has too many fields.
         """
         if len(body) > _SMALL_BYTES and exceeds_field_limit(
             self._shape, body, FIELDS_MAX

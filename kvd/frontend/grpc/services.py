@@ -1,4 +1,4 @@
-"""The services of a port: finds the method of each gRPC call."""
+"""Routes the gRPC calls on a client port to their methods."""
 
 from __future__ import annotations
 
@@ -27,17 +27,18 @@ from kvd.store.mvcc.rpc_errors import Rejection, Status
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
 
-_SHOWN_BYTES: Final = 256  # of what a client has sent, in a refusal
+_SHOWN_BYTES: Final = 256  # of client input that is quoted in an error
 _CROSS_ORIGIN: Final = Rejection(Status.PERMISSION_DENIED, CROSS_ORIGIN_MESSAGE)
 
 
 class Services:
     """
-    Gives gRPC calls to the functions that answer them.
+    Dispatches gRPC calls to their handlers.
 
-    :ivar slices: queue for the work of calls with many requests.
-    :ivar counts: counts of the calls of each method.
-    :ivar bytes_max: maximum size of a message; ``deadlines``: deadlines of all calls.
+    :ivar slices: the time-slice queue for calls with many requests.
+    :ivar counts: the call counters of each method.
+    :ivar bytes_max: maximum size of a message.
+    :ivar deadlines: the deadlines of all calls.
     """
 
     def __init__(self, rpcs: Rpcs, port: HttpPort) -> None:
@@ -62,7 +63,9 @@ class Services:
     def receiver_for(
         self, head: RequestHeaders, client: Client
     ) -> StreamReceiver | None:
-        """Find the receiver of a request; None: it is no call of gRPC."""
+        """
+        Return the receiver for an HTTP/2 request, or None if it is not a gRPC call.
+        """
         fields = dict(head.fields)
         kind = fields.get(b"content-type", b"")
         is_call = kind.startswith(CONTENT_TYPE)
@@ -99,7 +102,9 @@ class Services:
         return method
 
     def _unknown_method_error(self, path: bytes) -> Rejection:
-        """Refuse a call of a method that is not here, in the words of Go's gRPC."""
+        """
+        Return the error for an unknown method, with the same text as Go's gRPC library.
+        """
         text = path[:_SHOWN_BYTES].decode("utf-8", "replace")
         service, slash, method = text.removeprefix("/").rpartition("/")
         if not slash:
@@ -112,7 +117,7 @@ class Services:
 
 
 class _RejectingReceiver(StreamReceiver):
-    """Receives calls that are refused for their head."""
+    """Rejects a gRPC call because of its request headers."""
 
     def __init__(self, refusal: Rejection) -> None:
         self._head = trailers_only_error(refusal)

@@ -1,4 +1,4 @@
-"""Streaming calls: requests or responses, or both, come one after the other."""
+"""Serves client-streaming, server-streaming and bidirectional gRPC calls."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -40,7 +40,7 @@ from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 if TYPE_CHECKING:
     from kvd.frontend.grpc.services import Services
 
-_REQUESTS_MAX: Final = 64  # of a call in one turn
+_REQUESTS_MAX: Final = 64  # handled per call in one reactor iteration
 
 
 class StreamingMethod(StreamReceiver):
@@ -48,7 +48,8 @@ class StreamingMethod(StreamReceiver):
     Receives all calls of one streaming method.
 
     :ivar bytes_max: maximum size of a request.
-    :ivar is_client_streaming: true if a call has several requests; else it has one, as a unary call.
+    :ivar is_client_streaming: whether a call may have several requests instead of
+        exactly one.
     """
 
     def __init__(
@@ -71,18 +72,17 @@ class StreamingMethod(StreamReceiver):
 
 class StreamingCall(StreamReceiver):
     """
-    One streaming call: gives its requests to a service one by one, and is the outlet of
-    the responses.
+    One streaming gRPC call. It delivers requests to a service and sends its responses.
 
-    Both sides go on by themselves until the call ends::
+    The two directions progress independently until the call ends::
 
-        requests    reading --> half closed       the client sends no more
+        requests    reading --> half closed       the client has finished sending
                      |    ^
                      v    |
-                    waiting                       the service, or others, come first
+                    waiting                       for the service, or for a time slice
 
-        responses   none --> begun --> ended      for both sides; the service is stopped,
-                      `-----------------^         or has ended the call itself
+        responses   none --> started --> ended    ends both directions; the service is
+                      `-------------------^       stopped, or has ended the call itself
     """
 
     def __init__(self, method: StreamingMethod, stream: Stream) -> None:
@@ -90,13 +90,13 @@ class StreamingCall(StreamReceiver):
         self._stream = stream
         self._reader = MessageReader(method.bytes_max)
         self._requests: RequestStream | None = None
-        self._headers_sent = False  # the head of the answer was sent
+        self._headers_sent = False
         self._has_ended = False
-        self._is_waiting = False  # the service takes no request yet
+        self._is_waiting = False  # the service is not ready for another request
         self._is_reading = False
-        self._has_request = False  # at least one request has come
+        self._has_request = False  # at least one request has arrived
         self._input_ended = False
-        # The service was told that the client sends no more requests.
+        # Whether the service has been notified that the client finished sending.
         self._is_half_closed = False
 
     @property
@@ -105,7 +105,7 @@ class StreamingCall(StreamReceiver):
         return not (self._stream.unsent_bytes or self._is_waiting)
 
     def begin(self) -> None:
-        """Open the call at its service."""
+        """Open the call by invoking the service's stream handler."""
         self._method.counts.started += 1
         head = self._stream.head
         seconds = parse_grpc_timeout(self._stream.timeout)
@@ -121,7 +121,7 @@ class StreamingCall(StreamReceiver):
             else:
                 self._requests = requests
 
-    # -- the client's side ----------------------------------------------------------------
+    # -- StreamReceiver ----------------------------------------------------------------
 
     def received(self, stream: Stream, data: bytes, ended: bool) -> None:  # noqa: ARG002 -- it has only one
         """See ``StreamReceiver``."""
@@ -133,12 +133,17 @@ class StreamingCall(StreamReceiver):
             self._stream.layer.arrivals.came(self._stream, len(data), missing)
 
     def time_out(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
-        """See ``StreamReceiver``; a service may take its time, a client may not."""
+        """
+        See ``StreamReceiver``. Only a stalled client times out, not a slow service.
+        """
         if not self._is_waiting:
             self.expire()
 
     def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
-        """See ``StreamReceiver``; clients go on at another member."""
+        """
+        See ``StreamReceiver``. The call ends so that the client fails over to another
+        member.
+        """
         self._abort(rpc_errors.STOPPED)
 
     def resumed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
@@ -159,7 +164,7 @@ class StreamingCall(StreamReceiver):
         self._abort(rpc_errors.DEADLINE_EXCEEDED)
 
     def _read(self) -> None:
-        """Give the service the requests that it takes now."""
+        """Deliver buffered requests to the service for as long as it accepts them."""
         if self._is_reading or self._is_waiting:
             return
         self._is_reading = True
@@ -179,7 +184,7 @@ class StreamingCall(StreamReceiver):
             if body is None:
                 break
             if not left:
-                # Let other calls have their turn; this request is read again later.
+                # Yield to other calls. This request is read again later.
                 reader.put_back(body)
                 self._is_waiting = True
                 self._method.slices.later(self._resume_reading)
@@ -236,7 +241,7 @@ class StreamingCall(StreamReceiver):
         if requests is not None:
             requests.stop()
 
-    # -- the outlet of the responses ------------------------------------------------------
+    # -- ResponseOutlet ----------------------------------------------------------------
 
     @property
     def blocked(self) -> bool:

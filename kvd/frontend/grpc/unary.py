@@ -1,4 +1,4 @@
-"""Unary calls: one request, one response. The usual one is two frames in, three out."""
+"""Serves unary gRPC calls. A typical call receives two frames and sends three."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -66,7 +66,7 @@ class UnaryMethod(StreamReceiver):
         self.counts.started += 1
 
     def received(self, stream: Stream, data: bytes, ended: bool) -> None:
-        """See ``StreamReceiver``; takes a request that is one frame, as most are."""
+        """See ``StreamReceiver``. A request in a single frame takes a fast path."""
         size = len(data) - PREFIX_BYTES
         if (
             ended
@@ -84,7 +84,9 @@ class UnaryMethod(StreamReceiver):
         self.counts.count_failed(Status.CANCELLED)
 
     def call(self, stream: Stream, body: bytes) -> None:
-        """Answer a complete request."""
+        """
+        Parse a complete request, call the handler, and arrange to send its response.
+        """
         try:
             request = self._parse(body)
             self.counts.received += 1
@@ -110,7 +112,7 @@ class UnaryMethod(StreamReceiver):
             response.addCallbacks(pending.on_response, pending.on_failure)
 
     def respond(self, stream: Stream, response: Encoded) -> None:
-        """Send the only response of a call, and its end."""
+        """Send a call's response, followed by OK trailers."""
         self.counts.sent += 1
         self.counts.succeeded += 1
         layer = stream.layer
@@ -128,18 +130,18 @@ class UnaryMethod(StreamReceiver):
         layer.end(stream, OK_TRAILERS.encode_for(stream.id))
 
     def reject(self, stream: Stream, refusal: Rejection) -> None:
-        """End a call that has sent nothing."""
+        """End a call with an error, before any response has been sent."""
         self.counts.count_failed(refusal.status)
         stream.layer.send_headers(stream, trailers_only_error(refusal))
 
     def fail(self, stream: Stream, failure: Failure) -> None:
-        """End a call for which there is no response."""
+        """End a call whose handler failed, with the corresponding gRPC status."""
         activity = f"handling {self.counts.method.path}"
         self.reject(stream, translate_failure(failure, activity))
 
 
 class _MultiFrameRequest(StreamReceiver):
-    """Receives a request that comes in several frames."""
+    """Buffers a unary request that arrives in several frames."""
 
     def __init__(self, method: UnaryMethod) -> None:
         self._method = method
@@ -178,7 +180,7 @@ class _MultiFrameRequest(StreamReceiver):
 
 
 class _PendingCall(StreamReceiver):
-    """Waits for the response to a request that was read."""
+    """A unary call that is waiting for its handler's response."""
 
     def __init__(
         self,
@@ -200,7 +202,7 @@ class _PendingCall(StreamReceiver):
                 self._reset_stream()
 
     def on_failure(self, failure: Failure) -> None:
-        """Send the reason why there is none."""
+        """Send the handler's failure as a gRPC error."""
         try:
             self._send_error(failure)
         except Exception:  # noqa: BLE001 -- likewise
@@ -215,7 +217,7 @@ class _PendingCall(StreamReceiver):
         self._method.fail(self._stream, failure)
 
     def _reset_stream(self) -> None:
-        """Give the call up after a bug of ours that showed behind its answer."""
+        """Reset the stream after an internal error while sending the response."""
         _log.failure("internal error after sending a gRPC response")
         if self._stream.id in self._stream.layer.streams:
             try:

@@ -1,4 +1,4 @@
-"""JSON of users and roles: what clients send, and what they get."""
+"""Parses and renders the JSON for v2 users and roles."""
 
 from __future__ import annotations
 
@@ -88,14 +88,14 @@ def _permissions(fields: Fields | None) -> Permissions | None:
 
 
 def changed_user_json_parts(user: User) -> Iterator[str]:
-    """JSON of a user after a change, with the names of its roles."""
+    """Yield the JSON of a changed user, with the names of its roles."""
     yield f'{{"user":{quoted(user.name)},"roles":'
     yield from _string_list_parts(user.roles)
     yield "}"
 
 
 def user_json_parts(name: str, roles: Iterable[Role]) -> Iterator[str]:
-    """JSON of a user with its whole roles, which are left out when there are none."""
+    """Yield the JSON of a user with its full roles. An empty role list is omitted."""
     yield f'{{"user":{quoted(name)}'
     separator = ',"roles":['
     for role in roles:
@@ -106,7 +106,7 @@ def user_json_parts(name: str, roles: Iterable[Role]) -> Iterator[str]:
 
 
 def role_json_parts(role: Role) -> Iterator[str]:
-    """JSON of a role, stored or in a request."""
+    """Yield the JSON of a role, in parts."""
     yield f'{{"role":{quoted(role.name)}'
     for name, permissions in (
         ("permissions", role.permissions),
@@ -123,7 +123,9 @@ def role_json_parts(role: Role) -> Iterator[str]:
 
 
 def list_json_parts(name: str, documents: Iterable[Iterator[str]]) -> Iterator[str]:
-    """JSON of an object with one list; Go shows an empty one as null."""
+    """
+    Yield the JSON of an object with one list. As in Go, an empty list is ``null``.
+    """
     yield f'{{"{name}":'
     separator = "["
     for document in documents:

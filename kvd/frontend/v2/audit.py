@@ -1,7 +1,7 @@
 """
-Writes the requests of the v2 API that change something, or are refused, to the audit log.
+Records v2 writes and denied v2 requests in the audit log.
 
-This stands before the handlers of a client port, so that no request can end without it.
+The audit wraps the handlers of the client port, so no request can bypass it.
 """
 
 from __future__ import annotations
@@ -34,16 +34,16 @@ _DELETE: Final = f'"api":"v2","what":"DELETE {PREFIX}","deleted":'
 
 
 class Audit:
-    """Wraps the handlers of requests, and notes the keys that end by their time."""
+    """Records v2 requests and key expirations in the audit log."""
 
     def __init__(self, log: AuditLog) -> None:
         self._log: Final = log
 
     def wrap(self, handler: Handler, *, is_for_keys: bool = False) -> Handler:
         """
-        Wrap a handler, so that the log gets its requests.
+        Wrap a handler so that its requests are recorded in the audit log.
 
-        :param is_for_keys: whether it handles what is below ``/v2/keys``.
+        :param is_for_keys: whether the handler serves ``/v2/keys``.
         """
         on_applied = self._on_key_applied if is_for_keys else self._on_other_applied
 
@@ -74,13 +74,13 @@ class Audit:
             fields = f'{_PUT}{json_string(key)},"index":{index}'
         elif method == "DELETE":
             fields = f'{_DELETE}[{json_string(key)}],"index":{index}'
-        else:  # a key that is named by its index
+        else:  # POST creates a key that is named after its index
             key = f"{key.removesuffix('/')}/{index:020d}"
             fields = f'{_POST}{json_string(key)},"index":{index}'
         self._log.write(fields, request.user, request.client.address, "ok")
 
     def _on_other_applied(self, request: Request, result: object) -> None:
-        """Record an import, or a change of accounts or members, likewise."""
+        """Record an applied import, or a change to users, roles or members."""
         if isinstance(result, (Event, AuthResult, MemberRecord)):
             request.on_applied = None
             what = json_string(f"{request.method} {request.path}")
@@ -90,16 +90,17 @@ class Audit:
     def _on_response(
         self, result: AnyResponse | Failure, request: Request, *, is_for_keys: bool
     ) -> AnyResponse | Failure:
-        """Note the answer that was given in a later turn, or that there is none."""
+        """Record an asynchronous response, or the failure to produce one."""
         response = None if isinstance(result, Failure) else result
         self.record_response(request, response, is_for_keys=is_for_keys)
         return result
 
     def on_expired(self, v2: V2, is_responsible: Callable[[int], bool]) -> None:
         """
-        Write the keys that end by their time.
+        Record expired keys in the audit log.
 
-        :param is_responsible: tells by the time of a request if this member has to write its line.
+        :param is_responsible: given a request's timestamp, returns whether this member
+            must write the record.
         """
 
         def expired(event: Event) -> None:
@@ -140,7 +141,7 @@ class Audit:
         if status == 401:
             result = "refused"
             claimed = read_credentials(request.block.authorization)
-            # The client claimed a user's name, but did not prove it.
+            # Log the user name that the client gave but failed to authenticate as.
             if claimed is not None and not request.user:
                 fields += f',"name":{json_string(claimed.user)}'
         self._log.write(fields, request.user, request.client.address, result)

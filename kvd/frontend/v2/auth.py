@@ -52,7 +52,7 @@ from kvd.store.v2.commands import Principal
 
 T = TypeVar("T")
 ACCOUNTS_BYTES_MAX = 1 << 20
-"""Size of all users and roles from which on new accounts and new grants are refused."""
+"""Total size of users and roles at which new accounts and grants are rejected."""
 
 _LOGGED_ROOTS_MAX = 20
 _ENABLED_MESSAGE = "{user} enabled v2 authentication; users with full access: {roots}"
@@ -67,7 +67,8 @@ class AuthApi:
     """
     The Klein application mounted at ``/v2/auth``.
 
-    Every look that etcd takes at a user, a role or the switch is counted as a get.
+    etcd keeps users, roles and the enabled flag in its v2 store. For compatible
+    statistics, each read that etcd would make is counted as a get.
     """
 
     app = Klein()
@@ -145,7 +146,7 @@ class AuthApi:
     # -- lists --
 
     def _list(self, kind: str, request: Request) -> RouteResult:
-        """List all users or roles, each read when it is shown, as etcd does."""
+        """List all users or roles. As in etcd, each one is read when it is rendered."""
         auth = self._member.auth
         self._count_get(auth.written)
         if add_query({}, request.query):
@@ -175,7 +176,7 @@ class AuthApi:
             return self._user_response(name, request)
         if request.method == "PUT":
             return self._put_user(by, name, request)
-        # etcd reads its auth switch here, to see whether root may be removed.
+        # etcd reads the enabled flag here, to check whether root may be removed.
         self._count_get(self._member.auth.written)
         return self._propose_change(request, by, RemoveUser(name))
 
@@ -205,7 +206,7 @@ class AuthApi:
         if form.roles and updates:
             return self._message(400, "User JSON contains both roles and grant/revoke")
         if not form.roles and self._get_user(name) is not None and not updates:
-            self._count_get(True)  # etcd looks whether to update, then updates
+            self._count_get(True)  # etcd reads the user once more before updating it
 
         def put(password_hash: str) -> Deferred[AnyResponse]:
             change = PutUser(name, password_hash, form.roles, form.grant, form.revoke)
@@ -243,20 +244,20 @@ class AuthApi:
             self._get_role(name)
         return self._propose_change(request, by, role)
 
-    # -- the switch --
+    # -- Enabling and disabling --------------------------------------------------------
 
     def _set_enabled(
         self, request: Request, by: Principal, *, on: bool
     ) -> Deferred[AnyResponse]:
         auth = self._member.auth
-        # etcd reads its auth switch twice: in the handler, then in the store.
+        # etcd reads the enabled flag twice: in the handler, then in the store.
         for _ in range(2):
             self._count_get(auth.written)
         if on and not auth.enabled and self._get_user(ROOT) is not None:
             self._get_role(GUEST)
         return self._propose_change(request, by, SetAuthEnabled(on))
 
-    # -- the log --
+    # -- Proposals ---------------------------------------------------------------------
 
     def _propose_change(
         self, request: Request, by: Principal, change: Change
@@ -273,7 +274,9 @@ class AuthApi:
         )
 
     def _grows_accounts(self, change: Change) -> bool:
-        """True if a change makes an account, or gives it something."""
+        """
+        Return whether a change creates a user or role, or grants something to one.
+        """
         if isinstance(change, PutUser):
             known = self._member.auth.password_hash(change.name)
             return not known or bool(change.roles or change.grant)
@@ -296,7 +299,8 @@ class AuthApi:
                 self._log.info(text, user=who, roots=", ".join(self._root_names()))
         match value:
             case AuthResult(account=User() as user, created=created):
-                # A user that is put with roles may be created, too, but etcd answers 200 then.
+                # etcd responds with 200 to a PUT with roles, even if it creates the
+                # user.
                 with_roles = isinstance(change, PutUser) and change.roles
                 status = 201 if created and not with_roles else 200
                 parts = account_json.changed_user_json_parts(user)
@@ -320,7 +324,10 @@ class AuthApi:
         return self._json(parts, status)
 
     def _root_names(self) -> list[str]:
-        """Some users with the role root, for the log: an operator should know them all."""
+        """
+        List the first few users with the root role, for the operator to review in the
+        log.
+        """
         found = (
             (name, self._member.auth.user(name))
             for name in self._member.auth.user_names()
@@ -333,12 +340,12 @@ class AuthApi:
             return self._internal_error()
         return failure  # type: ignore[return-value]  # a failure goes on as such
 
-    # -- answers --
+    # -- Responses ---------------------------------------------------------------------
 
     def _parse_body(
         self, request: Request, read: Callable[[bytes, int], T]
     ) -> T | Response:
-        """Read an account out of a body, or make the response if that is not possible."""
+        """Parse a user or role from a request body, or return an error response."""
         if request.form_problem == TOO_LARGE:
             return self._message(413, "request body too large")
         with suppress(BadDocumentError):
@@ -375,6 +382,6 @@ class AuthApi:
 
     def _get_role(self, name: str) -> Role | None:
         role = self._member.auth.role(name)
-        if name != ROOT:  # which etcd does not look for
+        if name != ROOT:  # etcd does not read the root role from its store
             self._count_get(role is not None)
         return role

@@ -42,8 +42,9 @@ class Credentials:
 
 def read_credentials(value: bytes) -> Credentials | None:
     """
-    Parse an ``Authorization`` field as Go's ``Request.BasicAuth`` does; None for
-    another scheme, broken base64, and no colon.
+    Parse an ``Authorization`` header as Go's ``Request.BasicAuth`` does.
+
+    Return None for another scheme, invalid base64, or a missing colon.
     """
     encoded = value[len(_SCHEME) :]
     if value[: len(_SCHEME)].lower() != _SCHEME or not _BASE64.fullmatch(encoded):
@@ -56,7 +57,7 @@ def read_credentials(value: bytes) -> Credentials | None:
 
 @attrs.define(eq=False)
 class _PendingCheck:
-    """A password check under way, and the requests that wait for it."""
+    """A password check in flight, and the requests that are waiting for it."""
 
     waiters: list[Deferred[Principal | None]] = attrs.field(factory=list)
     result: Deferred[Principal | None] | None = None
@@ -81,15 +82,15 @@ class Authentication:
         hash_of: Callable[[str], str],
         auth_index: Callable[[], int] = lambda: 0,
     ) -> None:
-        # The limit holds for right credentials, and again for wrong ones.
+        # The limit applies separately to accepted and to rejected credentials.
         cache_max = config.auth_cache_max
         self._find_hash = hash_of
         self._auth_index = auth_index
         self._checks = checks
-        self._cost = config.bcrypt_cost  # of new passwords
+        self._cost = config.bcrypt_cost  # for hashing new passwords
         self._unknown_user_hash = dummy_hash(self._cost)
-        # These caches hold whole ``Authorization`` fields, not passwords, so that the time of an
-        # answer does not tell which users exist.
+        # The caches are keyed by the whole ``Authorization`` header rather than the
+        # password, so that response times do not reveal which users exist.
         self._accepted = PasswordCache(secret, cache_max)
         self._rejected = PasswordCache(secret, cache_max)
         self._in_flight: dict[bytes, _PendingCheck] = {}
@@ -98,11 +99,11 @@ class Authentication:
         self, value: bytes, address: str, count_get: Callable[[bool], None]
     ) -> Principal | Deferred[Principal | None] | None:
         """
-        Find the user of a field; None if its credentials are wrong.
+        Return the user of an ``Authorization`` header, or None if the credentials are
+        wrong.
 
-        :param value: value of the field.
-        :param count_get: called with whether there is such a user, if one was looked up.
-        :raises Unavailable: in the Deferred: too many are being checked.
+        :param count_get: called with whether the user exists, if a user was looked up.
+        :raises Unavailable: via the Deferred, if too many password checks are queued.
         """
         credentials = read_credentials(value)
         if credentials is None or not credentials.user:
@@ -117,9 +118,9 @@ class Authentication:
 
     def hash(self, password: str, address: str) -> Deferred[str]:
         """
-        Hash a new password, in etcd's format; empty for an empty password.
+        Hash a new password in etcd's format. An empty password has an empty hash.
 
-        :raises Unavailable: too many are being checked.
+        :raises Unavailable: too many password checks are queued.
         """
         call = partial(_hash, password, self._cost)
         return self._checks.run(call, QueueKey(address, ""))
@@ -151,7 +152,9 @@ class Authentication:
     async def _check(
         self, field: bytes, credentials: Credentials, address: str
     ) -> Principal | None:
-        """Compare a password; once more if it was changed meanwhile: the new one decides."""
+        """
+        Verify a password, repeating the check if the user's hash changed meanwhile.
+        """
         user, password_hash, is_equal = credentials.user, b"", False
         lane = queue_key_for(address, user)
         while self._hash_of(user) != password_hash:
@@ -174,5 +177,5 @@ class Authentication:
 
 
 def _hash(password: str, cost: int) -> str:
-    """Hash a password, if there is any; runs in a thread."""
+    """Hash a password, or return ``""`` if it is empty. Runs in a worker thread."""
     return hash_password(password.encode("utf-8", "replace"), cost) if password else ""

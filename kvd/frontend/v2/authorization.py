@@ -1,4 +1,4 @@
-"""Authorizes requests: finds their user and checks its rights."""
+"""Identifies the user of a v2 request and checks its permissions."""
 
 from __future__ import annotations
 
@@ -29,10 +29,7 @@ _DENIED_BY_V3 = common_responses.message(401, f"{INSUFFICIENT}: {ONLY_V3}")
 
 
 class _Authenticated(NamedTuple):
-    """
-    An accepted ``Authorization`` field and its user; the connection's header block has
-    the same field.
-    """
+    """An accepted ``Authorization`` header and its user, cached on the connection."""
 
     value: bytes
     principal: Principal
@@ -40,10 +37,10 @@ class _Authenticated(NamedTuple):
 
 class Authorization:
     """
-    Checks the rights of requests while authentication is on, and those of writes while only
-    the v3 API has users.
+    Checks the permissions of v2 requests.
 
-    Each look at the switch, a user or a role is counted as the get that it is in etcd.
+    While only v3 authentication is enabled, it restricts v2 writes to v3 root users.
+    Reads of the enabled flag, users and roles are counted as gets, as in etcd.
     """
 
     def __init__(
@@ -61,24 +58,29 @@ class Authorization:
         self._stats = stats
 
     def with_stats(self, stats: StoreStats) -> Authorization:
-        """Make the same, whose looks at users count elsewhere."""
+        """
+        Return a copy that counts its reads of users and roles in different statistics.
+        """
         return Authorization(self._member, self._roots, self._authentication, stats)
 
     def enabled_by_api(self) -> dict[str, bool]:
-        """The state of the switch of each API: true if it asks for users."""
+        """Return whether authentication is enabled, for each of ``v2`` and ``v3``."""
         return {"v2": self._auth.enabled, "v3": self._v3.accounts.enabled}
 
     @property
     def protects_writes(self) -> bool:
-        """True if not every client may write."""
+        """True if either API has authentication enabled, so writes need permission."""
         return self._auth.enabled or self._v3.accounts.enabled
 
     def authenticate(self, request: Request) -> AuthenticationResult:
         """
-        Find the user of a request: by its password or else by its certificate, or a
-        guest; None for wrong credentials, and for a guest's write while only v3 has users.
+        Identify a request's user by password, else by client certificate, else as a
+        guest.
 
-        :raises Unavailable: in the Deferred: too many passwords are being checked.
+        Return None for wrong credentials, and for a guest while only v3 authentication
+        is enabled.
+
+        :raises Unavailable: via the Deferred, if too many password checks are queued.
         """
         value = request.block.authorization
         if not self._auth.enabled:
@@ -94,9 +96,10 @@ class Authorization:
 
     def _by_password(self, value: bytes, client: Client) -> AuthenticationResult:
         """
-        Authenticate by an ``Authorization`` field. A connection that repeats the very
-        field that was accepted on it is not checked again until anything of the
-        authentication changes.
+        Authenticate by an ``Authorization`` header.
+
+        If a connection repeats a header that was already accepted on it, the check is
+        skipped until the auth state changes.
         """
         known = client.authenticated
         if isinstance(known, _Authenticated) and known.value is value:
@@ -115,9 +118,11 @@ class Authorization:
         self, principal: Principal | None, path: str, *, write: bool, recursive: bool
     ) -> bool:
         """
-        True if a keys request may be carried out, by this member's present state.
+        Return whether a user may access a key, according to this member's current
+        state.
 
-        :param path: the path as sent, with the slash that it may end with; empty for the root.
+        :param path: the path as sent, including any trailing slash. It is empty for the
+            root.
         """
         if principal is None:
             return False
@@ -136,7 +141,9 @@ class Authorization:
         request: Request,
         handle: Callable[[Principal], RouteResult],
     ) -> RouteResult:
-        """Handle the request if its user is root, or authentication asks for none."""
+        """
+        Call ``handle`` if the request's user is root or no authentication is required.
+        """
         self._count_get(self._auth.written)
         is_write = request.method not in {"GET", "HEAD"}
         if not (self._auth.enabled or (is_write and self.protects_writes)):

@@ -1,7 +1,8 @@
 """
-``/new``: makes tokens, so that a member can serve as a discovery service.
+``/new`` creates discovery tokens, so that a member can act as a discovery service.
 
-Everything else of such a service is keys: founders register below the token, and watch.
+The rest of the discovery protocol uses ordinary keys. Initial members register under
+the token's directory and watch it.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from kvd.net.http.query import form_fields
 
 SIZE_MAX: Final = 100
 """
-Members that one token may be for; a founder that looks for others accepts no more.
+Maximum cluster size for a token. Members that use discovery accept no larger size.
 """
 
 _REGISTRY_PATH: Final = "/v2/keys/_etcd/registry"
@@ -34,13 +35,13 @@ _SHOWN_MAX: Final = 40
 @attrs.frozen(kw_only=True)
 class DiscoveryTokens:
     """
-    Makes tokens, each for one new cluster.
+    Creates discovery tokens, one for each new cluster.
 
-    The size is written by an ordinary request to ``/v2/keys`` with the
-    client's credentials, so it needs the same rights.
+    The cluster size is written by an ordinary ``/v2/keys`` request with the client's
+    credentials, so the usual permissions apply.
 
-    :param keys: handler of such requests.
-    :param client_urls: client URLs of this member; the first is the one in the answer.
+    :param keys: the ``/v2/keys`` handler.
+    :param client_urls: this member's client URLs. The token's URL uses the first.
     """
 
     _keys: Handler
@@ -48,7 +49,7 @@ class DiscoveryTokens:
     _randbelow: Callable[[int], int]
 
     def handle(self, request: Request) -> Response | Deferred[Response]:
-        """Make a token; answers with its URL as text."""
+        """Create a discovery token, and respond with its URL as plain text."""
         try:
             size = _read_cluster_size(request)
         except RequestError as error:
@@ -79,9 +80,9 @@ def _token_response(written: AnyResponse, url: str) -> Response:
 
 def _read_cluster_size(request: Request) -> int:
     """
-    Read the size of the new cluster.
+    Parse the ``size`` parameter of a request for a discovery token.
 
-    :raises RequestError: why it is none.
+    :raises RequestError: the size is not a number in the allowed range.
     """
     text = form_fields(request).get(b"size") or _DEFAULT_SIZE
     size = int(text) if _DIGITS.fullmatch(text) else 0

@@ -1,4 +1,4 @@
-"""JSON of events and errors of the keys API, as Go writes it for etcd."""
+"""Renders v2 events and errors as JSON, exactly as etcd does."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ _INT64_MIN, _INT64_MAX = -(2**63), 2**63 - 1
 
 def event_json(event: Event, *, now_ns: int) -> bytes:
     """
-    JSON of an event with its line end.
+    Render an event as JSON, with a trailing newline.
 
-    A change shows the ttl of its own time, also when it is replayed much later, as
-    etcd does; a get that of ``now_ns``.
+    As in etcd, a change shows the TTL as of the time of the change, even when it is
+    replayed later. A get shows the TTL as of ``now_ns``.
     """
     now_ns = event.time_ns or now_ns
     prev = event.prev
@@ -39,15 +39,15 @@ def event_json(event: Event, *, now_ns: int) -> bytes:
 
 def event_json_chunks(event: Event, *, now_ns: int) -> Iterator[bytes]:
     """
-    Make the bytes of :func:`event_json` in pieces, each in a bounded time.
+    Yield the output of :func:`event_json` in chunks, each rendered in bounded time.
 
-    A piece may be empty: the time was needed to look for something to show.
+    A chunk may be empty if its time was spent searching for a node to render.
     """
     return join_into_chunks(_event_parts(event, event.time_ns or now_ns))
 
 
 def error_json(code: int, message: str, cause: str, index: int) -> bytes:
-    """JSON of an error with its line end."""
+    """Render an error as JSON, with a trailing newline."""
     middle = f',"cause":{quoted(cause)}' if cause else ""
     return encode(
         f'{{"errorCode":{code},"message":{quoted(message)}{middle},"index":{index}}}\n'
@@ -57,12 +57,14 @@ def error_json(code: int, message: str, cause: str, index: int) -> bytes:
 def error_json_chunks(
     code: int, message: str, cause: str | Cause, index: int
 ) -> Iterator[bytes]:
-    """Make the bytes of :func:`error_json` in pieces, for a long cause."""
+    """
+    Yield the output of :func:`error_json` in chunks, for an error with a long cause.
+    """
     return join_into_chunks(_error_parts(code, message, cause, index))
 
 
 def ttl_seconds(expiration_ns: int, *, now_ns: int) -> int:
-    """Remaining time to live, rounded up; may be negative."""
+    """Return the remaining TTL in seconds, rounded up. It may be negative."""
     left = max(_INT64_MIN, min(_INT64_MAX, expiration_ns - now_ns))
     return -(-left // _SECOND)
 
@@ -86,7 +88,7 @@ def _error_parts(
 
 def _node_json(node: NodeView, now_ns: int) -> str:
     data = node.data
-    if data is not None and node.expiration_ns is None:  # as most are
+    if data is not None and node.expiration_ns is None:  # the common case
         if isinstance(data, bytes):
             value = data.decode("utf-8", "surrogateescape")
         else:
@@ -100,7 +102,7 @@ def _node_json(node: NodeView, now_ns: int) -> str:
 
 
 def _node_parts(root: NodeView, now_ns: int) -> Iterator[str]:
-    """JSON of any node; deep trees are walked with a list, not by recursion."""
+    """Yield the JSON of a node and its children, using a stack instead of recursion."""
     # For each directory on the way down: its children not yet seen, and its closing text.
     above: list[tuple[Iterator[NodeView | None], str]] = []
     children: Iterator[NodeView | None] = iter((root,))

@@ -1,4 +1,6 @@
-"""Parameters and paths of keys requests: checked as etcd does, and for our own limits."""
+"""
+Validates the parameters of ``/v2/keys`` requests as etcd does, and limits key paths.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +20,12 @@ _CHARACTER_BYTES_MAX: Final = 4
 
 class KeyParams(ValueClass):
     """
-    The checked parameters of a keys request.
+    The validated parameters of a ``/v2/keys`` request.
 
-    :ivar value: value in bytes, as it goes into the log.
-    :ivar prev_index: 0: absent.
-    :ivar ttl: seconds, None: absent.
-    :ivar prev_exist: None: absent.
+    :ivar value: the value as bytes, as it is written to the Raft log.
+    :ivar prev_index: 0 if absent.
+    :ivar ttl: in seconds, or None if absent.
+    :ivar prev_exist: None if absent.
     """
 
     __slots__ = (
@@ -81,7 +83,7 @@ NO_PARAMS: Final = KeyParams()
 
 def read_params(request: Request) -> KeyParams:
     """
-    Read the parameters from query and form.
+    Parse the parameters from the query string and the form body.
 
     :raises RequestError: for the first check that fails, in etcd's order.
     """
@@ -103,7 +105,10 @@ def read_params(request: Request) -> KeyParams:
 
 
 def _parse_fields(fields: dict[bytes, bytes], method: str) -> KeyParams:
-    """Check the parameters in etcd's order: the first bad one is the error that is told."""
+    """
+    Validate the parameters in etcd's order, and raise an error for the first invalid
+    one.
+    """
     get = fields.get
     prev_index = _parse_number(fields, b"prevIndex", ErrorCode.INDEX_NOT_A_NUMBER) or 0
     wait_index = _parse_number(fields, b"waitIndex", ErrorCode.INDEX_NOT_A_NUMBER) or 0
@@ -156,7 +161,9 @@ def _parse_fields(fields: dict[bytes, bytes], method: str) -> KeyParams:
 
 
 def parse_uint64(text: bytes) -> int | None:
-    """Parse a decimal number as Go's ParseUint does; None if it is none."""
+    """
+    Parse a decimal number as Go's ParseUint does, or return None if it is invalid.
+    """
     if not text.isdigit():
         return None
     digits = text.lstrip(b"0")
@@ -186,14 +193,14 @@ def _parse_boolean(text: bytes | None, shown: str) -> bool:
 
 class PathLimits:
     """
-    Refuses keys that are too long or too deep.
+    Rejects key paths that are too long or too deeply nested.
 
-    etcd has no such limits, and a key of a hundred thousand names stops it for minutes:
-    each name of it is written out with all names before it when the tree is read. They are
-    looked at here, at the edge, and never when an entry of the log is applied.
+    etcd has no such limits, and a key with 100,000 components stalls it for minutes,
+    because a recursive read renders the full path of every ancestor. The limits are
+    checked when a request arrives, never when a log entry is applied.
 
-    :param depth_max: names of a path.
-    :param bytes_max: maximum size of a path, its slashes included.
+    :param depth_max: maximum number of components in a path.
+    :param bytes_max: maximum size of a path, including its slashes.
     """
 
     def __init__(self, *, depth_max: int, bytes_max: int) -> None:
@@ -204,10 +211,10 @@ class PathLimits:
 
     def check(self, path: str) -> None:
         """
-        Check a key.
+        Check a key path against the limits.
 
-        :param path: the path, with surrogateescape.
-        :raises RequestError: 209; it is too long or too deep.
+        :param path: the path, decoded with surrogateescape.
+        :raises RequestError: with code 209, if the path is too long or too deep.
         """
         if path.count("/") > self._depth_max:
             raise RequestError(

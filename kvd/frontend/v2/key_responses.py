@@ -1,7 +1,4 @@
-"""
-Responses of the keys API, errors among them: whole if they are short,
-otherwise written in slices.
-"""
+"""Builds ``/v2/keys`` responses and errors. Large ones are rendered in time slices."""
 
 from __future__ import annotations
 
@@ -30,7 +27,7 @@ FROZEN_BYTES: Final = 1 << 20
 
 UNAUTHORIZED = 110
 
-# code: HTTP status, message
+# Maps each etcd error code to its HTTP status and message.
 ERRORS = {
     100: (404, "Key not found"),
     101: (412, "Compare failed"),
@@ -55,12 +52,13 @@ ERRORS = {
 
 
 class KeyResponses:
-    """Makes the responses of the keys API."""
+    """Builds the HTTP responses of the v2 keys API."""
 
     def __init__(self, member: ServedMember, slices: SliceQueue) -> None:
         self._slices = slices
         self._cluster_id = f"{member.node.cluster_id:x}"
-        # A long response is rendered in later turns, so its nodes must stay as they were read.
+        # A large response is rendered over several reactor iterations, so its nodes
+        # must not change after they are read.
         self._freeze = member.v2.freeze
         self._wall_time_ns = member.wall_time_ns
 
@@ -68,9 +66,9 @@ class KeyResponses:
         self, status: int, headers: bytes, event: Event, *, bodiless: bool = False
     ) -> Response | Deferred[AnyResponse]:
         """
-        Make the response that shows an event.
+        Build the response for an event.
 
-        :param bodiless: the answer to HEAD.
+        :param bodiless: whether this is the response to a HEAD request.
         """
         now_ns = self._wall_time_ns()
         if event.node.nodes is not None:
@@ -100,8 +98,8 @@ class KeyResponses:
 
     def error(self, error: RequestError) -> Response | Deferred[AnyResponse]:
         """
-        Make the response to a refused request; its cause may repeat what the client
-        sent.
+        Build an error response, which may be large if its cause quotes the client's
+        input.
         """
         code, cause, index = error.code, error.data, error.index
         size = error.cause_size
@@ -137,7 +135,7 @@ def error_response(error: RequestError, cluster_id: str) -> Response:
 
 
 def error_headers(index: int, cluster_id: str) -> bytes:
-    """Headers of every error of the keys API."""
+    """Return the HTTP headers for an error response of the keys API."""
     return (
         b"Content-Type: application/json\r\n"
         b"X-Etcd-Cluster-Id: %b\r\nX-Etcd-Index: %d\r\n"
@@ -147,8 +145,9 @@ def error_headers(index: int, cluster_id: str) -> bytes:
 
 def unavailable_response(error: Unavailable, cluster_id: str) -> Response:
     """
-    Make the response for a request that has no outcome: always 5xx, as it may still
-    take effect.
+    Build the response for a request with an unknown outcome.
+
+    The status is always 5xx, because the request may still take effect.
     """
     cause = f"etcdserver: {error.reason.value}"
     return error_response(

@@ -91,18 +91,18 @@ class Keys:
             b"Content-Type: application/json\r\n"
             b"X-Etcd-Cluster-Id: %b\r\n" % self._cluster_id.encode("ascii")
         )
-        # The headers that were built last, and the indexes and the term that they show.
+        # The cached response headers, and the indexes and term that they contain.
         self._headers = b""
         self._etcd_index = self._raft_index = self._raft_term = -1
 
-    def answer(self, request: Request) -> _KeysResult:
-        """Handle any request for keys."""
+    def handle(self, request: Request) -> _KeysResult:
+        """Handle a request for any path under ``/v2/keys``."""
         method = request.method
         if method not in _ALLOWED:
             return method_not_allowed(_ALLOWED)
         if len(request.body) > LONG_BYTES:
             reading = read_long_form(self._slices, request)
-            return reading.addCallback(lambda read: as_chainable(self.answer(read)))
+            return reading.addCallback(lambda read: as_chainable(self.handle(read)))
         began = self._seconds()
         try:
             params = read_params(request)
@@ -112,10 +112,10 @@ class Keys:
         except RequestError as error:
             return self._responses.error(error)
         auth = self._auth
-        # Every keys request looks at etcd's auth switch.
+        # etcd reads its auth flag for every keys request, and counts that as a get.
         self._store.stats.count_get(ok=auth.written)
         if method == "GET" and not (auth.enabled or params.quorum or params.wait):
-            self._received["GET"] += 1  # the usual request, without further ado
+            self._received["GET"] += 1  # fast path for a plain read
             return self._read("GET", path, params, began)
         parsed = _KeysRequest(method, path, params, began)
         if params.quorum and method == "GET":
@@ -133,9 +133,10 @@ class Keys:
         self, request: Request, parsed: _KeysRequest, principal: Principal | None
     ) -> _KeysResult:
         """
-        Write, without a Deferred: that takes long.
+        Propose a write. A pending response is used instead of a Deferred, which is
+        slow.
 
-        :param principal: None if authentication is off.
+        :param principal: None if authentication is disabled.
         """
         method = parsed.method
         try:
@@ -149,13 +150,15 @@ class Keys:
             )
         except (RequestError, Unavailable) as error:
             return self._failure_response(error, method)
-        write.answer = PendingResponse(partial(self._member.forget, proposal))
-        return write.answer
+        write.response = PendingResponse(partial(self._member.forget, proposal))
+        return write.response
 
     def _authenticate(
         self, request: Request, parsed: _KeysRequest
     ) -> AnyResponse | Deferred[AnyResponse]:
-        """Find the user of a request, which may take a while, then check its rights."""
+        """
+        Authenticate a request, possibly asynchronously, and then check its permissions.
+        """
         principal = self._authorization.authenticate(request)
         if not isinstance(principal, Deferred):
             return self._authorize(principal, request, parsed)
@@ -177,7 +180,7 @@ class Keys:
             request.user = principal.user
         is_on = self._auth.enabled
         if allowed:
-            # The log knows users of v2 only.
+            # v2 log entries can name only v2 users.
             return self._execute(request, parsed, principal if is_on else None)
         error = RequestError(UNAUTHORIZED, INSUFFICIENT if is_on else ONLY_V3)
         return error_response(error, self._cluster_id)
@@ -186,15 +189,15 @@ class Keys:
         self, request: Request, parsed: _KeysRequest, principal: Principal | None
     ) -> AnyResponse | Deferred[AnyResponse]:
         """
-        Read, watch or write.
+        Execute an authorized request as a read, a watch or a write.
 
-        :param principal: None if authentication is off.
+        :param principal: None if authentication is disabled.
         """
         method, path, params = parsed.method, parsed.path, parsed.params
         if method == "GET":
             if params.quorum:
                 if principal is not None and not params.wait:
-                    self._received["QGET"] += 1  # refused requests are not counted
+                    self._received["QGET"] += 1  # denied requests are not counted
                 return self._read("QGET", path, params, parsed.started_at)
             if params.wait:
                 return self._watch(path, params)
@@ -224,7 +227,10 @@ class Keys:
     def _quorum_get(
         self, request: Request, parsed: _KeysRequest
     ) -> Deferred[AnyResponse]:
-        """Read once the read index is confirmed; rights are checked then, too."""
+        """
+        Serve a linearizable read. Permissions are checked after the read index is
+        confirmed.
+        """
         if not (parsed.params.wait or self._auth.enabled):
             self._received["QGET"] += 1
 
@@ -254,9 +260,9 @@ class Keys:
         self, parsed: _KeysRequest, principal: Principal | None, *, slash: bool
     ) -> bytes:
         """
-        Encode a write for the log.
+        Encode a write as a command for the Raft log.
 
-        :raises RequestError: it cannot be one.
+        :raises RequestError: the write is invalid.
         """
         params = parsed.params
         ttl = params.ttl
@@ -278,7 +284,7 @@ class Keys:
     def applied(
         self, applied: AppliedResult, parsed: _KeysRequest
     ) -> AnyResponse | Deferred[AnyResponse]:
-        """Answer a write that was applied."""
+        """Build the response to a write that has been applied."""
         event = applied.value
         method = parsed.method
         if isinstance(event, Event):
@@ -307,7 +313,9 @@ class Keys:
     def _failure_response(
         self, error: RequestError | Unavailable, method: str
     ) -> AnyResponse:
-        """Word the reason why a member has no answer."""
+        """
+        Count a request that failed without a result, and build its error response.
+        """
         response = (
             error_response(error, self._cluster_id)
             if isinstance(error, RequestError)
@@ -317,7 +325,7 @@ class Keys:
         return response
 
     def failed(self, error: KvdError, method: str) -> AnyResponse:
-        """Answer a write that the log did not answer."""
+        """Build the response to a write whose proposal failed."""
         if isinstance(error, RequestError | Unavailable):
             return self._failure_response(error, method)
         _log.error("internal error while handling a v2 write: {error}", error=error)
@@ -330,7 +338,10 @@ class Keys:
         return self._responses.error(error)
 
     def _raft_headers(self, etcd_index: int) -> bytes:
-        """Headers of an answer: those of the last one, unless something was written."""
+        """
+        Return the response headers, which are cached until an index or the term
+        changes.
+        """
         member = self._member
         index, term = member.commit_index, member.applied_term
         if (
@@ -349,9 +360,9 @@ class Keys:
 
 
 class _PendingWrite:
-    """A write on its way through the log, and back to its client."""
+    """A proposed v2 write, which delivers the client's response once it is applied."""
 
-    answer: PendingResponse
+    response: PendingResponse
 
     def __init__(self, keys: Keys, parsed: _KeysRequest) -> None:
         self._keys: Final = keys
@@ -367,11 +378,11 @@ class _PendingWrite:
                 method=self._parsed.method,
             )
             answer = INTERNAL_ERROR
-        # Response is tested first: most answers are one, and the test for a Deferred is slow.
+        # Test for the common case first, because testing for a Deferred is slow.
         if isinstance(answer, Response) or not isinstance(answer, Deferred):
-            self.answer.deliver(answer)
+            self.response.deliver(answer)
         else:
-            answer.addCallbacks(self.answer.deliver, self._on_render_failed)
+            answer.addCallbacks(self.response.deliver, self._on_render_failed)
 
     def _on_render_failed(self, failure: Failure) -> None:
         _log.failure(
@@ -379,15 +390,15 @@ class _PendingWrite:
             failure,
             method=self._parsed.method,
         )
-        self.answer.deliver(INTERNAL_ERROR)
+        self.response.deliver(INTERNAL_ERROR)
 
     def failed(self, error: KvdError) -> None:
         """See ``ProposalListener``."""
-        self.answer.deliver(self._keys.failed(error, self._parsed.method))
+        self.response.deliver(self._keys.failed(error, self._parsed.method))
 
 
 def _operation(method: str, params: KeyParams) -> Op:
-    """Find the operation that a write asks for by its method and parameters."""
+    """Return the store operation for a write's HTTP method and parameters."""
     compares = params.prev_value is not None or params.prev_index > 0
     if method == "PUT":
         if params.prev_exist is False:

@@ -111,9 +111,9 @@ class MembersApi:
 
     async def _change(self, request: Request, rest: str, who: str) -> Response:
         """
-        Answer once a change is applied, or has failed.
+        Propose a membership change, and respond once it is applied or has failed.
 
-        :param who: the client, in words for the log.
+        :param who: describes the client in log messages.
         """
         method = request.method
         if not rest and method != "POST":
@@ -152,8 +152,7 @@ class MembersApi:
 
     def _rejection_response(self, rejection: RejectedChange, what: str) -> Response:
         """
-        Response to a change that every member refused alike, so that nothing was
-        changed.
+        Build the response to a membership change that was rejected when it was applied.
         """
         if rejection.reason in _CONFLICTS:
             return self._message(409, _CONFLICTS[rejection.reason])
@@ -196,14 +195,11 @@ def _list_json(texts: Iterable[str]) -> str:
     return "[" + ",".join(quoted(text) for text in texts) + "]"
 
 
-# -- requests that add, move or remove members ----------------------------------------------
+# -- Parsing membership requests -------------------------------------------------------
 
 
 class BadFormError(Exception):
-    """
-    Raised for a request that cannot be carried out as it stands; the text is for the
-    client.
-    """
+    """A membership request is invalid. The status and text are sent to the client."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -213,9 +209,9 @@ class BadFormError(Exception):
 
 def read_peer_urls(request: Request, depth_max: int) -> tuple[str, ...]:
     """
-    Read a member's peer URLs from the body, in order.
+    Parse a member's peer URLs from a JSON request body, and return them sorted.
 
-    :raises BadFormError: for the first thing that is wrong.
+    :raises BadFormError: for the first problem that is found.
     """
     shown = request.block.get(b"content-type").decode("utf-8", "surrogateescape")
     kind = shown
@@ -237,9 +233,9 @@ def read_peer_urls(request: Request, depth_max: int) -> tuple[str, ...]:
 
 def read_member_id(text: str) -> int:
     """
-    Parse the member id in a path.
+    Parse the hexadecimal member ID in a path.
 
-    :raises BadFormError: it is none, so no member has it.
+    :raises BadFormError: with status 404, if the ID is malformed.
     """
     found = _ID.fullmatch(text)
     if found is None:

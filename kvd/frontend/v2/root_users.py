@@ -1,8 +1,9 @@
 """
-Proves that a client is root in the only API that has users.
+Authenticates root users while only one of the two APIs has authentication enabled.
 
-Each API has users and keys of its own. While one of them has none, any client could make itself
-root there, and change the members, which belong to both. So the other one's root alone writes there.
+Each API has its own users and keys. Any client could make itself root in the
+unprotected API and change the membership, which both APIs share. Writes through that
+API are therefore restricted to the root users of the other.
 """
 
 from __future__ import annotations
@@ -21,16 +22,20 @@ from kvd.store.v2.commands import Principal
 
 
 def password_hash_in_v3(v3: V3, name: str) -> str:
-    """Password hash of a user of v3; empty when there is no such user, or it has none."""
+    """
+    Return a v3 user's password hash, or ``""`` if the user or its password is missing.
+    """
     user = v3.accounts.users.get(name)
     return "" if user is None else user.password_hash
 
 
 class RootUsers:
     """
-    The users with the role root: those of v2 while its authentication is on, else those of v3.
+    The users with the root role: in v2 if its authentication is enabled, otherwise in
+    v3.
 
-    :param authenticate: makes the checker of their passwords.
+    :param authenticate: builds the password checker, given a function that looks up
+        hashes.
     """
 
     def __init__(
@@ -43,7 +48,7 @@ class RootUsers:
         self._authentication: Final = authenticate(self.password_hash)
 
     def password_hash(self, name: str) -> str:
-        """Password hash of a root; empty for all others."""
+        """Return a root user's password hash, or ``""`` for any other name."""
         if not self._is_root(name):
             return ""
         if self._auth.enabled:
@@ -54,10 +59,11 @@ class RootUsers:
         self, value: bytes, client: Client
     ) -> Principal | Deferred[Principal | None] | None:
         """
-        Find the root of a request; None: it is not root's.
+        Return the root user that made a request, or None if it was not made by one.
 
-        :param value: value of its ``Authorization`` field; without one its certificate counts.
-        :raises Unavailable: in the Deferred: too many passwords are being checked.
+        :param value: the ``Authorization`` header. If it is empty, the client
+            certificate is used.
+        :raises Unavailable: via the Deferred, if too many password checks are queued.
         """
         if value:
             return self._authentication.authenticate(

@@ -100,7 +100,9 @@ class StatsApi:
     app.handle_errors(default_errors)
 
     def _append_stats_json(self, direction: str, rate: AppendRate) -> str:
-        """Count and, unless 0, the rates of appends in one direction."""
+        """
+        Render the count and nonzero rates of append messages in one direction as JSON.
+        """
         packets, size = rate.rates(now=self._member.clock.seconds())
         shown = [f'"{direction}AppendRequestCnt":{rate.count}']
         if packets:
@@ -111,7 +113,9 @@ class StatsApi:
 
 
 def _format_local_time(time_ns: int) -> str:
-    """A time in this machine's time zone; etcd shows all its other times in UTC."""
+    """
+    Format a time in the local time zone, as etcd does here. Its other times are UTC.
+    """
     offset_seconds = time.localtime(time_ns // _SECOND_NS).tm_gmtoff
     return rfc3339_nano(time_ns, offset_seconds=offset_seconds)
 

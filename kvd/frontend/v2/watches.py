@@ -1,4 +1,4 @@
-"""Watches of clients: stream events of the store as responses, one event or many."""
+"""v2 watches, which send store events to long-polling or streaming clients."""
 
 from __future__ import annotations
 
@@ -20,19 +20,20 @@ from kvd.store.v2.watchers import WatchResult
 
 _log: Final = Logger(__name__)
 BACKLOG_BYTES_MAX: Final = 16 << 20
-"""Maximum size of the events that wait for one client, without the first."""
+"""Maximum size of the events queued for one client, not counting the first."""
 
-# Sending rendered bytes costs this share of rendering them.
+# Sending rendered bytes costs about one sixteenth as much as rendering them.
 _SEND_COST_DIVISOR = 16
 
 
 class ChunkedEvent:
     """
-    A long event, rendered in pieces once for all its watchers.
+    A large event that is rendered in chunks, once for all of its watchers.
 
-    A piece is kept until the last watcher that has begun has taken it.
+    A chunk is retained until every watcher that has started on the event has consumed
+    it.
 
-    :ivar size: characters of it.
+    :ivar size: the approximate size of the event.
     """
 
     def __init__(self, chunks: Iterator[bytes], size: int) -> None:
@@ -40,7 +41,7 @@ class ChunkedEvent:
         self.size = size
 
     def begin(self) -> Iterator[bytes]:
-        """Iterate over the pieces from the first one on, for one more watcher."""
+        """Return a new iterator over all chunks, for one more watcher."""
         self._chunks, chunks = tee(self._chunks)
         return chunks
 
@@ -50,9 +51,9 @@ Rendered: TypeAlias = bytes | ChunkedEvent
 
 class Watches:
     """
-    All open watches of a member.
+    Tracks all open v2 watches of a member.
 
-    :ivar backlog_max: events that wait for one client which does not read.
+    :ivar backlog_max: maximum number of events queued for a client that is not reading.
     """
 
     def __init__(self, member: ServedMember, slices: SliceQueue) -> None:
@@ -63,10 +64,10 @@ class Watches:
         self.backlog_max = member.config.stream_backlog_max
         self.watcher_count = 0
         self.slices = slices
-        # The event that was rendered last: its other watchers take the same bytes.
+        # The most recently rendered event, whose bytes its other watchers reuse.
         self._event: Event | None = None
         self._rendered: Rendered = b""
-        # True if a later slice is scheduled to forget that event.
+        # Whether a time slice is scheduled to clear the cached event.
         self._is_clear_scheduled = False
 
     def open(
@@ -79,11 +80,12 @@ class Watches:
         headers: Callable[[int], bytes],
     ) -> StreamedResponse | Response:
         """
-        Begin to watch; no event from now on is missed.
+        Start a watch. No event after this call is missed.
 
-        :param headers: makes the headers of the answer, given the etcd index at which it
-            was accepted.
-        :raises RequestError: 401.
+        :param headers: builds the response headers, given the etcd index at which the
+            watch started.
+        :raises RequestError: with code 401, if the requested index is no longer in the
+            history.
         """
         if self.watcher_count >= self._watchers_max:
             cause = f"etcdserver: too many watchers, watchers-max={self._watchers_max}"
@@ -111,7 +113,8 @@ class Watches:
                 self._rendered = ChunkedEvent(
                     event_json_chunks(event, now_ns=now_ns), size
                 )
-                # Otherwise this cache would keep all pieces of the long event in memory.
+                # Otherwise the cache would keep all chunks of the large event in
+                # memory.
                 self._schedule_cache_clear()
             self._event = event
         return self._rendered
@@ -129,13 +132,13 @@ class Watches:
 
 class Watch:
     """
-    One open watch, between the store's callback and a client's outlet.
+    One open v2 watch, which forwards events from the store to the client's connection.
 
     ::
 
-        event --> sent at once, when nothing waits and it is short
+        event --> sent immediately, if it is small and the backlog is empty
           |                                   ^
-          `-----> backlog --------------------+--> written in slices, when it is long
+          `-----> backlog --------------------+--> written in time slices, if it is large
     """
 
     watched: WatchResult
@@ -144,22 +147,22 @@ class Watch:
         self._watches = watches
         self._stream = stream
         self._outlet: BodySink | None = None
-        # Events not yet sent, None for the end; made only when one has to wait.
+        # Unsent events, where None marks the end. The deque is created on first use.
         self._backlog: deque[Rendered | None] | None = None
         self._backlog_bytes = 0
-        # The unsent pieces of a long event.
+        # The unsent chunks of a large event.
         self._chunks: Iterator[bytes] | None = None
-        self._chunked_event_bytes = 0  # size of that whole event
-        self._is_scheduled = False  # a slice of ours waits for its turn
-        self._is_ending = False  # once the long event is complete
+        self._chunked_event_bytes = 0  # total size of that event
+        self._is_scheduled = False  # a write is queued for a time slice
+        self._is_ending = False  # end once the large event has been sent
 
     def begin(self, outlet: BodySink) -> Watch:
-        """Begin to send events: the head of the response has left."""
+        """Start sending events, after the response headers have been sent."""
         self._outlet = outlet
         hit = self.watched.event
         if hit is not None:
-            # After a hit out of the history nothing else comes, also on a stream:
-            # that then just stays open.
+            # After an event from the history, no other event follows. A streaming watch
+            # simply stays open.
             self._publish(hit)
         else:
             self.resume()
@@ -167,10 +170,11 @@ class Watch:
 
     def publish(self, event: Event | None) -> None:
         """
-        Send an event to the client; None when the store dropped this watcher.
+        Send an event to the client, or end the watch if ``event`` is None.
 
-        Never raises: a bug of ours, even one in the client's next request,
-        costs it its connection. The member's state is sound, and others wait.
+        Never raises. An internal error, even one in the client's next pipelined
+        request, only closes this connection, because the member's state is intact and
+        other watchers are waiting.
         """
         outlet = self._outlet
         try:
@@ -206,8 +210,8 @@ class Watch:
             self._backlog_bytes += size
             self.resume()
             return
-        # The client does not keep up. It finds its body ended, and asks again with
-        # the index after the last event it got.
+        # The client is too slow, so end the response. It can watch again from the index
+        # after the last event that it received.
         backlog.clear()
         if outlet is not None:
             self._end_after_event(outlet)
@@ -215,8 +219,9 @@ class Watch:
             backlog.append(None)
 
     def resume(self) -> None:
-        """See ``Stream.resume``; also sends what waited for its turn."""
-        # Bytes left of the batch that a client gets at one time once it has taken everything.
+        """See ``Stream.resume``. This also sends the backlog."""
+        # Bytes left in the batch that a client is sent each time it has drained its
+        # buffer.
         left = 0
         while (outlet := self._outlet) is not None and (left > 0 or not outlet.blocked):
             left = left if left > 0 else SLICE_BYTES
@@ -242,7 +247,7 @@ class Watch:
 
     @property
     def held_bytes(self) -> int:
-        """See ``Stream.held_bytes``; other watchers may have the same events."""
+        """See ``Stream.held_bytes``. The events may be shared with other watchers."""
         return self._backlog_bytes + self._chunked_event_bytes
 
     def stop(self) -> None:
@@ -268,7 +273,7 @@ class Watch:
         return rendered
 
     def _write(self) -> None:
-        """Write one slice of a long event, or of events that had to wait."""
+        """Write one time slice's worth of a large event or of the backlog."""
         self._is_scheduled = False
         outlet = self._outlet
         if outlet is None or outlet.blocked:
@@ -287,7 +292,7 @@ class Watch:
             self._abort_on_error(outlet)
 
     def _write_chunk(self, outlet: BodySink, chunks: Iterator[bytes]) -> int:
-        """Write the next piece of a long event; returns its size."""
+        """Write the next chunk of a large event, and return its size."""
         chunk = next(chunks, None)
         if chunk is None:
             self._chunks = None
@@ -311,10 +316,7 @@ class Watch:
             self._end(outlet, rendered)
 
     def _end_after_event(self, outlet: BodySink) -> None:
-        """
-        End the stream at once, but not amid an event: the client would take half of it
-        for all.
-        """
+        """End the stream as soon as possible without truncating an event."""
         if self._chunks is None:
             self._end(outlet)
         else:
@@ -335,7 +337,7 @@ class Watch:
         self.watched.cancel()
 
     def _abort_on_error(self, outlet: BodySink | None) -> None:
-        """Close the client's connection after a bug of ours."""
+        """Log an internal error and abort the client's connection."""
         _log.failure("internal error while sending an event to a watcher")
         self.stop()
         if outlet is not None:

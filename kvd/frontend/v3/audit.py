@@ -1,8 +1,8 @@
 """
-Writes the calls of the v3 API that change something, or are refused, to the audit log.
+Records v3 writes and denied v3 calls in the audit log.
 
-This stands before all other checks of a call, so that none can end without it. What a lock or an
-election does is written as the calls for keys that it is made of.
+The audit interceptor runs before all other checks, so no call can bypass it. Lock and
+election calls are recorded as the KV calls that implement them.
 """
 
 from __future__ import annotations
@@ -48,19 +48,19 @@ from kvd.store.mvcc.rpc_errors import Rejection, Status
 _TXN: Final = "/etcdserverpb.KV/Txn"
 _REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
 _IMPORT: Final = "/kvdpb.Migration/ImportKeys"
-# The memory of a change that waits to be written, besides its key.
+# Memory used by a change that is queued for the audit log, excluding its key.
 _CHANGE_BYTES: Final = 200
-# Traits of methods whose calls are written only if they are refused.
+# Calls to methods with these traits are recorded only if they are denied.
 _UNAUDITED_TRAITS: Final = frozenset(("reads", "of-others"))
 _DENIED_STATUSES: Final = frozenset((Status.PERMISSION_DENIED, Status.UNAUTHENTICATED))
-# Refusals for a user that was not proved; their status is only that of a wrong argument.
+# Authentication failures that etcd reports with the status INVALID_ARGUMENT.
 _AUTHENTICATION_ERRORS: Final = (
     rpc_errors.USER_EMPTY,
     rpc_errors.AUTH_FAILED,
     rpc_errors.AUTH_OLD_REVISION,
     rpc_errors.NO_PASSWORD_USER,
 )
-# Statuses after which a request may or may not have been carried out.
+# Statuses that leave it unknown whether the request took effect.
 _INDETERMINATE_STATUSES: Final = frozenset(
     (
         Status.CANCELLED,
@@ -70,8 +70,8 @@ _INDETERMINATE_STATUSES: Final = frozenset(
         Status.UNAVAILABLE,
     )
 )
-# The fields of requests that are written, by what they are called in a line. No other field is,
-# whatever a later release of etcd puts into it.
+# Maps the request fields that are logged to their names in an audit record. This is an
+# allowlist, so fields added by later etcd releases are never logged.
 _LOGGED_FIELDS: Final = {
     "key": "key",
     "range_end": "range_end",
@@ -86,30 +86,31 @@ _LOGGED_FIELDS: Final = {
     "create_request": "",
 }
 _OPERATIONS_MAX: Final = 2048
-"""Maximum number of operations read for a line; a refused transaction may have far more."""
+"""Maximum number of transaction operations that are examined for one audit record."""
 
 _ID_MAX: Final = (1 << 64) - 1
 _ACCESS: Final = {0: "READ", 1: "WRITE", 2: "READWRITE"}
 
 
 class Audit:
-    """Wraps the methods of all services, and notes the leases that end by their time."""
+    """Records v3 calls and lease expirations in the audit log."""
 
     def __init__(self, log: AuditLog, machine: V3) -> None:
         self.log: Final = log
         self._machine: Final = machine
 
     def wrap(self, rpcs: Rpcs) -> Rpcs:
-        """Wrap methods, so that the log gets their calls."""
+        """Wrap RPC methods so that their calls are recorded in the audit log."""
         return intercept(
             rpcs, unary=self._intercept_unary, open_=self._intercept_stream
         )
 
     def audit_lease_expiry(self, is_responsible: Callable[[int], bool]) -> None:
         """
-        Write the leases that end by their time, with their keys.
+        Record expired leases and their deleted keys in the audit log.
 
-        :param is_responsible: tells by the time of a request if this member has to write its line.
+        :param is_responsible: given a request's timestamp, returns whether this member
+            must write the record.
         """
 
         def on_expired(lease_id: int, time_ns: int, revision: int) -> None:
@@ -147,7 +148,7 @@ class Audit:
             call.request_fields = _format_request_fields(request)
             call.may_write = (
                 not method.traits & _UNAUDITED_TRAITS
-                and not lists_alarms(request)  # as each health check does
+                and not lists_alarms(request)  # every health check lists alarms
                 and (method.path != _TXN or bool(call.request_fields))
             )
         try:
@@ -156,7 +157,7 @@ class Audit:
             call.failed(error)
             raise
         if call.proposal_reports_failure:
-            return response  # without a callback, which would be a quarter of the cost
+            return response  # a callback would be a quarter of the audit cost
         result = chainable(response)
         if not isinstance(result, Deferred):
             return call.on_response(result)
@@ -179,7 +180,9 @@ class Audit:
 
 
 def _change_lines(fields: str, changes: ChangeMap, revision: int) -> Iterator[str]:
-    """Yield the fields of each line for a revision; all but the last have ``more``."""
+    """
+    Yield the fields of each audit line for a revision; all but the last set ``more``.
+    """
     put: list[str] = []
     deleted: list[str] = []
     size = 0
@@ -212,7 +215,8 @@ class AuditedCall(Caller):
     """
 
     def __init__(self, audit: Audit, method: Method, caller: Caller) -> None:
-        # The base class would set the first four alike; this saves each put a call.
+        # Set the base class's four attributes directly, which saves a call on every
+        # put.
         self.client = caller.client
         self.metadata = caller.metadata
         self.principal = principal = caller.principal
@@ -249,7 +253,7 @@ class AuditedCall(Caller):
         revision = (
             self._created_revision(result) if isinstance(result, ApplyResult) else 0
         )
-        # The line of a transaction names the keys that it changed, not all that it has.
+        # A transaction's record lists only the keys that it actually changed.
         fields = self._method_fields() + (
             "" if self._path == _TXN else self.request_fields
         )
@@ -284,7 +288,7 @@ class AuditedCall(Caller):
         self._record_error(translate_error(error) or rpc_errors.INTERNAL_ERROR)
 
     def record_denied(self, request: pb.Message, refusal: Rejection) -> None:
-        """Write a request of a stream that its user may not make."""
+        """Record a stream request that was denied."""
         self.request_fields = _format_request_fields(request)
         self._record_error(refusal)
 
@@ -311,7 +315,7 @@ class AuditedCall(Caller):
 
 
 def _format_request_fields(request: pb.Message) -> str:
-    """Make fields of what a request other than a put asks for, each behind a comma."""
+    """Format a request other than a put as JSON fields, each preceded by a comma."""
     if isinstance(request, pb.TxnRequest):
         keys = list(islice(_iter_written_keys(request), _OPERATIONS_MAX))
         more = ',"more":true' if len(keys) == _OPERATIONS_MAX else ""
@@ -338,7 +342,7 @@ def _format_request_fields(request: pb.Message) -> str:
 
 
 def _iter_written_keys(txn: pb.TxnRequest) -> Iterator[bytes | None]:
-    """Iterate over all operations: the key that each may change, or None for the others."""
+    """Yield the key that each operation may write, or None for other operations."""
     for operation in chain(txn.success, txn.failure):
         kind = operation.WhichOneof("request")
         if kind == "request_put":

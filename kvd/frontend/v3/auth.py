@@ -1,4 +1,4 @@
-"""The Auth service: users and roles of the v3 API, and the tokens of users."""
+"""The v3 Auth service, which manages users and roles and issues tokens."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ from kvd.store.v2.auth import Auth as AuthOfV2
 
 _log: Final = Logger(__name__)
 _LOGGED_ROOTS_MAX: Final = 20
-_TOKEN_ATTEMPTS_MAX: Final = 5  # to issue a token, while users change
+_TOKEN_ATTEMPTS_MAX: Final = 5  # issuing a token is retried if users change meanwhile
 _WITH_PASSWORDS: Final = (pb.AuthUserAddRequest, pb.AuthUserChangePasswordRequest)
-# The fields of an entry in the log, by the requests that they hold.
+# Maps each request type to the field that holds it in a Raft log entry.
 _ENTRY_FIELDS: Final = {
     descriptor.message_type.name: descriptor.name
     for descriptor in pb.Request.DESCRIPTOR.fields
@@ -40,10 +40,11 @@ _ENTRY_FIELDS: Final = {
 @attrs.define(kw_only=True, eq=False)
 class Auth:
     """
-    Answers the calls of the Auth service.
+    Implements the v3 Auth service.
 
-    :param authorize: checks reads; changes are checked where they are applied.
-    :param v2: the users of the v2 API; None: it is not served.
+    :param authorize: checks permissions for reads. Writes are checked when they are
+        applied.
+    :param v2: the users of the v2 API, or None if that API is disabled.
     """
 
     _context: ServiceContext
@@ -58,7 +59,9 @@ class Auth:
     async def authenticate(
         self, caller: Caller, request: pb.AuthenticateRequest
     ) -> Encoded:
-        """Issue a token; once more if anything of the user changed during the check."""
+        """
+        Check a password and issue a token, retrying if the user changed meanwhile.
+        """
         for attempt in range(1, _TOKEN_ATTEMPTS_MAX + 1):
             principal = await self._check_password(caller, request)
             try:
@@ -77,7 +80,11 @@ class Auth:
     async def _check_password(
         self, caller: Caller, request: pb.AuthenticateRequest
     ) -> Principal:
-        """:raises Refused: the password is wrong, or authentication is off."""
+        """
+        Verify a user's password.
+
+        :raises RequestRejected: the password is wrong, or authentication is disabled.
+        """
         await self._context.member.read_index()
         accounts = self._context.store.accounts
         if not accounts.enabled:
@@ -112,7 +119,8 @@ class Auth:
         was_enabled = self._context.store.accounts.enabled
         done = await propose(self._context.member, caller, entry)
         self._log_auth_toggle(caller, was_enabled)
-        return self._context.headers.field(done.revision)  # there are no other fields
+        # the response has only a header
+        return self._context.headers.field(done.revision)
 
     auth_enable = auth_disable = _propose_change
     user_add = user_delete = user_change_password = _propose_change
@@ -122,7 +130,7 @@ class Auth:
     )
 
     def _log_auth_toggle(self, caller: Caller, was_enabled: bool) -> None:
-        """Log that authentication was turned on or off, if it was."""
+        """Log a message if authentication was just enabled or disabled."""
         accounts = self._context.store.accounts
         user = caller.principal.user if caller.principal else "a client"
         if was_enabled and not accounts.enabled:
@@ -154,7 +162,7 @@ class Auth:
         caller: Caller,
         request: pb.AuthUserAddRequest | pb.AuthUserChangePasswordRequest,
     ) -> None:
-        """Put a hash in the place of the password: that is in no log and on no disk."""
+        """Replace the password with its hash, so that it never reaches the Raft log."""
         password, request.password = request.password.encode(), ""
         request.hashedPassword = ""
         no_password = (
@@ -170,9 +178,9 @@ class Auth:
 
     async def _read_accounts(self, caller: Caller, request: pb.Message) -> Accounts:
         """
-        Get the newest state of all accounts.
+        Return the users and roles after a linearizable read and a permission check.
 
-        :raises Refused: the caller may not see what it asks for.
+        :raises RequestRejected: the caller lacks permission for the request.
         """
         await self._context.member.read_index()
         self._authorize(caller, request)

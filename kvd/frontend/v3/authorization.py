@@ -1,7 +1,4 @@
-"""
-Finds the user of each call, and checks what it may do, while the v3 API has users
-(``docs/design/v3-auth.rst``).
-"""
+"""Authenticates v3 calls and checks their permissions (``docs/design/v3-auth.rst``)."""
 
 from __future__ import annotations
 
@@ -32,34 +29,40 @@ from kvd.store.mvcc.messages import Message, Method, WatchRequest
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 
 Authorize: TypeAlias = Callable[[Caller, Message], None]
-"""Checks what a client may do, by the state of this moment; see :meth:`Authorization.check`."""
+"""
+Checks a caller's permissions against local state; see :meth:`Authorization.check`.
+"""
 
 _EXEMPT_TRAITS: Final = frozenset(("no-user", "own-check"))
 _NEVER_STALE_REVISION: Final = (
     1 << 63
-) - 1  # the auth revision of a proof that never gets old
+) - 1  # the auth revision of credentials that never expire
 
 
 class Tokens(Protocol):
-    """The tokens that prove a user's name: simple ones, or signed ones."""
+    """Issues and verifies authentication tokens, either simple or signed (JWT)."""
 
     async def issue(self, principal: Principal) -> str:
         """
-        Make a token for a user whose password was right.
+        Issue a token for a user whose password has been verified.
 
-        :raises Refused: the user has changed since, or no token can be made here.
+        :raises RequestRejected: the user has changed since, or this member cannot issue
+            tokens.
         """
 
     def find(self, token: str) -> Principal | None:
-        """The user who has a token; None: it is none, or not any more."""
+        """
+        Return the user of a token, or None if the token is invalid or has expired.
+        """
 
 
 class Authorization:
     """
-    Stands before the methods of all services.
+    An interceptor that authenticates and authorizes v3 calls.
 
-    A member may be behind, and not know yet of a user, a token or a role. So it refuses a call
-    only after it has caught up with what was committed when the call came.
+    A lagging member may not have applied a new user, token or role yet. It therefore
+    denies a call only after it has applied everything that was committed when the call
+    arrived.
     """
 
     def __init__(self, context: ServiceContext, tokens: Tokens) -> None:
@@ -68,7 +71,10 @@ class Authorization:
         self._tokens: Final = tokens
 
     def protect(self, rpcs: Rpcs) -> Rpcs:
-        """Check the user of each call, unless the method needs none or checks it itself."""
+        """
+        Add permission checks to all methods except those that are exempt or check for
+        themselves.
+        """
         return intercept(
             rpcs,
             unary=self._intercept_unary,
@@ -80,9 +86,10 @@ class Authorization:
         self, caller: Caller, request: Message, handler: UnaryHandler
     ) -> UnaryResult:
         """
-        Answer a call if its caller may do what it asks for.
+        Call ``handler`` if the caller has permission for the request.
 
-        :raises Refused: in the Deferred: it may not, also by the newest state.
+        :raises RequestRejected: via the Deferred, if permission is still denied after
+            catching up.
         """
         if not self._store.accounts.enabled:
             return handler(caller, request)
@@ -102,13 +109,17 @@ class Authorization:
         return await response if isinstance(response, Deferred) else response
 
     def check(self, caller: Caller, request: Message) -> None:
-        """:raises Refused: the caller may not do this, by the state of this moment."""
+        """
+        Check the caller's permissions against this member's current state.
+
+        :raises RequestRejected: permission is denied.
+        """
         refusal = self.denial_for(caller, request)
         if refusal is not None:
             raise RequestRejected(refusal)
 
     def denial_for(self, caller: Caller, request: Message) -> Rejection | None:
-        """Find what forbids a request, if anything does."""
+        """Return the error that denies a request, or None if it is permitted."""
         if not self._store.accounts.enabled:
             return None
         principal = self._find_principal(caller)
@@ -116,7 +127,7 @@ class Authorization:
             return principal
         if lists_alarms(request):
             return None
-        return self._store.denial_for(principal, request)
+        return self._store.check_permission(principal, request)
 
     def is_anonymous(self, caller: Caller) -> bool:
         """True if authentication is enabled and the caller has no valid credentials."""
@@ -126,9 +137,11 @@ class Authorization:
 
     def recheck_denial(self, caller: Caller, request: Message) -> Rejection | None:
         """
-        Find what ends something that was begun with a request, because rights have changed.
+        Recheck a long-lived request, such as a watch, after permissions have changed.
 
-        A new password of its user does not.
+        A password change alone does not cancel the request.
+
+        :returns: the error to cancel it with, or None if it is still permitted.
         """
         accounts = self._store.accounts
         if not accounts.enabled:
@@ -140,10 +153,10 @@ class Authorization:
         if accounts.is_replaced(principal):
             return rpc_errors.AUTH_OLD_REVISION
         now = Principal(principal.user, accounts.revision)
-        return self._store.denial_for(now, request)
+        return self._store.check_permission(now, request)
 
     def _find_principal(self, caller: Caller) -> Principal | Rejection:
-        """Find the user of a call: by its token, or else by its certificate."""
+        """Identify the caller by its token, or else by its client certificate."""
         if caller.principal is not None:
             return caller.principal
         metadata = caller.metadata
@@ -162,7 +175,7 @@ class Authorization:
         )
 
     def with_principal(self, caller: Caller) -> Caller:
-        """Copy a caller for one call, in which it stays the user that it is now."""
+        """Return a per-call copy of a caller, with its authenticated user filled in."""
         identified = Caller(caller.client, caller.metadata)
         if self._store.accounts.enabled:
             principal = self._find_principal(caller)
@@ -174,7 +187,7 @@ class Authorization:
             identified.audit_record.user = identified.principal.user
         return identified
 
-    # -- methods ----------------------------------------------------------------------------
+    # -- Interceptors ------------------------------------------------------------------
 
     def _intercept_unary(
         self, method: Method, handler: UnaryHandler, caller: Caller, request: Message
@@ -199,9 +212,10 @@ class Authorization:
 
 class _AuthorizedStream:
     """
-    A stream with the user who has opened it; see ``RequestStream``.
+    A ``RequestStream`` wrapper that checks the permissions of each request.
 
-    The user is found once: a token may end before the stream does.
+    The user is authenticated only once, because a token may expire before the stream
+    ends.
     """
 
     def __init__(
@@ -222,7 +236,7 @@ class _AuthorizedStream:
     def received(self, request: Message) -> Deferred[None] | None:
         if self._authorization.denial_for(self._caller, request) is None:
             return self._stream.received(request)
-        # Check again after catching up; if that fails, what the member knows by then counts.
+        # Check again after catching up. If catching up fails, local state decides.
         caught_up = self._member.read_index()
         return caught_up.addBoth(lambda _: self._recheck_and_receive(request))
 
@@ -236,7 +250,8 @@ class _AuthorizedStream:
         notes = self._caller.audit_record
         if refusal is not None and notes is not None:
             notes.record_denied(request, refusal)
-        # A watcher is refused by itself, and the others of its stream live on.
+        # A denied watcher is canceled individually, and the rest of its stream
+        # continues.
         if refusal is None or isinstance(request, WatchRequest):
             return self._stream.received(request)
         self.stop()

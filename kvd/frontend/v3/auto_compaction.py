@@ -1,4 +1,4 @@
-"""Compacts the v3 store by itself, when the options ask for it."""
+"""Automatic compaction of the v3 history, by age or by number of revisions."""
 
 from __future__ import annotations
 
@@ -18,17 +18,16 @@ from kvd.store.mvcc.messages import CompactionRequest, Request
 
 HOUR: Final = 3600.0
 REVISION_CHECK_SECONDS: Final = 300.0
-"""Time between two looks whether there are more revisions than are to be kept."""
+"""Interval between compactions in revision mode."""
 
-# The revision is noted this many times in a period, or in an hour if the period is longer.
+# The revision is sampled this many times per retention period, or per hour if the
+# period is longer.
 _SAMPLES_PER_PERIOD: Final = 10
 
 
 @attrs.define(eq=False, slots=False)
 class AutoCompaction:
-    """
-    Compacts while this member leads: what is older than a period, or than some revisions.
-    """
+    """Compacts old history periodically while this member is the leader."""
 
     _log = Logger()
 
@@ -38,7 +37,7 @@ class AutoCompaction:
         # History is kept up to an age, or up to a number of revisions; the unused limit is 0.
         self._period_seconds = self._context.config.compaction_period_seconds
         self._revisions = self._context.config.compaction_revisions
-        # Revisions, and when they were new.
+        # Samples of (time, store revision), oldest first.
         self._revision_samples: deque[tuple[float, int]] = deque()
         self._compacted = 0
         self._compacted_at = 0.0
@@ -47,7 +46,7 @@ class AutoCompaction:
         )
 
     def start(self) -> None:
-        """Begin, if there is anything to do."""
+        """Start the compaction timer if automatic compaction is configured."""
         if self._period_seconds:
             seconds = min(self._period_seconds, HOUR) / _SAMPLES_PER_PERIOD
         elif self._revisions:
@@ -58,7 +57,7 @@ class AutoCompaction:
         self._timers.every(seconds, self._compact_if_due, now=True)
 
     def stop(self) -> None:
-        """Compact no more."""
+        """Stop the compaction timer."""
         self._timers.stop()
 
     def _compact_if_due(self) -> None:
@@ -95,7 +94,9 @@ class AutoCompaction:
         )
 
     def _on_compacted(self, _: AppliedResult, revision: int) -> None:
-        """Remember what is compacted, by us or by others."""
+        """
+        Record that history is compacted up to ``revision``, by this request or another.
+        """
         self._compacted = revision
         self._log.info(
             "compacted the v3 history up to revision {revision}", revision=revision

@@ -1,4 +1,4 @@
-"""Refuses the calls that a member cannot serve: without a leader, or as a learner."""
+"""Rejects calls that a member cannot serve because it is a learner or has no leader."""
 
 from __future__ import annotations
 
@@ -29,23 +29,26 @@ from kvd.store.mvcc.rpc_errors import (
 )
 
 NO_LEADER_ELECTION_TIMEOUTS: Final = 3
-"""Election timeouts without a leader after which running streams end."""
+"""
+Election timeouts without a leader after which streams that require one are closed.
+"""
 
 CLOSE_BATCH_MAX: Final = 500
-"""Streams that end in one turn."""
+"""Maximum number of streams that are closed in one reactor iteration."""
 
 
 class Availability:
     """
-    Refuses calls with ``hasleader: true`` while this member knows no leader, and ends their
-    streams when there was none for three election timeouts in a row.
+    Enforces the ``hasleader`` metadata and the restrictions on learners.
 
-    The client then goes to another member, which may be on the better side of a partition.
+    Calls with ``hasleader: true`` are rejected while this member has no leader, and
+    their streams are closed after three election timeouts without one. The client then
+    fails over to another member, which may be on the majority side of a network
+    partition.
 
-    A member that stays a learner refuses all but its status, copies of its store, and ranges
-    that may be out of date.
+    A permanent learner serves only status requests, snapshots and serializable ranges.
 
-    :param stays_learner: returns whether this member is such a learner at the moment.
+    :param stays_learner: returns whether this member is currently a permanent learner.
     """
 
     def __init__(
@@ -62,24 +65,27 @@ class Availability:
         self._streams: dict[_RequireLeaderStream, None] = {}
 
     def start(self) -> None:
-        """Follow the member's leader."""
+        """Start tracking whether this member has a leader."""
         self._member.on_leader_changed(self._on_leader_changed)
         self._on_leader_changed(self._member.status().leader)
 
     def stop(self) -> None:
-        """Wait for no leader any more."""
+        """Cancel the timer that closes streams when there is no leader."""
         if self._call is not None:
             self._call.cancel()
             self._call = None
 
     def protect(self, rpcs: Rpcs) -> Rpcs:
-        """Refuse the calls of these methods that this member cannot serve."""
+        """Wrap RPC methods so that calls this member cannot serve are rejected."""
         return intercept(
             rpcs, unary=self._intercept_unary, open_=self._intercept_stream
         )
 
     def _check(self, method: Method, caller: Caller, request: object = None) -> None:
-        """:raises Refused: this member cannot serve the call."""
+        """
+        :raises RequestRejected: this member is a learner, or the call requires a leader
+            and there is none.
+        """
         if (
             self._stays_learner()
             and "learner" not in method.traits
@@ -121,7 +127,9 @@ class Availability:
             self._call = self._clock.callLater(self._seconds, self._close_streams)
 
     def _close_streams(self) -> None:
-        """End some of the streams, and the others in the next turns."""
+        """
+        Close one batch of streams, and schedule the rest for later reactor iterations.
+        """
         self._call = None
         for stream in list(self._streams)[:CLOSE_BATCH_MAX]:
             stream.abort()
@@ -131,9 +139,9 @@ class Availability:
 
 class _RequireLeaderStream:
     """
-    A stream that ends without a leader; stands between its service and its client.
+    Wraps a ``hasleader`` stream so that it can be closed when the leader is lost.
 
-    :ivar requests: the service's side.
+    :ivar requests: the service's request stream.
     """
 
     requests: RequestStream
@@ -146,7 +154,7 @@ class _RequireLeaderStream:
         running[self] = None
 
     def abort(self) -> None:
-        """End the call, whatever its service does."""
+        """Stop the service's stream and end the call with a "no leader" error."""
         self.requests.stop()
         self.end(NO_LEADER)
 

@@ -1,4 +1,6 @@
-"""Calls of the v3 API as its services see them: without HTTP/2, and without JSON."""
+"""
+The transport-independent RPC interface between v3 services and gRPC or the gateway.
+"""
 
 from __future__ import annotations
 
@@ -20,22 +22,24 @@ if TYPE_CHECKING:
     from kvd.frontend.v3.audit import AuditedCall
 
 READ_ONLY_TRAITS: Final = frozenset(("reads", "signs-in"))
-"""Traits of the methods that change nothing, so that the page of any site may call them."""
+"""Traits of methods that change nothing, so cross-origin requests may call them."""
 
 
 def lists_alarms(request: Message) -> bool:
     """
-    True if a request only lists alarms, as ``etcdctl endpoint health`` does: that needs no
-    rights, for otherwise a healthy member is reported as unhealthy to a client that has few.
+    Return whether a request only lists alarms, as ``etcdctl endpoint health`` does.
+
+    Listing alarms needs no permissions. Otherwise a healthy member would appear
+    unhealthy to an unprivileged client.
     """
     return isinstance(request, AlarmRequest) and request.action == AlarmRequest.GET
 
 
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
-"""Size that a message may have beyond the largest request for the log."""
+"""Bytes by which a gRPC message may exceed ``max-request-bytes``."""
 
 CHUNK_BYTES: Final = 32 << 10
-"""Bytes from which on a piece of a long message is complete."""
+"""Target size of one chunk of a :class:`ChunkedMessage`."""
 
 _TIMEOUT_DIGITS_MAX: Final = 8
 _UNIT_SECONDS: Final = {
@@ -49,8 +53,9 @@ _UNIT_SECONDS: Final = {
 
 
 def parse_grpc_timeout(value: bytes) -> float | None:
-    """Seconds that a client waits, by its field ``grpc-timeout``; None if it is none."""
-    # Written out: a regular expression is dear after a pause (docs/design/compiled.rst).
+    """Parse a ``grpc-timeout`` header into seconds, or return None if it is invalid."""
+    # Parsed by hand, because a regular expression is slow after the process has been
+    # idle (docs/design/compiled.rst).
     if not 1 <= len(value) - 1 <= _TIMEOUT_DIGITS_MAX:
         return None
     number = 0
@@ -65,9 +70,9 @@ def parse_grpc_timeout(value: bytes) -> float | None:
 
 class BadBodyError(RequestRejected):
     """
-    Raised for a JSON body that is no message; the text says why, for the client.
+    A JSON request body is not a valid message. The error text is sent to the client.
 
-    It stands here since this module is compiled, as its base class is.
+    This class is defined here because it must be compiled, like its base class.
     """
 
     def __init__(self, text: str) -> None:
@@ -97,8 +102,10 @@ class Caller:
         return None if self.audit_record is None else self.audit_record.on_applied
 
     def requester_field(self) -> bytes:
-        """Encode who asks, to follow a request into the log."""
-        return b"" if self.principal is None else self.principal.requester_field()
+        """
+        Encode the authenticated user as a protobuf field to append to a Raft log entry.
+        """
+        return b"" if self.principal is None else self.principal.entry_field()
 
 
 class ChunkedMessage(NamedTuple):
@@ -120,26 +127,29 @@ class ChunkedMessage(NamedTuple):
 
 
 Encoded: TypeAlias = bytes | ChunkedMessage
-"""A response, encoded as protobuf does."""
+"""A protobuf-encoded response, either whole or in chunks."""
 
 
 def join_chunks(response: Encoded) -> bytes:
-    """The bytes of a response that is short, or has to be read as a whole."""
+    """
+    Return an encoded response as a single byte string, joining its chunks if needed.
+    """
     if isinstance(response, bytes):
         return response
     return b"".join(response.chunks)
 
 
 def encoded_size(response: Encoded) -> int:
-    """Bytes of a response."""
+    """Return the size of an encoded response in bytes."""
     return len(response) if isinstance(response, bytes) else response.size
 
 
 def coalesce_chunks(parts: Iterator[bytes]) -> Iterator[bytes]:
     """
-    Put small parts of a message together, for the pieces of a :class:`ChunkedMessage`.
+    Merge small parts of a message into chunks for a :class:`ChunkedMessage`.
 
-    Long ones are pieces by themselves, so that all who are sent the same one share it.
+    A large part is yielded without copying, so all clients that receive it share its
+    memory.
     """
     batch: list[bytes] = []
     size = 0
@@ -159,87 +169,100 @@ def coalesce_chunks(parts: Iterator[bytes]) -> Iterator[bytes]:
 
 
 class ResponseOutlet(Protocol):
-    """The end of a streaming call that takes responses to its client."""
+    """The sending side of a streaming call, which delivers responses to the client."""
 
     @property
     def blocked(self) -> bool:
-        """True if the client does not take what it was sent."""
+        """
+        True if the client is not reading fast enough, so the service should pause.
+        """
 
     def send(self, response: Encoded) -> None:
-        """Send one more response; behind those before it, whatever ``blocked`` says."""
+        """Queue a response after the previous ones, even if the outlet is blocked."""
 
     def end(self, refusal: Rejection | None = None) -> None:
-        """End the call behind what was sent: with status 0, or with a refusal's."""
+        """
+        End the call after all queued responses, with status OK or the given error.
+        """
 
 
 class RequestStream(Protocol):
-    """The server's side of a streaming call: takes requests as they come."""
+    """The service's side of a streaming call, which receives the client's requests."""
 
     def received(self, request: Any) -> Deferred[None] | None:  # noqa: ANN401 -- a message of the method's class
         """
-        Take the next request.
+        Handle the next request.
 
-        :returns: fires when the request after it may come; None: at once.
+        :returns: a Deferred that fires when the service is ready for another request,
+            or None if it is ready now.
         """
 
     def half_closed(self) -> None:
-        """Note that the client sends no more requests; it still listens."""
+        """
+        Called when the client has finished sending requests but still reads responses.
+        """
 
     def resume(self) -> None:
-        """Send again: the outlet is not blocked any more."""
+        """Resume sending, because the outlet is no longer blocked."""
 
     def stop(self) -> None:
-        """Stop and send nothing more: the call was cancelled, or its client is gone."""
+        """
+        Stop sending, because the call was canceled or the client has disconnected.
+        """
 
 
 ResponseCallbacks: TypeAlias = tuple[
     Callable[[Encoded], None], Callable[[Failure], None]
 ]
-"""The function that takes a response, and the one that takes a failure; neither raises."""
+"""A (callback, errback) pair for a response. Neither function may raise."""
 
 
 class PendingResponse:
     """
-    A response that comes in a later turn, for the busiest writes.
+    A lightweight substitute for a Deferred response, used on the hot path of writes.
 
-    It has one listener in the place of a Deferred, which would take a twelfth of such a write.
+    A Deferred would account for a twelfth of the cost of such a write.
 
-    :ivar listener: is to be set in the turn in which this was made; None once it was told, or has
-        gone.
+    :ivar listener: the callbacks, which must be set in the reactor iteration that
+        created this object. None once they have been called or the response was
+        canceled.
     """
 
     def __init__(self) -> None:
         self.listener: ResponseCallbacks | None = None
 
     def cancel(self) -> None:
-        """Listen no more; of a response that is being made the listener still hears a failure."""
+        """
+        Detach the listener. If the response is being encoded, the listener still gets a
+        failure.
+        """
         self.listener = None
 
     def deferred(self) -> Deferred[Encoded]:
-        """Listen by a Deferred."""
+        """Return a Deferred that fires with the response."""
         response: Deferred[Encoded] = Deferred(lambda _: self.cancel())
         self.listener = response.callback, response.errback
         return response
 
 
 UnaryResult: TypeAlias = Encoded | Deferred[Encoded] | PendingResponse
-"""The result of a method with one response: that response, now or later."""
+"""The return value of a unary method: its response, immediate or pending."""
 
 
 def chainable(result: UnaryResult) -> Encoded | Deferred[Encoded]:
-    """Make of a reply what may be the result of a Deferred's callback."""
+    """Convert a unary result to a value that a Deferred callback can return."""
     return result.deferred() if isinstance(result, PendingResponse) else result
 
 
-# The request is a message of the method's class; each function says which.
+# The request is typed as Any because each handler takes its own message class.
 UnaryHandler: TypeAlias = Callable[[Caller, Any], UnaryResult]
 """
-Answers a call with one request and one response. Raises or fails with
-:class:`kvd.store.mvcc.rpc_errors.RequestRejected`; cancelling the reply means that nobody listens any more.
+Handles a unary call. Errors are raised, or delivered asynchronously, as
+``RequestRejected``. Canceling the result means that the client has stopped waiting.
 """
 
 StreamHandler: TypeAlias = Callable[[Caller, ResponseOutlet], RequestStream]
-"""Opens a streaming call; raises :class:`kvd.store.mvcc.rpc_errors.RequestRejected`."""
+"""Opens a streaming call, or raises ``RequestRejected``."""
 
 
 class Rpc:
@@ -262,7 +285,9 @@ class Rpc:
         self.open = open_
 
     def invoke(self, caller: Caller, request: Message) -> Deferred[Encoded]:
-        """Call a method with one response; the Deferred fails with whatever it raises."""
+        """
+        Call a unary method, returning its response or any exception as a Deferred.
+        """
         handler = cast(UnaryHandler, self.unary)
         return succeed(request).addCallback(
             lambda _: chainable(handler(caller, request))
@@ -279,10 +304,11 @@ def service_rpcs(
     adapt: Callable[[Any], UnaryHandler] = lambda function: function,
 ) -> Rpcs:
     """
-    Make the methods of a service: ``LeaseGrant`` is carried out by its ``lease_grant``.
+    Build the RPC table of a service, mapping ``LeaseGrant`` to ``lease_grant`` and so
+    on.
 
-    :param name: name of the service, with its package.
-    :param answering: makes the function of a method without streams of what the service has.
+    :param name: the fully qualified protobuf name of the service.
+    :param adapt: converts each unary method of ``service`` into a handler.
     """
     rpcs = {}
     for path, method in METHODS.items():
@@ -298,12 +324,12 @@ def service_rpcs(
 
 
 UnaryInterceptor: TypeAlias = Callable[[Method, UnaryHandler, Caller, Any], UnaryResult]
-"""Stands before a method with one response, which it gets and may call, or refuse to."""
+"""Runs before a unary handler, and either calls it or rejects the call."""
 
 StreamInterceptor: TypeAlias = Callable[
     [Method, StreamHandler, Caller, ResponseOutlet], RequestStream
 ]
-"""Stands before a method with a stream."""
+"""Runs before a streaming handler, and either calls it or rejects the call."""
 
 
 def intercept(
@@ -314,10 +340,12 @@ def intercept(
     exempt_traits: frozenset[str] = frozenset(),
 ) -> Rpcs:
     """
-    Put a gate before methods, through which all of their calls go.
+    Return a copy of an RPC table whose calls pass through interceptors.
 
-    :param open_: the gate of streams; None: they pass without one.
-    :param free: traits of methods that skip the gate (``proto/kvdpb/traits.proto``).
+    :param open_: the interceptor for streaming methods, or None to leave them
+        unwrapped.
+    :param exempt_traits: methods with these traits are not intercepted
+        (``proto/kvdpb/traits.proto``).
     """
     wrapped = dict(rpcs)
     for path, rpc in rpcs.items():

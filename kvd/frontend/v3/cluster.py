@@ -34,9 +34,9 @@ _REJECTION_ERRORS: Final = {
 @attrs.define(eq=False)
 class Cluster:
     """
-    Answers the calls of the Cluster service.
+    Implements the v3 Cluster service.
 
-    The store's revision is in none of its responses, as in etcd.
+    As in etcd, its response headers do not include the store's revision.
     """
 
     _context: ServiceContext
@@ -98,13 +98,17 @@ class Cluster:
         return self._membership.observed_by(caller.apply_observer())
 
     def _respond(self, kind: Callable[..., pb.Message], **others: pb.Member) -> Encoded:
-        """Encode a response, with all members beside its other fields."""
+        """
+        Encode a response that contains the member list and the given other fields.
+        """
         members = [_member_message(record) for record in self._cluster.members()]
         return self._context.headers.encode(0, kind(members=members, **others))
 
 
 def _peer_urls(given: Sequence[str]) -> tuple[str, ...]:
-    """:raises Refused: there is none, or one that no member can have."""
+    """
+    :raises RequestRejected: the list of peer URLs is empty or contains an invalid URL.
+    """
     try:
         return urls.peer_urls(given)
     except urls.BadUrlError:
@@ -112,7 +116,9 @@ def _peer_urls(given: Sequence[str]) -> tuple[str, ...]:
 
 
 def _raise_if_rejected(changed: MembershipResult) -> MemberRecord:
-    """:raises Refused: nothing was changed."""
+    """
+    :raises RequestRejected: the membership change was rejected, so nothing changed.
+    """
     if isinstance(changed, MemberRecord):
         return changed
     raise RequestRejected(_REJECTION_ERRORS[changed.reason])

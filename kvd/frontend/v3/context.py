@@ -21,9 +21,9 @@ from kvd.store.mvcc.messages import Message
 @attrs.frozen(kw_only=True, slots=False, eq=False)
 class ServiceContext:
     """
-    The member, its v3 store and its options, and the clocks and queues of all services.
+    Dependencies shared by all v3 services: the member, store, configuration and clocks.
 
-    :ivar randbelow: returns random numbers that cannot be guessed.
+    :ivar randbelow: returns cryptographically secure random numbers.
     """
 
     config: Config
@@ -36,19 +36,21 @@ class ServiceContext:
 
     @cached_property
     def headers(self) -> Headers:
-        """Encodes the headers of responses."""
+        """The encoder for response headers."""
         return Headers(self.member)
 
     @cached_property
     def slices(self) -> SliceQueue:
-        """The queue for long work."""
+        """The queue that runs long tasks in time slices."""
         return SliceQueue(self.clock)
 
     @cached_property
     def responses(self) -> LongResponses:
-        """Makes responses that are too long for one turn."""
+        """
+        The builder for responses that take more than one reactor iteration to encode.
+        """
         return LongResponses(self.slices, self.clock)
 
     def respond(self, response: Message) -> bytes:
-        """Encode a response with the header of this moment."""
+        """Encode a response with a header for the store's current revision."""
         return self.headers.encode(self.store.revision, response)

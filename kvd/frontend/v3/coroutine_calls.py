@@ -1,4 +1,4 @@
-"""Calls that are answered by coroutines, most of them through the log."""
+"""Helpers for v3 services whose methods are coroutines."""
 
 from __future__ import annotations
 
@@ -15,12 +15,14 @@ from kvd.store.mvcc.messages import Message, Request
 from kvd.store.mvcc.results import ApplyResult
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 
-# The request is a message of the method's class; each function says which.
+# The request is typed as Any because each handler takes its own message class.
 CoroutineCall: TypeAlias = Callable[[Caller, Any], Coroutine[Any, Any, Encoded]]
 
 
 def coroutine_handler(function: CoroutineCall) -> UnaryHandler:
-    """Make a call's function of a coroutine function; other errors become refusals."""
+    """
+    Adapt a coroutine function to a unary handler, converting errors to RPC errors.
+    """
 
     def handle(caller: Caller, request: Message) -> Deferred[Encoded]:
         return Deferred.fromCoroutine(function(caller, request)).addErrback(
@@ -31,16 +33,16 @@ def coroutine_handler(function: CoroutineCall) -> UnaryHandler:
 
 
 coroutine_rpcs: Final = partial(service_rpcs, adapt=coroutine_handler)
-"""Makes the methods of a service that answers with coroutines."""
+"""Builds the RPC table of a service whose unary methods are coroutines."""
 
 
 async def propose(member: Node, caller: Caller, request: Request) -> ApplyResult:
     """
-    Have a request carried out in the name of its caller.
+    Propose a request to Raft on behalf of a caller, and wait until it is applied.
 
-    :raises Refused: it was refused.
+    :raises RequestRejected: the state machine rejected the request.
     """
-    # Fields that this release does not know could mean something to another member.
+    # Unknown fields could have a meaning for a member that runs a newer release.
     request.DiscardUnknownFields()
     body = request.SerializeToString() + caller.requester_field()
     applied = await member.propose("v3", body, caller.apply_observer())

@@ -1,4 +1,4 @@
-"""The Election service: clients elect one of them as their leader."""
+"""The v3 Election service, which provides leader election for clients."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _SHARED_RECORDS: Final = 4
 
 
 class Elections:
-    """Answers the calls of the Election service."""
+    """Implements the v3 Election service."""
 
     def __init__(self, client: ServiceClient) -> None:
         self._client: Final = client
@@ -42,7 +42,7 @@ class Elections:
         return _ObserveStream(self._client, caller, outlet)
 
     async def campaign(self, caller: Caller, request: pb.CampaignRequest) -> Encoded:
-        """Answer once the client leads."""
+        """Join an election, and respond once the client has become its leader."""
         queue = WaitQueue(self._client, caller, request.name)
         entry = await queue.join(lease=request.lease, value=request.value)
         leader = pb.LeaderKey(
@@ -62,9 +62,9 @@ class Elections:
         self, caller: Caller, leader: pb.LeaderKey, value: bytes
     ) -> pb.ResponseHeader:
         """
-        Change the value of a candidate.
+        Update a candidate's value.
 
-        :raises Refused: it is none any more.
+        :raises RequestRejected: the candidate's key no longer exists.
         """
         put = pb.PutRequest(key=leader.key, value=value, lease=leader.lease)
         response = await self._client.transact(
@@ -93,7 +93,7 @@ class Elections:
 
 
 def _require_leader_key(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
-    """:raises Refused: the request has none."""
+    """:raises RequestRejected: the request has no leader key."""
     if not request.HasField("leader"):
         raise RequestRejected(rpc_errors.ELECTION_NO_KEY)
     return request.leader
@@ -101,12 +101,16 @@ def _require_leader_key(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.Le
 
 @lru_cache(_SHARED_RECORDS)
 def _intern_record(record: bytes) -> bytes:
-    """Find the first of equal records, which all observers of an election are sent."""
+    """
+    Return a cached equal record, so that all observers of an election share one copy.
+    """
     return record
 
 
 class _ObserveStream:
-    """Tells a client who leads, and each change of the leader or of its value."""
+    """
+    Streams an election's current leader, and each change of the leader or its value.
+    """
 
     def __init__(
         self, client: ServiceClient, caller: Caller, outlet: ResponseOutlet
@@ -136,7 +140,7 @@ class _ObserveStream:
         if running is not None:
             running.cancel()
 
-    # -- the leaders ----------------------------------------------------------------------
+    # -- Following the leader ----------------------------------------------------------
 
     async def _run(self, name: bytes) -> None:
         while True:
@@ -149,10 +153,13 @@ class _ObserveStream:
                 await self._await_candidate(name, after)
 
     async def _find_leader(self, name: bytes) -> tuple[pb.ResponseHeader, bytes]:
-        """Tell who leads; returns the key, which is empty if nobody does."""
+        """
+        Send the current leader, and return its key, which is empty if there is none.
+        """
         found = await self._client.find(self._caller, first_key_request(name))
         header = pb.ResponseHeader()
-        header.CopyFrom(found.header)  # which keeps the whole response in memory
+        # the original would keep the whole response alive
+        header.CopyFrom(found.header)
         if not found.kvs:
             return header, b""
         self._send_leader(header, found.kvs[0])
@@ -161,7 +168,7 @@ class _ObserveStream:
     async def _follow_leader(
         self, header: pb.ResponseHeader, key: bytes, after: int
     ) -> None:
-        """Tell each new value of a leader, until its key is gone."""
+        """Send each new value of the leader's key until the key is deleted."""
         watch = pb.WatchCreateRequest(key=key, start_revision=after)
         with closing(self._client.watch(self._caller, watch)) as events:
             while (event := await events.next()) is not None:
@@ -169,7 +176,7 @@ class _ObserveStream:
                     return
                 header.revision = event.kv.mod_revision
                 self._send_leader(header, event.kv)
-                del event  # the client may take its time
+                del event  # don't retain the event while waiting for a slow client
                 await self._wait_until_unblocked()
 
     async def _await_candidate(self, name: bytes, after: int) -> None:
@@ -189,7 +196,7 @@ class _ObserveStream:
         self._outlet.send(concatenate_fields([prefix, leader]))
 
     async def _wait_until_unblocked(self) -> None:
-        """Wait until the client takes more."""
+        """Wait until the client can accept more responses."""
         if self._outlet.blocked:
             self._unblocked = Deferred()
             await self._unblocked

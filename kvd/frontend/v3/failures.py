@@ -1,4 +1,4 @@
-"""Refusals for requests that the log, or the member, did not answer."""
+"""Translates internal exceptions into the RPC errors that v3 clients expect."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ _UNAVAILABLE: Final = {
     UnavailableReason.FEATURE_LEVEL: rpc_errors.NOT_CAPABLE,
 }
 
-# etcd's refusals for refused changes of members. The other reasons pass in a moment, and etcd has
-# no message for them.
+# etcd's errors for rejected membership changes. The other reasons are transient, and
+# etcd has no message for them.
 _RECONFIGURATION: Final = {
     ChangeRejection.NO_LEADER.value: rpc_errors.NO_LEADER,
     ChangeRejection.LAST_VOTER.value: rpc_errors.MEMBER_NOT_ENOUGH_STARTED,
@@ -45,9 +45,9 @@ _RECONFIGURATION: Final = {
 
 def translate_error(error: BaseException | None) -> Rejection | None:
     """
-    Word an error of a request for clients of v3; None: it is a fault of ours.
+    Return the v3 RPC error for an exception, or None if the exception is a bug in kvd.
 
-    A fault belongs in the log, and its client gets the status ``INTERNAL``.
+    The caller should log a bug, and respond with the status ``INTERNAL``.
     """
     if isinstance(error, RequestRejected):
         return error.refusal
@@ -59,7 +59,7 @@ def translate_error(error: BaseException | None) -> Rejection | None:
     if isinstance(error, RequestError):
         if error.code == ErrorCode.INVALID_FORM:
             return rpc_errors.REQUEST_TOO_LARGE
-        # A request of a newer release: the machine does not take it yet.
+        # The request needs a feature level that the cluster has not reached yet.
         return rpc_errors.NOT_CAPABLE
     if isinstance(error, CancelledError):
         return rpc_errors.CANCELED
@@ -68,9 +68,9 @@ def translate_error(error: BaseException | None) -> Rejection | None:
 
 def translate_failure(failure: Failure, activity: str) -> Rejection:
     """
-    Word whatever a call has failed with; a fault of ours is logged.
+    Return the v3 RPC error for any failure, and log the failure if it is a bug.
 
-    :param doing: words for the log on what has failed, behind ``while``.
+    :param activity: completes the log message "internal error while ...".
     """
     refusal = translate_error(failure.value)
     if refusal is None:
@@ -80,9 +80,10 @@ def translate_failure(failure: Failure, activity: str) -> Rejection:
 
 def raise_as_rpc_error(failure: Failure) -> Failure:
     """
-    Make a failure the :class:`RequestRejected` that transports expect; for ``addErrback``.
+    An errback that converts a failure into the ``RequestRejected`` that transports
+    expect.
 
-    A fault of ours stays what it is.
+    Failures that indicate a bug pass through unchanged.
     """
     refusal = translate_error(failure.value)
     if refusal is None:

@@ -1,4 +1,4 @@
-"""Frees the memory of what was compacted, also while nobody writes."""
+"""Frees the memory of compacted history in the background, even without writes."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from kvd.store.mvcc.store import GC_STEP_CHANGES
 _log: Final = Logger(__name__)
 POLL_SECONDS: Final = 1.0
 STALLED_WATCHER_POLLS: Final = 30
-"""Number of looks for garbage after which a compaction stops waiting for stalled watchers."""
+"""Number of polls after which a compaction stops waiting for stalled watchers."""
 
 
 @attrs.define(eq=False, slots=False)
 class GarbageCollector:
     """
-    Frees what was compacted, in slices.
+    Frees compacted history in time slices.
 
-    The store frees some of it with each write. But a store that has reached its quota takes
-    no writes, and gets room by this alone.
+    The store frees some garbage with each write. A store that has reached its quota
+    accepts no writes, however, and can regain space only through this collector.
 
-    :param untaken_looks: see :data:`STALLED_WATCHER_POLLS`.
+    :param stalled_watcher_polls: see :data:`STALLED_WATCHER_POLLS`.
     """
 
     _context: ServiceContext
@@ -39,11 +39,11 @@ class GarbageCollector:
         self._timers = Timers(self._context.clock, failed)
 
     def start(self) -> None:
-        """Look for garbage from now on."""
+        """Start polling the store for garbage."""
         self._timers.every(POLL_SECONDS, self._poll)
 
     def stop(self) -> None:
-        """Leave what there is."""
+        """Stop collecting garbage."""
         self._timers.stop()
 
     def _poll(self) -> None:

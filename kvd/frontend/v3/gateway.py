@@ -1,8 +1,8 @@
 """
-The JSON gateway: methods of the v3 API as paths of HTTP.
+The JSON gateway, which exposes the v3 RPC methods as HTTP endpoints.
 
-A request is read into the message of its method, and the response is written as JSON; the
-services are those that gRPC calls.
+It parses a JSON request into the method's protobuf message, calls the same service as
+gRPC does, and renders the response as JSON.
 """
 
 # Twisted leaves Failure without annotations:
@@ -50,12 +50,13 @@ from kvd.store.mvcc.rpc_errors import (
 )
 
 PREFIXES: Final = ("/v3/", "/v3beta/", "/v3alpha/")
-"""Beginnings of all paths; clients of older releases have the other two."""
+"""The gateway's path prefixes. Older clients use ``/v3beta/`` and ``/v3alpha/``."""
 
 NESTED_BYTES_MAX: Final = 4 << 20
 """
-Maximum size of a response that has to be read as a whole before any of it is written, in
-one turn: a transaction with long ranges in it. So many small records take 20 ms.
+Maximum size of a response that must be parsed whole, in one reactor iteration, before
+it can be rendered. This applies to transactions with large ranges. Parsing this many
+bytes of small records takes 20 ms.
 """
 
 _TOO_LONG: Final = Rejection(
@@ -114,28 +115,30 @@ _METHODS: Final = _parse_route_table()
 
 @attrs.define(eq=False)
 class Gateway:
-    """Answers requests for all paths that begin with one of :data:`PREFIXES`."""
+    """Handles HTTP requests for the paths that start with one of :data:`PREFIXES`."""
 
     _rpcs: Rpcs
     _port: HttpPort
 
     def body_bytes_max(self, method: str, path: str) -> int:
-        """Bytes of a body that the route of a path takes; 0: none."""
+        """
+        Return the maximum request body size for a path, or 0 if it accepts no body.
+        """
         rpc_method = _METHODS.get(_strip_prefix(path))
         if method != "POST" or rpc_method is None:
             return 0
-        # The requests of a stream are short, and read one by one.
+        # Streamed requests are small, and are parsed one at a time.
         if rpc_method.client_streams:
             return LONG_BYTES
-        return 2 * self._port.settings.max_request_bytes  # it is base64
+        return 2 * self._port.settings.max_request_bytes  # allow for base64
 
     def may_write(self, path: str) -> bool:
-        """True if the method of a path may change something."""
+        """Return whether the RPC method behind a path may change state."""
         rpc_method = _METHODS.get(_strip_prefix(path))
         return rpc_method is not None and not rpc_method.traits & READ_ONLY_TRAITS
 
     def handle(self, request: Request) -> AnyResponse | Deferred[AnyResponse]:
-        """Handle a request."""
+        """Handle an HTTP request by calling the corresponding RPC method."""
         method = _METHODS.get(_strip_prefix(request.path))
         if method is None:
             return common_responses.plain_error(404, "Not Found")
@@ -143,7 +146,7 @@ class Gateway:
             return common_responses.plain_error(405, "Method Not Allowed")
         try:
             rpc = self._rpc(method)
-            # A certificate proves no name here, as in etcd.
+            # As in etcd, client certificates do not authenticate gateway requests.
             caller = Caller(Client(request.client.address), _read_metadata(request))
             seconds = _timeout_seconds(request)
             _check_body(request)
@@ -160,12 +163,12 @@ class Gateway:
             raise RequestRejected(Rejection(Status.UNIMPLEMENTED, text))
         return rpc
 
-    # -- one request, one response ------------------------------------------------------
+    # -- Unary calls -------------------------------------------------------------------
 
     def _call_unary(
         self, rpc: Rpc, caller: Caller, request: Request, seconds: float | None
     ) -> AnyResponse | Deferred[AnyResponse]:
-        """:raises Refused: at once."""
+        """:raises RequestRejected: the JSON body is invalid."""
         method = rpc.method
         body, request.body = request.body, b""
         slices, kind = self._port.slices, method.request
@@ -207,7 +210,7 @@ class Gateway:
     def _open_stream(
         self, rpc: Rpc, caller: Caller, request: Request, seconds: float | None
     ) -> Deferred[AnyResponse]:
-        """:raises Refused: the first request cannot be read."""
+        """:raises RequestRejected: the first request of the stream cannot be parsed."""
         body, method = JsonBody(request.body), rpc.method
         request.body = b""  # the connection keeps the request until the stream ends
         stream = GatewayStream(method, _HEADERS, self._port.slices)
@@ -224,15 +227,15 @@ class Gateway:
 
 
 def _strip_prefix(path: str) -> str:
-    """The path behind its prefix."""
+    """Return a path without its version prefix, such as ``/v3/``."""
     return path[path.find("/", 1) + 1 :]
 
 
 def _read_metadata(request: Request) -> dict[str, bytes]:
     """
-    Collect the metadata of a call from the header.
+    Collect a call's gRPC metadata from the HTTP headers.
 
-    :raises Refused: a binary value is no base64.
+    :raises RequestRejected: a binary value is not valid base64.
     """
     metadata = {}
     for field, value in request.block.fields:
@@ -255,7 +258,7 @@ def _decode_binary_header(name: str, value: bytes) -> bytes:
 
 
 def _timeout_seconds(request: Request) -> float | None:
-    """:raises Refused: the client's deadline is not written as gRPC wants it."""
+    """:raises RequestRejected: the ``grpc-timeout`` header is malformed."""
     given = request.block.get(b"grpc-timeout")
     seconds = parse_grpc_timeout(given)
     if given and seconds is None:
@@ -265,7 +268,7 @@ def _timeout_seconds(request: Request) -> float | None:
 
 
 def _check_body(request: Request) -> None:
-    """:raises Refused: it did not arrive."""
+    """:raises RequestRejected: the request body was too large or malformed."""
     problem = request.form_problem
     if problem == TOO_LARGE:
         text = "the request body is too large"
@@ -276,9 +279,10 @@ def _check_body(request: Request) -> None:
 
 def _read_first_request(body: JsonBody, method: Method) -> Message | None:
     """
-    Read the first request of a stream; None: there is none.
+    Parse the first request of a stream, or return None if the body is empty.
 
-    :raises Refused: it is none. etcd has another status for it here.
+    :raises RequestRejected: the request is invalid. etcd uses the status UNKNOWN in
+        this case.
     """
     try:
         return body.next(method.request)
@@ -289,7 +293,9 @@ def _read_first_request(body: JsonBody, method: Method) -> Message | None:
 def _parse_in_steps(
     slices: SliceQueue, kind: type[Message], data: bytes
 ) -> Generator[None, None, Message]:
-    """Read a request that is long, or has come together with many others."""
+    """
+    Parse a request in steps, because it is large or this iteration's budget is used up.
+    """
     body = (
         JsonBody(data)
         if len(data) <= LONG_BYTES
@@ -301,7 +307,9 @@ def _parse_in_steps(
 
 
 def _on_timeout(result: object, _seconds: float) -> object:
-    """Word a cancelled call by its reason, its client's deadline, whatever it says itself."""
+    """
+    Report a call canceled by its deadline as a timeout, whatever error it failed with.
+    """
     return Failure(DeferredTimeoutError()) if isinstance(result, Failure) else result
 
 

@@ -1,4 +1,4 @@
-"""Errors of the JSON gateway, as etcd's gateway writes them."""
+"""Error responses of the JSON gateway, in the format of etcd's gateway."""
 
 from __future__ import annotations
 
@@ -45,14 +45,14 @@ _HTTP_STATUSES: Final = {
 
 
 def error_response(refusal: Rejection) -> Response:
-    """Make the response of a call that was refused; clients read all three fields."""
+    """Build the HTTP response for a failed call. Clients use all three JSON fields."""
     text = quoted(refusal.text)
     document = f'{{"error":{text},"message":{text},"code":{refusal.status:d}}}'
     return Response(_HTTP_STATUSES[Status(refusal.status)], JSON, encode(document))
 
 
 def stream_error(refusal: Rejection) -> bytes:
-    """Make the last line of a stream that was refused; it has no line end."""
+    """Build the final line of a failed stream, without a trailing newline."""
     status = _HTTP_STATUSES[Status(refusal.status)]
     return encode(
         f'{{"error":{{"grpc_code":{refusal.status:d},"http_code":{status},'
@@ -61,12 +61,14 @@ def stream_error(refusal: Rejection) -> bytes:
 
 
 def stream_error_response(refusal: Rejection) -> Response:
-    """Make the response of a stream that was refused before it had sent anything."""
+    """Build the HTTP response for a stream that failed before it sent anything."""
     return Response(_HTTP_STATUSES[Status(refusal.status)], JSON, stream_error(refusal))
 
 
 def translate_gateway_failure(failure: Failure, path: str) -> Rejection:
-    """Word whatever a call failed with; a fault of ours is logged."""
+    """
+    Return the RPC error for a failed gateway call, and log the failure if it is a bug.
+    """
     error = failure.value
     if isinstance(error, DeferredTimeoutError):
         return DEADLINE_EXCEEDED

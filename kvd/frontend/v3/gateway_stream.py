@@ -35,15 +35,15 @@ from kvd.store.mvcc.messages import Message, Method
 from kvd.store.mvcc.rpc_errors import CANCELED, Rejection
 
 SHORT_BYTES: Final = 4 << 10
-"""Maximum size of an encoded response that is written at once."""
+"""Maximum size of an encoded response that is rendered as JSON in a single step."""
 
 HTTP_CHUNK_BYTES: Final = 8 << 20
 """
-Size from which on a line is sent in several chunks, as its client takes them; an event with the longest
-value and the one before is shorter.
+Size above which a JSON line is split into several HTTP chunks, with backpressure. An
+event with the largest value and previous value is smaller than this.
 """
 
-_REQUESTS_MAX: Final = 100  # taken in one turn
+_REQUESTS_MAX: Final = 100  # handled per reactor iteration
 
 
 class GatewayStream:
@@ -70,7 +70,7 @@ class GatewayStream:
         self._waiting: deque[Encoded] = deque()
         # The unsent rest of a long response's line of JSON.
         self._line: Iterator[bytes] | None = None
-        self._rendering: Deferred[bytes] | None = None  # its next chunk
+        self._rendering: Deferred[bytes] | None = None  # its next HTTP chunk
         self._was_blocked = False  # the service waits for a call of ``resume``
         # The last bytes of the body; None until the call has ended.
         self._last: bytes | None = None
@@ -85,9 +85,9 @@ class GatewayStream:
         body: JsonBody,
     ) -> None:
         """
-        Open the call, and hand over its requests.
+        Open the call and deliver its requests to the service.
 
-        :param first: the first request; None: there is none, nor any other.
+        :param first: the first request, or None if the body contains no requests.
         """
         try:
             self._requests = open_call(caller, self)
@@ -97,7 +97,7 @@ class GatewayStream:
             self._receive(first, body)
 
     def expire(self) -> None:
-        """End the call: its client's deadline is over."""
+        """End the call because the client's deadline has passed."""
         self.deadline = None
         self._stop_service()
         self.end(DEADLINE_EXCEEDED)
@@ -105,7 +105,9 @@ class GatewayStream:
     # -- requests -----------------------------------------------------------------------
 
     def _receive(self, message: Message | None, body: JsonBody) -> None:
-        """Hand over a request and those behind it, as the service takes them."""
+        """
+        Deliver a request and the following ones, as fast as the service accepts them.
+        """
         for _ in range(_REQUESTS_MAX):
             requests = self._requests
             if requests is None:
@@ -130,7 +132,7 @@ class GatewayStream:
             self._receive(self._parse_next(body), body)
 
     def _parse_next(self, body: JsonBody) -> Message | None:
-        """The next request; as in etcd, what cannot be read is the end of them."""
+        """Return the next request. As in etcd, an unparsable request ends the input."""
         try:
             return body.next(self._method.request)
         except BadBodyError:
@@ -182,7 +184,7 @@ class GatewayStream:
         return not self._waiting and self._line is None and self._rendering is None
 
     def begin(self, outlet: BodySink) -> GatewayStream:
-        """Begin to send: the head of the response has left."""
+        """Start sending the body, after the response headers have been sent."""
         self._outlet = outlet
         self._write()
         return self
@@ -198,14 +200,16 @@ class GatewayStream:
         self._release()
 
     def finish(self) -> None:
-        """See ``Stream.finish``: what waits is sent before."""
+        """See ``Stream.finish``. Queued responses are sent first."""
         self._stop_service()
         self.end()
 
     # -- writing ------------------------------------------------------------------------
 
     def _write(self) -> None:
-        """Write what waits, for as long as the client takes it and this turn has time."""
+        """
+        Write queued responses until the client blocks or the time slice is used up.
+        """
         if not self.http_response.called and self._waiting:
             self.http_response.callback(
                 StreamedResponse(200, self._headers, self.begin)
@@ -246,7 +250,9 @@ class GatewayStream:
             )
 
     def _line_parts(self, response: Encoded) -> Iterator[bytes]:
-        """Write the line of a long response, which is held until its end."""
+        """
+        Yield the JSON line of a large response, which counts as held until it ends.
+        """
         yield b'{"result":'
         yield from response_json_chunks(self._method.response, response)
         self.held_bytes -= encoded_size(response)
@@ -254,7 +260,7 @@ class GatewayStream:
         yield b"}\n"
 
     def _render_chunk(self, line: Iterator[bytes]) -> Generator[None, None, bytes]:
-        """Make the next chunk of a line, a piece in each step."""
+        """Render the next HTTP chunk of a line, one part per step."""
         parts: list[bytes] = []
         size = 0
         for part in line:
@@ -274,14 +280,17 @@ class GatewayStream:
         self._write()
 
     def _on_render_failed(self, failure: Failure) -> None:
-        """Close the connection after a bug of ours: its client must see that a line lacks."""
+        """
+        Abort the connection after an internal error, so the client notices the missing
+        line.
+        """
         outlet = self._outlet
-        if outlet is not None:  # else it was given up
+        if outlet is not None:  # otherwise the call was already canceled
             translate_gateway_failure(failure, self._method.path)
             self.stop()
             outlet.abort()
 
-    # -- the end ------------------------------------------------------------------------
+    # -- Closing -----------------------------------------------------------------------
 
     def _stop_service(self) -> None:
         requests, self._requests = self._requests, None
@@ -303,6 +312,9 @@ class GatewayStream:
             deadline.cancel()
 
     def _on_cancelled(self, answer: Deferred[AnyResponse]) -> None:
-        """End the call: its client is gone, or the server ends, and nothing was sent."""
+        """
+        End a call that was canceled, by a disconnect or shutdown, before it sent
+        anything.
+        """
         self.stop()
         answer.callback(stream_error_response(CANCELED))

@@ -1,4 +1,4 @@
-"""Headers of responses: where a member and its store were when it answered."""
+"""Encodes v3 response headers: cluster ID, member ID, revision and Raft term."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from kvd.store.mvcc.records import varint
 
 class Headers:
     """
-    Encodes the headers of responses; the last one is kept for the next response.
+    Encodes response headers, and caches the most recent one.
 
-    In every response the header is the first field, so that its bytes can stand in front
-    of those of the others.
+    The header is the first field of every response, so its bytes can simply be
+    prepended to the other fields.
     """
 
     def __init__(self, member: Node) -> None:
@@ -22,14 +22,15 @@ class Headers:
         self._ids: Final = ResponseHeader(
             cluster_id=member.cluster_id, member_id=member.member_id
         ).SerializeToString()
-        self._revision = self._term = 0  # in the last header
+        self._revision = self._term = 0  # of the cached header
         self._field = b""
 
     def field(self, revision: int) -> bytes:
-        """Encode the field ``header`` of a response, for the store's revision then."""
+        """Encode the ``header`` field of a response for the given store revision."""
         term = self._member.term
         if revision != self._revision or term != self._term:
-            # Each write has a new revision, and a message of protobuf for each is dear.
+            # Encoded by hand, because every write has a new revision and building a
+            # protobuf message for each is expensive.
             header = self._ids + (b"\x18" + varint(revision) if revision else b"")
             if term:
                 header += b"\x20" + varint(term)

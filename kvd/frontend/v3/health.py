@@ -1,4 +1,4 @@
-"""The standard health service of gRPC."""
+"""The standard gRPC health checking service, ``grpc.health.v1.Health``."""
 
 from __future__ import annotations
 
@@ -15,26 +15,27 @@ _UNKNOWN: Final = Rejection(Status.NOT_FOUND, "unknown service")
 
 class Health:
     """
-    Answers the calls of the Health service.
+    Implements the gRPC Health service.
 
-    The only service that it knows is the member as a whole, without a name: it serves as
-    long as it answers. Whether it has a leader ``/readyz`` tells.
+    Only the empty service name, which stands for the whole member, is known. It is
+    always reported as serving. Use ``/readyz`` to check whether the member has a
+    leader.
     """
 
     def check(self, _: Caller, request: HealthCheckRequest) -> Encoded:
-        """Tell that the member serves."""
+        """Report that the member is serving."""
         if request.service:
             raise RequestRejected(_UNKNOWN)
         status = HealthCheckResponse.SERVING
         return HealthCheckResponse(status=status).SerializeToString()
 
     def watch(self, _: Caller, outlet: ResponseOutlet) -> RequestStream:
-        """Open a call that tells the health of a service."""
+        """Open a stream that reports the health of a service."""
         return _HealthWatch(outlet)
 
 
 class _HealthWatch:
-    """Tells a client the health of a service, which does not change until the end."""
+    """Sends a service's health status once, since the status never changes."""
 
     def __init__(self, outlet: ResponseOutlet) -> None:
         self._outlet: Final = outlet

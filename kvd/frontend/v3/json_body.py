@@ -1,8 +1,8 @@
 """
-Bodies of requests to the JSON gateway, read into messages.
+Parses JSON gateway request bodies into protobuf messages.
 
-Long values are cut out of a long body before the rest is read, so that no turn of the
-reactor takes long::
+To avoid blocking the reactor, long strings are extracted from a large body and replaced
+by placeholders before the rest is parsed::
 
     {"key":"a2V5","value":"AAAA..."}  -->  {"key":"a2V5","value":-0e0}   and  AAAA...
 """
@@ -30,30 +30,30 @@ MESSAGES_MAX: Final = 10_000
 """Maximum number of messages in one request, nested or side by side."""
 
 DEPTH_MAX: Final = 60
-"""Messages inside of each other; protobuf itself reads a hundred."""
+"""Maximum nesting depth of messages. The protobuf library accepts 100."""
 
-# Length above which a value is cut out of a long body, to be decoded in steps.
+# Strings longer than this are extracted from a large body and decoded in steps.
 _EXTRACT_BYTES: Final = 1 << 10
-_REST_BYTES_MAX: Final = 2 << 20  # of a long body without its long values
-_STRINGS_MAX: Final = 100_000  # in a long body
-_VALUES_MAX: Final = 100_000  # likewise, counted by commas and brackets
+_REST_BYTES_MAX: Final = 2 << 20  # of a large body, after extracting long strings
+_STRINGS_MAX: Final = 100_000  # in a large body
+_VALUES_MAX: Final = 100_000  # in a large body, counted by commas and brackets
 _BLANKS: Final = re.compile(r"[ \t\r\n]*")
 _INTEGER: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,19})")
 _NO_CHARACTER: Final = re.compile("[\ud800-\udfff]")
 _NOT_BASE64: Final = re.compile(rb"[^A-Za-z0-9+/]")
 _ESCAPE_BYTES: Final = 6  # length of JSON's longest escape
-_BACKSLASHES_MAX: Final = 1000  # in a row, before a quote in a long body
+_BACKSLASHES_MAX: Final = 1000  # consecutive, before a quote in a large body
 _FROM_URL_SAFE: Final = bytes.maketrans(b"-_", b"+/")
 
 
 class _RawNumber(str):
-    """A number with a fraction or an exponent, as it was written."""
+    """The source text of a JSON number that has a fraction or an exponent."""
 
     __slots__ = ()
 
 
 class _ExtractedString(NamedTuple):
-    """The inside of a string that was cut out of a long body."""
+    """The contents of a JSON string that was extracted from a large body."""
 
     data: bytes
 
@@ -68,9 +68,9 @@ _ExtractedFields: TypeAlias = list[tuple[Message, str, bytes]]
 
 class JsonBody:
     """
-    Reads the objects of a body one after the other.
+    Parses the consecutive JSON objects in a request body.
 
-    :param long_texts: long texts that were cut out, by the text in their place.
+    :param long_texts: the extracted strings, keyed by their placeholders.
     """
 
     def __init__(
@@ -90,9 +90,9 @@ class JsonBody:
 
     def next(self, kind: type[Message]) -> Message | None:
         """
-        Read the next message; None at the end.
+        Parse the next message, or return None at the end of the body.
 
-        :raises BadBodyError: it is none.
+        :raises BadBodyError: the JSON is not a valid message.
         """
         message, extracted = self._next(kind)
         for owner, name, data in extracted:
@@ -102,7 +102,7 @@ class JsonBody:
     def next_in_steps(
         self, kind: type[Message]
     ) -> Generator[None, None, Message | None]:
-        """Do what :meth:`next` does, in steps that take a short time each."""
+        """Like :meth:`next`, but yield between short steps."""
         message, extracted = self._next(kind)
         left = SLICE_BYTES
         for owner, name, data in extracted:
@@ -117,7 +117,10 @@ class JsonBody:
         return message
 
     def _next(self, kind: type[Message]) -> tuple[Message | None, _ExtractedFields]:
-        """Read a message without the values that were cut out, and list these."""
+        """
+        Parse a message, and list the fields whose extracted strings remain to be
+        decoded.
+        """
         text = self._text
         blanks = _BLANKS.match(text, self._at)
         at = blanks.end() if blanks else self._at
@@ -134,16 +137,16 @@ class JsonBody:
         try:
             if document is not None:
                 builder.fill(message, document, 0)
-        except ValueError as error:  # of protobuf: a number is too large for its field
+        except ValueError as error:  # from protobuf, if a number is out of range
             raise BadBodyError(f"invalid JSON: {error}") from None
         return message, builder.extracted
 
 
 def extract_long_strings(data: bytes) -> Generator[None, None, JsonBody]:
     """
-    Cut the long values out of a long body, in steps that take a short time each.
+    Extract the long strings from a large body, yielding between short steps.
 
-    :raises BadBodyError: what is left is too much for one turn.
+    :raises BadBodyError: the remainder is too large to parse in one reactor iteration.
     """
     long_texts: dict[str, _ExtractedString] = {}
     parts: list[bytes] = []
@@ -154,7 +157,7 @@ def extract_long_strings(data: bytes) -> Generator[None, None, JsonBody]:
         if end < 0:
             break
         at = end + 1
-        if end - start > _EXTRACT_BYTES and data[at : at + 1] != b":":  # not a name
+        if end - start > _EXTRACT_BYTES and data[at : at + 1] != b":":  # not a key
             placeholder = f"-0e{len(long_texts)}"
             long_texts[placeholder] = _ExtractedString(data[start + 1 : end])
             parts += data[kept:start], placeholder.encode("ascii")
@@ -176,7 +179,7 @@ def extract_long_strings(data: bytes) -> Generator[None, None, JsonBody]:
 
 
 def _string_end(data: bytes, start: int) -> int:
-    """Find the quote that ends a string; -1 if there is none."""
+    """Return the position of a string's closing quote, or -1 if there is none."""
     end = start
     for _ in range(1000):
         end = data.find(b'"', end + 1)
@@ -192,10 +195,10 @@ def _string_end(data: bytes, start: int) -> int:
 
 
 def _from_base64(data: str | bytes) -> bytes:
-    """:raises BadBodyError: it is no base64, of any kind."""
+    """:raises BadBodyError: the data is neither standard nor URL-safe base64."""
     try:
         return a2b_base64(data, strict_mode=True)
-    except ValueError:  # also of a text that is not ASCII
+    except ValueError:  # also raised for non-ASCII text
         pass
     given = data.encode("utf-8", "replace") if isinstance(data, str) else data
     plain = _normalize_base64(given)
@@ -208,18 +211,20 @@ def _from_base64(data: str | bytes) -> bytes:
 
 
 def _normalize_base64(data: bytes) -> bytes:
-    """Go ignores line ends; newer releases of etcd also take the kind for URLs."""
+    """
+    Remove line breaks, as Go does, and map URL-safe base64, which newer etcd accepts.
+    """
     return data.translate(_FROM_URL_SAFE, b"\r\n")
 
 
 def _decode_base64_in_steps(data: bytes) -> Generator[None, None, bytes]:
-    """Decode a long text in base64, a slice at a time."""
+    """Decode a long base64 string, one time slice at a time."""
     values = []
     at, rest = 0, b""
     while at < len(data):
         cut = at + SLICE_BYTES
         if cut < len(data):
-            # No escape is cut into two.
+            # Don't split an escape sequence.
             escape = data.find(b"\\", cut - _ESCAPE_BYTES, cut)
             cut = cut if escape < 0 else escape
         chunk = data[at:cut]
@@ -246,10 +251,10 @@ def _unescape(chunk: bytes) -> bytes:
 
 class _Field(NamedTuple):
     """
-    A field of a message.
+    Describes how to parse one field of a protobuf message from JSON.
 
-    :ivar json_name: its other name, which counts if both are given.
-    :ivar read: makes its value of a JSON value; None: it is a message.
+    :ivar json_name: the camelCase name, which takes precedence if both names are given.
+    :ivar read: converts a JSON value to the field's value, or None for a message field.
     """
 
     name: str
@@ -270,7 +275,7 @@ class _MessageBuilder:
         self._messages = 0
 
     def fill(self, message: Message, document: object, depth: int) -> None:
-        """Set the fields of a message; unknown names and ``null`` are left out."""
+        """Set the fields of a message, ignoring unknown names and ``null`` values."""
         self._messages += 1
         if self._messages > MESSAGES_MAX or depth > DEPTH_MAX:
             raise BadBodyError("the JSON document has too many values")
@@ -339,7 +344,7 @@ def _read_bool(value: object) -> bool:
 
 
 def _read_integer(value: object) -> int:
-    """Read an integer, which may stand in a string; protobuf knows its limits."""
+    """Parse an integer, which may be quoted. The protobuf library checks its range."""
     if isinstance(value, str) and not isinstance(value, _RawNumber):
         value = int(value) if _INTEGER.fullmatch(value) else value
     if isinstance(value, bool) or not isinstance(value, int):
@@ -348,10 +353,10 @@ def _read_integer(value: object) -> int:
 
 
 def _enum_reader(enum: Any) -> Callable[[object], int]:  # noqa: ANN401 -- protobuf has no types
-    """Make a reader of an enumeration's names and numbers."""
+    """Return a function that parses an enum value given by name or number."""
     numbers = {name: value.number for name, value in enum.values_by_name.items()}
     package = enum.file.package
-    # Go joins the names of types inside of each other.
+    # Go joins the names of nested types with underscores.
     kind = enum.full_name.removeprefix(f"{package}.").replace(".", "_")
 
     def read(value: object) -> int:
@@ -378,7 +383,7 @@ _READERS: Final[dict[int, Callable[[object], object] | None]] = {
 
 @cache
 def _field_table(descriptor: Any) -> dict[str, _Field]:  # noqa: ANN401 -- protobuf has no types
-    """Make the table of a message's fields, by both names of each."""
+    """Return a message's fields, keyed by both their protobuf and JSON names."""
     fields = {}
     for field_descriptor in descriptor.fields:
         is_enum = field_descriptor.type == FieldDescriptor.TYPE_ENUM

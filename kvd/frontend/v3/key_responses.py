@@ -1,4 +1,4 @@
-"""Encodes the responses to requests for keys; long ones in steps, and without a copy."""
+"""Encodes KV responses. Large ones are encoded incrementally and without copying."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ from kvd.store.mvcc.results import DeleteResult, PutResult
 
 SHORT_RECORDS: Final = 1024
 SHORT_BYTES: Final = 256 << 10
-"""Size of records above which a response takes several turns, as above ``SHORT_RECORDS``."""
+"""
+Total record size above which a response is encoded over several reactor iterations.
+"""
 
 _STEP_RECORDS: Final = 512
 
@@ -32,7 +34,9 @@ def field(tag: bytes, content: bytes) -> bytes:
 
 
 def is_short(records: list[bytes]) -> bool:
-    """True if a response with these records may be made at once."""
+    """
+    Return whether a response with these records is small enough to encode in one step.
+    """
     return len(records) <= SHORT_RECORDS and sum(map(len, records)) <= SHORT_BYTES
 
 
@@ -44,7 +48,7 @@ def _encode_repeated(tag: bytes, records: Sequence[bytes]) -> bytes:
 
 
 def _encode_more_and_count(found: RangeResult) -> bytes:
-    """Encode ``more`` and ``count``, which stand behind the records."""
+    """Encode the ``more`` and ``count`` fields, which follow the records."""
     more = b"\x18\x01" if found.more else b""
     return more + (b"\x20" + varint(found.count) if found.count else b"")
 
@@ -52,7 +56,7 @@ def _encode_more_and_count(found: RangeResult) -> bytes:
 def short_range_response(
     header: bytes, request: RangeRequest, found: RangeResult
 ) -> bytes:
-    """Encode a RangeResponse whose records are few."""
+    """Encode a small RangeResponse in one step."""
     records = found.records
     if request.keys_only:
         records = [without_value(record) for record in records]
@@ -64,7 +68,7 @@ def short_range_response(
 def range_response(
     header: bytes, request: RangeRequest, found: RangeResult
 ) -> Generator[None, None, Encoded]:
-    """Encode any RangeResponse."""
+    """Encode a RangeResponse of any size, yielding between steps."""
     content = without_value if request.keys_only else None
     tail = _encode_more_and_count(found)
     return (yield from list_response(header, b"\x12", found.records, tail, content))
@@ -87,7 +91,7 @@ def put_response(header: bytes, put: PutResult) -> bytes:
 
 
 def plain_puts_response(header: bytes, revision: int, count: int) -> bytes:
-    """Encode the TxnResponse to ``count`` puts that asked for no record."""
+    """Encode the TxnResponse for ``count`` puts that did not request ``prev_kv``."""
     put = field(b"\x12", field(b"\x0a", b"\x18" + varint(revision)))
     return header + b"\x10\x01" + field(b"\x1a", put) * count
 
@@ -145,7 +149,7 @@ def _list_chunks(
 
 
 def nested_field(tag: bytes, response: Encoded) -> Encoded:
-    """Encode a field that holds a response, without a copy of a long one."""
+    """Encode a response as a field of another message, without copying a large one."""
     if isinstance(response, bytes):
         return field(tag, response)
     prefix = tag + varint(response.size)
@@ -154,7 +158,7 @@ def nested_field(tag: bytes, response: Encoded) -> Encoded:
 
 
 def concatenate_fields(fields: list[Encoded]) -> Encoded:
-    """Make one message of fields, some of which may be long."""
+    """Concatenate encoded fields, some of which may be chunked, into one message."""
     size = sum(map(encoded_size, fields))
     if size <= SHORT_BYTES:
         return b"".join(map(join_chunks, fields))

@@ -1,4 +1,4 @@
-"""Checks requests for keys before they go into the log."""
+"""Validates KV requests before they are proposed to Raft."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 ALL_OPERATIONS_MAX: Final = 4096
 """
-Maximum number of operations of a transaction with all that are in it. Each list may be as
-long as ``max-txn-ops`` allows; but with lists in lists, some hundred kilobytes would keep all
-members busy for a second.
+Maximum total number of operations in a transaction, including nested ones.
+``max-txn-ops`` limits only each list, so a few hundred kilobytes of nested lists could
+otherwise keep every member busy for a second.
 """
 
 DEPTH_MAX: Final = 40
 """
-Transactions that may be one in the other: whatever release of protobuf a member has, it can
-read the entry in the log. Some read 100 messages in each other, others any number.
+Maximum nesting depth of transactions. It ensures that every member can parse the log
+entry, since some protobuf releases accept only 100 nested messages.
 """
 
 _SORT_ORDERS: Final = 3
@@ -35,7 +35,10 @@ _UNKNOWN_COMPARE: Final = Rejection(
 
 
 def check_range(request: pb.RangeRequest) -> None:
-    """:raises Refused: no range can be asked for like this."""
+    """
+    :raises RequestRejected: the range request has an empty key or an invalid sort
+        option.
+    """
     if not request.key:
         raise RequestRejected(rpc_errors.EMPTY_KEY)
     if not (
@@ -46,7 +49,10 @@ def check_range(request: pb.RangeRequest) -> None:
 
 
 def check_put(request: pb.PutRequest) -> None:
-    """:raises Refused: nothing can be put like this."""
+    """
+    :raises RequestRejected: the put has an empty key, or a value or lease that it also
+        ignores.
+    """
     if not request.key:
         raise RequestRejected(rpc_errors.EMPTY_KEY)
     if request.ignore_value and request.value:
@@ -56,22 +62,23 @@ def check_put(request: pb.PutRequest) -> None:
 
 
 def check_delete(request: pb.DeleteRangeRequest) -> None:
-    """:raises Refused: nothing can be deleted like this."""
+    """:raises RequestRejected: the delete request has an empty key."""
     if not request.key:
         raise RequestRejected(rpc_errors.EMPTY_KEY)
 
 
 def check_txn(request: pb.TxnRequest, *, operations_max: int) -> None:
     """
-    Check a transaction with all that are in it.
+    Validate a transaction, including its nested transactions.
 
-    :param operations_max: maximum number in each of its lists; inner ones have what is left.
-    :raises Refused: it is none, or changes a key twice.
+    :param operations_max: maximum length of each list. Nested transactions get what
+        remains of this limit.
+    :raises RequestRejected: the transaction is invalid, or writes a key twice.
     """
     left = max(3 * operations_max, ALL_OPERATIONS_MAX)
     _check_txn(request, operations_max, left, DEPTH_MAX)
     for branch in (request.success[:], request.failure[:]):
-        # Most branches have one operation, which cannot be in conflict with itself.
+        # Most branches have a single operation, which cannot conflict with itself.
         if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
             _collect_changed_keys(branch)
 
@@ -80,11 +87,12 @@ def _check_txn(
     request: pb.TxnRequest, operations_max: int, left: int, depth: int
 ) -> int:
     """
-    Check a transaction, but for keys that are changed twice.
+    Validate a transaction, except for duplicate keys.
 
-    :param left: comparisons and operations that it may have with all transactions in it;
-        returns what is left of them.
-    :param depth: number of transactions that may be one in the other, this one included.
+    :param left: the remaining budget of comparisons and operations, including nested
+        ones.
+    :param depth: the remaining nesting depth, including this transaction.
+    :returns: the budget that is left afterward.
     """
     compares, success, failure = request.compare, request.success, request.failure
     longest = max(len(compares), len(success), len(failure))
@@ -133,11 +141,11 @@ class _ChangedKeys:
         self.boundaries: Final[list[bytes]] = []
 
     def size(self) -> int:
-        """Return the number of keys and intervals, about."""
+        """Return the approximate number of keys and intervals."""
         return len(self.puts) + len(self.boundaries)
 
     def delete(self, start: bytes, end: bytes | None) -> None:
-        """Add an interval that is deleted."""
+        """Add a deleted interval, merging it with those that it overlaps."""
         if end is not None and end <= start:
             return
         boundaries = self.boundaries
@@ -153,7 +161,7 @@ class _ChangedKeys:
         return zip_longest(self.boundaries[::2], self.boundaries[1::2])
 
     def conflicts_with(self, others: _ChangedKeys) -> bool:
-        """True if one side puts a key that the other one changes; looks at all ``others``."""
+        """Return whether either set puts a key that the other puts or deletes."""
         puts, boundaries = self.puts, self.boundaries
         for key in others.puts:
             at = bisect_left(puts, key)
@@ -168,7 +176,7 @@ class _ChangedKeys:
         return False
 
     def add(self, others: _ChangedKeys) -> None:
-        """Add what other operations change; takes as long as they are many."""
+        """Merge in another set of changes, in time proportional to its size."""
         puts = self.puts
         for key in others.puts:
             at = bisect_left(puts, key)
@@ -180,12 +188,12 @@ class _ChangedKeys:
 
 def _collect_changed_keys(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
     """
-    Find the keys that a list of operations changes.
+    Collect the keys that a list of operations writes, and check for duplicates.
 
-    The smaller side is always added to the larger one. So no key is looked at more often
-    than the logarithm of their number, however deep its transaction lies in others.
+    The smaller set is always merged into the larger one, so each key is visited O(log
+    n) times regardless of how deeply its transaction is nested.
 
-    :raises Refused: one operation puts what another one puts or deletes.
+    :raises RequestRejected: one operation puts a key that another puts or deletes.
     """
     keys: list[bytes] = []
     deleted = _ChangedKeys([])
@@ -202,7 +210,7 @@ def _collect_changed_keys(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
             changed, others = _larger_first(
                 _collect_changed_keys(txn.success), _collect_changed_keys(txn.failure)
             )
-            changed.add(others)  # only one of both branches runs
+            changed.add(others)  # only one branch runs, so they cannot conflict
             inner.append(changed)
     if len(set(keys)) < len(keys):
         raise RequestRejected(rpc_errors.DUPLICATE_KEY)
@@ -221,5 +229,5 @@ def _collect_changed_keys(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
 def _larger_first(
     one: _ChangedKeys, other: _ChangedKeys
 ) -> tuple[_ChangedKeys, _ChangedKeys]:
-    """Return the larger one first."""
+    """Return both sets of changed keys, the larger one first."""
     return (other, one) if one.size() < other.size() else (one, other)

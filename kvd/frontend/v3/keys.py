@@ -73,20 +73,26 @@ _ResponseResult: TypeAlias = Encoded | Deferred[Encoded]
 _RangeSteps: TypeAlias = Generator[None, None, RangeResult]
 _RangeWithHeader: TypeAlias = tuple[
     bytes, RangeResult
-]  # with the header of that moment
+]  # with the response header from the time of the read
 # Protobuf tags of the fields of ``kvdpb.Request``, the body of a log entry.
 _PUT, _DELETE, _TXN, _COMPACTION = b"\x0a", b"\x12", b"\x1a", b"\x22"
-_EMPTY_HEADER: Final = b"\x0a\x00"  # of a transaction in a transaction, as etcd's
-_STEP_OPERATIONS: Final = 64  # of a transaction, encoded in one step at most
+_EMPTY_HEADER: Final = b"\x0a\x00"  # for nested transactions, as in etcd
+_STEP_OPERATIONS: Final = 64  # maximum operations encoded in one step
 CONCURRENT_TXN_KEYS_MAX: Final = 1000
-"""Keys that a transaction may look at while others do; that takes less than a millisecond."""
+"""
+A transaction that examines more keys than this is proposed exclusively. Examining this
+many takes less than a millisecond.
+"""
 
 # etcd validates a request before it authenticates the client. Validating a larger
 # transaction is too expensive to do for a client without credentials.
 _ANONYMOUS_TXN_BYTES_MAX: Final = 2 << 10
 
 TXN_BYTES_MAX: Final = 512 << 20
-"""Maximum size of the response to a transaction, which may ask for all keys a thousand times."""
+"""
+Maximum size of a transaction's response, which could otherwise list every key a
+thousand times.
+"""
 
 _TOO_LONG: Final = Rejection(
     Status.RESOURCE_EXHAUSTED,
@@ -100,10 +106,10 @@ _TOO_SLOW: Final = Rejection(
 
 class Keys:
     """
-    Answers requests for keys.
+    Implements the v3 KV service.
 
-    :param authorization: checks requests that are no longer than they may be; reads once more
-        when they read, and writes where they are applied.
+    :param authorization: checks permissions after a request has been validated. Reads
+        are checked again when they execute, and writes when they are applied.
     """
 
     def __init__(
@@ -124,7 +130,7 @@ class Keys:
     # -- methods ------------------------------------------------------------------------
 
     def range(self, caller: Caller, request: pb.RangeRequest) -> UnaryResult:
-        """Answer a range: from the newest state of the cluster, or from this member's."""
+        """Serve a linearizable or serializable range request."""
         check_range(request)
         return self._authorization.call_if_permitted(
             caller, request, self._dispatch_range
@@ -153,7 +159,7 @@ class Keys:
         cost = put_cost(request, self._store)
         proposal = _Proposal(self._quota, cost, self._put_response, None, audit_record)
         self._submit(proposal, _PUT, caller, _encode_known_fields(request))
-        # Not before: a refusal that is raised never reaches the proposal.
+        # Set only now, because an error raised above never reaches the proposal.
         if audit_record is not None:
             audit_record.proposal_reports_failure = True
         return proposal
@@ -172,13 +178,13 @@ class Keys:
         return self._propose(_DELETE, caller, request, done)
 
     def txn(self, caller: Caller, request: pb.TxnRequest) -> UnaryResult:
-        """Carry out a transaction; one that only reads needs no entry in the log."""
+        """Execute a transaction. A read-only transaction needs no Raft log entry."""
         encoded = request.SerializeToString()
         is_large = len(encoded) > _ANONYMOUS_TXN_BYTES_MAX
         if is_large and self._authorization.is_anonymous(caller):
             return self._authorization.call_if_permitted(caller, request, self.txn)
-        # Plain puts have no unknown field; check_txn could refuse only their number, or a key
-        # that comes twice.
+        # Plain puts have no unknown fields, so check_txn could reject them only for
+        # their number or for a duplicate key.
         plain = parse_put_txn(encoded)
         puts = [] if plain is None else plain.puts
         if 0 < len({key for key, _, _ in puts}) == len(puts) <= self._operations_max:
@@ -204,7 +210,7 @@ class Keys:
         return self._read_linearizably(partial(self._read_txn, caller, request))
 
     def range_stream(self, caller: Caller, outlet: ResponseOutlet) -> RangeStream:
-        """Open a range whose response comes in chunks."""
+        """Open a RangeStream call, which returns a range in several responses."""
         return RangeStream(
             outlet,
             find=partial(self._evaluate_for_stream, caller),
@@ -238,12 +244,16 @@ class Keys:
     def _evaluate_range(
         self, caller: Caller, request: pb.RangeRequest
     ) -> Generator[None, None, _RangeWithHeader]:
-        """:raises Refused: the range cannot be read, by the state of this moment."""
+        """
+        Check permissions and evaluate a range against the current state, in steps.
+
+        :raises RequestRejected: permission is denied, or the revision is unavailable.
+        """
         self._authorization.check(caller, request)
         header = self._headers.field(self._store.revision)
         return header, (yield from self._store.find(request))
 
-    # -- the log ------------------------------------------------------------------------
+    # -- Proposals ---------------------------------------------------------------------
 
     def _propose(
         self,
@@ -255,7 +265,7 @@ class Keys:
         permit: Permit | None = None,
         audit_record: AuditedCall | None = None,
     ) -> Deferred[Encoded]:
-        """Submit a request as :meth:`_submit`; fires with what ``done`` makes of its result."""
+        """Propose a request, and return a Deferred that fires with ``done(result)``."""
         proposal = _Proposal(self._quota, cost, done, permit, audit_record)
         self._submit(proposal, tag, caller, _encode_known_fields(request))
         return proposal.deferred()
@@ -264,9 +274,11 @@ class Keys:
         self, proposal: _Proposal, tag: bytes, caller: Caller, request: bytes
     ) -> None:
         """
-        Put an encoded request into the log; the proposal is told in a later turn.
+        Propose an encoded request. ``proposal`` is notified in a later reactor
+        iteration.
 
-        :raises Refused: it is refused at once.
+        :raises RequestRejected: the request is too large, exceeds the quota, or cannot
+            be proposed.
         """
         body = field(tag, request) + caller.requester_field()
         self._quota.check(proposal.cost)
@@ -291,7 +303,7 @@ class Keys:
         return self._responses.make(caller, 0, lambda: steps)
 
     def _propose_txn(self, caller: Caller, request: pb.TxnRequest) -> Deferred[Encoded]:
-        """Carry out a transaction through the log."""
+        """Execute a transaction through the Raft log."""
         done = partial(self._txn_response, caller)
         cost = partial(txn_cost, request, self._store)
         propose = partial(self._propose, _TXN, caller, request, done)
@@ -308,10 +320,11 @@ class Keys:
         propose: Callable[[int, Permit], Deferred[Encoded]],
     ) -> Deferred[Encoded]:
         """
-        Propose a request that costs much more than its own bytes: one at a time.
+        Propose an expensive request, with at most one such request in flight.
 
-        While one looks at many keys no member applies anything else; so what others write
-        comes between. One that copies values finds in the store what those before it took.
+        A request that scans many keys blocks apply on every member, so this lets other
+        writes run between such requests. It also means that the quota check for a
+        request that copies values sees the space used by the previous ones.
         """
 
         def begin(permit: Permit) -> Deferred[Encoded]:
@@ -332,7 +345,7 @@ class Keys:
         if txn.succeeded and all(_is_plain_put(item) for item in txn.results):
             header = self._headers.field(result.revision)
             return plain_puts_response(header, result.revision, len(txn.results))
-        # All ranges hold their revisions from now on, however long the first range takes.
+        # Pin the revisions of all ranges now, however long the first range takes.
         store, selected = self._store, _range_results(txn)
         range_steps = [store.find(item.request, item.view) for item in selected]
         size = sum([store.estimate_range_size(item.request) for item in selected])
@@ -350,7 +363,9 @@ class Keys:
     # -- local reads --------------------------------------------------------------------
 
     def _read_linearizably(self, read: Callable[[], T | Deferred[T]]) -> Deferred[T]:
-        """Answer once this member has applied all that was committed before now."""
+        """
+        Call ``read`` once this member has applied everything committed before now.
+        """
         confirmed = self._member.read_index()
         return confirmed.addCallbacks(lambda _: read(), raise_as_rpc_error)
 
@@ -381,7 +396,10 @@ class Keys:
         return (yield from range_response(header, request, found))
 
     def _read_txn(self, caller: Caller, request: pb.TxnRequest) -> _ResponseResult:
-        """Carry out a transaction that only reads; a long one in the log, in its turn."""
+        """
+        Execute a read-only transaction locally, or through the Raft log if it is
+        expensive.
+        """
         self._authorization.check(caller, request)
         result = self._store.read_txn(request)
         if result is None:
@@ -479,7 +497,9 @@ class Keys:
     def compact(
         self, caller: Caller, request: pb.CompactionRequest
     ) -> Deferred[Encoded]:
-        """Forget what is older than a revision; ``physical``: answer when it is gone."""
+        """
+        Compact history before a revision. With ``physical``, respond once it is freed.
+        """
         done = (
             self._physical_compaction_response
             if request.physical
@@ -524,7 +544,7 @@ class _Proposal(PendingResponse):
         self._done: Final = done
         self._permit: Final = permit
         self._notes: Final = audit_record
-        self._rendering: Deferred[Encoded] | None = None  # of a long response
+        self._rendering: Deferred[Encoded] | None = None  # of a large response
 
     def applied(self, applied: AppliedResult) -> None:
         """See ``ProposalListener``."""
@@ -540,7 +560,8 @@ class _Proposal(PendingResponse):
         except Exception as error:  # noqa: BLE001 -- whoever answers logs a bug of ours
             self._fail(listener, error)
             return
-        # Bytes are tested first: most responses are, and the test for a Deferred is slow.
+        # Test for bytes first: that is the common case, and testing for a Deferred is
+        # slow.
         if isinstance(response, bytes) or not isinstance(response, Deferred):
             listener[0](response)
         else:
@@ -554,7 +575,9 @@ class _Proposal(PendingResponse):
             self._fail(listener, _as_rpc_error(error))
 
     def _release(self) -> ResponseCallbacks | None:
-        """Give back what the request had on its way; returns the listener, if there is one."""
+        """
+        Release the reserved quota and the permit, and return the listener, if any.
+        """
         self._quota.release(self.cost)
         if self._permit is not None:
             self._permit.end()
@@ -576,7 +599,9 @@ class _Proposal(PendingResponse):
 
 
 def _encode_known_fields(request: pb.Message) -> bytes:
-    """Encode a request without unknown fields: these could mean something to another member."""
+    """
+    Encode a request without its unknown fields, which a newer member might interpret.
+    """
     request.DiscardUnknownFields()
     return request.SerializeToString()
 
@@ -587,7 +612,7 @@ def _as_rpc_error(error: KvdError) -> KvdError:
 
 
 def _raise_timeout(_: object, _seconds: float) -> NoReturn:
-    """Refuse a request that was never proposed."""
+    """Fail a request that timed out before it was proposed."""
     raise RequestRejected(rpc_errors.TIMEOUT)
 
 
@@ -596,7 +621,7 @@ def _is_plain_put(result: OperationResult) -> bool:
 
 
 def _range_results(txn: TxnResult) -> list[PendingRange]:
-    """List the results of all ranges of a transaction, in their order."""
+    """List the results of all ranges in a transaction, in order."""
     found: list[PendingRange] = []
     for result in txn.results:
         if isinstance(result, PendingRange):
@@ -607,7 +632,7 @@ def _range_results(txn: TxnResult) -> list[PendingRange]:
 
 
 def _read_only_ranges(txn: pb.TxnRequest) -> list[pb.RangeRequest] | None:
-    """The operations of a transaction if all of them are ranges, else None."""
+    """Return a transaction's operations if they are all ranges, otherwise None."""
     ranges = []
     for operation in operations_of(txn):
         if operation.WhichOneof("request") != "request_range":

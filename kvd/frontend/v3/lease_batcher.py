@@ -1,4 +1,4 @@
-"""Questions to the leader that have a number for an answer, many of them in one message."""
+"""Batches lease renewals and TTL queries into RPCs to the leader."""
 
 from __future__ import annotations
 
@@ -14,27 +14,31 @@ from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.frontend.v3.context import ServiceContext
 
 IDS_MAX: Final = 1000
-"""Maximum number of leases in one question; the leader needs some milliseconds for them."""
+"""
+Maximum number of leases in one RPC. The leader handles them in a few milliseconds.
+"""
 
 BUSY_COUNT: Final = 10_000
-"""Number of waiting leases from which on their clients should be patient."""
+"""Queue length at which backpressure is applied to keep-alive streams."""
 
 WAITING_MAX: Final = 250_000
-"""Number of waiting leases from which on others are refused: more than all streams have."""
+"""
+Queue length at which requests are rejected; more than all streams can have pending.
+"""
 
 _NUMBER_BYTES: Final = 8
 
 
 def encode_numbers(numbers: Sequence[int]) -> bytes:
-    """Encode signed numbers of 64 bits."""
+    """Encode a list of signed 64-bit big-endian integers."""
     return struct.pack(f">{len(numbers)}q", *numbers)
 
 
 def decode_numbers(data: bytes) -> list[int]:
     """
-    Decode what :func:`encode_numbers` makes, at most ``IDS_MAX`` numbers.
+    Decode up to ``IDS_MAX`` integers that :func:`encode_numbers` encoded.
 
-    :raises PeerError: other bytes.
+    :raises PeerError: the data has an invalid length.
     """
     count, rest = divmod(len(data), _NUMBER_BYTES)
     if rest or count > IDS_MAX:
@@ -68,7 +72,9 @@ class LeaseRequestBatcher:
     def serve_as_leader(
         self, handler: Callable[[list[int]], Coroutine[Any, Any, list[int]]]
     ) -> None:
-        """Answer such questions with this function while this member leads."""
+        """
+        Register the function that handles batches while this member is the leader.
+        """
 
         async def respond(body: bytes) -> bytes:
             return encode_numbers(await handler(decode_numbers(body)))
@@ -79,14 +85,16 @@ class LeaseRequestBatcher:
 
     @property
     def is_busy(self) -> bool:
-        """True if whoever waits for an answer should ask nothing more."""
+        """
+        True if the queue is so long that clients with a pending request should wait.
+        """
         return len(self._waiting) >= BUSY_COUNT
 
     def request(self, lease_id: int) -> Deferred[int]:
         """
-        Ask for the number of one lease.
+        Queue a request for one lease, and return the leader's result as a Deferred.
 
-        :raises Unavailable: see ``Node.call_leader``.
+        :raises Unavailable: the queue is full, or the leader did not respond.
         """
         if len(self._waiting) >= WAITING_MAX:
             too_many = UnavailableReason.TOO_MANY_REQUESTS
@@ -110,9 +118,11 @@ class LeaseRequestBatcher:
         self, numbers: list[int] | Failure, batch: list[tuple[int, Deferred[int]]]
     ) -> None:
         """
-        Answer, and ask in the next turn for those that have come meanwhile.
+        Deliver a batch's results, and send the next batch in the next reactor
+        iteration.
 
-        A client may have sent thousands, and its next one comes with the answer before.
+        A client may have sent thousands of keep-alives, and each result makes its
+        stream read the next one.
         """
         for position, (_, result) in enumerate(batch):
             result.callback(

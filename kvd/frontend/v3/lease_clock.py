@@ -1,4 +1,4 @@
-"""The clock of all leases, which only the leader runs; ``docs/design/leases.rst``."""
+"""Tracks lease expiry on the leader; see ``docs/design/leases.rst``."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from kvd.store.mvcc.leases import Lease
 
 _log: Final = Logger(__name__)
 NOT_FOUND: Final = 0
-"""The answer to a renewal: there is no such lease."""
+"""The result of renewing a lease that does not exist."""
 
 RETRY_LATER: Final = -1
 """
@@ -50,45 +50,52 @@ REVOKES_MAX: Final = 500
 """Maximum number of leases that are revoked in one tick."""
 
 REVOKES_PER_SECOND_MAX: Final = 1000
-"""Maximum number of leases that are revoked in ten ticks in a row; etcd's limit."""
+"""
+Maximum number of leases revoked in ten consecutive ticks, the same limit as etcd's.
+"""
 
 REVOKE_RETRY_SECONDS: Final = 3.0
 PAUSE_THRESHOLD_SECONDS: Final = 1.5
-"""Time without a tick after which the process has stood still; it does not count."""
+"""
+A longer gap between ticks is a process pause, which does not count against leases.
+"""
 
 DEADLINE_BATCH_MAX: Final = 1000
-"""Leases whose deadlines a new leader computes in one tick; some milliseconds."""
+"""Deadlines that a new leader computes per tick, which takes a few milliseconds."""
 
 SPREAD_THRESHOLD: Final = 1000
-"""Number of leases from which on their ends are spread over time after an election."""
+"""With at least this many leases, a new leader spreads their deadlines over time."""
 
 CHECKPOINT_SECONDS: Final = 300.0
-"""Time between two checkpoints, and the time that a lease must have left to get one."""
+"""
+Interval between checkpoints, and the minimum remaining TTL for a lease to get one.
+"""
 
 CHECKPOINTS_MAX: Final = 1000
-"""Maximum number of leases in one entry with checkpoints."""
+"""Maximum number of leases in one checkpoint entry."""
 
 TICKS_PER_CHECKPOINT: Final = 5
-"""Least number of ticks between two such entries."""
+"""Minimum number of ticks between two checkpoint entries."""
 
 
 class LeaseClock:
     """
-    Tracks lease deadlines while this member leads, and revokes expired leases.
+    Tracks lease deadlines while this member is the leader, and revokes expired leases.
 
     ::
 
-        another leads -- elected --> placing deadlines, a part each tick --> all placed
-              ^                               |                                  |
-              +-- deposed, or another term ---+----------------------------------+
+        not leader -- elected --> computing deadlines, one batch per tick --> all computed
+            ^                                  |                                  |
+            +---- deposed, or a new term ------+----------------------------------+
 
     A renewal or revocation waits until a quorum has confirmed, after the request
-    arrived, that this member still leads. Only a renewal ever waits for this member's
-    disk or state machine, and only if its batch has a lease with a checkpoint to clear,
-    or with an unapplied grant or revocation. The next leader restarts every lease at
-    its full TTL, or fetches our deadlines, so a renewal holds there too.
+    arrived, that this member is still the leader. Only a renewal ever waits for this
+    member's disk or state machine, and only if its batch has a lease with a checkpoint
+    to clear, or with an unapplied grant or revocation. The next leader restarts every
+    lease at its full TTL, or fetches our deadlines, so a renewal holds there too.
 
-    :ivar renewed, expired: number of such leases while this member led.
+    :ivar renewed, expired: counts of the leases that this member renewed and expired as
+        leader.
     """
 
     def __init__(self, context: ServiceContext) -> None:
@@ -99,31 +106,31 @@ class LeaseClock:
         self._makes_checkpoints = context.config.lease_checkpoints
         self._timers = Timers(context.clock, self._on_tick_failure)
         self.renewed = self.expired = 0
-        self._ticks = 0  # since the last entry with checkpoints
+        self._ticks = 0  # since the last checkpoint entry
         self._ticked_at = 0.0
         self._paused_seconds = 0.0
         self._arrivals: list[float] = []  # of the renewals in flight, oldest first
         self._is_checking = False
         self._freed: list[LeaseDeadlines] = []
-        self._final: FinalDeadlines | None = None  # for our successor
-        self._former_leader = 0  # 0 if it has no deadlines for us
+        self._final: FinalDeadlines | None = None  # for the next leader
+        self._former_leader = 0  # 0 if no deadlines can be fetched from it
         # Leases whose deadlines are being fetched, and that we have not renewed since.
         self._inheriting: set[int] = set()
-        # The term in which the deadlines were set; 0: another member leads.
+        # The term that the deadlines belong to, or 0 if this member is not the leader.
         self._term = 0
         self._elected_at = 0.0
         self._deadlines = LeaseDeadlines()
         self._unscheduled: Iterator[int] | None = None
         self._spread: DeadlineSpreader | None = None
         self._revoking: set[int] = set()
-        # Numbers of the leases that were revoked in each of the last ticks, this one last.
+        # Revocations in each of the most recent ticks, ending with the current tick.
         self._revoked = deque([0], TICKS_PER_SECOND)
         self._checkpoint_at = 0.0
-        self._cursor = 0  # of a round of checkpoints that is under way
+        self._cursor = 0  # position in the current round of checkpoints
         self._unapplied = UnappliedLeases(self._member, self._machine)
 
     def start(self) -> None:
-        """Begin to count whenever this member leads."""
+        """Start the timer that tracks leases whenever this member is the leader."""
         self._ticked_at = self._clock.seconds()
         self._member.on_leader_changed(self._on_leader_changed)
         self._member.register_peer_rpc(TRANSFER_KIND, self._serve_final_deadlines)
@@ -134,16 +141,18 @@ class LeaseClock:
         self._timers.every(TICK_SECONDS, self._tick)
 
     def _on_tick_failure(self, failure: Failure) -> None:
-        """Log a fault of ours, and go on: leases must end all the same."""
+        """
+        Log an internal error and restart the timer, since leases must still expire.
+        """
         _log.failure("internal error in the lease timer", failure)
         self._start_ticking()
 
     def stop(self) -> None:
-        """Count no more."""
+        """Stop the timer and discard the lease deadlines."""
         self._timers.stop()
         self._end_term()
 
-    # -- answers, at the leader alone -----------------------------------------------
+    # -- Requests served by the leader -------------------------------------------------
 
     async def renew(self, lease_ids: Sequence[int]) -> list[int]:
         """
@@ -173,7 +182,9 @@ class LeaseClock:
 
     async def remaining(self, lease_ids: Sequence[int]) -> list[int]:
         """
-        Whole seconds that leases have left, or ``UNKNOWN``; raises as :meth:`renew`.
+        Return each lease's remaining TTL in whole seconds, or ``UNKNOWN``.
+
+        Raises the same errors as :meth:`renew`.
         """
         index = await self._confirm_leadership()
         if self._any_undecided(lease_ids, index):
@@ -189,9 +200,10 @@ class LeaseClock:
 
     def leases_by_deadline(self) -> list[int]:
         """
-        All leases of this member's state; in the order of their ends if it counts.
+        List all leases, ordered by deadline if this member is the leader.
 
-        There may be a million: :func:`kvd.frontend.v3.lease_deadlines.lease_id_of` gives the id of each.
+        There may be a million leases, so the items are not converted to IDs here. Use
+        :func:`kvd.frontend.v3.lease_deadlines.lease_id_of` on each.
         """
         if not self._is_active() or self._unscheduled is not None:
             return list(self._machine.leases)
@@ -255,6 +267,10 @@ class LeaseClock:
     # -- leadership -----------------------------------------------------------------
 
     def _is_active(self) -> bool:
+        """
+        Return whether this member is the leader in the term that the deadlines belong
+        to.
+        """
         member = self._member
         return self._term != 0 and member.is_leader and member.term == self._term
 
@@ -360,9 +376,10 @@ class LeaseClock:
 
     def _now(self) -> float:
         """
-        Seconds of the clock, without the time during which this process stood still.
+        Return the clock time in seconds, excluding time when this process was paused.
 
-        Keep-alives waited meanwhile, and their leases get the chance to be renewed.
+        Keep-alives wait in socket buffers during a pause, so their leases get a chance
+        to be renewed.
         """
         now = self._clock.seconds()
         passed = now - self._ticked_at
@@ -397,7 +414,7 @@ class LeaseClock:
             )
 
     def _sync_lease_changes(self) -> None:
-        """Take note of leases that were granted, or have ended, since the last time."""
+        """Update the deadlines for leases granted or revoked since the last call."""
         self._unapplied.update()
         changes = self._machine.lease_changes
         if not changes:
@@ -414,7 +431,10 @@ class LeaseClock:
                 self._deadlines.set(lease_id, now + lease.ttl)
 
     def _schedule_batch(self) -> None:
-        """Compute some deadlines of leases that were granted before this member led."""
+        """
+        Compute one batch of deadlines for leases granted before this member was
+        elected.
+        """
         if self._unscheduled is None:
             return
         batch = list(islice(self._unscheduled, DEADLINE_BATCH_MAX))
@@ -434,10 +454,13 @@ class LeaseClock:
         if len(batch) < DEADLINE_BATCH_MAX:
             self._unscheduled = self._spread = None
 
-    # -- what is due ----------------------------------------------------------------
+    # -- Expiry ------------------------------------------------------------------------
 
     def _expired_leases(self, limit: int) -> list[int]:
-        """The first leases that have expired, as many as may be revoked in this tick."""
+        """
+        Return the earliest expired leases, within ``limit`` and the revocation rate
+        limit.
+        """
         limit = min(limit, REVOKES_PER_SECOND_MAX - sum(self._revoked))
         # A renewal that arrived in time must not lose to the expiry while it waits.
         now = self._arrivals[0] if self._arrivals else self._now()
@@ -449,7 +472,8 @@ class LeaseClock:
             self._revoke_due()
             self._checkpoint_batch()
         except (PeerError, Unavailable):
-            # Another member leads, or soon will; if this one still leads, it checks again.
+            # Leadership was lost or is in doubt. If this member is still the leader,
+            # the next tick checks again.
             pass
         finally:
             self._is_checking = False
@@ -483,7 +507,7 @@ class LeaseClock:
         )
 
     def _checkpoint_batch(self) -> None:
-        """Log how much time leases have left, those with the least first."""
+        """Propose checkpoints for the next batch of leases, earliest deadline first."""
         if not self._may_checkpoint():
             return
         self._ticks = 0

@@ -1,4 +1,4 @@
-"""The moments at which leases end, in order; for a million of them."""
+"""A sorted index of lease deadlines that scales to a million leases."""
 
 from __future__ import annotations
 
@@ -8,32 +8,35 @@ from typing import Final
 from kvd.base.sorted_map import SortedMap
 
 EXPIRIES_PER_SECOND_MAX: Final = 750
-"""Maximum number of leases that end in one second, where an election moves their end."""
+"""Maximum number of lease deadlines that a new leader schedules in any one second."""
 
 _ID_BITS: Final = 64
 _ID_MASK: Final = (1 << _ID_BITS) - 1
 _NEGATIVE: Final = 1 << (_ID_BITS - 1)
 _RUNS_FREED: Final = 10  # in one step; each has about 700 leases
-# Number of dicts that share the deadlines: growing one dict of a million takes too long.
+# The deadlines are sharded, because resizing a dict with a million entries would block
+# the reactor for too long.
 _SHARDS: Final = 256
 
 
 def _sort_key(lease_id: int, seconds: float) -> int:
-    """Make one number of both, which sorts by time: ``| milliseconds | id, 64 bits |``."""
+    """
+    Pack a deadline and a lease ID into a sort key: ``| milliseconds | ID, 64 bits |``.
+    """
     return int(seconds * 1000) << _ID_BITS | lease_id & _ID_MASK
 
 
 def lease_id_of(place: int) -> int:
-    """The lease of a place; that of an id is the id itself."""
+    """Return the lease ID in a sort key. A plain lease ID is returned unchanged."""
     lease_id = place & _ID_MASK
     return lease_id - (1 << _ID_BITS) if lease_id & _NEGATIVE else lease_id
 
 
 class LeaseDeadlines:
     """
-    The deadline of each lease, in seconds of the leader's clock, not below 0.
+    The deadline of each lease, in non-negative seconds on the leader's clock.
 
-    To change one costs some microseconds, however many there are.
+    Updating a deadline takes a few microseconds, regardless of the number of leases.
     """
 
     def __init__(self) -> None:
@@ -47,7 +50,10 @@ class LeaseDeadlines:
         return lease_id in self._shards[lease_id % _SHARDS]
 
     def get(self, lease_id: int) -> float | None:
-        """The lease's deadline, to a millisecond below; None if it has none."""
+        """
+        Return a lease's deadline, rounded down to a millisecond, or None if it has
+        none.
+        """
         place = self._shards[lease_id % _SHARDS].get(lease_id)
         return None if place is None else (place >> _ID_BITS) / 1000
 
@@ -62,13 +68,13 @@ class LeaseDeadlines:
         self._order.put(place, None)
 
     def forget(self, lease_id: int) -> None:
-        """Forget a lease; nothing changes if it is not known."""
+        """Remove a lease's deadline, if it has one."""
         place = self._shards[lease_id % _SHARDS].pop(lease_id, None)
         if place is not None:
             self._order.pop(place)
 
     def due(self, now: float, limit: int) -> list[int]:
-        """The leases whose deadlines have passed, the first ones, at most so many."""
+        """Return up to ``limit`` leases whose deadlines have passed, earliest first."""
         order, end = self._order, int(now * 1000) << _ID_BITS
         first = order.first()
         if first is None or first >= end:
@@ -81,28 +87,31 @@ class LeaseDeadlines:
 
     @staticmethod
     def cursor(seconds: float) -> int:
-        """The place before all deadlines of this moment, for :meth:`page`."""
+        """Return a cursor for :meth:`page` that starts at the given time."""
         return int(seconds * 1000) << _ID_BITS
 
     def page(self, cursor: int, limit: int) -> tuple[list[tuple[int, float]], int]:
         """
-        List some leases with their deadlines, in that order, beginning at a place.
+        List up to ``limit`` leases and their deadlines in order, starting at a cursor.
 
-        :returns: with the next cursor; 0 if these were the last ones.
+        :returns: the leases and the next cursor, which is 0 after the last page.
         """
         places = list(islice(self._order.iter_from(cursor), limit))
         leases = [(lease_id_of(place), (place >> _ID_BITS) / 1000) for place in places]
         return leases, places[-1] + 1 if len(places) == limit else 0
 
     def sort_keys(self) -> list[int]:
-        """The places of all leases, in the order of their deadlines; see :func:`lease_id_of`."""
+        """
+        Return the sort keys of all leases in deadline order; see :func:`lease_id_of`.
+        """
         return list(chain.from_iterable(self._order.runs()))
 
     def free(self, limit: int) -> bool:
         """
-        Forget about so many leases; false once there are none left.
+        Free about ``limit`` entries, and return whether any remain.
 
-        To free a million at once would take long. Nothing else may be done afterwards.
+        Freeing a million entries at once would block the reactor. No other method may
+        be used after the first call.
         """
         shards = self._shards
         while shards and limit > 0:
@@ -113,15 +122,17 @@ class LeaseDeadlines:
 
 
 class DeadlineSpreader:
-    """Moves deadlines later, so that few of them fall into any second."""
+    """
+    Postpones lease deadlines so that only a limited number fall in any one second.
+    """
 
     def __init__(self) -> None:
         self._counts: dict[int, int] = {}
-        # For each second that is full of deadlines, a later second at which to look for room.
+        # Maps each full second to a later second that may still have capacity.
         self._later: dict[int, int] = {}
 
     def schedule(self, deadline: float) -> float:
-        """Take the first free place that is not before a deadline."""
+        """Reserve and return the first free time slot at or after a deadline."""
         second = int(deadline)
         later, passed = self._later, []
         while second in later:

@@ -1,4 +1,6 @@
-"""The Lease service: leases, at whose end their keys go (``docs/design/leases.rst``)."""
+"""
+The v3 Lease service: grants, revocations and keep-alives (``docs/design/leases.rst``).
+"""
 
 from __future__ import annotations
 
@@ -37,7 +39,7 @@ _log: Final = Logger(__name__)
 TTL_MAX: Final = 9_000_000_000
 _IDS: Final = (1 << 63) - 1
 PENDING_MAX: Final = 200
-"""Keep-alives of one stream without a response."""
+"""Maximum number of keep-alives on one stream that are waiting for a response."""
 
 RETRY_SECONDS: Final = 0.1
 """Time after which a keep-alive asks again that the leader could not answer; see ``RETRY_LATER``."""
@@ -48,14 +50,15 @@ WARNING_SECONDS: Final = 10.0
 
 class Leases:
     """
-    Answers the calls of the Lease service, at any member.
+    Implements the v3 Lease service on any member, forwarding to the leader as needed.
 
-    :param authorize: checks reads; writes are checked where they are applied.
-    :ivar retry_seconds_max: longest time for which a keep-alive waits for the leader.
+    :param authorize: checks permissions for reads. Writes are checked when they are
+        applied.
+    :ivar retry_seconds_max: maximum time for which a keep-alive is retried.
     :ivar grace_seconds: delay of a keep-alive response that is not deducted from its
         TTL. It must not exceed the election timeout, which a new leader adds to leases.
-    :ivar clock: the clock of all leases, which counts while this member leads.
-    :ivar renewals: questions to the leader, answered as by :meth:`LeaseClock.renew`.
+    :ivar clock: tracks lease deadlines while this member is the leader.
+    :ivar renewals: sends renewals to the leader's :meth:`LeaseClock.renew`.
     """
 
     def __init__(
@@ -66,7 +69,7 @@ class Leases:
         self.headers = context.headers
         self.retry_seconds_max = context.member.request_timeout_seconds
         self._clock = context.clock
-        # A lease outlives an election.
+        # The minimum TTL is long enough for a lease to survive an election.
         self._ttl_min = ceil(1.5 * context.config.election_timeout / 1000)
         self.grace_seconds = min(context.config.election_timeout / 1000, 1.0)
         self._failed_keep_alives = 0
@@ -80,24 +83,24 @@ class Leases:
         self._ttl_queries = LeaseRequestBatcher(context, "lease-remaining")
 
     def start(self) -> None:
-        """Answer the questions of other members, and count while this one leads."""
+        """Register the leader's request handlers and start the lease clock."""
         self.renewals.serve_as_leader(self.clock.renew)
         self._ttl_queries.serve_as_leader(self.clock.remaining)
         self.clock.start()
 
     def stop(self) -> None:
-        """Count no more."""
+        """Stop the lease clock."""
         self.clock.stop()
 
     def seconds_left(self, lease_id: int) -> Deferred[int]:
         """
-        Ask the leader for the whole seconds that a lease has left; ``UNKNOWN``: there is none.
+        Query the leader for a lease's remaining TTL in whole seconds, or ``UNKNOWN``.
 
-        :raises Unavailable: see ``Node.call_leader``.
+        :raises Unavailable: the leader did not respond.
         """
-        return self._ttl_queries.ask(lease_id)
+        return self._ttl_queries.request(lease_id)
 
-    # -- through the log ------------------------------------------------------------
+    # -- Requests that go through the Raft log -----------------------------------------
 
     async def lease_grant(
         self, caller: Caller, request: pb.LeaseGrantRequest
@@ -123,15 +126,16 @@ class Leases:
         done = await propose(self._member, caller, pb.Request(lease_revoke=revoke))
         return self.headers.encode(done.revision, pb.LeaseRevokeResponse())
 
-    # -- local, or the leader's -----------------------------------------------------
+    # -- Reads -------------------------------------------------------------------------
 
     async def lease_time_to_live(
         self, caller: Caller, request: pb.LeaseTimeToLiveRequest
     ) -> Encoded:
         """
-        Answer with the leader's time, and with this member's keys.
+        Return the remaining TTL from the leader, and the attached keys from this
+        member.
 
-        They are those of a moment behind the request, and the lease may end in between.
+        The keys are read after the TTL, so the lease may expire between the two reads.
         """
         lease_id = request.ID
         left = await self.seconds_left(lease_id)
@@ -161,7 +165,7 @@ class Leases:
         return await result if isinstance(result, Deferred) else result
 
     def _list(self, principal: Principal | None) -> Generator[None, None, Encoded]:
-        """List all leases, for a user who may read their keys."""
+        """List all leases, after checking that the user may read their keys."""
         if principal is not None:
             yield from self.machine.check_leases(principal)
         prefix = self.headers.field(self.machine.revision)
@@ -209,11 +213,11 @@ class _KeepAlive:
 
 class KeepAliveStream:
     """
-    Keeps leases alive; provides ``RequestStream``.
+    The ``RequestStream`` of a LeaseKeepAlive call.
 
-    Requests are passed on as they come, and responses keep their order. While the service's
-    renewals are busy, each stream has one request there: so a client that sends very many does
-    not keep others from renewing their leases.
+    Requests are forwarded as they arrive, and responses are sent in request order.
+    While the renewal queue is busy, each stream may have only one request in it, so
+    that one client cannot starve the others.
     """
 
     def __init__(
@@ -263,7 +267,7 @@ class KeepAliveStream:
 
     def _request_renewal(self, pending: _KeepAlive) -> None:
         if not self._has_ended:
-            self._renewals.ask(pending.lease_id).addCallbacks(
+            self._renewals.request(pending.lease_id).addCallbacks(
                 partial(self._on_renewal_result, pending), self._on_failure
             )
 
@@ -292,11 +296,11 @@ class KeepAliveStream:
 
     def _flush_responses(self) -> None:
         """
-        Send the responses whose turn it is, and take more requests.
+        Send completed responses in order, and resume reading requests if possible.
 
-        One may have waited for those before it, or while this process stood still: a client
-        counts from when it hears. So the seconds since then are taken off, and if none are
-        left the leader is asked again.
+        A client counts the TTL from when it receives the response, which may have been
+        delayed by earlier responses or a process pause. The delay is therefore deducted
+        from the TTL, and the lease is renewed again if no time remains.
         """
         if self._has_ended:
             return
@@ -329,5 +333,5 @@ def _keys_response(
 
 
 def _lease_status(sort_key: int) -> bytes:
-    """Encode a LeaseStatus, which has nothing but the id of the lease."""
+    """Encode a LeaseStatus, whose only field is the lease ID."""
     return b"\x08" + varint(lease_id_of(sort_key))

@@ -1,4 +1,4 @@
-"""The Lock service: one client at a time holds a lock with a name."""
+"""The v3 Lock service, which provides named distributed locks."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from kvd.store.mvcc import messages as pb
 
 
 class Locks:
-    """Answers the calls of the Lock service."""
+    """Implements the v3 Lock service."""
 
     def __init__(self, client: ServiceClient) -> None:
         self._client: Final = client
 
     async def lock(self, caller: Caller, request: pb.LockRequest) -> Encoded:
-        """Answer once the client owns the lock."""
+        """Wait for a lock, and respond once the client holds it."""
         queue = WaitQueue(self._client, caller, request.name)
         entry = await queue.join(lease=request.lease, value=b"")
         header = await queue.wait(entry)

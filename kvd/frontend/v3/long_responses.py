@@ -1,4 +1,4 @@
-"""Long responses: made in slices, and limited in what all of them keep meanwhile."""
+"""Builds large responses in time slices, within a shared memory limit."""
 
 from __future__ import annotations
 
@@ -20,12 +20,13 @@ Steps: TypeAlias = Generator[None, None, T]
 Tracker: TypeAlias = Callable[[Deferred[T]], Deferred[T]]
 
 SHORT_MAX: Final = 1024
-"""Items of a response that needs no permit."""
+"""Maximum number of items in a response that is built without a memory permit."""
 
 RETAINED_BYTES_MAX: Final = 128 << 20
-"""Memory for the lists of items of all long responses, until they are sent."""
+"""Total memory for the item lists that large responses retain until they are sent."""
 
-# Steps of a response that run at once, before the rest waits for a slice; most need no more.
+# Steps that run immediately, before the rest are scheduled in time slices. Most
+# responses need no more.
 _STEPS_AT_ONCE: Final = 5
 # What each of these steps but the first takes from the reactor iteration's budget.
 _STEP_BYTES: Final = SLICE_BYTES // 4
@@ -33,10 +34,12 @@ _STEP_BYTES: Final = SLICE_BYTES // 4
 
 class LongResponses:
     """
-    Makes responses that keep a list of items until they are sent: what these are made of
-    stays in memory once, but each list refers to a million of them. Too many wait.
+    Builds responses that retain a list of items until they have been sent.
 
-    :ivar slices: the queue for their steps.
+    The items are shared with the store, but each list may hold a million references.
+    Responses therefore wait if their lists would exceed the memory limit.
+
+    :ivar slices: the queue that runs the steps.
     """
 
     def __init__(self, slices: SliceQueue, clock: IReactorTime) -> None:
@@ -51,12 +54,15 @@ class LongResponses:
         track: Tracker[Encoded] | None = None,
     ) -> Encoded | Deferred[Encoded]:
         """
-        Make a response: at once if a few steps are enough, else when there is memory for it.
+        Build a response: immediately if it is small, otherwise once memory is
+        available.
 
-        :param items: approximate number of items that the response keeps.
-        :param begin: makes the steps; is called when they are due.
+        :param items: approximate number of items that the response retains.
+        :param begin: returns the generator of steps. It is called when the work can
+            start.
         :param track: wraps the result of steps that have started but not completed.
-        :raises Refused: and what else ``begin`` raises, also in the Deferred.
+        :raises RequestRejected: or any other error from ``begin``, directly or via the
+            Deferred.
         """
         if items <= SHORT_MAX:
             return self._run(begin(), track)
@@ -70,7 +76,8 @@ class LongResponses:
         track: Tracker[T] | None = None,
     ) -> Deferred[tuple[T, Permit]]:
         """
-        Find what a response is made of, as :meth:`make`; fires with a permit to keep it.
+        Like :meth:`make`, but fire with the steps' result and the permit for retaining
+        it.
         """
         acquiring = self._permits.ask(caller.client.address, ITEM_BYTES * items)
         return acquiring.addCallback(partial(self._find, begin, track))
@@ -118,6 +125,8 @@ def _release_on_failure(permit: Permit, failure: Failure) -> Failure:
 
 
 def _chunks_with_permit(chunks: Iterator[bytes], permit: Permit) -> Iterator[bytes]:
-    """Yield the pieces of a response; its permit ends with them, or when they are given up."""
+    """
+    Yield a response's chunks, holding its permit until they are consumed or dropped.
+    """
     yield from chunks
     permit.end()

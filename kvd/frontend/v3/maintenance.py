@@ -25,7 +25,7 @@ from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 SNAPSHOTS_MAX: Final = 4
-"""Copies under way; each keeps the history of its moment from being forgotten."""
+"""Maximum number of concurrent snapshots. Each one pins history against compaction."""
 
 _SNAPSHOT_ABORTED: Final = Rejection(
     Status.RESOURCE_EXHAUSTED,
@@ -40,22 +40,23 @@ _UNKNOWN_ALARM: Final = Rejection(
 @attrs.define(eq=False, slots=False)
 class Maintenance:
     """
-    Answers the calls of the Maintenance service.
+    Implements the v3 Maintenance service.
 
-    :param database: begins a copy of the present state for etcd's tools.
+    :param database: starts a bbolt copy of the current state, for use with etcd's
+        tools.
     """
 
     _context: ServiceContext
     _database: Callable[[], BoltFile]
 
     def __attrs_post_init__(self) -> None:
-        self._hashes = Permits(self._context.clock, 1)  # each looks at all keys
+        self._hashes = Permits(self._context.clock, 1)  # a hash scans all keys
         self._snapshots = ClientShares(SNAPSHOTS_MAX)
         self._pinned = PinnedReads(self._context)
 
     async def alarm(self, caller: Caller, request: pb.AlarmRequest) -> Encoded:
         if request.action == request.GET:
-            # Of any member: etcd's answer does not depend on ``memberID``.
+            # As in etcd, list the alarms of all members, regardless of ``memberID``.
             await self._context.member.read_index()
             alarms = self._context.store.alarms
             if request.alarm:
@@ -95,11 +96,13 @@ class Maintenance:
         return self._context.respond(response)
 
     async def defragment(self, _: Caller, _request: pb.DefragmentRequest) -> Encoded:
-        """Answer at once: what was compacted is freed without being asked for."""
+        """Respond immediately, because kvd frees compacted history automatically."""
         return b""
 
     async def hash(self, caller: Caller, _: pb.HashRequest) -> Encoded:
-        """Answer with the checksum of the keys; etcd's is that of its file."""
+        """
+        Return a checksum of the keys. etcd returns a checksum of its database file.
+        """
         response = cast(bytes, await self.hash_kv(caller, pb.HashKVRequest()))
         found = pb.HashKVResponse.FromString(response)
         return self._context.respond(pb.HashResponse(hash=found.hash))
@@ -139,7 +142,7 @@ class Maintenance:
         address = caller.client.address
 
         def begin() -> BoltFile:
-            """:raises Refused: too many copies are under way."""
+            """:raises RequestRejected: too many snapshots are in progress."""
             if not self._snapshots.take(address, 1):
                 raise RequestRejected(rpc_errors.TOO_MANY_REQUESTS)
             return self._database()

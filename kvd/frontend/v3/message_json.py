@@ -1,7 +1,8 @@
 """
-Messages as JSON, the way that etcd's gateway writes them.
+Renders protobuf messages as JSON, in the format of etcd's gateway.
 
-``google.protobuf.json_format`` takes more than twice as long, and a long message in one turn.
+``google.protobuf.json_format`` takes more than twice as long, and cannot render a large
+message incrementally.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ from kvd.net.http.json_text import encode, escape_in_chunks, join_into_chunks, q
 from kvd.net.http.slices import SLICE_BYTES
 from kvd.store.mvcc.messages import Message
 
-_BASE64_BYTES: Final = SLICE_BYTES // 4 * 3  # of a long value, written at one time
+_BASE64_BYTES: Final = SLICE_BYTES // 4 * 3  # of a large value, encoded per step
 
-_Write: TypeAlias = Callable[[Any], str]  # of a field's value, which has any type
+_Write: TypeAlias = Callable[[Any], str]  # renders a field value of any type
 
 
 def message_json(message: Message) -> str:
-    """Write a message in one turn; fields that are zero are left out."""
+    """Render a message as JSON in one step, omitting fields with default values."""
     written = []
     for field, value in message.ListFields():
         prefix, write, is_repeated = _field_format(field)
@@ -37,9 +38,9 @@ def message_json(message: Message) -> str:
 
 def response_json_chunks(kind: type[Message], response: Encoded) -> Iterator[bytes]:
     """
-    Write an encoded response in pieces of about ``SLICE_BYTES``.
+    Render an encoded response as JSON, in chunks of about ``SLICE_BYTES``.
 
-    :param kind: the class of the response.
+    :param kind: the message class of the response.
     """
     encoded: Iterable[bytes]
     if isinstance(response, bytes):
@@ -52,18 +53,19 @@ def response_json_chunks(kind: type[Message], response: Encoded) -> Iterator[byt
 
 
 def response_json(kind: type[Message], response: bytes) -> bytes:
-    """Write a short encoded response at once."""
+    """Render a small encoded response as JSON in one step."""
     return encode(message_json(kind.FromString(response)))
 
 
 def _json_parts(messages: Iterable[Message]) -> Iterator[str]:
     """
-    Write a message that comes in several, each with the next of its fields.
+    Render one JSON object from a message that is split into consecutive partial
+    messages.
 
-    A repeated field may go on in the next one.
+    A repeated field may continue from one partial message to the next.
     """
     yield "{"
-    open_list: object = None  # the field whose list is open
+    open_list: object = None  # the repeated field whose JSON array is still open
     comma = ""
     for message in messages:
         for field, value in message.ListFields():
@@ -83,7 +85,7 @@ def _json_parts(messages: Iterable[Message]) -> Iterator[str]:
 
 
 def _value_parts(write: _Write, value: object) -> Iterator[str]:
-    """Write a value, and what is long in several texts."""
+    """Render a value as JSON, split into several strings if it is large."""
     if isinstance(value, bytes) and len(value) > _BASE64_BYTES:
         yield '"'
         for at in range(0, len(value), _BASE64_BYTES):
@@ -101,9 +103,10 @@ def _value_parts(write: _Write, value: object) -> Iterator[str]:
 
 def _may_be_long(message: Any) -> bool:  # noqa: ANN401 -- protobuf has no types
     """
-    True if a message should be written in parts.
+    Return whether a message should be rendered incrementally.
 
-    One with others in it always is: to find out its size takes as long as to read it.
+    A message with submessages always is, because measuring it costs as much as parsing
+    it.
     """
     return _has_messages(message.DESCRIPTOR) or message.ByteSize() > SLICE_BYTES
 
@@ -134,7 +137,9 @@ _WRITERS: Final[dict[int, _Write]] = {
 
 @cache
 def _field_format(field: Any) -> tuple[str, _Write, bool]:  # noqa: ANN401 -- protobuf has no types
-    """Find the form of a field: its name with the colon, how it is written, repeated."""
+    """
+    Return a field's JSON key prefix, its render function, and whether it is repeated.
+    """
     write = _WRITERS.get(field.type)
     if write is None:  # an enumeration
         names = {
@@ -145,5 +150,5 @@ def _field_format(field: Any) -> tuple[str, _Write, bool]:  # noqa: ANN401 -- pr
         def write(value: int) -> str:
             return names.get(value) or str(value)
 
-    # ``is_repeated`` is not there in older releases, ``label`` not in newer ones.
+    # Older protobuf releases lack ``is_repeated``, and newer ones lack ``label``.
     return f'"{field.name}":', write, field.default_value == []

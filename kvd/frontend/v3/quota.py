@@ -1,4 +1,4 @@
-"""The quota of the v3 store: how many bytes it may take."""
+"""Enforces ``quota-backend-bytes``, the size limit of the v3 store."""
 
 from __future__ import annotations
 
@@ -20,43 +20,47 @@ from kvd.store.mvcc.rpc_errors import RequestRejected
 _log: Final = Logger(__name__)
 DEFAULT_BYTES: Final = 2 << 30
 _PUT_BYTES: Final = 256
-_LEASES_SHARE: Final = 4  # leases may take one part in so many
+_LEASES_SHARE: Final = 4  # leases may use at most a quarter of the quota
 
 
 def undelivered_bytes_max(quota_bytes: int) -> int:
-    """Bytes of compacted history that may wait for clients of watchers: an eighth of a small quota."""
+    """
+    Return how much compacted history may be retained for slow watchers, in bytes.
+
+    The limit is at most an eighth of the quota.
+    """
     eighth = (quota_bytes or DEFAULT_BYTES) // 8
     return UNDELIVERED_BYTES_MAX if eighth < 0 else min(eighth, UNDELIVERED_BYTES_MAX)
 
 
 class Quota:
     """
-    Refuses requests that would let this member's store grow beyond its quota.
+    Rejects requests that would grow this member's store beyond its quota.
 
-    The first one raises an alarm, through the log: from then on no member takes puts until
-    an operator disarms it.
+    The first such request raises the NOSPACE alarm through the Raft log. All members
+    then reject puts until an operator disarms the alarm.
 
-    :ivar bytes_max: the quota that is in force; negative: there is none.
+    :ivar bytes_max: the effective quota, or a negative number if there is none.
     """
 
     def __init__(self, context: ServiceContext) -> None:
         self._member: Final = context.member
         self._store: Final = context.store
         self.bytes_max: Final = context.config.quota_backend_bytes or DEFAULT_BYTES
-        self._reserved = 0  # bytes of requests that are not applied here yet
+        self._reserved = 0  # bytes of proposed requests that are not applied yet
         self._is_raising = False
 
     def check(self, cost: int) -> None:
-        """:raises Refused: there is no room for so many bytes more."""
+        """:raises RequestRejected: another ``cost`` bytes would exceed the quota."""
         if not cost or self.bytes_max < 0:
             return
         if self._store.size + self._reserved + cost >= self.bytes_max:
             if self._store.size + cost >= self.bytes_max:
-                self._raise_alarm()  # else room comes back if what is under way fails
+                self._raise_alarm()  # not for reservations, which may yet be released
             raise RequestRejected(rpc_errors.NO_SPACE)
 
     def reserve(self, cost: int) -> None:
-        """Count the bytes of a request that has gone into the log, until :meth:`release`."""
+        """Count a proposed request's bytes against the quota until :meth:`release`."""
         self._reserved += cost
 
     def release(self, cost: int) -> None:
@@ -65,12 +69,12 @@ class Quota:
 
     def check_lease(self) -> None:
         """
-        Check that there is room for a lease.
+        Check that the quota allows another lease.
 
-        Every user may grant leases: with a part of their own they raise no alarm that stops the
-        puts of others.
+        Any user may grant leases, so they have their own share of the quota. Exceeding
+        that share raises no alarm, which would block everyone's puts.
 
-        :raises Refused: there is none.
+        :raises RequestRejected: there is no space for the lease.
         """
         leases = self._store.lease_size + LEASE_BYTES
         if 0 <= self.bytes_max < leases * _LEASES_SHARE:
@@ -99,12 +103,17 @@ class Quota:
         )
 
     def _on_alarm_proposed(self, _: object) -> None:
-        """Try again with the next request that is too much, if it is not raised."""
+        """
+        Allow the next request over quota to retry, in case raising the alarm failed.
+        """
         self._is_raising = False
 
 
 def put_cost(request: PutRequest, store: V3) -> int:
-    """Bytes that a put counts for; one that leaves the value has it stored once more."""
+    """
+    Return a put's quota cost in bytes. With ``ignore_value``, the old value is stored
+    again.
+    """
     size = len(request.key) + len(request.value)
     if request.ignore_value:
         _, records = store.some(interval(request.key, b""), 1)
@@ -113,12 +122,14 @@ def put_cost(request: PutRequest, store: V3) -> int:
 
 
 def plain_puts_cost(puts: list[PlainPut]) -> int:
-    """Bytes that a transaction of such puts counts for."""
+    """Return the quota cost in bytes of a transaction that has only plain puts."""
     return sum([_PUT_BYTES + len(key) + len(value) for key, value, _ in puts])
 
 
 def txn_cost(request: TxnRequest, store: V3) -> int:
-    """Bytes that a transaction counts for: those of its dearer branch."""
+    """
+    Return a transaction's quota cost in bytes, which is that of its larger branch.
+    """
     costs = []
     for branch in (request.success, request.failure):
         cost = 0

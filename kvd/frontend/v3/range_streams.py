@@ -1,4 +1,4 @@
-"""A range whose response comes in chunks: the method RangeStream of etcd 3.7."""
+"""etcd 3.7's RangeStream method, which returns a range in several responses."""
 
 from __future__ import annotations
 
@@ -20,13 +20,16 @@ from kvd.store.mvcc.rpc_errors import RequestRejected
 
 FIRST_RECORDS: Final = 10
 """
-Number of records in the first chunk; the next ones have twice or half as many, as their
-size allows.
+Number of records in the first chunk. Later chunks double or halve the count to approach
+the target size.
 """
 
 
 def check_stream(request: RangeRequest) -> None:
-    """:raises Refused: the range cannot be sent in chunks."""
+    """
+    :raises RequestRejected: the range is invalid, or uses sorting or filters, which
+        cannot be streamed.
+    """
     check_range(request)
     if is_sorted(request):
         raise RequestRejected(rpc_errors.STREAM_SORT)
@@ -39,8 +42,9 @@ class RangeStream(StepStream):
     """
     Sends the records of one range in chunks.
 
-    :param find: finds them, with the header of the last chunk and a permit to keep them.
-    :param chunk_bytes: approximate size of a chunk, which has one record at least.
+    :param find: evaluates the range. It returns the header for the last chunk, the
+        records, and a memory permit for retaining them.
+    :param chunk_bytes: approximate size of a chunk, which has at least one record.
     """
 
     _find: Callable[[RangeRequest], Deferred[tuple[tuple[bytes, RangeResult], Permit]]]
@@ -54,7 +58,9 @@ class RangeStream(StepStream):
     def _send_chunks(
         self, request: RangeRequest, result: tuple[tuple[bytes, RangeResult], Permit]
     ) -> Iterator[None]:
-        """Send a chunk in each step; the permit ends with them, as nothing else has it."""
+        """
+        Send one chunk per step. The permit is released when this generator is freed.
+        """
         (header, found), _permit = result
         at, count = 0, FIRST_RECORDS
         while True:
@@ -76,7 +82,7 @@ class RangeStream(StepStream):
     def _next_chunk_records(
         self, records: list[bytes], at: int, count: int
     ) -> list[bytes]:
-        """Some records from a place on, up to a number and the size of a chunk."""
+        """Return up to ``count`` records from position ``at`` that fit in one chunk."""
         batch: list[bytes] = []
         size = 0
         for record in records[at : at + count]:

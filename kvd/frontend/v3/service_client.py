@@ -1,7 +1,4 @@
-"""
-Client of this member's own services, for those that are made of others: locks and
-elections.
-"""
+"""An in-process client for this member's own services, used by locks and elections."""
 
 from __future__ import annotations
 
@@ -20,11 +17,12 @@ T = TypeVar("T", bound=pb.Message)
 
 class ServiceClient:
     """
-    Calls services with the identity of the client whose call is being answered.
+    Calls this member's services on behalf of the client whose call is being served.
 
-    A refusal keeps its text and loses its status, as in etcd.
+    As in etcd, errors keep their message but get the status UNKNOWN.
 
-    :param rpcs: methods, those of KV, Lease and Watch among them; may be filled later.
+    :param rpcs: the RPC table, including KV, Lease and Watch. It may be filled in
+        later.
     """
 
     def __init__(self, rpcs: Rpcs, clock: IReactorTime) -> None:
@@ -43,20 +41,20 @@ class ServiceClient:
         return await self._call("KV/DeleteRange", caller, request, kind)
 
     async def transact(self, caller: Caller, request: pb.TxnRequest) -> pb.TxnResponse:
-        """Carry out a transaction."""
+        """Execute a transaction."""
         return await self._call("KV/Txn", caller, request, pb.TxnResponse)
 
     async def grant_lease(self, caller: Caller, ttl: int) -> int:
-        """Grant a lease of so many seconds; returns its id."""
+        """Grant a lease with a TTL in seconds, and return its ID."""
         request = pb.LeaseGrantRequest(TTL=ttl)
         kind = pb.LeaseGrantResponse
         return (await self._call("Lease/LeaseGrant", caller, request, kind)).ID
 
     def watch(self, caller: Caller, request: pb.WatchCreateRequest) -> WatchEvents:
         """
-        Begin to watch.
+        Start a watch, and return its events.
 
-        :raises Refused: see above.
+        :raises RequestRejected: the watch could not be opened.
         """
         rpc = self._rpcs["/etcdserverpb.Watch/Watch"]
         assert rpc.open is not None  # noqa: S101 -- it is a stream
@@ -80,9 +78,10 @@ class ServiceClient:
 
 class WatchEvents:
     """
-    The events of one watcher, one after the other; the outlet of its stream.
+    Queues the events of one watcher, acting as the response outlet of its stream.
 
-    Whoever waits for one goes on in a later turn: the store may be amid telling others.
+    A waiting coroutine resumes in a later reactor iteration, because the store may
+    still be notifying other watchers.
     """
 
     def __init__(self, clock: IReactorTime) -> None:
@@ -93,15 +92,15 @@ class WatchEvents:
         self._waiting: Deferred[None] | None = None
 
     def begin(self, requests: RequestStream, request: pb.WatchCreateRequest) -> None:
-        """Send the request for the watcher."""
+        """Send the request that creates the watcher."""
         self._requests = requests
         requests.received(pb.WatchRequest(create_request=request))
 
     async def next(self) -> pb.Event | None:
         """
-        Wait for the next event; None: it was compacted, and no other will come.
+        Wait for the next event, or return None if the watch's revision was compacted.
 
-        :raises Refused: the watch has ended.
+        :raises RequestRejected: the watch has ended.
         """
         while not self._events:
             if self._refusal is not None:
@@ -150,7 +149,7 @@ class WatchEvents:
 
 
 def _fire(waiting: Deferred[None]) -> None:
-    if not waiting.called:  # or it was cancelled
+    if not waiting.called:  # otherwise it was canceled
         waiting.callback(None)
 
 

@@ -1,4 +1,6 @@
-"""Signed tokens (JWT): they say whose they are, and no member keeps them."""
+"""
+Signed authentication tokens (JWT), which name their user and need no stored state.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +28,11 @@ _VERIFY_ONLY: Final = Rejection(
 
 class SignedTokens:
     """
-    Issues and checks signed tokens, without the log.
+    Issues and verifies JWTs without using the Raft log.
 
-    A token ends at its time, or once its user has another password.
+    A token becomes invalid when it expires or when its user's password changes.
 
-    :param wall_time_ns: against which the end of a token is checked.
+    :param wall_time_ns: the clock that token expiry is checked against.
     :raises ConfigError: a key cannot be read.
     """
 
@@ -45,13 +47,13 @@ class SignedTokens:
         self._failure: Final = jwt.PyJWTError
         self._private = _read_key(settings.method, settings.private_key)
         public = _read_key(settings.method, settings.public_key) or self._private
-        # A private key has its public part; the secret of an HS method has none.
+        # A private key includes its public key. The secret of an HS method does not.
         self._public = public.public_key() if hasattr(public, "public_key") else public
         if self._private is not None:
             self._check_keys()
 
     def _check_keys(self) -> None:
-        """:raises ConfigError: tokens that this member issues would be no good."""
+        """:raises ConfigError: the keys cannot sign a token and then verify it."""
         settings = self._settings
         try:
             token = self._sign(Principal("", 0))

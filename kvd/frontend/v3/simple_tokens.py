@@ -1,4 +1,6 @@
-"""Simple tokens: they are issued through the log, and every member keeps them."""
+"""
+Simple authentication tokens, which are issued through Raft and stored by every member.
+"""
 
 from __future__ import annotations
 
@@ -16,10 +18,12 @@ from kvd.store.mvcc.messages import IssueTokenRequest, Request
 
 TOKENS_MAX: Final = 100_000
 """
-Maximum number of tokens; the least recently used make way, and their clients get new ones.
+Maximum number of tokens. The least recently used are evicted, and their clients must
+authenticate again.
 """
 
-# Number of checks, in a token's time to live, that this member is up to date.
+# How often per token TTL this member confirms that it has applied all committed
+# entries.
 _FRESHNESS_CHECKS_PER_TTL: Final = 3
 _LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _SECRET_LETTERS: Final = 16
@@ -28,15 +32,16 @@ _SECRET_LETTERS: Final = 16
 @attrs.define(eq=False, slots=False)
 class SimpleTokens:
     """
-    The tokens that were issued lately.
+    Stores the recently issued simple tokens.
 
-    Each member counts by itself for how long one was not used. A token of before its user's
-    password was changed, or of before authentication was turned off, proves nothing.
+    Each member tracks a token's idle time independently. A token is invalid if it was
+    issued before its user's password changed, or before authentication was last
+    disabled.
 
-    A member also reads old entries: after its start, a pause, or a partition. Then a token is
-    as old as the wall clocks say, but committed after all that this member is known to have
-    applied: so a wrong clock ends no token at a member that is up to date.
-
+    A member may apply a token's entry late, after a restart, a pause or a network
+    partition. The token's age then comes from wall clocks, but is capped by the time
+    since this member was last known to be up to date. A wrong clock therefore cannot
+    expire a token on a member that is up to date.
     """
 
     _context: ServiceContext
@@ -86,7 +91,7 @@ class SimpleTokens:
         self._context.member.read_index().addCallbacks(confirm, lambda _: None)
 
     def _add(self, token: str, principal: Principal, time_ns: int) -> None:
-        """Keep a token; for each one that comes, two that are over may go."""
+        """Store a new token, and evict up to two expired or excess ones."""
         now = self._context.clock.seconds()
         age = (self._context.wall_time_ns() - time_ns) / 1e9
         issued = min(now, max(now - age, self._current_at))

@@ -1,4 +1,4 @@
-"""The method Snapshot: a copy of the store for etcd's tools."""
+"""The Snapshot RPC, which streams a bbolt copy of the store for etcd's tools."""
 
 from __future__ import annotations
 
@@ -21,18 +21,16 @@ _TOO_SLOW: Final = Rejection(
 )
 BLOB_BYTES: Final = 32 << 10
 SECONDS_MAX: Final = 3600
-"""
-Time limit for a copy: as long as one is under way, the member keeps all that is compacted.
-"""
+"""Timeout for a snapshot, which keeps compacted history in memory while it runs."""
 
 
 @attrs.define(eq=False, slots=False)
 class SnapshotStream(StepStream):
     """
-    Sends a database in pieces, and its checksum behind it.
+    Streams a database file in chunks, followed by its SHA-256 checksum.
 
-    :param database: begins it, or raises :class:`Refused`.
-    :param ended: called once after that, when nothing more is sent.
+    :param database: starts the copy, or raises ``RequestRejected``.
+    :param ended: called once when a copy that was started finishes or is aborted.
     :param track: receives a Deferred that fires when the call ends. If the Deferred
         that it returns fails, the call is aborted.
     """
@@ -42,7 +40,7 @@ class SnapshotStream(StepStream):
     _ended: Callable[[], None]
     _track: Callable[[Deferred[None]], Deferred[None]]
     _finished: Deferred[None] = attrs.field(factory=Deferred, init=False)
-    # The timer that ends a slow copy; None unless a copy is under way.
+    # The timer that aborts a slow snapshot, or None if none is in progress.
     _time_limit: IDelayedCall | None = attrs.field(default=None, init=False)
 
     def prepare(self, request: SnapshotRequest) -> Deferred[Iterator[None]]:  # noqa: ARG002 -- it has no fields
@@ -65,7 +63,9 @@ class SnapshotStream(StepStream):
             self._finished.callback(None)
 
     def _send_file(self, file: BoltFile) -> Iterator[None]:
-        """Send what some more pages make in each step; the last piece may be shorter."""
+        """
+        Send one batch of pages per step, in fixed-size blobs. The last may be shorter.
+        """
         left, unsent, checksum = file.size, b"", hashlib.sha256()
         for pages in file.pages():
             data = unsent + pages

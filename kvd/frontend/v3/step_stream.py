@@ -1,4 +1,4 @@
-"""Streaming calls with one request, whose responses are sent in steps."""
+"""A base class for server-streaming calls that produce their responses step by step."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -21,12 +21,13 @@ from kvd.store.mvcc.rpc_errors import Rejection
 @attrs.define(eq=False, slots=False)
 class StepStream:
     """
-    Answers one request as fast as its client takes the responses; see ``RequestStream``.
+    A ``RequestStream`` that serves one request with backpressure from the client.
 
     ::
 
-        received --> begin() --> a step --> a step --> ... --> the end of the call
-                                   `--------> each in a slice, once the client takes more
+        received --> prepare() --> step --> step --> ... --> end of the call
+
+    Each step runs in a time slice, and only while the outlet is not blocked.
     """
 
     _outlet: ResponseOutlet
@@ -35,14 +36,15 @@ class StepStream:
     def __attrs_post_init__(self) -> None:
         self._preparing: Deferred[None] | None = None
         self._steps: Iterator[None] | None = None
-        self._is_scheduled = False  # a slice of ours waits for its turn
+        self._is_scheduled = False  # a step is queued for a time slice
         self._is_closed = False
 
     def prepare(self, request: Any) -> Deferred[Iterator[None]]:  # noqa: ANN401 -- a message of the method's class
         """
-        Prepare the answer; fires with its steps, each of which sends some of it.
+        Return a Deferred that fires with an iterator whose steps each send some
+        responses.
 
-        :raises Refused: also in the Deferred.
+        :raises RequestRejected: directly or via the Deferred.
         """
         raise NotImplementedError
 
@@ -53,7 +55,7 @@ class StepStream:
         )
 
     def half_closed(self) -> None:
-        """See ``RequestStream``; the client listens on."""
+        """See ``RequestStream``. The client continues to read responses."""
 
     def resume(self) -> None:
         """See ``RequestStream``."""
@@ -73,7 +75,7 @@ class StepStream:
             self._preparing.cancel()
 
     def end(self, refusal: Rejection | None = None) -> None:
-        """End the call, whatever was sent."""
+        """End the call, even if not all responses have been sent."""
         self.stop()
         self._outlet.end(refusal)
 

@@ -44,7 +44,7 @@ class UnappliedLeases:
         self._machine = machine
         self._scanned_index = 0
         self._changes: dict[int, deque[_Change]] = {}  # by lease ID, in log order
-        self._order: deque[tuple[int, int]] = deque()  # (index, lease ID) of them all
+        self._order: deque[tuple[int, int]] = deque()  # (index, lease ID), in log order
 
     def __len__(self) -> int:
         return len(self._order)

@@ -1,9 +1,10 @@
 """
-Protects the v3 API while the v2 API has users.
+Restricts v3 writes to v2 root users while only v2 authentication is enabled.
 
-Each API has users and keys of its own. While v3 has none, any client could make itself root here;
-so only the root of v2 writes. Members belong to both, and stay his when v3 has users, too: any
-client may have made these.
+Each API has its own users and keys. Without this guard, any client could make itself
+root in v3. Membership is shared by both APIs, so changing it requires a v2 root user
+even after v3 authentication is enabled, because any client may have created the v3
+users.
 """
 
 # Twisted leaves Failure without annotations:
@@ -45,11 +46,11 @@ V2_ROOT_REQUIRED: Final = Rejection(
 AuthenticateRoot: TypeAlias = Callable[
     [bytes, Client], "Deferred[Principal | None] | Principal | None"
 ]
-"""Finds the root of v2 by ``Authorization: Basic`` or by a certificate; None: it is not."""
+"""Authenticates a v2 root user by Basic credentials or certificate, or returns None."""
 
 
 class V2AuthGuard:
-    """Stands before the methods of v3 that change something; see above."""
+    """An interceptor that requires a v2 root user for v3 methods that change state."""
 
     def __init__(
         self, context: ServiceContext, users: Auth, authenticate_root: AuthenticateRoot
@@ -60,9 +61,10 @@ class V2AuthGuard:
 
     def protect(self, rpcs: Rpcs) -> Rpcs:
         """
-        Check the calls that change something.
+        Add the v2 root check to the unary methods that change state.
 
-        Streams pass: a lease is kept alive by anybody, since its keys would go otherwise.
+        Streams are exempt. Anyone may keep a lease alive, since its keys would
+        otherwise be deleted.
         """
         return intercept(rpcs, unary=self._intercept_unary, exempt_traits=_READS)
 
@@ -86,7 +88,9 @@ class V2AuthGuard:
     def _call_as_root(
         self, caller: Caller, request: object, handler: UnaryHandler
     ) -> Deferred[Encoded]:
-        """:raises Refused: in the Deferred: the caller is not root."""
+        """
+        :raises RequestRejected: via the Deferred, if the caller is not a v2 root user.
+        """
         metadata = caller.metadata
         credentials = metadata.get("token") or metadata.get("authorization", b"")
 
@@ -102,13 +106,16 @@ class V2AuthGuard:
     def _authenticate(
         self, caller: Caller, request: AuthenticateRequest, handler: UnaryHandler
     ) -> Deferred[Encoded]:
-        """Give the root of v2 its own proof as a token, which every member understands."""
+        """
+        Return a v2 root user's Basic credentials as a token, which every member
+        accepts.
+        """
         name_and_password = f"{request.name}:{request.password}".encode()
         credentials = b"Basic " + b64encode(name_and_password)
 
         def on_authenticated(root: Principal | None) -> Encoded | Deferred[Encoded]:
             if root is None:
-                return chainable(handler(caller, request))  # there are no users here
+                return chainable(handler(caller, request))  # fails: v3 auth is disabled
             response = AuthenticateResponse(token=credentials.decode("ascii"))
             return self._context.respond(response)
 

@@ -1,8 +1,9 @@
 """
-Waiting lines: keys below a name, in the order of their creation.
+The wait queue behind locks and elections: keys under a prefix, in creation order.
 
-The first one owns the lock, or leads. Each belongs to a lease, which ends it when its client
-is gone; clients that do the same by themselves take part in the same line.
+The first key holds the lock or is the leader. Each key is attached to a lease, so it is
+deleted when its client disappears. Clients that implement etcd's lock recipe themselves
+share the same queue.
 """
 
 from __future__ import annotations
@@ -20,19 +21,18 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import LOCK_SESSION_EXPIRED, RequestRejected
 
 LEASE_SECONDS: Final = 60
-"""Time to live of the lease that is granted to a client without one."""
+"""TTL of the lease that is granted to a client that supplies none."""
 
 _log: Final = Logger(__name__)
 
 
 class QueueEntry(NamedTuple):
     """
-    A place in a line.
+    A client's entry in a lock or election queue.
 
-    :ivar revision: revision at which its key was created.
-    :ivar value: value of the key.
-    :ivar header: header of the response that showed the place.
-    :ivar is_first: true if it was the first place in the line then.
+    :ivar revision: the revision at which the key was created.
+    :ivar header: the header of the response that created or found the key.
+    :ivar is_first: whether the entry was at the front of the queue at that time.
     """
 
     key: bytes
@@ -44,7 +44,7 @@ class QueueEntry(NamedTuple):
 
 
 class WaitQueue:
-    """The waiting line of a name, as one client sees it."""
+    """One client's view of the queue for a named lock or election."""
 
     def __init__(self, client: ServiceClient, caller: Caller, name: bytes) -> None:
         self._client: Final = client
@@ -52,7 +52,7 @@ class WaitQueue:
         self._name: Final = name
 
     async def join(self, *, lease: int, value: bytes) -> QueueEntry:
-        """Take the last place in the line, or find the one that the lease has already."""
+        """Join the end of the queue, or return the lease's existing entry."""
         lease = lease or await self._client.grant_lease(self._caller, LEASE_SECONDS)
         key = b"%b/%x" % (self._name, lease)
         put = pb.PutRequest(key=key, value=value, lease=lease)
@@ -75,9 +75,10 @@ class WaitQueue:
 
     async def wait(self, entry: QueueEntry) -> pb.ResponseHeader:
         """
-        Wait until a place is the first; if that fails or is cancelled, the place is given up.
+        Wait until an entry is first in the queue. On failure or cancellation, delete
+        it.
 
-        :raises Refused: its key is gone: the lease has ended.
+        :raises RequestRejected: the entry's key was deleted because its lease ended.
         """
         if entry.is_first:
             return entry.header
@@ -100,7 +101,10 @@ class WaitQueue:
     async def _predecessor_watch(
         self, entry: QueueEntry
     ) -> pb.WatchCreateRequest | None:
-        """Find the key right before a place, and how to hear of its end; None: it is first."""
+        """
+        Return a watch request for the deletion of the preceding key, or None if there
+        is none.
+        """
         request = first_key_request(self._name)
         request.sort_order = pb.RangeRequest.DESCEND
         request.max_create_revision = entry.revision - 1
@@ -115,7 +119,9 @@ class WaitQueue:
         )
 
     async def leave(self, *, key: bytes, revision: int) -> pb.ResponseHeader:
-        """Give up the place of a key that was created at a revision, if it is still the same."""
+        """
+        Leave the queue by deleting a key, if it still has the given create revision.
+        """
         deletion = pb.DeleteRangeRequest(key=key)
         response = await self._client.transact(
             self._caller,
@@ -128,12 +134,14 @@ class WaitQueue:
 
 
 def compare_create_revision(key: bytes, revision: int) -> pb.Compare:
-    """Make the condition that a key is still the one of a place; 0: that there is none."""
+    """
+    Build a comparison of a key's create revision, where 0 means the key does not exist.
+    """
     return pb.Compare(key=key, target=pb.Compare.CREATE, create_revision=revision)
 
 
 def first_key_request(name: bytes) -> pb.RangeRequest:
-    """Make the request for the first key of a line."""
+    """Build the range request for the first key in a queue."""
     return pb.RangeRequest(
         key=name + b"/",
         range_end=queue_range_end(name),
@@ -144,12 +152,14 @@ def first_key_request(name: bytes) -> pb.RangeRequest:
 
 
 def queue_range_end(name: bytes) -> bytes:
-    """The end of the interval of a line's keys."""
+    """Return the exclusive end of the key range of a queue."""
     return name + b"0"  # the character after the slash
 
 
 def _on_leave_failed(failure: Failure) -> None:
-    """Forget it if nobody could delete the key: its lease will."""
+    """
+    Ignore an RPC error while deleting a queue key, since its lease will remove it.
+    """
     if not isinstance(failure.value, RequestRejected):
         _log.failure(
             "internal error while deleting the key of a canceled lock or campaign "

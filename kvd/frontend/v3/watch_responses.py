@@ -1,8 +1,8 @@
 """
-Encodes what watchers hear: events, in one response or, for clients that want it, in fragments.
+Encodes watch events, in one response or in fragments if the client requests them.
 
-A field ``events`` is an encoded change with a head, so that most of its bytes are those of the
-store. Responses with very many of them are encoded as their client takes them.
+An ``events`` field is the store's encoded change with a short prefix, so it needs
+little encoding. Responses with many events are encoded lazily as the client reads them.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from kvd.store.mvcc.records import is_deletion, mod_revision_of, varint, varint_
 
 RESPONSE_BYTES: Final = 2 << 20
 """
-Maximum size of a response with several revisions: many clients take no message above 4 MiB.
+Maximum size of a multi-revision response. Many clients reject messages over 4 MiB.
 """
 
 _SHARED_EVENTS: Final = 4
@@ -27,9 +27,9 @@ _FRAGMENT: Final = b"\x38\x01"
 @lru_cache(_SHARED_EVENTS)
 def encode_event(change: bytes, before: bytes | None) -> bytes:
     """
-    Encode a change as a field ``events``, with the record before it if it is given.
+    Encode a change as an ``events`` field, with ``prev_kv`` if ``before`` is given.
 
-    Many watchers hear of the same change, one after the other, and share these bytes.
+    The result is cached, because many watchers receive the same change in succession.
     """
     event = change
     if not is_deletion(change):
@@ -41,13 +41,13 @@ def encode_event(change: bytes, before: bytes | None) -> bytes:
 
 class _ResponseSplitter:
     """
-    Divides the events of a watcher into responses, while their sizes are found out.
+    Splits a watcher's events into responses, based on their encoded sizes.
 
-    A response ends with a revision before it is longer than ``RESPONSE_BYTES``. A revision that
-    is longer by itself stays whole, unless the client wants fragments.
+    A response ends at a revision boundary before it exceeds ``RESPONSE_BYTES``. A
+    single larger revision stays whole, unless the client requested fragments.
 
-    :ivar parts: the responses: of each the first event, the one behind, its bytes, and
-        whether it is a fragment whose revision goes on in the next.
+    :ivar parts: for each response, the start and end positions of its events, its size,
+        and whether it is a fragment that continues in the next response.
     """
 
     def __init__(self, fragment_bytes_max: float) -> None:
@@ -60,7 +60,7 @@ class _ResponseSplitter:
         self._revision = self._before = self._size_before = 0
 
     def add(self, change: bytes, size: int) -> None:
-        """Add an event of so many bytes."""
+        """Add an event whose encoded size is ``size`` bytes."""
         revision = mod_revision_of(change)
         if revision != self._revision:
             self._revision = revision
@@ -73,7 +73,7 @@ class _ResponseSplitter:
         self._size += size
 
     def finish(self) -> list[tuple[int, int, int, bool]]:
-        """Complete the last response; returns all of them."""
+        """Complete the last response, and return all responses."""
         self._end(self._count, self._size, is_fragment=False)
         return self.parts
 

@@ -1,9 +1,9 @@
 """
-The Watch service: one call has any number of watchers.
+The v3 Watch service. One call multiplexes any number of watchers.
 
-A watcher is one position in the history of the store, and no queue. While its client takes
-what it is sent, it hears of changes as they are applied; when not, it stays behind, and goes
-through the history later, from where it was.
+A watcher has no event queue, only a position in the store's history. While its client
+keeps up, it receives changes as they are applied. Otherwise it falls behind, and later
+catches up by reading the history from its position.
 """
 
 from __future__ import annotations
@@ -45,38 +45,45 @@ NO_WATCHER: Final = -1
 """The ``watch_id`` of a response that belongs to no watcher."""
 
 INTERVAL_BYTES_MAX: Final = 64 << 20
-"""Maximum size of the keys that all watchers name."""
+"""Maximum total size of the key ranges of all watchers."""
 
 SHORT_CHANGES: Final = 2_000
-"""Maximum number of changes that are encoded in one turn."""
+"""Maximum number of changes that are encoded in one reactor iteration."""
 
 SHORT_BYTES: Final = 64 << 10
-"""Maximum size of the changes encoded in one turn; each watcher gets a copy of them."""
+"""
+Maximum size of the changes that are encoded in one step. Each watcher gets a copy.
+"""
 
 SHORT_PREVIOUS: Final = 8
-"""Maximum number of changes in one turn with the records before them, which may be large."""
+"""
+Maximum number of changes encoded in one step with ``prev_kv``, which may be large.
+"""
 
 PROGRESS_SECONDS: Final = 0.01
 """
-Time between two checks that the watchers of a client that asked for progress are up to date. Also
-the pause after a watcher was cancelled: etcd's Go client fails on an earlier answer.
+Interval between checks of pending progress requests. It is also the delay after a
+watcher is canceled, because etcd's Go client fails on an earlier progress response.
 """
 
 WATCHER_BATCH_MAX: Final = 1000
-"""Watchers that are looked at, resumed or ended in one turn, for one client or all."""
+"""Maximum number of watchers checked, resumed or canceled in one reactor iteration."""
 
 FEW_WATCHERS: Final = 16
-"""Maximum number of watchers of a call that is told its progress at once, without a pause."""
+"""
+A progress request is handled immediately if its call has at most this many watchers.
+"""
 
 _TOO_MANY: Final = "etcdserver: too many watchers"
 
 
 class Watches:
     """
-    All watchers of a member.
+    Implements the v3 Watch service, and tracks all of this member's watchers.
 
-    :param authorization: says which watchers may begin, and go on.
-    :ivar response_bytes_max: maximum size of a response to a client that wants fragments.
+    :param authorization: decides which watchers may start and continue.
+    :ivar response_bytes_max: maximum size of a response if the client requests
+        fragments.
     """
 
     def __init__(self, context: ServiceContext, authorization: Authorization) -> None:
@@ -92,20 +99,22 @@ class Watches:
         self._interval_bytes = ClientShares(INTERVAL_BYTES_MAX)
         # True if a slice is scheduled for the watchers that are behind.
         self._is_catching_up = False
-        # Calls whose clients have asked for progress, and are not answered yet.
+        # Calls that have a pending progress request.
         self._progress_requests: dict[WatchCall, None] = {}
         self._progress_timer: IDelayedCall | None = None
-        # Watchers that asked for progress notices, and when each last got anything; oldest first.
+        # Maps watchers with ``progress_notify`` to the time of their last response,
+        # oldest first.
         self._last_sent: dict[_OpenWatcher, float] = {}
         self._notify_timer: IDelayedCall | None = None
-        # The last change that was encoded alone, and its event: the next watcher often wants it.
+        # The last single change and its encoded event, which the next watcher often
+        # needs too.
         self._last_change = self._last_event = b""
 
     def watch(self, caller: Caller, outlet: ResponseOutlet) -> WatchCall:
-        """Open a call without watchers."""
+        """Open a watch call, which initially has no watchers."""
         return WatchCall(self, outlet, caller)
 
-    # -- for the calls ------------------------------------------------------------------
+    # -- Used by WatchCall -------------------------------------------------------------
 
     @property
     def watcher_count(self) -> int:
@@ -113,7 +122,10 @@ class Watches:
         return self._watcher_slots.taken
 
     def try_reserve(self, within: Interval, address: str) -> bool:
-        """True if there is room for one more watcher of a client."""
+        """
+        Reserve capacity for another watcher of a client, and return whether that
+        succeeded.
+        """
         if not self._watcher_slots.take(address, 1):
             return False
         if self._interval_bytes.take(address, _interval_size(within)):
@@ -122,13 +134,13 @@ class Watches:
         return False
 
     def release_watcher(self, watcher: _OpenWatcher, address: str) -> None:
-        """Forget a watcher."""
+        """Release the capacity that a watcher had reserved."""
         self._watcher_slots.give_back(address, 1)
         self._interval_bytes.give_back(address, _interval_size(watcher.within))
         self._last_sent.pop(watcher, None)
 
     def notify_unsynced(self) -> None:
-        """Let the watchers that are behind go through the history, in slices."""
+        """Schedule unsynced watchers to catch up from the history, in time slices."""
         if not self._is_catching_up:
             self._is_catching_up = True
             self.slices.later(self._catch_up)
@@ -173,12 +185,12 @@ class Watches:
     # -- progress -----------------------------------------------------------------------
 
     def queue_progress_request(self, call: WatchCall) -> None:
-        """Look again soon whether the watchers of a call are up to date."""
+        """Queue a call's progress request, to be checked again shortly."""
         self._progress_requests[call] = None
         self._schedule_progress_check()
 
     def forget(self, call: WatchCall) -> None:
-        """Forget a call that has ended."""
+        """Drop the pending progress request of a call that has ended."""
         self._progress_requests.pop(call, None)
 
     def _schedule_progress_check(self) -> None:
@@ -188,7 +200,10 @@ class Watches:
             )
 
     def _check_progress_requests(self) -> None:
-        """Look at some watchers; the calls that are not answered come last next time."""
+        """
+        Check a batch of progress requests. Those still pending go to the back of the
+        queue.
+        """
         self._progress_timer = None
         left = WATCHER_BATCH_MAX
         for call in list(islice(self._progress_requests, WATCHER_BATCH_MAX)):
@@ -200,7 +215,10 @@ class Watches:
             self._schedule_progress_check()
 
     def enable_progress_notify(self, watcher: _OpenWatcher) -> None:
-        """Tell a watcher how far it is, whenever it has heard nothing for long."""
+        """
+        Send a watcher progress notifications whenever it has been idle for the
+        interval.
+        """
         self._last_sent[watcher] = self.clock.seconds()
         if self._notify_timer is None:
             pause = self._progress_seconds / 10
@@ -209,12 +227,14 @@ class Watches:
             )
 
     def record_activity(self, watcher: _OpenWatcher) -> None:
-        """Note that a watcher was sent something."""
+        """Restart a watcher's idle time, because it was just sent a response."""
         if self._last_sent.pop(watcher, None) is not None:
             self._last_sent[watcher] = self.clock.seconds()
 
     def _send_progress_notifications(self) -> None:
-        """Tell those that have heard nothing for the longest time; they come first."""
+        """
+        Send progress notifications to a batch of idle watchers, longest idle first.
+        """
         self._notify_timer = None
         before = self.clock.seconds() - self._progress_seconds
         pause = self._progress_seconds / 10
@@ -234,7 +254,7 @@ class Watches:
             )
 
     def stop(self) -> None:
-        """Look at nothing any more, because the member stops."""
+        """Cancel the progress timers when the member shuts down."""
         for call in (self._progress_timer, self._notify_timer):
             if call is not None and call.active():
                 call.cancel()
@@ -242,7 +262,7 @@ class Watches:
 
 @attrs.define(eq=False, slots=False)
 class WatchCall:
-    """One call with its watchers; see ``RequestStream``."""
+    """The ``RequestStream`` of one Watch call, which owns that call's watchers."""
 
     service: Watches
     outlet: ResponseOutlet
@@ -254,17 +274,21 @@ class WatchCall:
         self._next_id = 0
         self._cancelled_at = float("-inf")
         self._owes_progress = False
-        # Watchers that have yet to be seen up to date; empty: all. Those that were seen
-        # stay so together, unless one falls behind.
+        # Watchers not yet confirmed as synced for a progress request; empty means all
+        # of them. Confirmed watchers stay synced unless one falls behind, which resets
+        # this list.
         self._unconfirmed: list[_OpenWatcher] = []
-        self._next_request: Deferred[None] | None = None  # waits for the client
-        # Watchers that did not take their changes, because the client took nothing.
+        # fires when the client unblocks
+        self._next_request: Deferred[None] | None = None
+        # Watchers that are paused because the client is not reading responses.
         self.waiting: dict[_OpenWatcher, None] = {}
 
     # -- requests -----------------------------------------------------------------------
 
     def received(self, request: WatchRequest) -> Deferred[None] | None:
-        """See ``RequestStream``; a client that takes no responses is not asked for more."""
+        """
+        See ``RequestStream``. No further request is read while the outlet is blocked.
+        """
         kind = request.WhichOneof("request_union")
         if kind == "create_request":
             self._create(request.create_request)
@@ -274,7 +298,7 @@ class WatchCall:
                 watcher.end()
                 self.send(WatchResponse(watch_id=watcher.watch_id, canceled=True))
         elif kind == "progress_request":
-            # Requests for progress that wait for an answer share the next answer.
+            # Pending progress requests share a single response.
             if len(self._watchers) <= FEW_WATCHERS:
                 self.send_progress(FEW_WATCHERS)
             else:
@@ -285,7 +309,7 @@ class WatchCall:
         return self._next_request
 
     def half_closed(self) -> None:
-        """See ``RequestStream``; the watchers live on."""
+        """See ``RequestStream``. The watchers keep running."""
 
     def resume(self) -> None:
         """See ``RequestStream``."""
@@ -299,7 +323,7 @@ class WatchCall:
             next_request.callback(None)
 
     def _resume(self, waiting: list[_OpenWatcher]) -> None:
-        """Resume some watchers, and the others in later turns."""
+        """Resume one batch of watchers, and schedule the rest for later time slices."""
         batch = waiting[-WATCHER_BATCH_MAX:]
         del waiting[-WATCHER_BATCH_MAX:]
         for watcher in batch:
@@ -308,7 +332,7 @@ class WatchCall:
             self.service.slices.later(partial(self._resume, waiting))
 
     def stop(self) -> None:
-        """See ``RequestStream``; very many watchers end in several turns."""
+        """See ``RequestStream``. Watchers are canceled in batches."""
         self.service.forget(self)
         for watcher in list(islice(self._watchers.values(), WATCHER_BATCH_MAX)):
             watcher.end()
@@ -345,7 +369,9 @@ class WatchCall:
             watcher.begin(position)
 
     def _rejection_reason(self, request: WatchCreateRequest, within: Interval) -> str:
-        """Find the reason why a watcher cannot be; empty: there is none."""
+        """
+        Return why a watcher cannot be created, or reserve capacity and return ``""``.
+        """
         refusal = self.service.authorization.check_permission(self.caller, request)
         if refusal is not None:
             return _format_go_error(refusal)
@@ -354,7 +380,7 @@ class WatchCall:
             return rpc_errors.WATCH_EMPTY_RANGE
         if request.start_revision < 0:
             return rpc_errors.WATCH_COMPACTED
-        # 0 is no id, but the wish for any.
+        # A watch ID of 0 asks the server to assign one.
         if request.watch_id < 0 or (
             request.watch_id and request.watch_id in self._watchers
         ):
@@ -362,7 +388,7 @@ class WatchCall:
         return "" if self.service.try_reserve(within, self._address) else _TOO_MANY
 
     def remove_watcher(self, watcher: _OpenWatcher) -> None:
-        """Forget a watcher."""
+        """Remove a watcher that has ended from this call."""
         del self._watchers[watcher.watch_id]
         self.waiting.pop(watcher, None)
         self._cancelled_at = self.service.clock.seconds()
@@ -370,15 +396,15 @@ class WatchCall:
 
     def send_progress(self, checks_max: int) -> int:
         """
-        Answer a request for progress once all watchers have heard of everything.
+        Respond to a progress request once all of this call's watchers are synced.
 
-        The answer promises just that: a client takes it for a reason to believe that it
-        knows the newest state.
+        The response promises the client that it has received every event up to the
+        revision in the header.
 
-        :returns: how many watchers were looked at, or what took as long.
+        :returns: the work done, as a number of watchers checked.
         """
         service = self.service
-        if self.outlet.blocked:  # the client may take its time
+        if self.outlet.blocked:  # respond once the client reads again
             self._owes_progress = True
             return 1
         if service.clock.seconds() - self._cancelled_at < PROGRESS_SECONDS:
@@ -404,11 +430,15 @@ class WatchCall:
         return checks
 
     def fell_behind(self) -> None:
-        """Note that a watcher that was up to date may not be any more."""
+        """
+        Restart progress confirmation, because a synced watcher may have fallen behind.
+        """
         self._unconfirmed = []
 
     def fail(self) -> None:
-        """End the call after a bug of ours, which may show again here; never raises."""
+        """
+        End the call after an internal error. Never raises, even if the error recurs.
+        """
         try:
             self.stop()
             self.outlet.end(rpc_errors.INTERNAL_ERROR)
@@ -419,7 +449,8 @@ class WatchCall:
         """
         Send a response without events.
 
-        :param revision: revision in its header; -1: the store's.
+        :param revision: the revision for the header, or -1 for the store's current
+            revision.
         """
         service = self.service
         revision = service.store.revision if revision < 0 else revision
@@ -428,14 +459,14 @@ class WatchCall:
 
 class _OpenWatcher:
     """
-    A watcher of a call, from its ``created`` to its ``canceled``.
+    One watcher of a call, from its ``created`` response to its ``canceled`` response.
 
     ::
 
-        hearing --> encoding (a revision with very many changes) --> hearing
-           |  ^                     |
-           v  |                     v
-          waiting until the client takes something; it hears the rest of the history then
+        streaming --> encoding a large revision in time slices --> streaming
+           |  ^                  |
+           v  |                  v
+          paused until the client reads; then it catches up from the history
     """
 
     def __init__(
@@ -460,7 +491,7 @@ class _OpenWatcher:
         self._encoding: Deferred[list[Encoded]] | None = None
 
     def begin(self, position: int) -> None:
-        """Hear of everything from a revision on."""
+        """Start receiving changes from the revision ``position``."""
         service = self._service
         self._watcher = service.store.watch(
             self.within, position=position, callback=self._on_changes
@@ -470,7 +501,7 @@ class _OpenWatcher:
         service.notify_unsynced()
 
     def resume(self) -> None:
-        """Hear on, after the client took something."""
+        """Resume receiving changes after the client has unblocked."""
         if self._watcher is None:
             return
         if self._encoding is not None:
@@ -480,7 +511,7 @@ class _OpenWatcher:
         self._service.notify_unsynced()
 
     def end(self) -> None:
-        """Hear nothing more."""
+        """Cancel the watcher and release its resources."""
         if self._watcher is not None:
             self._service.store.cancel(self._watcher)
             self._watcher = None
@@ -490,9 +521,11 @@ class _OpenWatcher:
         self._call.remove_watcher(self)
 
     def end_compacted(self) -> None:
-        """Tell the client that what it should hear next was compacted."""
+        """
+        Cancel the watcher, and notify the client that its next revision was compacted.
+        """
         self.end()
-        # Clients begin anew with the revision that they find here.
+        # Clients restart their watch from this revision.
         first = self._service.store.first_watched_revision
         response = WatchResponse(
             watch_id=self.watch_id, canceled=True, compact_revision=first
@@ -500,10 +533,14 @@ class _OpenWatcher:
         self._call.send(response, revision=0)
 
     def _cancel_if_denied(self) -> bool:
-        """End the watcher, and say why, if its user may not hear any more what it hears."""
+        """
+        Cancel the watcher if its user has lost read permission, and return whether it
+        did.
+        """
         service, call = self._service, self._call
         self._permissions_stamp = service.store.accounts.stamp
-        # The client's request is not kept: only the interval counts against its limit.
+        # Rebuild the request. Only the interval is retained, since only that counts
+        # against the client's limit.
         key, end = self.within
         request = WatchCreateRequest(key=key, range_end=end or FROM_KEY)
         refusal = service.authorization.recheck_denial(call.caller, request)
@@ -521,7 +558,7 @@ class _OpenWatcher:
 
     @property
     def has_ended(self) -> bool:
-        """True if the watcher hears nothing more."""
+        """True if the watcher is no longer registered with the store."""
         return self._watcher is None
 
     @property
@@ -537,15 +574,18 @@ class _OpenWatcher:
         )
 
     def send_progress(self) -> None:
-        """Tell how far the watcher is, if it is up to date."""
+        """
+        Send a progress notification if the watcher is synced and the client is reading.
+        """
         if self.is_up_to_date and not self._call.outlet.blocked:
             self._call.send(WatchResponse(watch_id=self.watch_id))
 
     def _on_changes(self, changes: list[bytes], revision: int) -> bool:
         """
-        Take changes; see :data:`kvd.store.mvcc.watchers.Callback`.
+        Deliver changes from the store; see :data:`kvd.store.mvcc.watchers.Callback`.
 
-        Never raises: a bug of ours costs this client its call, and not the member its life.
+        Never raises, so that an internal error ends this client's call instead of
+        stopping the member.
         """
         outlet = self._call.outlet
         try:
@@ -596,7 +636,7 @@ class _OpenWatcher:
     def _encode(
         self, changes: list[bytes], revision: int
     ) -> Generator[None, None, list[Encoded]]:
-        """Encode changes that are too many or too long for one turn."""
+        """Encode changes that are too large for one reactor iteration, in steps."""
         if self._unwanted:
             changes = yield from _filter_changes(self._unwanted, changes)
             if not changes:
@@ -612,7 +652,7 @@ class _OpenWatcher:
         )
 
     def _response_prefix(self, revision: int) -> bytes:
-        """Encode what comes before the events of a response."""
+        """Encode the header and watch ID, which precede the events in a response."""
         return self._service.headers.field(revision) + self._id_field
 
     def _on_encoded(self, responses: list[Encoded]) -> None:
@@ -632,14 +672,14 @@ class _OpenWatcher:
 def _with_pin(
     _hold: RevisionPin, steps: Generator[None, None, list[Encoded]]
 ) -> Generator[None, None, list[Encoded]]:
-    """Take steps, and keep what they read in the store until the last one."""
+    """Run ``steps``, keeping the history that they read pinned until they finish."""
     return (yield from steps)
 
 
 def _filter_changes(
     unwanted: frozenset[bool], changes: list[bytes]
 ) -> Generator[None, None, list[bytes]]:
-    """Leave out unwanted changes; most often there are none, and all share the same list."""
+    """Apply a watcher's filters. If nothing is removed, return the same shared list."""
     wanted: list[bytes] = []
     for at in range(0, len(changes), SHORT_CHANGES):
         batch = changes[at : at + SHORT_CHANGES]
@@ -649,7 +689,7 @@ def _filter_changes(
 
 
 def _format_go_error(refusal: Rejection) -> str:
-    """Word a refusal as Go's gRPC does; clients look for parts of it."""
+    """Format an error as Go's gRPC library does, because clients match on that text."""
     words = Status(refusal.status).name.split("_")
     code = "".join([word.capitalize() for word in words])
     return f"rpc error: code = {code} desc = {refusal.text}"
