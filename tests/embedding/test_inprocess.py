@@ -1,4 +1,4 @@
-"""A client and a member in one process: no sockets, time moved by hand."""
+"""A client and a member in one process, with no sockets and a fake clock."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from tests.frontend.v2.accounts import HASH, change
 
 
 class Inside:
-    """A member without sockets, and its clients."""
+    """An in-process member, and a factory for its clients."""
 
     def __init__(self, *, is_open=True, **options):
         self.port = Port(is_open=is_open, **options)
@@ -60,7 +60,11 @@ class Inside:
         return results[0] if len(results) == 1 else results
 
     def users(self, *names):
-        """Turn authentication on, with root and these, who may nothing; passwords pw."""
+        """
+        Enable authentication with root and these users, all with the password "pw".
+
+        The named users have no permissions.
+        """
         for name in ("root", *names):
             change(self.port, PutUser(name, HASH))
         change(self.port, SetAuthEnabled(on=True))
@@ -72,7 +76,7 @@ def inside():
 
 
 class Body(Protocol):
-    """Takes what comes, and remembers how it ended."""
+    """A protocol that records the body chunks and the reason for closing."""
 
     def __init__(self):
         self.chunks = []
@@ -85,7 +89,7 @@ class Body(Protocol):
         self.reason = reason
 
 
-def test_what_a_client_writes_it_reads(inside):
+def test_in_process_client_reads_its_own_writes(inside):
     client = inside.client()
     made = inside.settle(client.set("/a", "1", ttl=5))
     assert (made.action, made.node.value, made.node.ttl) == ("set", "1", 5)
@@ -115,7 +119,7 @@ def test_what_a_client_writes_it_reads(inside):
     ],
 )
 @pytest.mark.parametrize("method", ["GET", "HEAD", "OPTIONS", "PATCH"])
-def test_the_answer_is_that_of_the_port(inside, method, target):
+def test_in_process_response_matches_the_client_port(inside, method, target):
     own = inside.port.request(method, target)
     asked = inside.http().request(method, ENDPOINT + target)
     response = inside.settle(asked)
@@ -137,7 +141,7 @@ def test_the_answer_is_that_of_the_port(inside, method, target):
     assert body.reason.check(ResponseDone)
 
 
-def test_what_is_no_request_is_refused_as_by_the_port(inside):
+def test_malformed_request_is_rejected_as_on_the_client_port(inside):
     response = inside.settle(inside.http().request("GET", f"{ENDPOINT}/v2/keys/%zz"))
     body = Body()
     response.deliverBody(body)
@@ -145,14 +149,14 @@ def test_what_is_no_request_is_refused_as_by_the_port(inside):
     assert (response.code, b"".join(body.chunks)) == (own.status, own.body)
 
 
-def test_an_answer_that_is_there_comes_in_a_later_turn(inside):
+def test_response_is_delivered_in_a_later_reactor_iteration(inside):
     read = inside.client().get("/")
     assert waiting(read)
     inside.clock.advance(0)
     assert result(read).node.dir
 
 
-def test_an_answer_after_cancelling_is_dropped(inside):
+def test_response_after_cancellation_is_dropped(inside):
     asked = inside.http().request("GET", f"{ENDPOINT}/version")
     asked.addErrback(lambda failure: failure.type.__name__)
     asked.cancel()
@@ -172,7 +176,7 @@ def test_requests_wait_until_the_member_serves_clients():
         inside.settle(second)
 
 
-def test_a_request_that_waited_too_long_has_changed_nothing():
+def test_request_that_timed_out_in_the_queue_has_no_effect():
     inside = Inside(is_open=False)
     late = inside.client(limits=Limits(request_seconds=3)).set("/a", "1")
     inside.clock.advance(3)
@@ -183,7 +187,7 @@ def test_a_request_that_waited_too_long_has_changed_nothing():
     assert not inside.member.proposals
 
 
-def test_a_late_answer_is_unknown_and_not_waited_for(inside):
+def test_write_that_times_out_has_an_unknown_outcome(inside):
     client = inside.client(limits=Limits(request_seconds=3))
     late = client.set("/a", "1")
     inside.clock.advance(3)
@@ -193,14 +197,14 @@ def test_a_late_answer_is_unknown_and_not_waited_for(inside):
     assert not inside.site.calls
 
 
-def test_a_write_that_the_member_gives_up_is_unknown(inside):
+def test_write_that_the_member_times_out_has_an_unknown_outcome(inside):
     late = inside.client().set("/a", "1")
     inside.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
     with pytest.raises(OutcomeUnknown, match="status 500"):
         inside.settle(late)
 
 
-def test_a_watch_gets_its_events_and_ends_with_its_client(inside):
+def test_watch_receives_events_until_it_is_cancelled(inside):
     client = inside.client()
     watch = client.watch("/a", recursive=True)
     first = watch.next()
@@ -219,7 +223,7 @@ def test_a_watch_gets_its_events_and_ends_with_its_client(inside):
     assert not inside.site.calls
 
 
-def test_a_watch_gets_what_has_happened_before(inside):
+def test_watch_receives_past_events(inside):
     client = inside.client()
     before = inside.settle(client.set("/a", "1"))
     inside.settle(client.set("/a", "2"), client.set("/a", "3"))
@@ -228,7 +232,7 @@ def test_a_watch_gets_what_has_happened_before(inside):
     assert inside.settle(watch.next()).node.value == "3"
 
 
-def test_a_watch_ends_with_its_client(inside):
+def test_closing_the_client_closes_its_watch(inside):
     client = inside.client()
     seen = []
 
@@ -243,7 +247,7 @@ def test_a_watch_ends_with_its_client(inside):
     assert inside.site.watches.watcher_count == 0
 
 
-def test_recipes_run_inside(inside):
+def test_lock_recipe_works_in_process(inside):
     first, second = inside.client(), inside.client()
     held = inside.settle(Lock(first, "/locks/a").acquire())
     later = Lock(second, "/locks/a").acquire()
@@ -253,7 +257,7 @@ def test_recipes_run_inside(inside):
     assert inside.settle(later).token > held.token
 
 
-def test_a_stopping_member_ends_watches_and_answers_what_is_under_way(inside):
+def test_shutdown_closes_watches_and_finishes_in_flight_requests(inside):
     client = inside.client()
     write, watch = client.set("/a", "1"), client.watch("/b").next()
     inside.clock.advance(0)
@@ -268,7 +272,7 @@ def test_a_stopping_member_ends_watches_and_answers_what_is_under_way(inside):
     assert not inside.member.proposals
 
 
-def test_a_stopping_member_refuses_waiting_requests():
+def test_shutdown_rejects_queued_requests():
     inside = Inside(is_open=False)
     write = inside.client().set("/a", "1")
     assert inside.site.drain(5).called
@@ -276,7 +280,7 @@ def test_a_stopping_member_refuses_waiting_requests():
         inside.settle(write)
 
 
-def test_what_takes_longer_than_the_drain_is_cut_off(inside):
+def test_request_is_aborted_after_the_drain_timeout(inside):
     client = inside.client()
     write = client.set("/a", "1")
     drained = inside.site.drain(5)
@@ -286,7 +290,7 @@ def test_what_takes_longer_than_the_drain_is_cut_off(inside):
         result(write)
 
 
-def test_a_queue_keeps_requests_until_there_is_a_member(inside):
+def test_call_queue_holds_requests_until_a_member_connects(inside):
     queue = CallQueue(waiting_max=2)
     client = inside.client(calls=queue)
     first, second, third = (client.set(f"/{number}", "") for number in range(3))
@@ -302,7 +306,7 @@ def test_a_queue_keeps_requests_until_there_is_a_member(inside):
     assert not inside.site.calls
 
 
-def test_a_closed_queue_says_why(inside):
+def test_closed_call_queue_reports_the_reason(inside):
     queue = CallQueue(waiting_max=2)
     client = inside.client(calls=queue)
     first = client.set("/a", "")
@@ -316,7 +320,7 @@ def test_a_closed_queue_says_why(inside):
     assert not inside.member.proposals
 
 
-def test_no_more_are_under_way_than_connections_may_be():
+def test_in_flight_requests_are_limited_by_connections_max():
     inside = Inside(connections_max=2)
     client = inside.client()
     writes = [client.set(f"/{number}", "") for number in range(3)]
@@ -326,12 +330,12 @@ def test_no_more_are_under_way_than_connections_may_be():
     assert [each.node.key for each in inside.settle(*writes[:2])] == ["/0", "/1"]
 
 
-def test_no_host_has_to_be_named_that_the_member_knows():
+def test_host_whitelist_does_not_apply_in_process():
     inside = Inside(host_whitelist=("kvd.example",))
     assert inside.settle(inside.client().get("/")).node.dir
 
 
-def test_limits_of_members_and_clients_hold():
+def test_member_and_client_limits_apply_in_process():
     inside = Inside(request_bytes_max=100, watchers_max=1)
     client = inside.client(limits=Limits(pending_max=1, body_bytes_max=300))
     with pytest.raises(KeysError, match="too large"):
@@ -350,7 +354,7 @@ def test_limits_of_members_and_clients_hold():
     assert all(map(waiting, watches)), "the second one tries again"
 
 
-def test_only_this_member_is_asked(inside):
+def test_requests_to_other_endpoints_fail(inside):
     client = Client(
         inside.clock, [ENDPOINT, "http://10.0.0.2:2379"], http=inside.http()
     )
@@ -359,7 +363,7 @@ def test_only_this_member_is_asked(inside):
         inside.settle(client.version("http://10.0.0.2:2379"))
 
 
-def test_while_authentication_is_on_the_process_is_root(inside):
+def test_in_process_client_is_root_by_default(inside):
     inside.users("ann")
     root = inside.client()
     inside.settle(root.set("/a", "1"))
@@ -377,7 +381,7 @@ def test_a_client_may_act_as_another_user(inside):
 
 
 @pytest.mark.parametrize("user", ["nobody", None])
-def test_a_user_that_there_is_not_is_a_guest(inside, user):
+def test_unknown_user_is_a_guest(inside, user):
     inside.users()
     client = inside.client(user=user)
     assert inside.settle(client.set("/a", "1")).node.value == "1"
@@ -388,7 +392,7 @@ def test_a_user_that_there_is_not_is_a_guest(inside, user):
         inside.settle(client.set("/a", "2"))
 
 
-def test_a_password_goes_before_what_the_process_says(inside):
+def test_password_overrides_the_user_argument(inside):
     inside.users("ann")
     wrong = inside.client(auth=("root", "no"))
     with pytest.raises(Unauthorized):
@@ -397,7 +401,7 @@ def test_a_password_goes_before_what_the_process_says(inside):
     assert inside.settle(right.set("/a", "1")).node.value == "1"
 
 
-def test_credentials_are_not_remembered_with_a_head(inside):
+def test_credentials_are_not_kept_in_the_header_cache(inside):
     inside.users()
     client = inside.client(auth=("root", "pw"))
     inside.settle(client.get("/"), client.get("/"))
@@ -406,7 +410,7 @@ def test_credentials_are_not_remembered_with_a_head(inside):
     assert not any(field in block for block in inside.site.blocks.known)
 
 
-def test_a_bug_in_a_handler_is_logged_and_answered(
+def test_handler_exception_is_logged_and_returns_500(
     inside, logged_failures, monkeypatch
 ):
     def broken(*_, **__):
@@ -437,7 +441,7 @@ def stream(inside, key="a"):
     return inside.settle(asked)
 
 
-def test_a_stream_brings_piece_after_piece(inside):
+def test_streaming_watch_delivers_chunks_with_flow_control(inside):
     response, body = stream(inside), Body()
     inside.settle(inside.client().set("/a", "0"))
     response.deliverBody(body)
@@ -457,7 +461,7 @@ def test_a_stream_brings_piece_after_piece(inside):
     assert len(body.chunks) == 3
 
 
-def test_a_stream_that_is_not_read_is_bounded():
+def test_unread_stream_is_closed_at_the_backlog_limit():
     inside = Inside(stream_backlog_max=3)
     response, body = stream(inside), Body()
     for number in range(5):
@@ -475,7 +479,7 @@ def test_a_stream_ends_when_the_member_stops(inside):
     assert body.reason.check(ResponseDone)
 
 
-def test_a_body_that_is_cut_off_is_not_taken_for_a_whole_one(inside):
+def test_aborted_body_is_not_reported_as_complete(inside):
     response, body = stream(inside), Body()
     response.deliverBody(body)
     (call,) = inside.site.calls
@@ -484,8 +488,8 @@ def test_a_body_that_is_cut_off_is_not_taken_for_a_whole_one(inside):
     assert inside.site.watches.watcher_count == 0
 
 
-def test_a_call_whose_sink_raises_leaves_others_alone(logged_failures):
-    """Also where all of them waited for the member."""
+def test_exception_in_one_sink_does_not_affect_other_calls(logged_failures):
+    """This holds even when the calls were queued together."""
     inside = Inside(is_open=False)
 
     class Broken:
@@ -505,7 +509,7 @@ def test_a_call_whose_sink_raises_leaves_others_alone(logged_failures):
     logged_failures.clear()
 
 
-def test_a_call_whose_client_raises_is_dropped(inside, logged_failures):
+def test_call_is_dropped_if_its_body_protocol_raises(inside, logged_failures):
     class Broken(Body):
         def dataReceived(self, data):
             raise ZeroDivisionError

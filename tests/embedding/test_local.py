@@ -1,4 +1,4 @@
-"""The client of a whole member in this process; everything real but reactor and disk."""
+"""In-process clients for a complete member, with a fake reactor and disk."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def house():
     return House()
 
 
-def test_a_client_made_before_the_member_serves_waits_for_it(house):
+def test_client_created_before_startup_waits_for_the_member(house):
     service = house.start()
     client = local_client(service)
     first = client.set("/a", "1")
@@ -36,7 +36,7 @@ def test_a_client_made_before_the_member_serves_waits_for_it(house):
     house.stop()
 
 
-def test_a_client_of_the_v3_api_needs_no_socket_either(house):
+def test_v3_client_works_without_a_socket(house):
     service = house.start()
     client = v3_client(service, namespace="/shop")
     house.run()
@@ -58,7 +58,7 @@ def test_a_client_of_the_v3_api_needs_no_socket_either(house):
     house.stop()
 
 
-def test_the_members_own_urls_are_the_endpoints(house):
+def test_local_client_uses_the_advertised_urls_as_endpoints(house):
     urls = ("http://localhost:2379", "http://127.0.0.1:2379")
     service = house.start(attrs.evolve(CONFIG, advertise_client_urls=urls))
     client = local_client(service)
@@ -71,14 +71,14 @@ def test_the_members_own_urls_are_the_endpoints(house):
     house.stop()
 
 
-def test_a_member_without_a_url_has_an_endpoint_all_the_same(house):
+def test_member_without_an_http_url_gets_a_default_endpoint(house):
     config = attrs.evolve(CONFIG, advertise_client_urls=("unix:///run/kvd:0",))
     client = local_client(house.start(config))
     assert client.endpoints == (ENDPOINT,)
     house.stop()
 
 
-def test_a_request_too_late_for_a_member_is_told_so(house):
+def test_request_to_a_stopped_member_fails(house):
     service = house.start()
     client = local_client(service)
     house.run()
@@ -96,7 +96,7 @@ def test_a_request_too_late_for_a_member_is_told_so(house):
     result(closed)
 
 
-def test_a_member_without_a_leader_answers_no_request(house):
+def test_request_to_a_member_without_a_leader_times_out(house):
     service = house.start(THREE)
     late = local_client(service, limits=Limits(request_seconds=3)).set("/a", "1")
     house.run(4)
@@ -105,7 +105,7 @@ def test_a_member_without_a_leader_answers_no_request(house):
     house.stop()
 
 
-def test_a_member_that_cannot_start_refuses_waiting_requests(house):
+def test_failed_startup_rejects_queued_requests(house):
     reactor = Reactor()
     reactor.taken = {2379}
     late = local_client(house.start(reactor=reactor)).set("/a", "1")
@@ -115,7 +115,7 @@ def test_a_member_that_cannot_start_refuses_waiting_requests(house):
     assert house.process.said == ["prepare", 1]
 
 
-def test_a_member_that_ends_by_itself_leaves_a_write_unknown(house):
+def test_fatal_error_gives_a_pending_write_an_unknown_outcome(house):
     service = house.start()
     client = local_client(service)
     house.run()

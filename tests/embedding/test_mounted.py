@@ -1,4 +1,4 @@
-"""The API of a member under a ``twisted.web`` site, beside the member's own port."""
+"""A member's API mounted in a ``twisted.web`` site, compared with its own port."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.embedding.test_inprocess import Inside
 
 
 class Transport(StringTransport):
-    """Remembers whether it was to be closed, and who produces."""
+    """A fake transport that records its producer and whether it was closed."""
 
     def __init__(self):
         super().__init__(peerAddress=IPv4Address("TCP", "10.9.8.7", 6))
@@ -33,7 +33,7 @@ class Transport(StringTransport):
 
 
 class Outer(Inside):
-    """A site with a member below ``/kvd``, and perhaps another place."""
+    """A ``twisted.web`` site with a member mounted at ``/kvd`` or another path."""
 
     def __init__(self, *, place="/kvd", calls=None, **options):
         super().__init__(**options)
@@ -52,19 +52,19 @@ class Outer(Inside):
         return channel, transport
 
     def ask(self, data):
-        """All that the site says to these bytes."""
+        """Send raw bytes to the site, and return its raw response."""
         channel, transport = self.connect()
         channel.dataReceived(data)
         self.port.settle()
         return transport.value()
 
     def own(self, *asked, **options):
-        """The answer of the member's own port to a request."""
+        """Send a request to the member's own port, and return the response."""
         said, _ = self.port.ask(_request("", *asked, **options))
         return _undated(said)
 
     def below(self, *asked, **options):
-        """The answer of the site to it, below the path of the member."""
+        """Send a request to the site under the mount point, and return the response."""
         return _undated(self.ask(_request(self.place, *asked, **options)))
 
     def both(self, *asked, **options):
@@ -144,7 +144,8 @@ SAME = {
     "a broken document": ("PUT", "/v2/auth/users/ann", "", "{"),
     "a member": ("POST", "/v2/members", "Content-Type: application/json\r\n", "{}"),
 }
-UNREAD = {"a body that is too large", "an expectation"}  # by the port, which closes
+# the member's own port closes the connection
+UNREAD = {"a body that is too large", "an expectation"}
 OPTIONS = {
     "request_bytes_max": 1000,
     "cors": ("http://site.example",),
@@ -153,7 +154,7 @@ OPTIONS = {
 
 
 @pytest.mark.parametrize("name", SAME)
-def test_the_site_says_the_same_bytes_as_the_port(name):
+def test_mounted_resource_responds_with_the_same_bytes_as_the_port(name):
     asked = SAME[name]
     own, site = _prepared().own(*asked), _prepared().below(*asked)
     assert own.startswith(b"HTTP/1.1 ")
@@ -168,7 +169,7 @@ def _prepared():
     return outer
 
 
-def test_what_is_no_request_is_refused_in_the_same_words():
+def test_malformed_request_gets_the_same_error_as_on_the_port():
     own, site = Outer().both("GET", "/v2/keys/%zz")
     (own_head, own_body), (head, body) = (
         each.split(b"\r\n\r\n") for each in (own, site)
@@ -177,14 +178,14 @@ def test_what_is_no_request_is_refused_in_the_same_words():
     assert body == own_body == b"400 Bad Request"
 
 
-def test_too_many_headers_are_refused_in_the_same_words():
+def test_too_many_headers_get_the_same_error_as_on_the_port():
     head = "A: 1\r\nB: 2\r\nC: 3\r\n"
     own, site = Outer(header_count_max=3).both("GET", "/version", head)
     assert own.startswith(b"HTTP/1.1 431 Request Header Fields Too Large\r\n")
     assert site.split(b"\r\n")[0] == own.split(b"\r\n")[0]
 
 
-def test_a_large_answer_is_chunked_alike():
+def test_large_response_is_chunked_as_on_the_port():
     outer = Outer()
     outer.put("a", "x" * 5000)
     own, site = outer.both("GET", "/v2/keys/a")
@@ -194,7 +195,7 @@ def test_a_large_answer_is_chunked_alike():
     assert site == own
 
 
-def test_an_old_client_gets_the_same_but_for_the_connection():
+def test_http_1_0_response_differs_only_in_connection_headers():
     outer = Outer()
     outer.put("a", "1")
     own, site = outer.both("GET", "/v2/keys/a", version="1.0")
@@ -202,9 +203,11 @@ def test_an_old_client_gets_the_same_but_for_the_connection():
     assert own.startswith(b"HTTP/1.0 200 OK")
 
 
-def test_a_client_of_the_sites_http2_needs_to_name_no_host():
+def test_http2_request_needs_no_host_header():
     class Http2Request(Request):
-        """As ``twisted.web`` makes it of a stream of HTTP/2."""
+        """
+        The request is built the way ``twisted.web`` builds it for an HTTP/2 stream.
+        """
 
         def requestReceived(self, command, path, _version):
             super().requestReceived(command, path, b"HTTP/2")
@@ -218,7 +221,7 @@ def test_a_client_of_the_sites_http2_needs_to_name_no_host():
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT"])
 @pytest.mark.parametrize("place", ["/kvd", "/a/b", "/with%20space"])
 @pytest.mark.parametrize("target", ["//v2/keys/a", "/v2/./keys", "/x/../../etc?<q>"])
-def test_a_path_that_is_not_clean_leads_back_below_the_place(method, place, target):
+def test_unclean_path_redirect_includes_the_mount_point(method, place, target):
     outer = Outer(place=place.replace("%20", " "))
     outer.place = place
     own, site = outer.both(method, target)
@@ -231,7 +234,7 @@ def test_a_path_that_is_not_clean_leads_back_below_the_place(method, place, targ
     assert method == "HEAD" or lengths[1] == lengths[0] + longer
 
 
-def test_a_bug_does_not_end_the_sites_connection(logged_failures, monkeypatch):
+def test_handler_exception_keeps_the_site_connection_open(logged_failures, monkeypatch):
     outer = Outer()
     monkeypatch.setattr(outer.port.v2, "get", lambda *_, **__: 1 / 0)
     said = outer.below("GET", "/v2/keys/a")
@@ -241,7 +244,7 @@ def test_a_bug_does_not_end_the_sites_connection(logged_failures, monkeypatch):
     logged_failures.clear()
 
 
-def test_a_member_may_be_all_of_a_site():
+def test_member_can_be_mounted_at_the_site_root():
     outer = Outer(place="")
     outer.put("a", "1")
     own, site = outer.both("GET", "/v2/keys/a")
@@ -250,7 +253,7 @@ def test_a_member_may_be_all_of_a_site():
     assert site == own
 
 
-def test_a_klein_application_may_have_a_member_below_a_route():
+def test_member_can_be_mounted_under_a_klein_route():
     outer = Outer()
     outer.put("a", "1")
     app = Klein()
@@ -267,7 +270,7 @@ def test_a_klein_application_may_have_a_member_below_a_route():
     assert site == own
 
 
-def test_headers_that_the_site_has_set_stay():
+def test_headers_set_by_the_site_are_preserved():
     outer = Outer()
     outer.put("a", "1")
 
@@ -291,7 +294,7 @@ def watch(outer, stream=False):
     return channel, transport
 
 
-def test_a_long_poll_gets_its_head_at_once_and_then_its_event():
+def test_long_poll_gets_headers_immediately_and_the_event_later():
     outer = Outer()
     channel, transport = watch(outer)
     client = outer.port.connect().send(
@@ -309,7 +312,7 @@ def test_a_long_poll_gets_its_head_at_once_and_then_its_event():
     assert transport.value().startswith(b"HTTP/1.1 200 OK\r\n")
 
 
-def test_a_stream_pauses_for_a_client_that_does_not_read_and_is_bounded():
+def test_stream_pauses_for_a_slow_client_and_is_bounded():
     outer = Outer(stream_backlog_max=3)
     _, transport = watch(outer, stream=True)
     outer.put("w", "1")
@@ -328,7 +331,7 @@ def test_a_stream_pauses_for_a_client_that_does_not_read_and_is_bounded():
 
 
 @pytest.mark.parametrize("stream", [False, True])
-def test_a_watcher_goes_with_its_client(stream):
+def test_client_disconnect_removes_its_watcher(stream):
     outer = Outer()
     channel, transport = watch(outer, stream)
     assert outer.site.watches.watcher_count == 1
@@ -340,7 +343,7 @@ def test_a_watcher_goes_with_its_client(stream):
     assert transport.value() == said
 
 
-def test_the_write_of_a_client_that_is_gone_is_not_waited_for():
+def test_client_disconnect_stops_waiting_for_its_write():
     outer = Outer()
     channel, _ = outer.connect()
     channel.dataReceived(
@@ -353,7 +356,7 @@ def test_the_write_of_a_client_that_is_gone_is_not_waited_for():
     outer.port.settle()
 
 
-def test_requests_wait_for_the_member_and_go_with_their_clients():
+def test_queued_request_is_dropped_when_its_client_disconnects():
     calls = CallQueue(waiting_max=5)
     outer = Outer(calls=calls)
     asked = b"GET /kvd/version HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -368,7 +371,7 @@ def test_requests_wait_for_the_member_and_go_with_their_clients():
     assert goes[1].value() == b""
 
 
-def test_a_member_that_has_stopped_is_unavailable():
+def test_stopped_member_responds_with_503():
     calls = CallQueue(waiting_max=5)
     outer = Outer(calls=calls)
     channel, transport = outer.connect()
@@ -379,14 +382,14 @@ def test_a_member_that_has_stopped_is_unavailable():
     assert body == b"the member is stopping\n"
 
 
-def test_a_stopping_member_ends_its_streams_cleanly():
+def test_shutdown_finishes_streams_cleanly():
     outer = Outer()
     _, transport = watch(outer, stream=True)
     assert outer.site.drain(5).called
     assert transport.value().endswith(b"0\r\n\r\n")
 
 
-def test_an_answer_that_is_cut_off_is_not_taken_for_a_whole_one():
+def test_aborted_response_is_not_reported_as_complete():
     outer = Outer()
     _, transport = watch(outer, stream=True)
     (call,) = outer.site.calls
@@ -396,7 +399,7 @@ def test_an_answer_that_is_cut_off_is_not_taken_for_a_whole_one():
     assert outer.site.watches.watcher_count == 0
 
 
-def test_users_are_known_by_their_passwords_and_by_nothing_else():
+def test_users_are_authenticated_only_by_password_by_default():
     outer = Outer()
     outer.users("ann")
     right = base64.b64encode(b"root:pw").decode()
@@ -419,7 +422,7 @@ def test_client_certificates_count_only_when_enabled(monkeypatch, enabled, statu
 
 def test_a_body_above_the_limit_is_not_read():
     outer = Outer(request_bytes_max=100)
-    size = 300_000  # twisted.web has it in a file
+    size = 300_000  # twisted.web buffers this in a file
     said = outer.ask(
         f"PUT /kvd/v2/keys/a HTTP/1.1\r\nHost: x\r\n{FORM}Content-Length: {size}\r\n"
         "\r\n".encode()

@@ -1,4 +1,4 @@
-"""The role of a process: member or proxy."""
+"""Choosing whether a process runs as a member or as a proxy."""
 
 from __future__ import annotations
 
@@ -54,7 +54,8 @@ KEPT = "/data/proxy/"
             "/data contains a proxy's data; starting as a proxy",
         ),
         ((KEPT,), PROXY, ProcessRole.PROXY, ""),
-        # A member that never began has left nothing that counts.
+        # A member that never bootstrapped leaves no identity, so it does not fix the
+        # role.
         (
             ("/data/member/snap/", KEPT),
             CONFIG,
@@ -63,18 +64,20 @@ KEPT = "/data/proxy/"
         ),
     ],
 )
-def test_the_folder_decides_and_if_it_is_new_the_option(paths, config, role, note):
+def test_existing_data_decides_the_role_before_the_proxy_option(
+    paths, config, role, note
+):
     found, said = determine_role(disk_with(*paths), config)
     assert found is role
     assert said.startswith(note) and bool(said) == bool(note)
 
 
-def test_a_folder_of_both_is_none():
+def test_directory_with_member_and_proxy_data_is_rejected():
     with pytest.raises(ConfigError, match=r"/data: invalid datadir\. Both member and"):
         determine_role(disk_with(MEMBER, KEPT), CONFIG)
 
 
-def test_a_folder_that_cannot_be_looked_at_is_told():
+def test_unreadable_data_directory_is_reported():
     class Disk(SimulatedDisk):
         def exists(self, path):
             raise PermissionError(errno.EACCES, "Permission denied", path)
@@ -89,7 +92,7 @@ class Quiet(Process):
 
 
 class Made(Service):
-    """In place of either."""
+    """A stand-in for the member service or the proxy service."""
 
     def __init__(self, **given):
         self.given = given
@@ -121,7 +124,7 @@ def daemon(config, disk, *, member=AsMember, proxy=AsProxy):
 
 
 @pytest.mark.parametrize(("config", "kind"), [(CONFIG, AsMember), (PROXY, AsProxy)])
-def test_nothing_is_settled_before_the_start(config, kind):
+def test_role_is_not_chosen_before_startup(config, kind):
     made, process = daemon(config, disk_with())
     assert made.inner is None
     assert process.said == []
@@ -134,7 +137,7 @@ def test_nothing_is_settled_before_the_start(config, kind):
     assert inner.given["source"] == "s"
 
 
-def test_a_note_is_among_the_warnings():
+def test_role_override_is_passed_on_as_a_warning():
     made, _ = daemon(CONFIG, disk_with(KEPT))
     made.startService()
     assert type(made.inner) is AsProxy
@@ -144,7 +147,7 @@ def test_a_note_is_among_the_warnings():
     )
 
 
-def test_a_folder_of_both_ends_the_process():
+def test_process_exits_if_the_directory_has_data_of_both_roles():
     made, process = daemon(CONFIG, disk_with(MEMBER, KEPT))
     made.startService()
     assert process.said == ["prepare", 1]
@@ -156,7 +159,7 @@ DISCOVERED = attrs.evolve(CONFIG, discovery="http://d.example/T", initial_cluste
 
 
 class Member(Made):
-    """Stops when it is told to."""
+    """A fake member service that finishes stopping when the test says so."""
 
     def stopService(self):
         super().stopService()
@@ -178,20 +181,20 @@ def falling_back():
     return made, member, process
 
 
-def test_a_member_that_finds_its_cluster_full_becomes_its_proxy():
+def test_member_becomes_a_proxy_if_its_cluster_is_full():
     made, member, process = falling_back()
-    assert made.inner is member  # until it has let go of its ports and files
+    assert made.inner is member  # until it releases its ports and files
     member.stopping.callback(None)
     proxy = made.inner
     assert type(proxy) is AsProxy
     assert proxy.given["peer_urls"] == URLS
-    assert proxy.given["warnings"] == ()  # they have been told
+    assert proxy.given["warnings"] == ()  # the member already logged them
     assert proxy.starts == 1
     assert list(made) == [proxy]
     assert process.said == []
 
 
-def test_a_stop_on_the_way_to_be_a_proxy_waits_for_the_member():
+def test_stop_during_proxy_fallback_waits_for_the_member():
     made, member, _ = falling_back()
     stopped = []
     made.stopService().addCallback(stopped.append)
@@ -202,7 +205,7 @@ def test_a_stop_on_the_way_to_be_a_proxy_waits_for_the_member():
     assert list(made) == []
 
 
-def test_a_stop_stops_what_it_became():
+def test_stop_after_fallback_stops_the_proxy():
     made, member, _ = falling_back()
     member.stopping.callback(None)
     stopped = []
@@ -211,7 +214,7 @@ def test_a_stop_stops_what_it_became():
     assert not made.inner.running
 
 
-def test_an_error_of_ours_on_the_way_is_logged(logged_failures):
+def test_exception_during_proxy_fallback_is_logged(logged_failures):
     made, member, _ = falling_back()
     made._proxy = "nothing to call"
     member.stopping.callback(None)
@@ -220,7 +223,7 @@ def test_an_error_of_ours_on_the_way_is_logged(logged_failures):
     logged_failures.clear()
 
 
-def test_a_proxy_of_a_discovered_cluster_asks_for_its_members():
+def test_proxy_uses_discovery_to_find_the_members():
     made, _ = daemon(attrs.evolve(DISCOVERED, proxy="on"), disk_with(), proxy=Given)
     made.startService()
     assert made.inner.given["peer_urls"] == ()

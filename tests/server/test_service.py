@@ -1,4 +1,4 @@
-"""A member as a service: everything real but the reactor, the disk and the worker."""
+"""The member service, with a fake reactor, disk and worker thread."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ THREE = attrs.evolve(
 
 
 class Port:
-    """A listening port of the reactor below."""
+    """A fake listening port."""
 
     def __init__(self, host, port, factory):
         self.where = (host, port)
@@ -96,7 +96,7 @@ class Port:
 
 
 class Reactor(MemoryReactorClock):
-    """Ports that can be in use, and not read from."""
+    """A fake reactor whose ports can be marked as in use, or paused."""
 
     def __init__(self):
         super().__init__()
@@ -116,7 +116,7 @@ class Reactor(MemoryReactorClock):
 
 
 class Worker:
-    """Runs a job in the next turn."""
+    """A fake worker thread that runs each job in the next reactor iteration."""
 
     def __init__(self, clock):
         self.clock = clock
@@ -186,7 +186,7 @@ class Process:
         self.said.append("freed")
 
     def waiting(self, what):
-        """The log has it, too."""
+        """Do nothing, since tests check the server log instead."""
 
     def serving(self):
         self.said.append("serving")
@@ -196,7 +196,7 @@ class Process:
 
 
 class House:
-    """One computer on which members live one after the other."""
+    """A fake machine on which a member can be started and restarted."""
 
     def __init__(self, config=CONFIG):
         self.config = config
@@ -225,7 +225,7 @@ class House:
             self.reactor.advance(0.01)
 
     def one_call(self):
-        """Run one call that is due, as ``advance`` runs all of them."""
+        """Run only the next scheduled call, unlike ``advance``, which runs all."""
         clock = self.reactor
         clock.rightNow = max(clock.rightNow, clock.calls[0].getTime())
         call = clock.calls.pop(0)
@@ -258,7 +258,7 @@ class House:
 
 
 class Transport(StringTransport):
-    """Closes, when it is asked to, in a later turn."""
+    """A fake transport that reports its closing in a later reactor iteration."""
 
     def __init__(self, protocol, clock):
         super().__init__()
@@ -297,7 +297,7 @@ PUT = (
 GET = b"GET /v2/keys/a HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-def test_the_process_hears_when_a_snapshot_has_freed_the_log(house):
+def test_process_is_notified_when_a_snapshot_compacts_the_log(house):
     house.start(attrs.evolve(CONFIG, snapshot_count=20))
     house.run()
     assert "freed" not in house.process.said
@@ -306,7 +306,7 @@ def test_the_process_hears_when_a_snapshot_has_freed_the_log(house):
     assert house.process.said.count("freed") == 1
 
 
-def test_a_member_that_is_to_stop_does_not_read_the_rest_of_its_log(house, monkeypatch):
+def test_stop_interrupts_wal_recovery(house, monkeypatch):
     house.start()
     house.run()
     house.ask(PUT)
@@ -322,13 +322,13 @@ def test_a_member_that_is_to_stop_does_not_read_the_rest_of_its_log(house, monke
     house.worker.release()
     house.run(0.1)
     assert stopped == [None]
-    house.line(level="info", text="MiB of the WAL, up to index")  # and no second one
+    house.line(level="info", text="MiB of the WAL, up to index")  # logged exactly once
     assert not any("recovered" in text for _, text in house.lines)
     assert house.process.said == ["prepare"]
     assert house.disk.locked == set()
 
 
-def test_a_clock_that_was_never_set_is_told(house, monkeypatch):
+def test_unset_system_clock_causes_a_warning(house, monkeypatch):
     monkeypatch.setattr("time.time_ns", lambda: 5 * 10**9)
     house.start()
     house.line(level="warn", text="the system clock is set to 1970-01-01; keys")
@@ -340,15 +340,15 @@ def test_a_clock_that_was_never_set_is_told(house, monkeypatch):
     house.stop()
 
 
-def test_no_more_clients_are_taken_than_the_process_has_room(house):
+def test_client_connections_are_limited_by_process_capacity(house):
     house.start(room=ConnectionLimits(clients=1, handshakes=1))
     house.run()
-    assert b"HTTP/1.1 404" in house.ask(GET)  # and stays
+    assert b"HTTP/1.1 404" in house.ask(GET)  # this connection stays open
     assert b"too many connections" in house.ask(GET)
     house.stop()
 
 
-def test_a_new_member_founds_its_cluster_and_serves(house):
+def test_new_member_bootstraps_its_cluster_and_serves(house):
     service = house.start(warnings=["option x is odd"], source="kvd.yml")
     served = []
     service.serving.addCallback(served.append)
@@ -375,7 +375,7 @@ def test_a_new_member_founds_its_cluster_and_serves(house):
     house.stop()
 
 
-def test_a_peer_port_that_is_open_to_others_is_warned_of(house):
+def test_unauthenticated_public_peer_port_causes_a_warning(house):
     house.start()
     house.run(0.1)
     assert not any("certificates are not required" in text for _, text in house.lines)
@@ -390,7 +390,7 @@ def test_a_peer_port_that_is_open_to_others_is_warned_of(house):
     house.stop()
 
 
-def test_a_member_whose_parts_cannot_be_made_leaves_nothing_behind(house):
+def test_failed_component_creation_releases_ports_and_locks(house):
     signing = TokenSigning(method="RS256", private_key="/missing")
     house.start(attrs.evolve(CONFIG, auth_token=signing))
     house.run()
@@ -404,7 +404,7 @@ def test_a_member_whose_parts_cannot_be_made_leaves_nothing_behind(house):
     house.stop()
 
 
-def test_a_second_start_recovers(house):
+def test_restart_recovers_the_data(house):
     house.start()
     house.run()
     house.line(level="info", text="configuration from the embedding application")
@@ -412,7 +412,7 @@ def test_a_second_start_recovers(house):
     house.stop()
     assert house.lines[-1] == ("info", "stopped")
     house.lines.clear()
-    # What founded the cluster is not looked at any more.
+    # The initial-* options are ignored from now on.
     house.start(attrs.evolve(THREE, name="other", initial_cluster_token="other"))
     house.run()
     assert not any("new cluster" in text for _, text in house.lines)
@@ -424,7 +424,7 @@ def test_a_second_start_recovers(house):
     house.stop()
 
 
-def test_a_snapshot_is_what_a_later_start_begins_with(house):
+def test_restart_recovers_from_the_snapshot(house):
     config = attrs.evolve(CONFIG, snapshot_count=3, snapshot_catchup_entries=1)
     house.start(config)
     house.run()
@@ -439,7 +439,7 @@ def test_a_snapshot_is_what_a_later_start_begins_with(house):
     house.stop()
 
 
-def test_a_restart_applies_the_log_in_slices(house):
+def test_restart_applies_the_log_in_small_batches(house):
     house.start()
     house.run()
     head, _ = PUT.split(b"\r\n\r\n")
@@ -460,8 +460,8 @@ def test_a_restart_applies_the_log_in_slices(house):
     house.stop()
 
 
-def test_a_damaged_newest_snapshot_loses_nothing(house):
-    """The log is let go only up to the snapshot before the newest, life after life."""
+def test_corrupt_newest_snapshot_loses_no_data(house):
+    """The WAL is always kept back to the second-newest snapshot, across restarts."""
     config = attrs.evolve(
         CONFIG,
         snapshot_count=3,
@@ -494,8 +494,8 @@ def test_a_damaged_newest_snapshot_loses_nothing(house):
     assert any("and skipping it" in line for _, line in house.lines)
 
 
-def test_no_two_lives_number_a_request_alike(house, monkeypatch):
-    """The wall clock stands still here; it may even be set back over a restart."""
+def test_request_ids_are_unique_across_restarts(house, monkeypatch):
+    """The wall clock is frozen here. In practice it may even be set back."""
     monkeypatch.setattr(
         "kvd.server.service.time.time_ns", lambda: 1_700_000_000 * 10**9
     )
@@ -514,8 +514,8 @@ def test_no_two_lives_number_a_request_alike(house, monkeypatch):
     assert len(set(ids)) == len(ids)
 
 
-def test_the_longest_request_fits_into_a_message_between_members():
-    """One that does not would stay at the end of its leader's log for ever."""
+def test_largest_request_fits_into_a_peer_message():
+    """A larger entry could never be replicated, and would block the Raft log."""
     longest = BY_NAME["request-bytes-max"].kind.maximum
     settings = node_settings(
         Config(request_bytes_max=longest),
@@ -536,7 +536,7 @@ def test_a_huge_snapshot_count_does_not_let_the_log_grow_without_bound():
 
 
 @pytest.mark.parametrize("strict", [True, False])
-def test_strict_reconfig_check_reaches_the_core(house, strict):
+def test_strict_reconfig_check_is_passed_to_raft(house, strict):
     service = house.start(attrs.evolve(CONFIG, strict_reconfig_check=strict))
     house.run()
     config = service._components.node._raft.config
@@ -545,7 +545,7 @@ def test_strict_reconfig_check_reaches_the_core(house, strict):
 
 
 class Answer:
-    """The answer of the other founders."""
+    """A fake ``BootstrapAgreement`` with a fixed result."""
 
     def __init__(self, answer):
         self.answer = answer
@@ -558,7 +558,7 @@ class Answer:
 
 
 def found(monkeypatch, answer=None):
-    """The other founders were there, and are silent ever after."""
+    """Make the bootstrap agreement succeed, although no peer is reachable afterward."""
     answer = answer or succeed(InitialMembers({1: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST))
     monkeypatch.setattr("kvd.server.bootstrap.start.BootstrapAgreement", Answer(answer))
 
@@ -569,7 +569,7 @@ READY = b"GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n"
 LOG = b"PUT /config/local/log HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b"
 
 
-def test_metrics_and_probes_have_ports_of_their_own(house, monkeypatch):
+def test_metrics_port_serves_metrics_and_probes_without_a_leader(house, monkeypatch):
     found(monkeypatch)
     urls = ("http://127.0.0.1:9379",)
     house.start(attrs.evolve(THREE, listen_metrics_urls=urls))
@@ -590,7 +590,7 @@ def test_metrics_and_probes_have_ports_of_their_own(house, monkeypatch):
     assert port.closed
 
 
-def test_the_web_page_is_answered_without_a_leader(house, monkeypatch):
+def test_web_ui_is_served_without_a_leader(house, monkeypatch):
     found(monkeypatch)
     house.start(THREE)
     house.run(5.0)
@@ -598,14 +598,14 @@ def test_the_web_page_is_answered_without_a_leader(house, monkeypatch):
     assert house.ask(GET) == b""
 
 
-def test_there_is_no_web_page_if_it_is_turned_off(house):
+def test_disabled_web_ui_returns_404(house):
     service = house.start(attrs.evolve(CONFIG, ui="off"))
     house.run()
     assert house.ask(PAGE).startswith(b"HTTP/1.1 404 Not Found\r\n")
     assert service._components.page is None
 
 
-def test_a_port_for_metrics_in_use_is_one_line(house):
+def test_metrics_port_in_use_is_reported(house):
     reactor = Reactor()
     reactor.taken = {9379}
     urls = ("http://127.0.0.1:9379",)
@@ -616,7 +616,7 @@ def test_a_port_for_metrics_in_use_is_one_line(house):
     house.stop()
 
 
-def test_metrics_tell_what_a_member_has_done(house):
+def test_metrics_reflect_the_served_requests(house):
     service = house.start(attrs.evolve(CONFIG, snapshot_count=3))
     house.run()
     for _ in range(5):
@@ -645,7 +645,7 @@ def test_metrics_tell_what_a_member_has_done(house):
     house.stop()
 
 
-def test_the_level_of_the_log_reaches_the_process(house):
+def test_log_level_request_changes_the_process_log_level(house):
     house.start()
     house.run()
     for body in (b'{"Level":"loud"}', b'{"Level":"W"}'):
@@ -666,7 +666,7 @@ def test_clients_wait_until_there_is_a_leader(house, monkeypatch):
     house.stop()
 
 
-def test_the_ports_are_closed_and_the_files_let_go_of(house):
+def test_stop_closes_the_ports_and_unlocks_the_data_directory(house):
     house.start()
     house.run()
     ports = list(house.reactor.ports.values())
@@ -682,9 +682,7 @@ def test_the_ports_are_closed_and_the_files_let_go_of(house):
     house.disk.lock("/data/lock").release()
 
 
-def test_the_audit_log_has_all_writes_and_follows_logrotate(
-    house, monkeypatch, tmp_path
-):
+def test_audit_log_records_writes_and_reopens_on_sighup(house, monkeypatch, tmp_path):
     def worker(reactor, **_):
         return Worker(reactor)
 
@@ -703,14 +701,14 @@ def test_the_audit_log_has_all_writes_and_follows_logrotate(
     assert b'"deleted":["/a"],"index":' in file.read_bytes()
 
 
-def test_an_audit_log_that_cannot_be_written_is_told_before_anything_begins(house):
+def test_unwritable_audit_log_fails_startup(house):
     house.start(attrs.evolve(CONFIG, audit_log="/"))
     house.run(0.1)
     house.line(level="critical", text="cannot start: audit-log: cannot write to /")
     house.stop()
 
 
-def test_ports_in_use_are_each_one_line_and_nothing_is_touched(house):
+def test_ports_in_use_are_all_reported_before_any_file_is_created(house):
     reactor = Reactor()
     reactor.taken = {2379, 2380}
     house.start(reactor=reactor)
@@ -731,7 +729,7 @@ def test_ports_in_use_are_each_one_line_and_nothing_is_touched(house):
     assert not house.disk.exists("/data")
 
 
-def test_a_folder_in_use_is_one_line(house):
+def test_locked_data_directory_is_reported(house):
     house.disk.make_directory("/data")
     taken = house.disk.lock("/data/lock")
     house.start()
@@ -761,7 +759,7 @@ def denied(path):
             StorageError("x", path="/here/data/a", offset=7),
             "data-dir: /here/data/a at offset 7: x",
         ),
-        # A folder above them, one beside them, or no path at all.
+        # A parent directory, a sibling directory, or no path at all.
         ("", denied("/here"), "data-dir /here/data: /here: denied"),
         ("log", denied("/"), "data-dir /here/data: /: denied"),
         ("/log/of/a", denied("/log"), "wal-dir /log/of/a: /log: denied"),
@@ -770,14 +768,16 @@ def denied(path):
         ("log", DataLost("no"), "data-dir /here/data: no"),
     ],
 )
-def test_a_path_is_named_once_and_absolute(monkeypatch, wal_dir, error, line):
+def test_storage_error_names_the_option_and_absolute_path_once(
+    monkeypatch, wal_dir, error, line
+):
     monkeypatch.setattr("os.getcwd", lambda: "/here")
     assert (
         describe_storage_error(Config(data_dir="data", wal_dir=wal_dir), error) == line
     )
 
 
-def test_a_folder_that_may_not_be_made_is_one_line(house):
+def test_permission_error_on_the_data_directory_is_reported(house):
     def make_folder(path):
         raise PermissionError(errno.EACCES, "Permission denied", path)
 
@@ -793,7 +793,7 @@ def test_a_folder_that_may_not_be_made_is_one_line(house):
     house.stop()
 
 
-def test_damaged_data_are_kept_and_the_member_is_replaced(house):
+def test_missing_wal_fails_startup_with_replacement_advice(house):
     house.start()
     house.run()
     house.stop()
@@ -809,7 +809,7 @@ def test_damaged_data_are_kept_and_the_member_is_replaced(house):
     house.stop()
 
 
-def test_a_member_that_is_not_a_founder_does_not_begin(house):
+def test_member_missing_from_initial_cluster_does_not_start(house):
     house.start(attrs.evolve(CONFIG, name="stranger"))
     house.run(0.1)
     assert house.process.said == ["prepare", 1]
@@ -818,8 +818,8 @@ def test_a_member_that_is_not_a_founder_does_not_begin(house):
     assert not house.disk.exists("/data/member/identity")
 
 
-def test_a_member_that_lost_its_data_does_not_begin_again(house, monkeypatch):
-    # It has forgotten whom it voted for and what it acknowledged.
+def test_member_that_lost_its_data_does_not_bootstrap_again(house, monkeypatch):
+    # The member has forgotten its votes and the entries that it acknowledged.
     found(monkeypatch, fail(DataLost("member 1 has already been bootstrapped")))
     house.start(THREE)
     house.run(0.1)
@@ -830,8 +830,8 @@ def test_a_member_that_lost_its_data_does_not_begin_again(house, monkeypatch):
     assert not house.disk.exists("/data/member/identity")
 
 
-def test_a_folder_without_data_has_another_id_after_each_start(house):
-    """It may be the image of a machine on which the service was started once."""
+def test_empty_directory_gets_a_new_id_at_each_start(house):
+    """The directory may come from an image of a machine on which kvd once ran."""
     ids = []
     for _ in range(2):
         house.start(THREE)
@@ -845,14 +845,14 @@ def test_a_folder_without_data_has_another_id_after_each_start(house):
     assert ids[0] != ids[1]
 
 
-def test_a_folder_on_which_other_founders_count_keeps_its_id(house):
+def test_directory_keeps_its_id_if_peers_may_rely_on_it(house):
     own = initial_member_records(THREE)[0].member_id
     known = DirectoryIdentity(
         0xF1, InitialMembers({own: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST)
     )
     for folder, is_kept in (
         (known, True),
-        (attrs.evolve(known, directory_id=0xF2), False),  # of another founder's machine
+        (attrs.evolve(known, directory_id=0xF2), False),  # copied from another member
     ):
         house.disk = SimulatedDisk(Random(1))
         house.start(THREE)
@@ -871,24 +871,24 @@ def test_a_folder_on_which_other_founders_count_keeps_its_id(house):
         assert (decode_directory_identity(content) == folder) is is_kept
 
 
-def test_a_stop_ends_the_question_and_nothing_was_begun(house):
+def test_stop_cancels_bootstrap_and_creates_no_identity(house):
     house.start(THREE)
     house.run(0.1)
     house.line(level="info", text="checking with the other initial members")
     ports = [house.reactor.ports[where, 2380] for where in ("127.0.0.1", "::1")]
-    assert all(port.reading for port in ports)  # others who ask us are answered
+    assert all(port.reading for port in ports)  # bootstrap queries are served
     house.stop()
     assert house.process.said == ["prepare"]
     assert not any(level == "critical" for level, _ in house.lines)
     assert not house.disk.exists("/data/member/identity")
 
 
-def test_a_founding_that_was_cut_short_is_done_again(house):
+def test_interrupted_bootstrap_is_repeated(house):
     house.start()
     house.worker.hold_when = lambda: house.disk.exists("/data/member/identity")
     house.run(0.1)
     assert not any("new cluster" in text for _, text in house.lines)
-    house.disk.process_exit()  # the first entries were not written
+    house.disk.process_exit()  # crash before the first entries are written
     house.lines.clear()
     house.start()
     house.run()
@@ -899,7 +899,7 @@ def test_a_founding_that_was_cut_short_is_done_again(house):
     house.stop()
 
 
-def test_a_founding_that_was_cut_short_is_not_another_ones(house):
+def test_interrupted_bootstrap_rejects_a_changed_cluster_token(house):
     house.start()
     house.worker.hold_when = lambda: house.disk.exists("/data/member/identity")
     house.run(0.1)
@@ -913,7 +913,7 @@ def test_a_founding_that_was_cut_short_is_not_another_ones(house):
 
 
 def test_the_event_history_survives_restarts_from_a_snapshot(house):
-    """5,000 events of it, with an option that is raised and lowered between."""
+    """The history has 5,000 events, and its limit changes between restarts."""
     larger = attrs.evolve(
         CONFIG, event_history=5000, snapshot_count=1500, snapshot_catchup_entries=0
     )
@@ -935,7 +935,7 @@ def test_the_event_history_survives_restarts_from_a_snapshot(house):
     first = index - 4999
     assert first_event(first) == first
     house.stop()
-    # Each start is an event, too; the snapshot itself holds some that are older.
+    # Each start adds an event. The snapshot also contains some older events.
     for size, oldest in ((5000, first + 1), (10_000, first), (2000, index - 1996)):
         house.lines.clear()
         house.start(attrs.evolve(larger, event_history=size))
@@ -951,7 +951,7 @@ def test_the_event_history_survives_restarts_from_a_snapshot(house):
 
 
 def joining(*answers):
-    """Answers of the first members of a cluster; the others are silent."""
+    """Return a fake member query with these results. Later queries fail."""
     left = list(answers)
 
     async def ask_members(*args, **options):
@@ -972,7 +972,7 @@ FACTS = ClusterInfo(
 )
 
 
-def test_a_member_that_joins_waits_for_the_leader_of_its_cluster(house, monkeypatch):
+def test_joining_member_waits_for_the_leader(house, monkeypatch):
     monkeypatch.setattr(
         "kvd.server.bootstrap.join.query_members", joining(succeed(FACTS))
     )
@@ -987,7 +987,7 @@ def test_a_member_that_joins_waits_for_the_leader_of_its_cluster(house, monkeypa
     house.run(5)
     assert parts.node.status().raft.term == 0
     house.stop()
-    # Joining again in the middle of it is safe, also while nobody answers.
+    # Resuming the join is safe, even if no peer responds.
     house.lines.clear()
     monkeypatch.setattr("kvd.server.bootstrap.join.query_members", joining())
     house.start(EXISTING)
@@ -996,7 +996,7 @@ def test_a_member_that_joins_waits_for_the_leader_of_its_cluster(house, monkeypa
     house.stop()
 
 
-def test_what_a_joining_member_heard_is_kept_over_a_restart(house, monkeypatch):
+def test_joining_member_keeps_its_term_across_a_restart(house, monkeypatch):
     monkeypatch.setattr(
         "kvd.server.bootstrap.join.query_members", joining(succeed(FACTS))
     )
@@ -1018,10 +1018,10 @@ def test_what_a_joining_member_heard_is_kept_over_a_restart(house, monkeypatch):
 
 
 @pytest.mark.parametrize("heard", [True, False])
-def test_a_member_that_has_joined_needs_its_first_options_no_more(
+def test_joined_member_ignores_the_initial_options_on_restart(
     house, monkeypatch, heard
 ):
-    """Its folder says who it is, also before the first snapshot has come."""
+    """The data directory holds its identity even before the first snapshot arrives."""
     monkeypatch.setattr(
         "kvd.server.bootstrap.join.query_members", joining(succeed(FACTS))
     )
@@ -1039,14 +1039,14 @@ def test_a_member_that_has_joined_needs_its_first_options_no_more(
         house.line(level="info", text="starting member default (ID 1) of cluster c1")
         house.stop()
         house.lines.clear()
-    # And it is nothing yet that a cluster could be made of.
+    # It has no data yet from which to force a new cluster.
     house.start(attrs.evolve(CONFIG, force_new_cluster=True))
     house.run(0.5)
     house.line(level="critical", text="contains no member data")
     house.stop()
 
 
-def test_a_joiner_that_is_no_member_begins_nothing(house, monkeypatch):
+def test_joining_member_that_was_not_added_creates_no_identity(house, monkeypatch):
     facts = attrs.evolve(FACTS, members=FACTS.members[1:])
     answers = succeed(facts), succeed(facts)
     monkeypatch.setattr("kvd.server.bootstrap.join.query_members", joining(*answers))
@@ -1058,7 +1058,7 @@ def test_a_joiner_that_is_no_member_begins_nothing(house, monkeypatch):
     assert not house.disk.exists("/data/member/identity")
 
 
-def test_a_stop_while_the_disk_is_read_waits_for_it(house):
+def test_stop_waits_for_a_disk_operation_in_progress(house):
     house.start()
     house.worker.held = True
     house.run(0.1)
@@ -1073,7 +1073,7 @@ def test_a_stop_while_the_disk_is_read_waits_for_it(house):
     assert house.reactor.getDelayedCalls() == []
 
 
-def test_an_error_of_ours_at_the_start_is_logged_whole(house, logged_failures):
+def test_startup_exception_is_logged_with_its_traceback(house, logged_failures):
     house.start()
     house.disk.make_directory = None
     house.run(0.1)
@@ -1085,7 +1085,7 @@ def test_an_error_of_ours_at_the_start_is_logged_whole(house, logged_failures):
 
 
 def test_exception_in_raft_core_is_fatal(house, monkeypatch, logged_failures):
-    """T03: nothing half updated lives on behind a logged failure."""
+    """T03: the member must not keep running with partially updated state."""
     house.start()
     house.run()
     raft = house.service._components.node._raft
@@ -1103,7 +1103,7 @@ def test_exception_in_raft_core_is_fatal(house, monkeypatch, logged_failures):
     house.stop()
 
 
-def test_a_member_that_joined_again_with_an_empty_disk_says_what_to_do(house):
+def test_data_lost_error_is_logged_with_recovery_advice(house):
     house.start()
     house.run()
     error = DataLost(f"member 1 has already been bootstrapped{MISSING_DATA_ADVICE}")
@@ -1114,7 +1114,7 @@ def test_a_member_that_joined_again_with_an_empty_disk_says_what_to_do(house):
     house.stop()
 
 
-def test_a_member_whose_state_is_wrong_ends_for_good_and_says_what_to_do(house):
+def test_diverged_member_is_quarantined_with_recovery_advice(house):
     house.start()
     house.run()
     house.service._components.node._on_corrupt_state(
@@ -1137,7 +1137,7 @@ def test_a_member_whose_state_is_wrong_ends_for_good_and_says_what_to_do(house):
     house.stop()
 
 
-def test_a_member_on_an_older_copy_of_its_data_is_not_to_be_started_again(house):
+def test_member_with_lost_entries_is_quarantined(house):
     house.start()
     house.run()
     house.service._components.node.driver.fail(EntriesLost("index 9 is committed but"))
@@ -1159,7 +1159,7 @@ def test_a_member_on_an_older_copy_of_its_data_is_not_to_be_started_again(house)
 @pytest.mark.parametrize(
     ("snapshot_count", "begins"), [(3, "cannot start: "), (1000, "UpgradeRequired: ")]
 )
-def test_a_release_that_is_too_old_for_its_data_says_so_and_leaves_it_as_it_is(
+def test_outdated_release_exits_and_leaves_the_data_intact(
     house, monkeypatch, snapshot_count, begins
 ):
     config = attrs.evolve(CONFIG, snapshot_count=snapshot_count)
@@ -1190,7 +1190,7 @@ def test_a_release_that_is_too_old_for_its_data_says_so_and_leaves_it_as_it_is(
             house.stop()
 
 
-def test_a_failed_sync_ends_the_member(house, monkeypatch, logged_failures):
+def test_failed_fsync_stops_the_member(house, monkeypatch, logged_failures):
     house.start()
     house.run()
     monkeypatch.setattr(
@@ -1206,7 +1206,7 @@ def test_a_failed_sync_ends_the_member(house, monkeypatch, logged_failures):
     house.stop()
 
 
-def test_a_removed_member_ends_and_says_what_to_do(house):
+def test_removed_member_exits_with_advice(house):
     house.start()
     house.run()
     house.service._components.node._on_removed("it was removed")
@@ -1215,10 +1215,10 @@ def test_a_removed_member_ends_and_says_what_to_do(house):
     house.stop()
 
 
-def test_clients_waiting_for_a_removed_member_are_told_at_once(house):
+def test_pending_requests_fail_immediately_on_a_removed_member(house):
     house.start()
     house.run()
-    house.service._components.node.driver.stopped = True  # so that nothing is answered
+    house.service._components.node.driver.stopped = True  # so that no request completes
     client = house.service._components.site.buildProtocol(None)
     wire = Transport(client, house.reactor)
     client.makeConnection(wire)
@@ -1231,13 +1231,13 @@ def test_clients_waiting_for_a_removed_member_are_told_at_once(house):
     assert house.reactor.seconds() - began < 1
 
 
-def test_what_recovery_found_odd_is_said(house):
+def test_torn_wal_write_is_logged_as_a_warning(house):
     house.start()
     house.run()
     house.stop()
     name, _seal = house.disk.list("/data/member/wal")
     file = house.disk.append_to(f"/data/member/wal/{name}")
-    file.append(b"\x01\x02\x03")  # a write that was cut short
+    file.append(b"\x01\x02\x03")  # a torn write
     file.close()
     house.lines.clear()
     house.start()
@@ -1247,7 +1247,7 @@ def test_what_recovery_found_odd_is_said(house):
     house.stop()
 
 
-def test_an_error_while_it_begins_to_serve_ends_the_member(house, monkeypatch):
+def test_exception_when_starting_to_serve_stops_the_member(house, monkeypatch):
     house.start()
     house.process.recovered = None
     house.run()
@@ -1256,8 +1256,8 @@ def test_an_error_while_it_begins_to_serve_ends_the_member(house, monkeypatch):
     house.stop()
 
 
-def test_a_second_stop_waits_for_the_same_end(house):
-    """A program that stops its member, and then its reactor with all services."""
+def test_second_stop_waits_for_the_same_shutdown(house):
+    """An application may stop its member, and then the reactor with all services."""
     service = house.start()
     house.run()
     house.worker.held = True
@@ -1277,7 +1277,7 @@ def test_a_second_stop_waits_for_the_same_end(house):
     house.line(level="info", text="stopped")
 
 
-def test_a_stop_before_there_is_a_leader_never_serves(house):
+def test_member_stopped_before_it_has_a_leader_never_serves(house):
     service = house.start()
     while not service._components:
         assert house.process.said == ["prepare"], house.lines
@@ -1289,7 +1289,7 @@ def test_a_stop_before_there_is_a_leader_never_serves(house):
 
 
 class Recorder:
-    """Stands in for parts; writes down what the service asks of them, in order."""
+    """A fake component that records the service's calls in order."""
 
     def __init__(self, name, calls, **answers):
         self._name = name
@@ -1309,8 +1309,8 @@ class Recorder:
 
 
 @pytest.mark.parametrize("handed", [True, False])
-def test_a_leader_hands_over_before_anything_is_closed(house, handed):
-    """The order of T04; the real thing is in tests/integration."""
+def test_leader_transfers_leadership_before_closing_anything(house, handed):
+    """Checks the shutdown order of T04. tests/integration tests the real transfer."""
     service = house.start()
     house.run()
     parts = service._components
@@ -1359,8 +1359,8 @@ def test_a_leader_hands_over_before_anything_is_closed(house, handed):
     parts.node.stop()
 
 
-def test_the_identity_is_etcds():
-    """For the same URLs and token the ids are those that etcd works out."""
+def test_member_and_cluster_ids_match_etcd():
+    """The same URLs and token give the same IDs as in etcd."""
     service = House().start()
     assert service is not None
     members = initial_member_records(Config())

@@ -1,4 +1,4 @@
-"""Founding by members without data: silence is no answer, one refusal is enough."""
+"""The bootstrap protocol: a timeout decides nothing, and one rejection is final."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ ANSWERS_MAX = 100
 
 
 def alone(member_id, folder_id=UNKNOWN, level=LEVEL):
-    """The answer of a founder that has not heard of all others, or was started anew."""
+    """Return the state of a peer whose bootstrap list names only itself."""
     return BootstrapState(InitialMembers({member_id: folder_id}, level), begun=False)
 
 
@@ -36,7 +36,7 @@ def knows(founders, *, begun=False):
 
 
 class Asking:
-    """Member 1 asks 2 and 3; what they answer is in ``said``."""
+    """Runs the protocol as member 1, with scripted responses from members 2 and 3."""
 
     def __init__(self, two, three):
         self.clock = Clock()
@@ -80,7 +80,7 @@ class Asking:
             self.clock.advance(RETRY_SECONDS)
 
 
-def test_founders_that_know_the_same_of_each_other_begin():
+def test_members_bootstrap_once_their_lists_are_equal():
     first = InitialMembers({1: 0xF1, 2: UNKNOWN, 3: UNKNOWN}, LEVEL)
     asking = Asking(
         [
@@ -99,21 +99,21 @@ def test_founders_that_know_the_same_of_each_other_begin():
     assert asking.clock.getDelayedCalls() == []
 
 
-def test_no_folder_has_an_id_that_others_know_before_all_are_there():
-    """An image of this machine would have it, too."""
+def test_directory_id_is_not_revealed_until_all_members_are_present():
+    """A machine image taken now would have the same directory ID."""
     asking = Asking(SILENT, alone(3))
     asking.run(60)
     assert asking.kept == []
 
 
-def test_founders_begin_with_what_all_of_them_can_apply():
+def test_members_bootstrap_at_the_lowest_feature_level():
     older = attrs.evolve(ALL, feature_level=2)
     asking = Asking([alone(2, level=2), knows(older)], [alone(3), knows(older)])
     assert asking.result == older
 
 
 @pytest.mark.parametrize("two", [SILENT, PeerError("connection refused")])
-def test_silence_is_no_answer_however_long_it_lasts(two):
+def test_unreachable_member_blocks_bootstrap_indefinitely(two):
     asking = Asking(two, knows(ALL))
     asking.run(600)
     assert asking.result is None
@@ -122,8 +122,8 @@ def test_silence_is_no_answer_however_long_it_lasts(two):
     assert asking.result == ALL
 
 
-def test_a_founder_that_does_not_know_the_same_is_waited_for():
-    """It may have been started anew, and not have heard of all."""
+def test_bootstrap_waits_for_a_peer_with_a_different_list():
+    """The peer may have restarted, and may not have reached all members yet."""
     asking = Asking(knows(ALL), alone(3, 0xF3))
     asking.run(600)
     assert asking.result is None
@@ -132,8 +132,8 @@ def test_a_founder_that_does_not_know_the_same_is_waited_for():
     assert asking.result == ALL
 
 
-def test_one_founder_that_reaches_all_is_enough():
-    """Here 3 cannot be reached, there it is known."""
+def test_bootstrap_succeeds_if_one_member_reaches_all_others():
+    """Member 1 cannot reach member 3, but member 2 can."""
     asking = Asking(
         knows(InitialMembers({1: UNKNOWN, 2: 0xF2, 3: 0xF3}, LEVEL)), SILENT
     )
@@ -145,19 +145,19 @@ def test_one_founder_that_reaches_all_is_enough():
     assert asking.result == ALL
 
 
-def test_a_founder_that_was_there_when_others_began_needs_only_one_of_them():
+def test_member_adopts_the_list_of_one_bootstrapped_peer():
     known = InitialMembers({1: 0xF1, 2: 0xF2, 3: 0xF9}, 3)
     asking = Asking(knows(known, begun=True), SILENT)
     assert asking.result == known
     assert asking.kept == [known]
 
 
-def test_a_member_that_took_part_before_does_not_begin_whatever_others_say():
+def test_one_data_lost_response_prevents_bootstrap():
     for others in (SILENT, alone(3), knows(ALL, begun=True), Deferred()):
         assert Asking(LOST, others).result is LOST
 
 
-def test_a_founder_that_lost_its_disk_meanwhile_has_another_folder():
+def test_bootstrap_uses_the_new_directory_id_of_a_replaced_disk():
     other = InitialMembers(ALL.directory_ids | {3: 0xF4}, LEVEL)
     asking = Asking(
         [knows(ALL), knows(ALL), knows(other)], [alone(3, 0xF4), knows(other)]
@@ -166,7 +166,7 @@ def test_a_founder_that_lost_its_disk_meanwhile_has_another_folder():
     assert asking.result == other
 
 
-def test_a_question_that_is_cancelled_ends_all_of_them():
+def test_cancelling_bootstrap_cancels_all_queries_and_timers():
     never = Deferred()
     asking = Asking(never, SILENT)
     asking.question.cancel()
@@ -178,7 +178,7 @@ def test_a_question_that_is_cancelled_ends_all_of_them():
     assert waiting.clock.getDelayedCalls() == []
 
 
-def test_the_log_names_the_missing_founders_at_once_and_again():
+def test_unreachable_members_are_logged_at_first_and_periodically():
     lines = []
 
     def observe(event):
@@ -193,7 +193,8 @@ def test_the_log_names_the_missing_founders_at_once_and_again():
             "seconds); "
         )
         assert asking.waiting == ["two at http://m2:2380"]
-        # All members of a new cluster say it, so it gives no advice yet.
+        # Every member of a new cluster logs the first message, so it has no recovery
+        # advice.
         assert "lost" not in lines[0][1]
         asking.run(3 * LOG_INTERVAL_SECONDS)
         assert lines[1][1].endswith(
@@ -206,10 +207,10 @@ def test_the_log_names_the_missing_founders_at_once_and_again():
 
 class Founder:
     """
-    A founder with a disk that can be lost, or be set back to the state before the founding.
+    A simulated initial member whose disk can be erased or rolled back.
 
-    :ivar life: of its data: another one each time that it begins.
-    :ivar met: lives of others that it has taken part in the cluster with.
+    :ivar life: identifies this incarnation of its data. It changes at each bootstrap.
+    :ivar met: the incarnations of the members that it has run with.
     """
 
     def __init__(self, world, member_id):
@@ -274,7 +275,7 @@ class Founder:
         self.up = False
 
     def begin(self, founders):
-        """Begin, and count the members that remember another life of this one."""
+        """Bootstrap, and count the peers that depend on this member's lost data."""
         self.world.begun += 1
         self.life = self.world.begun
         for other in self.world.founders.values():
@@ -284,7 +285,7 @@ class Founder:
 
 
 class World:
-    """Founders that come and go, lose their disks, and answer late or never."""
+    """Simulates initial members that restart, lose disks, and respond late or never."""
 
     def __init__(self, seed, count):
         self.random = Random(seed)
@@ -322,7 +323,7 @@ class World:
         return done
 
     def advance(self, seconds):
-        """Advance from deadline to deadline."""
+        """Advance the clock, stopping at each scheduled call."""
         clock = self.clock
         end = clock.seconds() + seconds
         while clock.calls and clock.calls[0].getTime() <= end:
@@ -354,7 +355,7 @@ class World:
 
 
 def storm():
-    """Counts of founders that began, had forgotten something, and knew other founders."""
+    """Run random scenarios, and count all, unsafe and inconsistent bootstraps."""
     worlds = [World(seed, 2 + seed % 3) for seed in range(120)]
     for world in worlds:
         world.run(40)
@@ -364,13 +365,13 @@ def storm():
     )
 
 
-def test_no_founder_begins_that_has_forgotten_what_another_remembers():
+def test_member_never_bootstraps_again_while_a_peer_needs_its_lost_data():
     begun, forgotten, differing = storm()
     assert begun > 150
     assert forgotten == differing == 0
 
 
-def test_a_founder_that_takes_silence_for_a_yes_would_be_noticed(monkeypatch):
+def test_simulation_detects_bootstrapping_without_unreachable_peers(monkeypatch):
     heard = BootstrapAgreement._merge_lists
 
     async def agree(self):
@@ -385,8 +386,8 @@ def test_a_founder_that_takes_silence_for_a_yes_would_be_noticed(monkeypatch):
     assert forgotten > 0
 
 
-def test_a_folder_whose_id_is_known_before_all_are_there_would_be_noticed(monkeypatch):
-    """A machine that is set back to before the founding would have it again."""
+def test_simulation_detects_revealing_the_directory_id_too_early(monkeypatch):
+    """A machine that is rolled back to before bootstrap would reuse the ID."""
     start = Founder.start
 
     def keeps_its_id(self):
@@ -399,8 +400,8 @@ def test_a_folder_whose_id_is_known_before_all_are_there_would_be_noticed(monkey
     assert forgotten > 0
 
 
-def test_a_founder_that_does_not_ask_what_others_know_would_be_noticed(monkeypatch):
-    """Then two may begin with different founders, and with different feature levels."""
+def test_simulation_detects_skipping_the_comparison_of_lists(monkeypatch):
+    """Two members could then bootstrap with different lists and feature levels."""
     agree = BootstrapAgreement.agree
 
     async def without_asking(self):

@@ -1,4 +1,4 @@
-"""From a discovery URL or a domain to the founders of a cluster."""
+"""Finding the initial members from a discovery URL or a DNS domain."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ SRV = attrs.evolve(ME, discovery="", discovery_srv="example.com")
 
 
 class Disk:
-    """A disk that keeps notes of registrations."""
+    """A fake storage that records the discovery registration."""
 
     def __init__(self):
         self.place = ""
@@ -64,7 +64,7 @@ def service():
     return made
 
 
-def test_the_discovery_url_is_the_token_of_the_cluster(service):
+def test_discovery_url_is_used_as_the_cluster_token(service):
     config = found(ME, fetch=service)
     own = member_id_of(["http://10.0.0.2:2380"], URL)
     assert service.keys[f"{own:x}"][0] == B
@@ -78,25 +78,25 @@ def test_the_discovery_url_is_the_token_of_the_cluster(service):
     assert identity_of(config, initial_member_records(config)).member_id == own
 
 
-def test_several_urls_are_registered_in_order(service):
+def test_peer_urls_are_registered_in_sorted_order(service):
     urls = ("http://10.0.0.3:2380", "http://10.0.0.2:2380")
     config = found(attrs.evolve(ME, initial_advertise_peer_urls=urls), fetch=service)
     assert config.initial_cluster[1] == ("b", urls[::-1])
 
 
-def test_a_registration_that_was_cut_short_may_go_on(service):
+def test_interrupted_registration_can_be_resumed(service):
     found(ME, fetch=service)
     assert isinstance(found(ME, fetch=service), AlreadyRegistered)
     assert len(found(ME, fetch=service, again=True).initial_cluster) == 2
 
 
-def test_a_member_stopped_while_it_waited_goes_on(service):
+def test_registration_recorded_on_disk_allows_a_retry(service):
     disk = Disk()
     found(ME, registrations=disk, fetch=service)
     own = member_id_of(["http://10.0.0.2:2380"], URL)
     assert disk.place == f"{own:x} at {URL}"
     assert len(found(ME, registrations=disk, fetch=service).initial_cluster) == 2
-    # Another one, or the same elsewhere, was not there.
+    # The record does not cover another member ID or another discovery URL.
     for other in (
         attrs.evolve(ME, initial_advertise_peer_urls=("http://10.0.0.1:2380",)),
         attrs.evolve(ME, discovery=URL.replace("2379/", "2379//")),
@@ -108,15 +108,15 @@ def test_a_member_stopped_while_it_waited_goes_on(service):
         assert isinstance(error, AlreadyRegistered)
 
 
-def test_it_is_written_down_before_it_is_done(service):
+def test_registration_is_recorded_on_disk_before_it_is_sent(service):
     disk = Disk()
     disk.register = lambda _: fail(StorageError("full"))
     assert isinstance(found(ME, registrations=disk, fetch=service), StorageError)
     assert len(service.keys) == 2
 
 
-def test_the_founders_of_a_domain_are_the_same_on_every_member():
-    """Each calls the others by numbers; the first entries of the log must not."""
+def test_srv_discovery_gives_every_member_the_same_records():
+    """Each member numbers its peers differently, so the records must omit names."""
     config = found(SRV, records=Dns())
     other = found(
         attrs.evolve(
@@ -138,7 +138,7 @@ def test_the_founders_of_a_domain_are_the_same_on_every_member():
     )
 
 
-def test_without_seams_the_network_is_asked():
+def test_default_fetch_connects_to_the_discovery_proxy():
     reactor = MemoryReactorClock()
     finding = InitialMemberDiscovery(
         config=attrs.evolve(ME, discovery_proxy="http://10.0.0.9:3128"), reactor=reactor
@@ -181,14 +181,14 @@ def test_without_seams_the_network_is_asked():
         ),
     ],
 )
-def test_a_failure_says_what_to_do(failed, texts):
+def test_discovery_failure_message_includes_advice(failed, texts):
     lines = describe_discovery_failure(failed, ME)
     assert len(lines) == len(texts)
     for line, text in zip(lines, texts, strict=True):
         assert text in line
 
 
-def test_a_failure_of_the_dns_names_its_option():
+def test_srv_discovery_failure_names_the_option():
     assert describe_discovery_failure(DiscoveryFailed("why"), SRV) == [
         "discovery-srv: why"
     ]
@@ -201,7 +201,7 @@ def looked(config, **seams):
     return getattr(results[0], "value", results[0])
 
 
-def test_a_proxy_is_told_the_urls_of_the_founders(service):
+def test_proxy_discovers_the_peer_urls_of_the_initial_members(service):
     service.put("b1", B)
     assert looked(ME, fetch=service) == ("http://10.0.0.1:2380", "http://10.0.0.2:2380")
     assert len(service.keys) == 3
@@ -211,7 +211,7 @@ def test_a_proxy_is_told_the_urls_of_the_founders(service):
     )
 
 
-def test_a_proxy_is_told_what_went_wrong():
+def test_failed_discovery_by_a_proxy_is_a_config_error():
     error = looked(SRV, records=Dns({}))
     assert isinstance(error, ConfigError)
     assert error.problems[0].startswith("discovery-srv: error querying DNS SRV records")

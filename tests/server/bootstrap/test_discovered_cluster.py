@@ -1,4 +1,4 @@
-"""A member that begins by discovery, as a service."""
+"""A member service that bootstraps its cluster through discovery."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def house():
 
 @pytest.fixture
 def discovery(monkeypatch):
-    """A discovery service that the member of the house asks."""
+    """A fake discovery service for the member under test."""
     service = Service(Clock(), "1")
     monkeypatch.setattr(
         "kvd.server.bootstrap.start.InitialMemberDiscovery",
@@ -43,7 +43,7 @@ def discovery(monkeypatch):
     return service
 
 
-def test_a_discovered_member_founds_its_cluster(house, discovery):
+def test_member_bootstraps_its_cluster_through_discovery(house, discovery):
     house.start(DISCOVERED)
     house.run()
     house.line(level="info", text="initial members: default=http://localhost:2380")
@@ -52,7 +52,7 @@ def test_a_discovered_member_founds_its_cluster(house, discovery):
     )
     house.line(level="info", text="ready to serve")
     house.stop()
-    # With data nobody is asked.
+    # A member that has data does not contact the discovery service.
     discovery.asked.clear()
     house.lines.clear()
     house.start(DISCOVERED)
@@ -63,7 +63,7 @@ def test_a_discovered_member_founds_its_cluster(house, discovery):
     house.stop()
 
 
-def test_a_discovery_that_fails_is_told_in_lines_and_nothing_is_begun(house, discovery):
+def test_failed_discovery_is_logged_and_creates_no_identity(house, discovery):
     discovery.put("1", "other=http://10.0.0.9:2380")
     house.start(attrs.evolve(DISCOVERED, discovery_fallback="exit"))
     house.run(0.1)
@@ -83,7 +83,7 @@ def test_a_discovery_that_fails_is_told_in_lines_and_nothing_is_begun(house, dis
     assert not house.disk.exists("/data/member/identity")
 
 
-def test_discovered_urls_are_checked_as_others_are(house, discovery):
+def test_duplicate_discovered_urls_are_rejected(house, discovery):
     discovery.put("_config/size", "2")
     discovery.put("1", "other=http://localhost:2380")
     house.start(DISCOVERED)
@@ -93,25 +93,25 @@ def test_discovered_urls_are_checked_as_others_are(house, discovery):
     house.stop()
 
 
-def test_a_stop_ends_the_discovery_and_nothing_was_begun(house, discovery):
+def test_stop_cancels_discovery_and_creates_no_identity(house, discovery):
     discovery.put("_config/size", "2")
     house.start(DISCOVERED)
     house.run(0.1)
     house.line(level="info", text="1 of 2 members have registered; waiting for 1 more")
     ports = [house.reactor.ports[where, 2380] for where in ("127.0.0.1", "::1")]
-    assert all(port.reading for port in ports)  # whoever asks us is turned away
+    assert all(port.reading for port in ports)  # peers that connect are rejected
     house.stop()
     assert house.process.said == ["prepare"]
     assert not any(level == "critical" for level, _ in house.lines)
     assert not house.disk.exists("/data/member/identity")
 
 
-def test_a_founding_that_was_cut_short_finds_its_own_entry(house, discovery):
+def test_interrupted_bootstrap_reuses_its_registration(house, discovery):
     house.start(DISCOVERED)
     house.worker.hold_when = lambda: house.disk.exists("/data/member/identity")
     house.run(0.1)
     assert not any("new cluster" in text for _, text in house.lines)
-    house.disk.process_exit()  # the first entries were not written
+    house.disk.process_exit()  # crash before the first entries are written
     house.lines.clear()
     house.start(DISCOVERED)
     house.run()
@@ -119,7 +119,7 @@ def test_a_founding_that_was_cut_short_finds_its_own_entry(house, discovery):
     house.stop()
 
 
-def test_a_member_stopped_while_it_waited_goes_on(house, discovery):
+def test_member_resumes_discovery_after_a_restart(house, discovery):
     discovery.put("_config/size", "2")
     for _ in range(2):
         house.start(DISCOVERED)
@@ -136,7 +136,7 @@ def test_a_member_stopped_while_it_waited_goes_on(house, discovery):
     house.stop()
 
 
-def test_a_member_that_lost_its_data_does_not_go_on(house, discovery):
+def test_member_that_lost_its_data_cannot_register_again(house, discovery):
     discovery.put("_config/size", "2")
     house.start(DISCOVERED)
     house.run(0.1)
@@ -149,7 +149,7 @@ def test_a_member_that_lost_its_data_does_not_go_on(house, discovery):
     house.stop()
 
 
-def test_a_joining_member_ignores_discovery(house, discovery):
+def test_joining_member_rejects_a_discovery_url(house, discovery):
     house.start(attrs.evolve(DISCOVERED, initial_cluster_state="existing"))
     house.run(0.1)
     text = "discovery: discovery URL should not be set when joining existing"
@@ -158,7 +158,7 @@ def test_a_joining_member_ignores_discovery(house, discovery):
     house.stop()
 
 
-def test_a_joining_member_may_find_the_others_in_the_dns(house, monkeypatch):
+def test_joining_member_finds_its_peers_in_srv_records(house, monkeypatch):
     records = Dns(
         {HTTP: [SrvTarget(0, "localhost", 2380), SrvTarget(0, "10.0.0.9", 2380)]}
     )
@@ -183,18 +183,19 @@ def test_a_joining_member_may_find_the_others_in_the_dns(house, monkeypatch):
 
 NAMED = attrs.evolve(
     CONFIG,
-    initial_advertise_peer_urls=("http://me.example:2380",),  # all names are 127.0.0.1
+    # every name resolves to 127.0.0.1
+    initial_advertise_peer_urls=("http://me.example:2380",),
 )
 
 
-def test_own_url_may_have_two_names(house):
+def test_advertised_peer_url_may_use_another_host_name(house):
     house.start(NAMED)
     house.run()
     house.line(level="info", text="ready to serve")
     house.stop()
 
 
-def test_own_url_must_be_one_of_initial_cluster_under_whatever_name(house):
+def test_advertised_peer_url_must_resolve_to_its_initial_cluster_entry(house):
     cluster = (("default", ("http://10.0.0.7:2380",)),)
     house.start(attrs.evolve(NAMED, initial_cluster=cluster))
     house.run(0.1)
@@ -212,7 +213,7 @@ def test_own_url_must_be_one_of_initial_cluster_under_whatever_name(house):
 OTHER = "other=http://10.0.0.9:2380"
 
 
-def test_a_member_too_many_may_become_the_clusters_proxy(house, discovery):
+def test_member_falls_back_to_proxy_when_the_cluster_is_full(house, discovery):
     discovery.put("1", OTHER)
     told = []
     house.start(DISCOVERED, become_proxy=told.append)
@@ -230,7 +231,7 @@ def test_a_member_too_many_may_become_the_clusters_proxy(house, discovery):
     ("value", "fallback", "proxies"),
     [(OTHER, "exit", True), ("nonsense", "proxy", True), (OTHER, "proxy", False)],
 )
-def test_a_member_too_many_that_cannot_be_a_proxy_ends(
+def test_member_exits_if_the_cluster_is_full_and_it_cannot_be_a_proxy(
     house, discovery, value, fallback, proxies
 ):
     discovery.put("1", value)

@@ -1,4 +1,4 @@
-"""``force_new_cluster-new-cluster``: on a member's own data, on a backup, and where it must not."""
+"""``force-new-cluster`` on a member's data and on a backup, and when it must fail."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ from tests.replica.storage.fakes import IDENTITY, Machine, PowerCut, entry, seed
 from tests.server.test_service import CONFIG, GET, PUT, THREE, House, Transport, found
 
 ME = IDENTITY.member_id
-NEWER = NEWEST + 1  # the feature level of a release to come
+NEWER = NEWEST + 1  # the feature level of a future release
 BACKUP = Identity(0x1234, 0x5678)
 RESTORED = attrs.evolve(CONFIG, data_dir="/backup", force_new_cluster=True)
 
@@ -86,16 +86,16 @@ def members(house):
     ]
 
 
-# -- whole members ------------------------------------------------------------------------
+# -- tests with a complete member service ----------------------------------------------
 
 
-def test_a_survivor_of_three_becomes_a_cluster_of_its_own(house, monkeypatch):
+def test_force_turns_a_lone_survivor_into_a_single_member_cluster(house, monkeypatch):
     found(monkeypatch)
     house.start(THREE)
-    house.run(15.0)  # the others are silent: it never has a leader
+    house.run(15.0)  # the peers are down, so there is no leader
     assert house.ask(GET) == b""
     house.stop()
-    # What founded the cluster is not looked at; its id and URLs stay.
+    # The initial-* options are ignored. The member keeps its ID and peer URLs.
     forced = attrs.evolve(
         CONFIG,
         force_new_cluster=True,
@@ -103,7 +103,7 @@ def test_a_survivor_of_three_becomes_a_cluster_of_its_own(house, monkeypatch):
     )
     service = house.start(forced)
     house.run()
-    for _, urls in THREE.initial_cluster[1:]:  # they never said their names
+    for _, urls in THREE.initial_cluster[1:]:  # they never published their names
         gone = member_id_of(urls, THREE.initial_cluster_token)
         house.line(level="warn", text=f"force-new-cluster: removed member {gone:x};")
     house.line(level="warn", text="the only member is now default (ID ")
@@ -113,7 +113,7 @@ def test_a_survivor_of_three_becomes_a_cluster_of_its_own(house, monkeypatch):
     assert b'"peerURLs":["http://localhost:2380"]' in members(house)
     house.stop()
     entries = service._opened.recovered.entries
-    # The flag is still there: nothing more to do. And then without it.
+    # Restarting with or without the flag changes the membership no further.
     for config in (forced, CONFIG):
         house.lines.clear()
         service = house.start(config)
@@ -127,7 +127,7 @@ def test_a_survivor_of_three_becomes_a_cluster_of_its_own(house, monkeypatch):
         assert [e.kind for e in read].count(EntryKind.CHANGE) == 5
 
 
-def test_an_option_that_was_forgotten_removes_no_members_that_were_added_since(house):
+def test_leftover_force_option_does_not_remove_newly_added_members(house):
     forced = attrs.evolve(CONFIG, force_new_cluster=True)
     house.start()
     house.run()
@@ -152,7 +152,7 @@ def test_an_option_that_was_forgotten_removes_no_members_that_were_added_since(h
         assert ("force-new-cluster is ignored" in said) == is_ignored
         assert ("removed member" in said) == is_removed
         house.stop()
-    house.disk.remove("/data/member/discovery")  # as the line says
+    house.disk.remove("/data/member/discovery")  # as the warning suggests
     house.lines.clear()
     house.start(forced)
     house.run()
@@ -160,8 +160,8 @@ def test_an_option_that_was_forgotten_removes_no_members_that_were_added_since(h
     house.stop()
 
 
-def test_the_removed_are_not_talked_to_even_before_that_is_applied(house):
-    machine = founded(snapshot=True)  # in which all three are members
+def test_removed_members_are_not_dialed_before_the_removal_is_applied(house):
+    machine = founded(snapshot=True)  # the snapshot lists three members
     machine.close()
     house.disk = machine.disk
     for config in (attrs.evolve(CONFIG, force_new_cluster=True), CONFIG):
@@ -177,7 +177,7 @@ def test_the_removed_are_not_talked_to_even_before_that_is_applied(house):
         house.stop()
 
 
-def test_a_survivor_that_could_not_remove_the_others_is_helped_by_force(house):
+def test_force_recovers_a_survivor_with_uncommitted_removals(house):
     machine = removing_the_others(founded())
     machine.close()
     house.disk = machine.disk
@@ -188,8 +188,8 @@ def test_a_survivor_that_could_not_remove_the_others_is_helped_by_force(house):
     house.stop()
 
 
-def test_where_no_folder_of_a_founder_is_known_none_begins_again(house):
-    # The member began with an older release, which did not ask the founders for them.
+def test_bootstrap_query_is_rejected_if_no_directory_id_is_on_record(house):
+    # The cluster was bootstrapped by an older release, which stored no directory IDs.
     machine = founded()
     machine.close()
     house.disk = machine.disk
@@ -202,8 +202,8 @@ def test_where_no_folder_of_a_founder_is_known_none_begins_again(house):
     house.stop()
 
 
-def test_the_list_of_members_is_empty_until_all_known_commits_are_applied(house):
-    # One that lost its data would be let in again by a list of before it had any.
+def test_member_list_is_empty_until_known_commits_are_applied(house):
+    # An outdated list could readmit a member that has lost its data.
     machine = founded(snapshot=True)
     machine.close()
     house.disk = machine.disk
@@ -222,8 +222,8 @@ def test_the_list_of_members_is_empty_until_all_known_commits_are_applied(house)
     house.stop()
 
 
-def test_nothing_is_heard_before_the_snapshot_is_in_the_machines(house):
-    # The leader may be quicker than the disk, and is let in although nobody is known yet.
+def test_raft_messages_are_dropped_until_the_snapshot_is_restored(house):
+    # The leader may connect before the snapshot is loaded, while no members are known.
     machine = with_snapshot_alone()
     machine.close()
     house.disk = machine.disk
@@ -238,18 +238,18 @@ def test_nothing_is_heard_before_the_snapshot_is_in_the_machines(house):
     house.run(0.5)
     assert house.process.said == ["prepare"]
     assert (node.applied_index, node.status().leader) == (7, 0)
-    node.received(news)  # as the leader goes on
+    node.received(news)  # the leader retries
     house.run(0.5)
     assert (node.applied_index, node.status().leader) == (8, 2)
     house.stop()
 
 
-def test_a_backup_starts_only_by_force(house):
+def test_backup_starts_only_with_force_new_cluster(house):
     house.start()
     house.run()
     house.ask(PUT)
     before = house.ask(GET)
-    back_up_house(house)  # of a running member
+    back_up_house(house)  # while the member is running
     house.stop()
     house.start(attrs.evolve(RESTORED, force_new_cluster=False))
     house.run()
@@ -275,8 +275,8 @@ def test_a_backup_starts_only_by_force(house):
 
 
 @pytest.mark.parametrize("snapshot", [False, True])
-def test_a_term_that_no_election_made_is_left_behind_by_a_backup(house, snapshot):
-    # A message of long ago put it on the disk; after the last term nobody can lead.
+def test_backup_resets_an_implausibly_high_term(house, snapshot):
+    # A bogus message once stored the maximum term, after which no election is possible.
     machine = founded(snapshot=snapshot)
     machine.save(HardState(term=(1 << 63) - 1, commit=5), [])
     machine.close()
@@ -316,7 +316,7 @@ def test_a_backup_restored_without_a_bump_keeps_every_index(house):
     house.stop()
 
 
-def test_without_data_there_is_nothing_to_make_a_cluster_of(house):
+def test_force_new_cluster_fails_without_data(house):
     for state in ("new", "existing"):
         house.lines.clear()
         house.start(
@@ -331,8 +331,8 @@ def test_without_data_there_is_nothing_to_make_a_cluster_of(house):
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_whatever_was_acknowledged_when_a_backup_began_is_in_it(house, seed):
-    """A backup at any turn of a member that writes and takes snapshots."""
+def test_backup_contains_every_write_acknowledged_before_it_started(house, seed):
+    """Backups run at random moments while the member writes and takes snapshots."""
     random = Random(seed)
     config = attrs.evolve(
         CONFIG,
@@ -379,7 +379,7 @@ def test_whatever_was_acknowledged_when_a_backup_began_is_in_it(house, seed):
         house.stop()
 
 
-# -- the log alone ------------------------------------------------------------------------
+# -- tests on the storage alone --------------------------------------------------------
 
 
 def three():
@@ -388,7 +388,7 @@ def three():
 
 
 def founded(*, snapshot=False):
-    """A member of three whose last entries may or may not be committed."""
+    """Return the storage of one of three members, with two uncommitted entries."""
     machine = Machine().open()
     state, entries = bootstrap_log(three())
     machine.save(state, entries)
@@ -407,7 +407,7 @@ def founded(*, snapshot=False):
 
 
 def with_snapshot_alone():
-    """A member of three whose snapshot holds all that it knows to be committed."""
+    """Return the storage of one of three members, with a fully committed snapshot."""
     machine = founded(snapshot=True)
     machines = Machines()
     for member in three():
@@ -434,7 +434,7 @@ def forced(machine, time_ns=NOW, **options):
 
 
 def at_the_end(machine):
-    """The members once the whole log is applied, from its beginning."""
+    """Return the member IDs after replaying the whole Raft log."""
     cluster = ClusterMachine()
     if machine.recovered.snapshot:
         for member in three():
@@ -444,9 +444,9 @@ def at_the_end(machine):
     return [record.member_id for record in cluster.members()]
 
 
-def test_what_may_have_been_acknowledged_is_kept():
-    # The commit index on the disk is that of the save before: entries 6 and 7 may well
-    # have been answered for.
+def test_force_keeps_uncommitted_entries():
+    # The commit index on disk lags by one write, so entries 6 and 7 may have been
+    # acknowledged.
     machine = founded().reopen()
     assert machine.recovered.hard_state.commit == 5
     log = forced(machine, bump_revision=0)
@@ -460,7 +460,7 @@ def test_what_may_have_been_acknowledged_is_kept():
 
 
 def removing_the_others(machine):
-    """Removals of the others in the member's log, which no other member has."""
+    """Append removals of the other members to this member's Raft log only."""
     for index, member_id in enumerate((2, 3), 8):
         change = tag_change(ConfigChange(ChangeKind.REMOVE, member_id), NO_REQUEST)
         entry_ = Entry(index, 2, EntryKind.CHANGE, encode_change(change))
@@ -468,9 +468,9 @@ def removing_the_others(machine):
     return machine
 
 
-def test_a_removal_without_a_majority_is_committed_by_force():
-    # Of two members the other one is lost. It was to be removed, in vain, since that
-    # needs its vote: then it is force that the operator turns to.
+def test_force_commits_a_removal_that_lacked_a_quorum():
+    # One of two members is lost. Its removal cannot commit without its vote, so the
+    # operator uses force-new-cluster.
     machine = removing_the_others(founded()).reopen()
     assert machine.recovered.hard_state.commit == 8
     assert at_the_end(machine) == [ME]
@@ -484,7 +484,7 @@ def test_a_removal_without_a_majority_is_committed_by_force():
     )
 
 
-def test_a_member_that_was_removed_is_told_what_to_do():
+def test_force_on_a_removed_member_fails_with_advice():
     machine = founded()
     change = tag_change(ConfigChange(ChangeKind.REMOVE, ME), NO_REQUEST)
     gone = Entry(8, 2, EntryKind.CHANGE, encode_change(change))
@@ -497,7 +497,7 @@ def test_a_member_that_was_removed_is_told_what_to_do():
 
 
 @pytest.mark.parametrize("snapshot", [False, True])
-def test_a_release_that_is_too_old_for_the_data_writes_nothing(snapshot):
+def test_force_writes_nothing_if_the_feature_level_is_too_high(snapshot):
     machine = founded(snapshot=snapshot)
     told = [
         encode_publish(one.member_id, "", (), feature_level=NEWER) for one in three()
@@ -519,7 +519,7 @@ def _to_the_cluster(body):
     return Request("cluster", RequestId(ME, 1), 0, body)
 
 
-def test_a_snapshot_without_the_cluster_stops_it():
+def test_force_fails_on_a_snapshot_without_membership():
     machine = founded()
     machine.write_snapshot(
         SnapshotMeta(5, 2, Configuration(frozenset({ME, 2, 3}))), b"not one of ours"
@@ -559,7 +559,7 @@ def of_its_own(snapshot):
 
 @pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
 @pytest.mark.parametrize("start", [of_its_own, backed_up])
-def test_the_power_may_go_at_any_moment_of_it(start, snapshot):
+def test_force_survives_a_power_failure_at_any_point(start, snapshot):
     urls = {"initial_advertise_peer_urls": ("http://10.0.0.2:2380",)}
     machine = start(snapshot)
     before = machine.recovered
@@ -582,7 +582,7 @@ def test_the_power_may_go_at_any_moment_of_it(start, snapshot):
             old = before.entries
             assert found.entries[: len(old)] == old
             ends.add((len(found.entries) - len(old), found.backup_of is None))
-            # Whatever was done of it, doing it again finishes it, once.
+            # Wherever it was interrupted, a second attempt completes it exactly once.
             forced(machine, **urls)
             machine.disk.restart()
             last = machine.look()

@@ -1,4 +1,4 @@
-"""A cluster of one out of any: which changes it takes, and that each is accepted."""
+"""The membership changes that reduce any cluster to a single member."""
 
 import pytest
 from hypothesis import given
@@ -66,7 +66,7 @@ def steps(changes):
     return [(change.kind.name, change.member_id) for change in changes]
 
 
-def test_the_others_are_removed_and_this_one_stays_as_it_is():
+def test_other_members_are_removed_and_the_own_record_is_kept():
     cluster = cluster_of(record(1), record(2), record(3), record(4, learner=True))
     changes = forced_changes(cluster, record(2, HERE, name="other"))
     assert steps(changes) == [("REMOVE", 1), ("REMOVE", 3), ("REMOVE", 4)]
@@ -75,14 +75,14 @@ def test_the_others_are_removed_and_this_one_stays_as_it_is():
     assert forced_changes(cluster, record(2, HERE)) == ()
 
 
-def test_a_learner_is_promoted_first():
+def test_learner_is_promoted_before_the_voters_are_removed():
     cluster = cluster_of(record(1), record(2, learner=True))
     changes = forced_changes(cluster, record(2, HERE))
     assert steps(changes) == [("ADD_VOTER", 2), ("REMOVE", 1)]
     assert cluster.members() == (record(2),)
 
 
-def test_one_that_was_none_is_added_before_the_last_one_goes():
+def test_new_member_is_added_before_the_last_voter_is_removed():
     own = record(9, HERE, name="restored")
     cluster = cluster_of(record(1, HERE), record(2), record(3))
     changes = forced_changes(cluster, own)
@@ -95,7 +95,7 @@ def test_one_that_was_none_is_added_before_the_last_one_goes():
     assert cluster.members() == (own,)
 
 
-def test_two_members_never_have_one_url():
+def test_conflicting_peer_url_is_changed_before_the_member_is_added():
     own = record(9, HERE)
     cluster = cluster_of(record(1, HERE))
     changes = forced_changes(cluster, own)
@@ -103,14 +103,14 @@ def test_two_members_never_have_one_url():
     assert cluster.members() == (own,)
 
 
-def test_a_cluster_without_members_gets_this_one():
+def test_member_is_added_to_an_empty_cluster():
     own = record(9, HERE)
     cluster = ClusterMachine()
     assert steps(forced_changes(cluster, own)) == [("ADD_VOTER", 9)]
     assert cluster.members() == (own,)
 
 
-def test_a_removed_member_is_never_one_again():
+def test_removed_member_cannot_be_added_again():
     cluster = cluster_of(record(1), record(2))
     cluster.change(ConfigChange(ChangeKind.REMOVE, 2))
     with pytest.raises(InvariantViolated):
@@ -122,7 +122,7 @@ def test_a_removed_member_is_never_one_again():
     shared=st.integers(0, 6),
     me=st.integers(1, 12),
 )
-def test_of_any_members_only_this_one_is_left_and_can_vote(kinds, shared, me):
+def test_any_membership_is_reduced_to_a_single_voter(kinds, shared, me):
     members = [
         record(
             number + 1,
@@ -132,7 +132,7 @@ def test_of_any_members_only_this_one_is_left_and_can_vote(kinds, shared, me):
         for number, kind in enumerate(kinds)
     ]
     cluster = cluster_of(*members)
-    # Somebody votes in every cluster.
+    # Every cluster has at least one voter.
     if members and not configuration_of(cluster).voters:
         cluster.change(added(record(7)))
     before = configuration_of(cluster)
@@ -146,7 +146,7 @@ def test_of_any_members_only_this_one_is_left_and_can_vote(kinds, shared, me):
     assert forced_changes(cluster, record(me, HERE)) == ()
 
 
-def test_one_save_commits_all_there_is_in_a_term_of_its_own():
+def test_forced_append_commits_the_whole_log_in_a_new_term():
     changes = [ConfigChange(ChangeKind.REMOVE, 1), ConfigChange(ChangeKind.REMOVE, 2)]
     hard_state, entries = build_forced_append(
         changes, last_index=7, member_id=3, term=4
@@ -164,7 +164,7 @@ def entry(index, kind, data):
     return Entry(index, 1, kind, data)
 
 
-def test_of_the_log_what_concerns_members_is_followed():
+def test_replay_applies_only_membership_entries():
     cluster = ClusterMachine()
     change = encode_change(tag_change(added(record(1, name="old")), NO_REQUEST))
     told = encode_publish(1, "new", ("http://127.0.0.1:2379",))
@@ -187,7 +187,7 @@ def test_of_the_log_what_concerns_members_is_followed():
     assert committed_removals([entry(1, EntryKind.CHANGE, change)], commit=1) == ()
 
 
-def test_the_cluster_is_read_from_the_beginning_of_a_snapshot():
+def test_membership_is_restored_from_a_prefix_of_the_snapshot():
     machines = Machines()
     machines.bootstrap(3)
     machines.set("/a", "x" * 1000)
@@ -201,7 +201,7 @@ def test_the_cluster_is_read_from_the_beginning_of_a_snapshot():
     assert not restore_cluster(ClusterMachine(), content[: size - 1])
 
 
-def test_another_order_of_sections_is_read_too():
+def test_membership_is_found_in_any_snapshot_section():
     machines = Machines()
     machines.bootstrap(2)
     machines.applier._machines = dict(reversed(machines.applier._machines.items()))

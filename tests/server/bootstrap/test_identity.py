@@ -1,4 +1,4 @@
-"""The first entries of a log, which each founder writes by itself."""
+"""The first Raft log entries, which each initial member writes independently."""
 
 from __future__ import annotations
 
@@ -23,15 +23,17 @@ def first_entries(config):
 @pytest.mark.parametrize(
     "cluster",
     [
-        (("a", (A, B)), ("other", (C,))),  # another name for a member
-        (("c", (C,)), ("a", (A, B))),  # another order of members
-        (("a", (B, A)), ("c", (C,))),  # and of URLs
+        (("a", (A, B)), ("other", (C,))),  # a different member name
+        (("c", (C,)), ("a", (A, B))),  # members in a different order
+        (("a", (B, A)), ("c", (C,))),  # URLs in a different order
     ],
 )
-def test_founders_that_write_one_cluster_differently_begin_with_one_log(cluster):
+def test_equivalent_initial_cluster_values_give_the_same_first_entries(cluster):
     """
-    The states of members are compared, names too, and a founder that is lost at once
-    never says its own.
+    The corruption check compares member names too.
+
+    An initial member that fails immediately never publishes its name, so the first
+    entries must not contain one.
     """
     assert first_entries(attrs.evolve(CONFIG, initial_cluster=cluster)) == (
         first_entries(CONFIG)
@@ -46,7 +48,7 @@ def test_founders_that_write_one_cluster_differently_begin_with_one_log(cluster)
         {"initial_cluster_token": "another"},
     ],
 )
-def test_founders_whose_first_entries_differ_are_of_different_clusters(changes):
+def test_different_first_entries_imply_different_cluster_ids(changes):
     other = attrs.evolve(CONFIG, **changes)
     assert first_entries(other) != first_entries(CONFIG)
     ours, theirs = (

@@ -1,4 +1,4 @@
-"""Joining: a new member learns its id from the running ones."""
+"""Joining a cluster: a new member fetches its ID from the running members."""
 
 import attrs
 import pytest
@@ -65,19 +65,19 @@ def refusal(*args, **kwargs):
     return line
 
 
-def test_the_cluster_says_which_member_it_is():
+def test_joining_member_gets_its_id_from_the_cluster():
     assert asked(running(ONE, TWO, NEW)) == JoinResult(IDENTITY, (ONE, TWO, NEW))
 
 
 @pytest.mark.parametrize("behind", [0, 1])
-def test_a_member_that_lags_behind_has_no_say(behind):
+def test_member_list_of_a_lagging_peer_is_ignored(behind):
     world = running(ONE, TWO, NEW)
     for member in world.members:
         member.applied = 9
     world.members[behind].records = (ONE, TWO)
     world.members[behind].applied = 8
     assert asked(world).identity == IDENTITY
-    # It does not know either that this member has run, and lost its data.
+    # The lagging peer also does not know that this member has run and lost its data.
     started = attrs.evolve(NEW, client_urls=("http://127.0.0.1:2379",))
     world = running(ONE, TWO, started)
     for member in world.members:
@@ -87,13 +87,13 @@ def test_a_member_that_lags_behind_has_no_say(behind):
     assert "has already been bootstrapped" in refusal(world)
 
 
-def test_members_of_older_releases_do_not_say_how_much_they_know():
+def test_join_works_with_old_peers_that_report_no_applied_index():
     world = running(ONE, TWO, NEW)
     world.members[0].records = (ONE, TWO)
     assert asked(world).identity == IDENTITY
 
 
-def test_a_member_that_was_not_added_is_refused():
+def test_join_fails_if_the_member_was_not_added():
     line = refusal(running(ONE, TWO))
     assert line.startswith("initial-cluster: error validating peerURLs of cluster c1 (")
     assert "one=http://m1:2380" in line
@@ -101,8 +101,8 @@ def test_a_member_that_was_not_added_is_refused():
     assert "add this member to the cluster first" in line
 
 
-def test_a_member_that_the_cluster_does_not_have_any_more_is_named():
-    """As after a restore, with the configuration of the founding."""
+def test_join_error_names_a_member_that_is_no_longer_in_the_cluster():
+    """This happens when the original configuration is reused after a restore."""
     line = refusal(running(ONE, NEW))
     assert "initial-cluster lists 3, but the cluster has 2" in line
     assert line.endswith(
@@ -110,7 +110,7 @@ def test_a_member_that_the_cluster_does_not_have_any_more_is_named():
     )
 
 
-def test_a_name_that_two_members_share_is_told():
+def test_join_error_reports_a_duplicate_member_name():
     cluster = (("one", ("http://m1:2380", "http://127.0.0.1:2380")), TWO_NAMED)
     config = attrs.evolve(CONFIG, name="one", initial_cluster=cluster)
     line = refusal(running(ONE, TWO, NEW), config)
@@ -118,7 +118,7 @@ def test_a_name_that_two_members_share_is_told():
     assert line.endswith('2 members are named "one"; give each a unique name')
 
 
-def test_all_peer_urls_of_each_member_must_be_named():
+def test_initial_cluster_must_list_all_peer_urls_of_each_member():
     other = attrs.evolve(TWO, peer_urls=("http://m2:2380",))
     line = refusal(running(ONE, other, NEW))
     assert "PeerURLs: no match found for existing member (2, [http://m2:2380])" in line
@@ -128,7 +128,7 @@ def test_all_peer_urls_of_each_member_must_be_named():
     )
 
 
-def test_names_are_looked_up_where_urls_are_written_in_another_way():
+def test_host_names_are_resolved_when_peer_urls_differ_as_written():
     by_name = ("http://m2.example:2380", "http://b2.example:2380")
     config = attrs.evolve(
         CONFIG,
@@ -143,23 +143,23 @@ def test_names_are_looked_up_where_urls_are_written_in_another_way():
     world = running(ONE, attrs.evolve(TWO, peer_urls=members), NEW)
     assert asked(world, config, looked_up=looked_up).identity == IDENTITY
     assert sorted(set(looked_up)) == sorted(looked_up), "each once"
-    # Another port, another address, or a name that nobody knows are other places.
+    # A different port, a different address or an unknown host name does not match.
     for wrong in ("http://10.0.1.2:2381", "http://10.0.1.3:2380", "http://x.y:2380"):
         urls = (wrong, members[1])
         line = refusal(running(ONE, attrs.evolve(TWO, peer_urls=urls), NEW), config)
         assert "no match found for existing member (2, [" in line
-    # As it is written it is right, and nobody needs a name server.
+    # Identical URLs match without a DNS lookup.
     looked_up.clear()
     world = running(ONE, attrs.evolve(TWO, peer_urls=by_name), NEW)
     assert asked(world, config, looked_up=looked_up).identity == IDENTITY
     assert set(looked_up) <= {"m1"}
 
 
-def test_a_list_with_one_member_twice_is_no_list():
+def test_member_list_with_a_duplicate_is_rejected():
     assert "no match found" in refusal(running(ONE, TWO, attrs.evolve(ONE, name="x")))
 
 
-def test_without_an_answer_nothing_is_begun():
+def test_join_fails_if_no_peer_responds():
     world = running(ONE, TWO, NEW)
     for member in world.members:
         world.network.unreachable.add(member.url)
@@ -172,7 +172,7 @@ def test_without_an_answer_nothing_is_begun():
     assert "initial-cluster lists no other member" in refusal(world, alone)
 
 
-def test_contradictory_options_are_refused_without_a_question():
+def test_invalid_options_are_rejected_before_any_peer_is_queried():
     world = running(ONE, TWO, NEW)
     world.network.attempts.clear()
     assert "couldn't find local name" in refusal(
@@ -181,8 +181,8 @@ def test_contradictory_options_are_refused_without_a_question():
     assert world.network.attempts == []
 
 
-def test_joining_again_after_a_crash_is_the_same_member():
-    # It stopped between writing its identity and its first entry.
+def test_join_resumed_after_a_crash_keeps_the_member_id():
+    # The member crashed between writing its identity and its first entry.
     world = running(ONE, TWO, NEW)
     assert asked(world, begun=IDENTITY).identity == IDENTITY
     for member in world.members:
@@ -190,8 +190,8 @@ def test_joining_again_after_a_crash_is_the_same_member():
     assert asked(world, begun=IDENTITY) == JoinResult(IDENTITY, ())
 
 
-def test_a_member_that_has_joined_is_not_compared_with_its_options_again():
-    """Others may have come and gone since it started first, and a list may be older."""
+def test_resumed_join_does_not_validate_the_options_again():
+    """The membership may have changed since the first start, or a list may be stale."""
     third = MemberRecord(3, "three", ("http://m3:2380",), ())
     moved = attrs.evolve(NEW, peer_urls=("http://m9:2380",))
     for members in ((ONE, TWO, third, NEW), (ONE, NEW), (ONE, TWO, moved), (ONE, TWO)):
@@ -204,7 +204,7 @@ def test_a_member_that_has_joined_is_not_compared_with_its_options_again():
     )
 
 
-def test_the_files_of_a_member_do_not_join_another_cluster():
+def test_stored_identity_cannot_join_another_cluster():
     line = refusal(running(ONE, TWO, NEW), begun=Identity(7, 0xC9))
     assert line.startswith(
         "data-dir: the data belongs to member 7 of cluster c9, but initial-"
@@ -212,8 +212,8 @@ def test_the_files_of_a_member_do_not_join_another_cluster():
     assert "points to cluster c1" in line
 
 
-def test_a_member_that_lost_its_data_does_not_join_again():
-    # As with founding: it has forgotten whom it voted for and what it acknowledged.
+def test_member_that_lost_its_data_cannot_join_again():
+    # The member has forgotten its votes and the entries that it acknowledged.
     started = attrs.evolve(NEW, client_urls=("http://127.0.0.1:2379",))
     line = refusal(running(ONE, TWO, started))
     assert line.startswith("data-dir: member 7 has already been bootstrapped")
@@ -225,7 +225,7 @@ def test_a_member_that_lost_its_data_does_not_join_again():
     ("version", "fits"),
     [("", True), ("3.4.99", True), ("2.3.0", True), ("3.5.0", False)],
 )
-def test_an_older_member_does_not_join_a_newer_cluster(monkeypatch, version, fits):
+def test_member_cannot_join_a_cluster_with_a_newer_version(monkeypatch, version, fits):
     monkeypatch.setattr("tests.replica.transport.network.VERSION", version)
     world = running(ONE, TWO, NEW)
     if fits:
@@ -236,7 +236,7 @@ def test_an_older_member_does_not_join_a_newer_cluster(monkeypatch, version, fit
         assert "3.5.0" in line
 
 
-def test_a_release_that_is_too_old_for_the_cluster_does_not_join(monkeypatch):
+def test_member_cannot_join_a_cluster_with_a_higher_feature_level(monkeypatch):
     monkeypatch.setattr("tests.replica.transport.network.FEATURE_LEVEL", NEWEST + 1)
     line = refusal(running(ONE, TWO, NEW))
     assert line.startswith(

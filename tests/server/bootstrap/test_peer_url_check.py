@@ -1,4 +1,4 @@
-"""Own peer URLs under two names."""
+"""Comparing the advertised peer URLs with ``initial-cluster`` by IP address."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def compare(own, advertised):
     return Comparison(own, advertised).found
 
 
-def test_what_is_written_alike_is_not_looked_up():
+def test_identical_urls_are_not_resolved():
     urls = ("http://nowhere.example:1", "http://10.0.0.1:1")
     comparison = Comparison(urls, urls[::-1])
     assert comparison.found == []
@@ -64,11 +64,11 @@ def test_what_is_written_alike_is_not_looked_up():
         ),
     ],
 )
-def test_names_for_one_address_are_the_same(own, advertised):
+def test_host_names_with_the_same_address_match(own, advertised):
     assert compare(own, advertised) == []
 
 
-def test_a_name_for_another_address_is_told_with_it():
+def test_mismatch_error_shows_the_resolved_addresses():
     (line,) = compare(("http://one.example:1",), ("http://10.0.0.2:1",))
     assert line == (
         "initial-advertise-peer-urls: --initial-cluster has me=http://one.example:1 but "
@@ -77,17 +77,17 @@ def test_a_name_for_another_address_is_told_with_it():
     )
 
 
-def test_the_port_counts():
+def test_urls_with_different_ports_do_not_match():
     (line,) = compare(("http://one.example:1",), ("http://10.0.0.1:2",))
     assert "--initial-cluster has me=http://one.example:1 but missing" in line
 
 
-def test_the_scheme_counts():
+def test_urls_with_different_schemes_do_not_match():
     (line,) = compare(("https://one.example:1",), ("http://10.0.0.1:1",))
     assert "--initial-cluster has me=https://one.example:1 but missing" in line
 
 
-def test_a_url_too_many_is_told():
+def test_extra_advertised_url_is_reported():
     (line,) = compare(
         ("http://one.example:1",), ("http://10.0.0.1:1", "http://two.example:1")
     )
@@ -98,7 +98,7 @@ def test_a_url_too_many_is_told():
     )
 
 
-def test_a_name_that_is_not_known_yet_is_waited_for():
+def test_unresolved_host_name_is_retried():
     comparison = Comparison(("http://new.example:1",), ("http://10.0.0.7:1",))
     comparison.clock.advance(1)
     comparison.clock.advance(1)
@@ -109,7 +109,7 @@ def test_a_name_that_is_not_known_yet_is_waited_for():
     assert comparison.looked_up == ["new.example"] * 4
 
 
-def test_looking_up_a_name_has_a_time_limit():
+def test_host_name_resolution_times_out():
     comparison = Comparison(("http://new.example:1",), ("http://10.0.0.7:1",))
     for _ in range(int(LOOKUP_TIMEOUT_SECONDS)):
         assert comparison.found is None
@@ -119,7 +119,7 @@ def test_looking_up_a_name_has_a_time_limit():
     assert comparison.clock.getDelayedCalls() == []
 
 
-def test_a_stop_ends_it():
+def test_cancelling_the_check_stops_its_retries():
     comparison = Comparison(("http://new.example:1",), ("http://10.0.0.7:1",))
     comparison.comparing.cancel()
     assert isinstance(comparison.found, CancelledError)
@@ -127,7 +127,7 @@ def test_a_stop_ends_it():
 
 
 class Resolver:
-    """A reactor's; answers when it is told to."""
+    """A fake reactor and name resolver, whose results the test supplies."""
 
     nameResolver = property(lambda self: self)
 
@@ -137,7 +137,7 @@ class Resolver:
         self.receiver = receiver
 
 
-def test_all_addresses_of_a_name_are_told_at_once():
+def test_resolve_host_returns_all_addresses_together():
     reactor = Resolver()
     looking = resolve_host(reactor, "one.example")
     for address in (
@@ -153,7 +153,7 @@ def test_all_addresses_of_a_name_are_told_at_once():
     assert found == [{"10.0.0.1", "fd::1"}]
 
 
-def test_an_answer_after_the_time_limit_is_dropped():
+def test_dns_result_after_cancellation_is_ignored():
     reactor = Resolver()
     looking = resolve_host(reactor, "one.example")
     looking.addErrback(lambda _: None)

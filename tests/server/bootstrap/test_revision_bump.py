@@ -1,4 +1,4 @@
-"""No restore lowers the v3 revision or the v2 index, or lets a watch skip changes."""
+"""A restore never lowers the v3 revision or v2 index, or lets a watch skip changes."""
 
 import json
 
@@ -101,7 +101,7 @@ def test_a_file_copy_of_a_restored_member_can_be_restored(house):
     restore_and_check(house, "/copy")
 
 
-def test_a_number_is_added_to_the_revision(house):
+def test_numeric_bump_revision_is_added_to_the_revision(house):
     _, revision = write(house)
     restart(house, attrs.evolve(RESTORED, data_dir="/data", bump_revision=1000))
     assert write(house)[1] == revision + 1001

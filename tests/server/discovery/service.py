@@ -1,4 +1,4 @@
-"""A discovery service without sockets: v2 keys in a dictionary, faults when asked."""
+"""An in-memory discovery service with fault injection."""
 
 from __future__ import annotations
 
@@ -17,8 +17,10 @@ URL = f"{HOST}{FOLDER}"
 
 class Service:
     """
-    :ivar answers: given in this order in place of the truth; None: the truth.
-    :ivar asked: method and path of every request.
+    A fake discovery service that stores its v2 keys in a dictionary.
+
+    :ivar answers: scripted responses for the next requests. None means the real one.
+    :ivar asked: the method and path of every request.
     """
 
     def __init__(self, clock, size="3"):
@@ -28,7 +30,7 @@ class Service:
         self.watches = []
         self.answers = []
         self.asked = []
-        self.lost = []  # changes whose answers get lost, but not the changes
+        self.lost = []  # errors that replace the responses to successful writes
         if size is not None:
             self.put("_config/size", size)
 
@@ -108,6 +110,6 @@ class Service:
             for key, (value, index) in self.keys.items()
             if not key.startswith("_")
         ]
-        nodes.reverse()  # whatever the order, it is not that of creation
+        nodes.reverse()  # deliberately not in order of creation
         hidden = {"key": f"{FOLDER}/_config", "dir": True}
         return self.answer(200, {"node": {"dir": True, "nodes": [hidden, *nodes]}})

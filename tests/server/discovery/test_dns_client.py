@@ -1,4 +1,4 @@
-"""SRV and address records out of twisted.names' answers."""
+"""Extracting SRV targets and addresses from ``twisted.names`` responses."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from kvd.server.discovery.srv import SrvTarget
 
 
 class Answers(ResolverBase):
-    """In place of the resolver that asks name servers."""
+    """A fake resolver with fixed DNS records."""
 
     def __init__(self, records):
         super().__init__()
@@ -85,7 +85,7 @@ class Asked:
         return getattr(found[0], "value", found[0])
 
 
-def test_targets_come_in_the_order_of_their_priority(tmp_path):
+def test_srv_targets_are_sorted_by_priority(tmp_path):
     ask = Asked(tmp_path)
     assert ask("targets", "s") == [
         SrvTarget(1, "infra0.example.com", 2381),
@@ -93,13 +93,13 @@ def test_targets_come_in_the_order_of_their_priority(tmp_path):
     ]
 
 
-def test_addresses_are_of_both_kinds(tmp_path):
+def test_lookup_returns_ipv4_and_ipv6_addresses(tmp_path):
     ask = Asked(tmp_path)
     assert ask("addresses", "a") == {"10.0.0.1"}
     assert ask("addresses", "six") == {"fd::2"}
 
 
-def test_the_hosts_file_goes_first(tmp_path):
+def test_hosts_file_takes_precedence_over_dns(tmp_path):
     ask = Asked(tmp_path)
     assert ask("addresses", "here") == {"10.0.0.7", "fd::7"}
     assert ask.answers.asked == []
@@ -115,7 +115,7 @@ def test_the_hosts_file_goes_first(tmp_path):
         ("addresses", "empty", "the DNS lookup found no IP address"),
     ],
 )
-def test_what_cannot_be_looked_up_has_a_reason(tmp_path, what, name, why):
+def test_failed_lookup_reports_the_reason(tmp_path, what, name, why):
     error = Asked(tmp_path)(what, name)
     assert isinstance(error, LookupFailed)
     assert str(error) == why
@@ -125,19 +125,19 @@ def test_what_cannot_be_looked_up_has_a_reason(tmp_path, what, name, why):
     ("what", "name", "why"),
     [
         ("targets", "slow", "DNS lookup of slow failed: DNSQueryTimeoutError"),
-        # An answer that is too long for a datagram, and no connection for it.
+        # The response is too large for UDP, and the TCP fallback times out.
         ("targets", "long", "DNS lookup of long failed: TCPTimedOutError"),
         ("addresses", "broken", "DNS lookup of broken failed: DNSServerError"),
         ("addresses", "half", "DNS lookup of half failed: DNSServerError"),
     ],
 )
-def test_what_no_name_server_tells_may_be_known_later(tmp_path, what, name, why):
+def test_name_server_failure_is_a_retryable_error(tmp_path, what, name, why):
     error = Asked(tmp_path)(what, name)
     assert isinstance(error, Unreachable)
     assert str(error) == why
 
 
-def test_name_servers_come_from_the_configuration_or_from_the_system(tmp_path):
+def test_name_servers_come_from_the_config_or_resolv_conf(tmp_path):
     ask = Asked(tmp_path, (("127.0.0.1", 5353),))
     ask("targets", "s")
     assert ask.answers.made[0]["servers"] == [("127.0.0.1", 5353)]
@@ -148,7 +148,7 @@ def test_name_servers_come_from_the_configuration_or_from_the_system(tmp_path):
     assert ask.answers.made[0]["resolv"] == "/etc/resolv.conf"
 
 
-def test_a_lookup_can_be_given_up(tmp_path):
+def test_dns_lookup_can_be_cancelled(tmp_path):
     ask = Asked(tmp_path)
     waiting: Deferred = Deferred()
     ask.answers.lookupService = lambda _: waiting

@@ -1,4 +1,4 @@
-"""HTTP to a discovery service, against a web server in memory."""
+"""The HTTP client for discovery, tested against an in-memory web server."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from kvd.server.discovery.fetch import (
 
 
 class Server(Resource):
-    """Answers every path in the way that it names."""
+    """A resource whose behavior is selected by the request path."""
 
     isLeaf = True
 
@@ -84,14 +84,14 @@ class Asked:
         self.result = getattr(result, "value", result)
 
 
-def test_an_answer_has_status_index_and_body():
+def test_response_has_status_etcd_index_and_body():
     answer = Asked("/echo", "PUT", "value=a").result
     assert (answer.status, answer.index) == (200, 17)
     assert answer.body == b"value=a application/x-www-form-urlencoded"
     assert Asked("/echo").result.body == b" none"
 
 
-def test_an_index_that_is_none_is_zero():
+def test_invalid_etcd_index_header_is_read_as_zero():
     assert Asked("/odd").result.index == 0
 
 
@@ -102,20 +102,20 @@ def test_a_redirect_is_followed_with_the_same_method_and_form(status):
     assert asked.server.seen[-1] == (b"PUT", "/echo")
 
 
-def test_redirects_end():
+def test_redirect_loop_fails_after_the_limit():
     asked = Asked("/loop")
     assert isinstance(asked.result, DiscoveryFailed)
     assert "too many redirects" in str(asked.result)
     assert len(asked.server.seen) == REDIRECTS_MAX + 1
 
 
-def test_a_redirect_stays_with_http():
+def test_redirect_to_a_non_http_scheme_is_rejected():
     asked = Asked("/ftp")
     assert str(asked.result) == "discovery: redirected to ftp://elsewhere/"
 
 
-def test_a_redirect_to_https_is_not_given_to_a_proxy():
-    """Twisted's agent would send it the request in plain text."""
+def test_redirect_to_https_is_rejected_when_using_a_proxy():
+    """Twisted's agent would send the request to the proxy in plain text."""
     server = Server()
     server.render = lambda request: (
         request.setResponseCode(302)
@@ -130,7 +130,7 @@ def test_a_redirect_to_https_is_not_given_to_a_proxy():
 
 
 @pytest.mark.parametrize("place", ["http://[::1", "http://[x]/", "http://a b/"])
-def test_a_redirect_to_no_url_ends_the_search(place):
+def test_redirect_to_an_invalid_url_fails_discovery(place):
     server = Server()
     server.render = lambda request: (
         request.setResponseCode(302) or request.setHeader("Location", place) or b""
@@ -139,7 +139,7 @@ def test_a_redirect_to_no_url_ends_the_search(place):
     assert isinstance(asked.result, DiscoveryFailed)
 
 
-def test_an_answer_is_bounded():
+def test_oversized_response_is_rejected():
     assert len(Asked(f"/long/{BYTES_MAX}").result.body) == BYTES_MAX
     asked = Asked(f"/long/{BYTES_MAX + 1}")
     assert isinstance(asked.result, DiscoveryFailed)
@@ -147,7 +147,7 @@ def test_an_answer_is_bounded():
 
 
 @pytest.mark.parametrize("path", ["/slow", "/half"])
-def test_a_request_has_a_time_limit(path):
+def test_discovery_request_times_out(path):
     asked = Asked(path)
     asked.clock.advance(4.9)
     assert asked.result is None
@@ -157,7 +157,7 @@ def test_a_request_has_a_time_limit(path):
 
 
 @pytest.mark.parametrize("path", ["/slow", "/half"])
-def test_cancelling_ends_a_request_at_once(path):
+def test_cancelling_aborts_the_request_immediately(path):
     asked = Asked(path)
     asked.fetching.cancel()
     assert isinstance(asked.result, CancelledError)
@@ -165,7 +165,7 @@ def test_cancelling_ends_a_request_at_once(path):
 
 
 class Failing:
-    """An agent, or a response, that fails."""
+    """A fake agent or response that always fails."""
 
     code = 200
     headers = Headers({})
@@ -192,7 +192,7 @@ class Failing:
         ResponseFailed([Failure(ConnectionLost("in the middle"))]),
     ],
 )
-def test_a_connection_that_fails_may_work_later(error, body):
+def test_connection_failure_is_a_retryable_error(error, body):
     fetch = HttpFetch(agent=Failing(error, body=body), clock=Clock())
     found = []
     fetch("GET", "http://d/", seconds=5).addErrback(found.append)
@@ -200,7 +200,7 @@ def test_a_connection_that_fails_may_work_later(error, body):
     assert str(found[0].value)
 
 
-def test_a_mistake_of_ours_is_not_hidden():
+def test_unexpected_exception_is_propagated():
     found = []
     fetch = HttpFetch(agent=Failing(TypeError("ours")), clock=Clock())
     fetch("GET", "http://d/", seconds=5).addErrback(found.append)
@@ -208,7 +208,7 @@ def test_a_mistake_of_ours_is_not_hidden():
 
 
 def connecting(proxy):
-    """The port that a request goes to; names all lead to one address here."""
+    """Return the port to which a request connects. All names resolve to one address."""
     reactor = MemoryReactorClock()
     agent = make_agent(reactor, proxy)
     assert isinstance(agent, ProxyAgent if proxy else Agent)
@@ -218,14 +218,14 @@ def connecting(proxy):
     return port
 
 
-def test_the_certificate_of_a_service_is_checked_as_a_members():
+def test_discovery_service_certificate_is_verified_like_a_peer_certificate():
     assert isinstance(
         _SystemTrustPolicy().creatorForNetloc(b"d", 443), HostnameVerifier
     )
 
 
 class Dialling:
-    """A request to a host that takes no connection and refuses none."""
+    """A request to a host that neither accepts nor refuses the connection."""
 
     def __init__(self, proxy, url="http://10.0.0.7:99/a"):
         self.reactor = MemoryReactorClock()
@@ -238,7 +238,7 @@ class Dialling:
 
 
 @pytest.mark.parametrize("proxy", ["", "http://10.0.0.8:3128"])
-def test_a_silent_address_is_late(proxy):
+def test_connecting_to_an_unresponsive_host_times_out(proxy):
     dialling = Dialling(proxy)
     dialling.reactor.advance(4.9)
     assert dialling.outcomes == []
@@ -250,7 +250,7 @@ def test_a_silent_address_is_late(proxy):
 
 
 @pytest.mark.parametrize("proxy", ["", "http://10.0.0.8:3128"])
-def test_dialling_can_be_given_up(proxy):
+def test_connection_attempt_can_be_cancelled(proxy):
     dialling = Dialling(proxy)
     dialling.fetching.cancel()
     (failure,) = dialling.outcomes
@@ -258,8 +258,8 @@ def test_dialling_can_be_given_up(proxy):
     assert not dialling.is_connecting()
 
 
-def test_a_name_lookup_can_be_given_up():
-    # Twisted's endpoint says then that the name has no address.
+def test_name_resolution_can_be_cancelled():
+    # When cancelled, Twisted's endpoint reports that the name has no address.
     class Agent:
         def request(self, *_):
             return Deferred(lambda looking: looking.errback(DNSLookupError("unknown")))
@@ -272,7 +272,7 @@ def test_a_name_lookup_can_be_given_up():
     assert isinstance(failure.value, CancelledError)
 
 
-def test_a_request_goes_to_the_service_or_to_the_proxy():
+def test_request_connects_to_the_service_or_to_the_configured_proxy():
     assert connecting("") == 99
     assert connecting("http://10.0.0.8:3128") == 3128
     assert connecting("http://10.0.0.8") == 80

@@ -1,4 +1,4 @@
-"""Founders by SRV records, and which of them is this member."""
+"""Finding the initial members, including this one, in SRV records."""
 
 from __future__ import annotations
 
@@ -22,7 +22,11 @@ TWO = [
 
 
 class Dns:
-    """:ivar silent: names that are not answered for."""
+    """
+    A fake DNS.
+
+    :ivar silent: the names for which queries time out.
+    """
 
     def __init__(self, services=None, hosts=HOSTS, silent=()):
         self.services = services if services is not None else {HTTP: TWO}
@@ -43,7 +47,7 @@ class Dns:
 
 
 def read(text):
-    """As initial-cluster, but with https, for what is to come."""
+    """Parse a member list like ``initial-cluster``, without validating the URLs."""
     secure = {url for url in text.replace(",", "=").split("=") if url[:6] == "https:"}
     plain = {url.replace("https:", "http:"): url for url in secure}
     return tuple(
@@ -55,7 +59,7 @@ def read(text):
 def asking(
     dns, *, name="me", own=("http://10.0.0.1:2380",), suffix="", look=False, **kw
 ):
-    """A list that the outcome will be in."""
+    """Start SRV discovery, and return a list that will receive its result."""
     discovery = SrvDiscovery(
         records=dns,
         clock=kw.get("clock") or Clock(),
@@ -77,7 +81,7 @@ def asked(dns, **options):
     return getattr(result, "value", None) or Members().show(result)
 
 
-def test_own_record_is_found_by_its_address_and_the_others_get_numbers():
+def test_own_record_is_matched_by_address_and_peers_are_numbered():
     assert asked(Dns()) == (
         "me=http://infra0.example.com:2380,0=http://infra1.example.com:2380"
     )
@@ -86,55 +90,55 @@ def test_own_record_is_found_by_its_address_and_the_others_get_numbers():
     )
 
 
-def test_an_ipv6_address_is_compared_whatever_its_spelling():
+def test_ipv6_addresses_are_normalized_before_comparison():
     assert asked(Dns(), own=("http://[fd:0::2]:2380",)).startswith("0=http://infra0")
 
 
-def test_addresses_may_stand_in_the_records_themselves():
+def test_srv_target_may_be_an_ip_address():
     dns = Dns({HTTP: [SrvTarget(0, "fd::7", 1), SrvTarget(0, "localhost", 2)]})
     assert asked(dns, own=("http://127.0.0.1:2",)) == (
         "0=http://[fd::7]:1,me=http://localhost:2"
     )
 
 
-def test_the_port_belongs_to_it():
+def test_own_record_must_match_the_port_too():
     dns = Dns({HTTP: [SrvTarget(0, "localhost", 1), SrvTarget(0, "localhost", 2)]})
     assert asked(dns, own=("http://localhost:2",)) == (
         "0=http://localhost:1,me=http://localhost:2"
     )
 
 
-def test_a_number_that_is_our_name_is_not_given_to_another():
+def test_peer_numbering_skips_the_own_member_name():
     assert asked(Dns(), name="0") == (
         "0=http://infra0.example.com:2380,1=http://infra1.example.com:2380"
     )
 
 
-def test_two_urls_of_ours_are_one_member():
+def test_two_own_targets_become_one_member():
     own = ("http://10.0.0.1:2380", "http://10.0.0.2:2380")
     assert asked(Dns(), own=own) == (
         "me=http://infra0.example.com:2380,me=http://infra1.example.com:2380"
     )
 
 
-def test_a_member_that_is_not_among_the_founders_does_not_begin():
+def test_discovery_fails_if_no_srv_record_is_for_this_member():
     error = asked(Dns(), own=("http://10.0.0.9:2380",))
     assert isinstance(error, DiscoveryFailed)
     assert str(error) == 'cannot find local etcd member "me" in SRV records'
 
 
-def test_a_proxy_need_not_be_among_the_founders():
+def test_proxy_needs_no_srv_record_of_its_own():
     assert asked(Dns(), own=("http://nowhere.example:2380",), look=True) == (
         "0=http://infra0.example.com:2380,1=http://infra1.example.com:2380"
     )
 
 
-def test_a_target_without_address_is_a_member_all_the_same():
+def test_unresolvable_target_still_counts_as_a_member():
     dns = Dns(hosts={"infra0.example.com": {"10.0.0.1"}})
     assert asked(dns).endswith("0=http://infra1.example.com:2380")
 
 
-def test_own_url_must_have_an_address():
+def test_own_peer_url_must_resolve():
     error = asked(Dns(), own=("http://nowhere.example:2380",))
     assert str(error) == (
         "initial-advertise-peer-urls: http://nowhere.example:2380: cannot resolve "
@@ -142,15 +146,15 @@ def test_own_url_must_have_an_address():
     )
 
 
-def test_both_kinds_of_records_are_put_together():
-    # etcd 3.4.23 forgets the http ones; 3.2 does not.
+def test_http_and_https_records_are_combined():
+    # etcd 3.4.23 drops the http records here, but 3.2 does not.
     dns = Dns({HTTP: TWO[:1], HTTPS: TWO[1:]})
     assert asked(dns) == (
         "0=https://infra1.example.com:2380,me=http://infra0.example.com:2380"
     )
 
 
-def test_https_members_are_members_as_any():
+def test_https_records_yield_valid_members():
     dns = Dns({HTTP: TWO[:1], HTTPS: TWO[1:]})
     founders = asked(dns, read=Members().read)
     assert founders == (
@@ -158,7 +162,7 @@ def test_https_members_are_members_as_any():
     )
 
 
-def test_the_scheme_of_ours_must_be_ours():
+def test_own_record_must_match_the_advertised_scheme():
     error = asked(Dns({HTTPS: TWO}))
     assert str(error) == (
         "bootstrap at https://infra0.example.com:2380 from DNS has scheme mismatch with "
@@ -166,7 +170,7 @@ def test_the_scheme_of_ours_must_be_ours():
     )
 
 
-def test_no_records_at_all_are_two_reasons():
+def test_missing_records_report_both_lookup_errors():
     error = asked(Dns({}))
     assert str(error) == (
         "error querying DNS SRV records for _etcd-server-ssl: is not known; error "
@@ -174,17 +178,17 @@ def test_no_records_at_all_are_two_reasons():
     )
 
 
-def test_the_name_of_the_service_can_have_a_suffix():
+def test_srv_service_name_can_have_a_suffix():
     dns = Dns({"_etcd-server-blue._tcp.example.com": TWO})
     assert asked(dns, suffix="blue").startswith("me=http://infra0")
 
 
-def test_a_silent_name_server_is_asked_again():
-    # Half of the records would found another cluster than the other members do.
+def test_srv_lookup_is_retried_after_a_timeout():
+    # A partial set of records would bootstrap a different cluster than the peers do.
     dns = Dns({HTTP: TWO[:1], HTTPS: TWO[1:]}, silent={HTTPS})
     clock = Clock()
     found = asking(dns, clock=clock)
-    clock.advance(2)  # asked again, and silent again
+    clock.advance(2)  # the retry also times out
     dns.silent.clear()
     assert found == []
     clock.advance(4)
@@ -192,7 +196,7 @@ def test_a_silent_name_server_is_asked_again():
     assert clock.getDelayedCalls() == []
 
 
-def test_a_silent_name_server_is_asked_again_about_this_member():
+def test_lookup_of_the_own_target_is_retried_after_a_timeout():
     clock = Clock()
     dns = Dns(silent={"infra0.example.com"})
     by_address = asking(dns, clock=clock)
@@ -204,27 +208,27 @@ def test_a_silent_name_server_is_asked_again_about_this_member():
         assert dict(found[0])["me"] == ("http://infra0.example.com:2380",)
 
 
-def test_a_proxy_needs_no_addresses():
+def test_proxy_does_not_need_the_targets_to_resolve():
     assert asked(Dns(silent={"infra0.example.com"}), look=True).startswith("0=http://i")
 
 
-def test_a_silent_answer_about_another_member_does_not_matter():
+def test_lookup_timeout_for_another_target_is_ignored():
     assert asked(Dns(silent={"infra1.example.com"})).startswith("me=http://infra0")
 
 
-def test_records_are_bounded():
+def test_number_of_srv_records_is_limited():
     many = [SrvTarget(0, "127.0.0.1", port) for port in range(1, TARGETS_MAX + 2)]
     error = asked(Dns({HTTP: many}))
     assert "list 101 members, but at most 100 are allowed" in str(error)
     assert asked(Dns({HTTP: many[:-1]}), own=("http://127.0.0.1:1",)).startswith("me=")
 
 
-def test_of_too_many_records_none_is_looked_up():
+def test_no_target_is_resolved_if_there_are_too_many_records():
     many = Dns({HTTP: [TWO[0]] * (TARGETS_MAX + 1)})
     many.addresses = None
     assert "list 101 members" in str(asked(many, look=True))
 
 
-def test_a_target_that_is_no_host_is_refused():
+def test_target_with_an_invalid_host_name_is_rejected():
     error = asked(Dns({HTTP: [SrvTarget(0, "a b", 1)]}), look=True)
     assert "the SRV records of example.com: expected a URL without spaces" in str(error)

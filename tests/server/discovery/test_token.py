@@ -1,4 +1,4 @@
-"""The discovery protocol, one member's side of it."""
+"""The token discovery protocol, from one member's point of view."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ A, B, C, D = (f"{name}=http://10.0.0.{n}:2380" for n, name in enumerate("abcd", 
 
 
 class Member:
-    """One that looks for the others."""
+    """A member that runs token discovery against the fake service."""
 
     def __init__(self, service, member_id="a1", value=A, *, again=False, look=False):
         self.clock = service.clock
@@ -71,7 +71,7 @@ def log_lines():
     globalLogPublisher.removeObserver(observe)
 
 
-def test_founders_are_told_of_each_other(service, log_lines):
+def test_registered_members_discover_each_other(service, log_lines):
     one = Member(service, "a1", A)
     two = Member(service, "b2", B)
     assert one.result is two.result is None
@@ -86,10 +86,10 @@ def test_founders_are_told_of_each_other(service, log_lines):
         )
         assert line in log_lines
     assert f"registered with the discovery service {URL} as a1" in log_lines
-    assert service.clock.getDelayedCalls() != []  # the watches' own, in the service
+    assert service.clock.getDelayedCalls() != []  # the fake service's watch timeouts
 
 
-def test_several_peer_urls_stay_together(service):
+def test_member_can_register_several_peer_urls(service):
     service.put("_config/size", "2")
     one = Member(service, value=f"{A},a=http://10.0.1.1:2380")
     Member(service, "b2", B)
@@ -99,12 +99,12 @@ def test_several_peer_urls_stay_together(service):
     }
 
 
-def test_a_cluster_of_one_does_not_wait(service):
+def test_single_member_cluster_does_not_wait(service):
     service.put("_config/size", "1")
     assert Member(service).text == A
 
 
-def test_a_member_too_many_is_told_the_founders(service):
+def test_cluster_full_error_lists_the_initial_members(service):
     for name, value in zip("abc", (A, B, C), strict=True):
         Member(service, f"{name}1", value)
     late = Member(service, "d4", D)
@@ -113,19 +113,19 @@ def test_a_member_too_many_is_told_the_founders(service):
     assert "d4" not in service.keys
 
 
-def test_a_member_that_registered_too_late_is_no_founder(service):
-    """Two see one free place; the one that was created first has it."""
+def test_member_that_loses_the_race_for_the_last_slot_is_rejected(service):
+    """Two members see one free slot, and the earlier registration wins."""
     service.put("x", "x=http://10.0.0.8:2380")
     service.put("y", "y=http://10.0.0.9:2380")
     before = service.get("")
     service.put("b2", B)
-    service.answers = [None, before]  # the size; who was there a moment ago
+    service.answers = [None, before]  # the size, then an outdated listing
     late = Member(service)
     assert late.failure == "discovery: cluster is full"
     assert [name for name, _ in late.result.initial_members] == ["x", "y", "b"]
 
 
-def test_a_full_cluster_may_be_unreadable(service):
+def test_cluster_is_full_even_if_its_registrations_are_invalid(service):
     for name in "xyz":
         service.put(name, "nonsense")
     late = Member(service)
@@ -133,15 +133,15 @@ def test_a_full_cluster_may_be_unreadable(service):
     assert late.result.initial_members == ()
 
 
-def test_an_id_is_registered_once(service):
+def test_duplicate_member_id_is_rejected(service):
     Member(service)
     assert Member(service).failure == "discovery: found duplicate id"
-    # It is not seen yet by the member of the service that was asked.
+    # The queried member of the discovery service does not see the registration yet.
     service.answers = [None, service.answer(200, {"node": {}})]
     assert Member(service).failure == "discovery: found duplicate id"
 
 
-def test_an_attempt_that_was_cut_short_goes_on(service):
+def test_interrupted_registration_is_resumed(service):
     Member(service).joining.cancel()
     again = Member(service, again=True)
     Member(service, "b2", B)
@@ -149,12 +149,12 @@ def test_an_attempt_that_was_cut_short_goes_on(service):
     assert again.text == f"{A},{B},{C}"
 
 
-def test_the_entry_of_an_attempt_before_must_say_the_same(service):
+def test_resumed_registration_must_have_the_same_value(service):
     service.put("a1", B)
     assert Member(service, again=True).failure == "discovery: found duplicate id"
 
 
-def test_names_are_different(service):
+def test_duplicate_member_names_are_rejected(service):
     one = Member(service)
     Member(service, "b2", "a=http://10.0.0.2:2380")
     Member(service, "c3", C)
@@ -162,7 +162,7 @@ def test_names_are_different(service):
 
 
 @pytest.mark.parametrize("value", ["b", "b=", "b=ftp://x:1", "b=http://x", ""])
-def test_what_others_registered_must_be_urls(service, value):
+def test_invalid_url_registered_by_a_peer_is_rejected(service, value):
     service.put("_config/size", "2")
     service.put("b2", value)
     one = Member(service)
@@ -170,14 +170,14 @@ def test_what_others_registered_must_be_urls(service, value):
     assert one.failure.startswith(want)
 
 
-def test_there_must_be_a_size():
+def test_missing_size_key_fails_discovery():
     assert Member(Service(Clock(), None)).failure == "discovery: size key not found"
 
 
 @pytest.mark.parametrize(
     "size", ["", "three", "0", "-1", "+3", "3.0", "1_0", "101", "9" * 30, "٣", "3 "]
 )
-def test_the_size_is_a_number_within_bounds(size):
+def test_cluster_size_must_be_an_integer_within_bounds(size):
     one = Member(Service(Clock(), size))
     assert one.failure == (
         "discovery: size key is bad: expected a whole number from 1 to 100, got "
@@ -185,8 +185,8 @@ def test_the_size_is_a_number_within_bounds(size):
     )
 
 
-def test_a_service_that_cannot_be_reached_is_asked_again_and_again(service, log_lines):
-    # etcd's pauses: 2, 4, ..., 256 s, then 256 s each
+def test_unreachable_service_is_retried_with_backoff(service, log_lines):
+    # The delays match etcd's: 2, 4, ..., 256 seconds, then 256 seconds each.
     service.answers = [Unreachable("no route")] * 10
     one = Member(service)
     pauses = [2, 4, 8, 16, 32, 64, 128, 256, 256, 256]
@@ -203,7 +203,7 @@ def test_a_service_that_cannot_be_reached_is_asked_again_and_again(service, log_
 
 
 @pytest.mark.parametrize("status", [500, 502, 503])
-def test_a_service_in_trouble_is_asked_again(service, log_lines, status):
+def test_server_error_from_the_service_is_retried(service, log_lines, status):
     service.answers = [service.error(300, "Raft Internal Error", status)]
     one = Member(service)
     assert log_lines == [
@@ -216,7 +216,7 @@ def test_a_service_in_trouble_is_asked_again(service, log_lines, status):
     assert "a1" in service.keys
 
 
-def test_a_registration_whose_answer_was_lost_is_ours(service):
+def test_registration_with_a_lost_response_is_recognized_on_retry(service):
     service.lost = [Unreachable("connection lost")]
     one = Member(service)
     assert "a1" in service.keys
@@ -226,8 +226,8 @@ def test_a_registration_whose_answer_was_lost_is_ours(service):
     assert one.text == f"{A},{B},{C}"
 
 
-def test_a_lost_answer_of_a_service_that_lags_is_ours_too(service):
-    """The entry is there, but whom we ask about it has not heard of it."""
+def test_lost_registration_response_is_handled_when_the_service_lags(service):
+    """The registration exists, but the queried member does not have it yet."""
     service.put("b2", B)
     before = service.get("")
     service.lost = [Unreachable("connection lost")]
@@ -239,17 +239,18 @@ def test_a_lost_answer_of_a_service_that_lags_is_ours_too(service):
     assert one.text == f"{B},{A},{C}"
 
 
-def test_our_entry_is_waited_for_at_a_service_that_lags(service):
+def test_member_waits_until_a_lagging_service_has_its_registration(service):
     before = service.get("")
     service.answers = [None, None, None, before]
     one = Member(service)
-    assert service.asked[-2:] == [("GET", FOLDER), ("GET", FOLDER)]  # watched, looked
+    # one watch, then one read
+    assert service.asked[-2:] == [("GET", FOLDER), ("GET", FOLDER)]
     Member(service, "b2", B)
     Member(service, "c3", C)
     assert one.text == f"{A},{B},{C}"
 
 
-def test_a_removed_entry_is_not_waited_for(service):
+def test_discovery_fails_if_the_own_registration_is_removed(service):
     one = Member(service)
     service.remove("a1")
     assert (
@@ -258,7 +259,7 @@ def test_a_removed_entry_is_not_waited_for(service):
     )
 
 
-def test_entries_of_others_may_go_and_come(service):
+def test_peer_registrations_may_be_removed_and_added(service):
     one = Member(service)
     Member(service, "b2", B).joining.cancel()
     service.remove("b2")
@@ -268,7 +269,7 @@ def test_entries_of_others_may_go_and_come(service):
     assert one.text == f"{A},{C},{D}"
 
 
-def test_a_watch_without_news_looks_again(service, log_lines):
+def test_registrations_are_read_again_after_a_watch_timeout(service, log_lines):
     one = Member(service)
     asked = len(service.asked)
     one.pass_seconds(WATCH_SECONDS + REREAD_DELAY_SECONDS)
@@ -279,7 +280,7 @@ def test_a_watch_without_news_looks_again(service, log_lines):
     assert one.text == f"{A},{B},{C}"
 
 
-def test_a_watch_that_ends_at_once_is_not_repeated_without_a_pause(service):
+def test_watch_that_returns_immediately_is_retried_after_a_delay(service):
     index_cleared = service.error(401, "The event in requested index is cleared", 400)
     service.answers = [None] * 4
     for _ in range(10):
@@ -291,7 +292,7 @@ def test_a_watch_that_ends_at_once_is_not_repeated_without_a_pause(service):
     assert one.result is None
 
 
-def test_a_stop_ends_the_watch_and_nothing_is_asked_any_more(service):
+def test_cancelling_stops_the_watch_and_further_requests(service):
     one = Member(service)
     one.joining.cancel()
     assert isinstance(one.result, CancelledError)
@@ -300,7 +301,7 @@ def test_a_stop_ends_the_watch_and_nothing_is_asked_any_more(service):
     assert len(service.asked) == asked
 
 
-def test_a_stop_ends_the_pause(service):
+def test_cancelling_stops_the_retry_delay(service):
     service.answers = [Unreachable("no route")]
     one = Member(service)
     one.joining.cancel()
@@ -322,7 +323,7 @@ def test_a_stop_ends_the_pause(service):
     ],
 )
 @pytest.mark.parametrize("at", [0, 1])
-def test_an_unexpected_answer_is_from_no_discovery_service(service, body, at):
+def test_unexpected_response_is_a_bad_endpoint_error(service, body, at):
     service.answers = [None] * at + [FetchResponse(200, 4, body)]
     one = Member(service)
     if at == 0 and b"nodes" in body:
@@ -334,7 +335,7 @@ def test_an_unexpected_answer_is_from_no_discovery_service(service, body, at):
         assert len(one.failure) < 1500
 
 
-def test_a_refusal_is_told_as_it_came(service):
+def test_etcd_error_from_the_service_is_reported_verbatim(service):
     service.answers = [service.error(110, "The request requires user authentication")]
     assert Member(service).failure == (
         "discovery: 110: The request requires user authentication (c) [9]"
@@ -349,12 +350,12 @@ def test_a_refusal_is_told_as_it_came(service):
     )
 
 
-def test_what_is_no_entry_is_not_counted(service):
+def test_directories_and_malformed_nodes_are_not_counted_as_members(service):
     service.put("_config/size", "1")
     nodes = [7, {"key": "x", "dir": True}, {"key": 5, "value": 6, "createdIndex": "x"}]
     odd = service.answer(200, {"node": {"nodes": nodes}})
     service.answers = [None, odd]
-    # The third is one: who registers nonsense takes a place all the same.
+    # The third node counts, because even an invalid registration takes a slot.
     assert Member(service).failure == "discovery: cluster is full"
 
 
@@ -366,7 +367,7 @@ def test_what_is_no_entry_is_not_counted(service):
         ("http://d/a%2Fb'", "/a%2Fb%27/_config/size"),
     ],
 )
-def test_the_token_is_a_clean_path(url, path):
+def test_token_path_is_normalized(url, path):
     asked = []
 
     def fetch(method, url, *, form="", seconds):
@@ -377,7 +378,7 @@ def test_the_token_is_a_clean_path(url, path):
     assert asked == [f"http://d{path}"]
 
 
-def test_a_proxy_registers_nothing(service):
+def test_proxy_does_not_register(service):
     watching = Member(service, "d4", D, look=True)
     Member(service, "a1", A)
     Member(service, "b2", B)
@@ -387,7 +388,7 @@ def test_a_proxy_registers_nothing(service):
     assert "d4" not in service.keys
 
 
-def test_a_proxy_is_told_what_is_wrong(service):
+def test_proxy_reports_discovery_errors(service):
     service.put("a1", A)
     service.put("a2", A)
     service.put("a3", A)
@@ -395,7 +396,7 @@ def test_a_proxy_is_told_what_is_wrong(service):
     assert looking.failure == "discovery: found duplicate name"
 
 
-def test_a_proxy_asks_again(service):
+def test_proxy_retries_an_unreachable_service(service):
     service.answers = [Unreachable("no route")]
     looking = Member(service, "d4", D, look=True)
     service.put("_config/size", "1")
@@ -404,7 +405,7 @@ def test_a_proxy_asks_again(service):
     assert looking.text == A
 
 
-def test_a_service_that_goes_away_while_it_is_watched_is_asked_again(service):
+def test_service_outage_during_a_watch_is_retried(service):
     one = Member(service)
     ((_, watch),) = service.watches
     watch.errback(Unreachable("connection lost"))

@@ -17,7 +17,7 @@ def reachable(given=(), host="192.0.2.7", **fields):
     return with_reachable_urls(config, given, lambda: host)
 
 
-def test_peers_are_told_the_address_of_the_default_route_and_the_port():
+def test_default_peer_url_is_replaced_by_the_default_route_address():
     config, (line,) = reachable(name="m1", listen_peer_urls=EVERYWHERE)
     assert config.initial_advertise_peer_urls == ("http://192.0.2.7:3380",)
     assert config.initial_cluster == (("m1", ("http://192.0.2.7:3380",)),)
@@ -28,7 +28,7 @@ def test_peers_are_told_the_address_of_the_default_route_and_the_port():
     )
 
 
-def test_clients_are_told_it_where_localhost_is_what_was_said():
+def test_localhost_client_url_is_replaced_by_the_default_route_address():
     config, (line,) = reachable(
         {"advertise-client-urls"}, listen_client_urls=("http://0.0.0.0:3379",)
     )
@@ -37,7 +37,7 @@ def test_clients_are_told_it_where_localhost_is_what_was_said():
     assert "advertise-client-urls: advertising http://192.0.2.7:3379" in line
 
 
-def test_an_initial_cluster_that_was_given_stays():
+def test_explicit_initial_cluster_is_not_changed():
     config, _ = reachable({"initial-cluster"}, listen_peer_urls=EVERYWHERE)
     assert config.initial_cluster == Config().initial_cluster
 
@@ -53,18 +53,18 @@ def test_an_initial_cluster_that_was_given_stays():
         },
     ],
 )
-def test_chosen_urls_are_not_changed(fields):
+def test_explicit_advertised_urls_are_not_changed(fields):
     config = attrs.evolve(Config(), **fields)
     assert with_reachable_urls(config, (), lambda: pytest.fail("asked")) == (config, [])
 
 
-def test_without_a_default_route_there_is_a_warning():
+def test_missing_default_route_causes_a_warning():
     config, (line,) = reachable(host="", listen_peer_urls=EVERYWHERE)
     assert config.initial_advertise_peer_urls == Config().initial_advertise_peer_urls
     assert "localhost, which other machines cannot reach" in line
 
 
-def test_the_line_is_a_warning_of_the_loaded_configuration():
+def test_load_reports_the_replaced_url_as_a_warning():
     loaded = load(
         flags=[("listen-peer-urls", EVERYWHERE[0])],
         environ={},

@@ -1,4 +1,4 @@
-"""Forms of a configuration file."""
+"""Parsing the YAML configuration file."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def refused(data: bytes) -> str:
     return line
 
 
-def test_the_text_of_a_value_is_taken_as_it_stands():
+def test_values_are_kept_as_literal_text():
     options, problems = parse_config_file(
         b"name: 0012\nlog-level: on\nwal-dir: 2020-01-01\ncors:\nx: ''\n", "kvd.yml"
     )
@@ -34,7 +34,7 @@ def test_the_text_of_a_value_is_taken_as_it_stands():
     ("written", "digits"),
     [
         ("7200000000000", "7200000000000"),
-        ("8.589934592e+09", "8589934592"),  # as templates write large numbers
+        ("8.589934592e+09", "8589934592"),  # the way templates write large numbers
         ("4e+09", "4000000000"),
         ("1_000", "1000"),
         ("100.0", "100"),
@@ -48,7 +48,7 @@ def test_the_text_of_a_value_is_taken_as_it_stands():
         ("0." + "0" * 100 + "1", ""),
     ],
 )
-def test_a_whole_number_is_known_however_it_is_written(written, digits):
+def test_integers_are_recognized_in_any_yaml_notation(written, digits):
     options, _ = parse_config_file(f"x: {written}\n".encode(), "kvd.yml")
     assert options["x"].number == digits
     assert options["x"].text == written.strip("'")
@@ -60,13 +60,13 @@ def test_a_list_is_joined_by_commas():
     assert not options["cors"].nested
 
 
-def test_json_is_read_too():
+def test_json_config_file_is_accepted():
     options, _ = parse_config_file(b'{"name": "a", "cors": ["b"]}', "kvd.json")
     assert options["name"].text == "a"
     assert options["cors"].text == "b"
 
 
-def test_a_mapping_keeps_what_is_set_in_it():
+def test_nested_mapping_keeps_its_non_empty_values():
     options, _ = parse_config_file(
         b"x: [{a: b}]\ny:\n  a:\n  b: false\n  c: d\n", "kvd.yml"
     )
@@ -75,7 +75,7 @@ def test_a_mapping_keeps_what_is_set_in_it():
     assert options["y"].nested
 
 
-def test_the_sections_of_a_file_of_etcds_hold_options():
+def test_etcd_file_sections_map_to_options():
     options, problems = parse_config_file(
         b"client-transport-security:\n  cert-file: c\n  auto-tls: false\n  key-file:\n"
         b"  other: 1\npeer-transport-security: {client-cert-auth: true}\n",
@@ -90,7 +90,7 @@ def test_the_sections_of_a_file_of_etcds_hold_options():
     assert problems == []
 
 
-def test_mistakes_in_a_section_have_their_places():
+def test_errors_in_a_section_include_the_line_number():
     _, problems = parse_config_file(
         b"peer-cert-file: a\npeer-transport-security:\n  cert-file: b\n  [c]: d\n"
         b"client-transport-security: yes\n",
@@ -133,7 +133,7 @@ def test_a_byte_order_mark_is_skipped():
         ),
     ],
 )
-def test_what_is_not_a_configuration_file_is_one_line(data, line):
+def test_invalid_config_file_gives_a_single_error(data, line):
     assert refused(data) == line
 
 
@@ -146,11 +146,11 @@ def test_what_is_not_a_configuration_file_is_one_line(data, line):
         (b'a: "\\U00110000"', "kvd.yml: not valid YAML: "),
     ],
 )
-def test_bad_yaml_names_its_place(data, place):
+def test_yaml_syntax_error_includes_its_position(data, place):
     assert refused(data).startswith(place)
 
 
-def test_every_repeated_or_odd_name_is_reported():
+def test_duplicate_and_invalid_keys_are_all_reported():
     options, problems = parse_config_file(b"a: 1\na: 2\n[b]: 3\na: 4\n", "kvd.yml")
     assert options["a"].text == "1"
     assert problems == [
@@ -167,7 +167,7 @@ def test_every_repeated_or_odd_name_is_reported():
         str.encode
     )
 )
-def test_garbage_is_read_or_refused_cleanly(data):
+def test_random_input_is_parsed_or_raises_config_error(data):
     try:
         options, problems = parse_config_file(data, "kvd.yml")
     except ConfigError as error:

@@ -20,7 +20,7 @@ SOURCES = {
 }
 
 
-def test_names_of_release_1_0_are_still_known():
+def test_option_names_of_release_1_0_are_still_accepted():
     assert {"disk-floor-bytes", "segment-ahead-bytes"} <= DEPRECATED_NAMES.keys()
 
 

@@ -1,4 +1,4 @@
-"""The options that say where the other founders are found."""
+"""Parsing and validating the discovery options."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ TOKEN = "http://d.example:2379/v2/keys/_etcd/registry/1"
     "text",
     ["", TOKEN, "https://discovery.example/3e86b59982e49066c5d813af1c2e2579cbf573de"],
 )
-def test_a_discovery_url_is_kept_as_it_is(text):
+def test_valid_discovery_url_is_kept_unchanged(text):
     assert DiscoveryUrl().read(text) == text
 
 
@@ -46,12 +46,12 @@ def test_a_discovery_url_is_kept_as_it_is(text):
         ("http://u:p@d.example/1", "without a user name or password"),
     ],
 )
-def test_a_bad_discovery_url(text, why):
+def test_invalid_discovery_url_is_rejected(text, why):
     with pytest.raises(ValueError, match=why):
         DiscoveryUrl().read(text)
 
 
-def test_a_proxy_needs_no_scheme():
+def test_discovery_proxy_scheme_is_optional():
     assert ProxyUrl().read("") == ""
     assert ProxyUrl().read("p.example:3128") == "http://p.example:3128"
     assert ProxyUrl().read("http://p.example") == "http://p.example"
@@ -66,26 +66,26 @@ def test_a_proxy_needs_no_scheme():
         ("p.example:99999", "URL like http://host:port"),
     ],
 )
-def test_a_bad_proxy(text, why):
+def test_invalid_discovery_proxy_is_rejected(text, why):
     with pytest.raises(ValueError, match=why):
         ProxyUrl().read(text)
 
 
-def test_a_domain_has_labels():
+def test_srv_domain_must_be_a_valid_dns_name():
     assert Domain().read("example.com.") == "example.com"
     for text in ("-a", "a..b", "a b", ".", "é", "a" * 64, ".".join(["a" * 60] * 4)):
         with pytest.raises(ValueError, match="expected a DNS domain"):
             Domain().read(text)
 
 
-def test_the_suffix_of_a_service_is_one_word():
+def test_srv_suffix_must_be_a_single_label():
     assert SrvSuffix().read("blue-2") == "blue-2"
     for text in ("-a", "a.b", "a" * 43):
         with pytest.raises(ValueError, match="letters, digits and hyphens"):
             SrvSuffix().read(text)
 
 
-def test_name_servers_have_addresses_and_ports():
+def test_name_servers_are_parsed_as_address_and_port():
     assert NameServers().read("10.0.0.2, 10.0.0.3:5353,") == (
         ("10.0.0.2", 53),
         ("10.0.0.3", 5353),
@@ -115,19 +115,19 @@ CONFLICT = (
         ],
     ],
 )
-def test_one_way_to_found_a_cluster_is_enough(flags, new):
+def test_multiple_bootstrap_methods_are_rejected(flags, new):
     (line,) = problems(flags=flags, new=new)
     assert CONFLICT in line
 
 
-def test_discovery_takes_the_place_of_the_default_cluster():
+def test_discovery_replaces_the_default_initial_cluster():
     for flag in (("discovery", TOKEN), ("discovery-srv", "example.com")):
         result = loaded(flags=[flag, ("name", "x")])
         assert result.config.initial_cluster == ()
         assert result.warnings == ()
 
 
-def test_an_empty_one_is_none():
+def test_empty_discovery_option_counts_as_unset():
     file = 'discovery: ""\ndiscovery-srv: ""\n'
     assert loaded(file).config == Config()
     assert loaded(f"{file}name: x").config.initial_cluster == (
@@ -135,7 +135,7 @@ def test_an_empty_one_is_none():
     )
 
 
-def test_a_bad_discovery_url_is_one_line():
+def test_invalid_discovery_url_gives_a_single_error():
     file = (
         "discovery: nonsense\nname: x\n"
         "initial-advertise-peer-urls: http://10.0.0.1:2380\n"
@@ -144,14 +144,14 @@ def test_a_bad_discovery_url_is_one_line():
     assert line.startswith("discovery: expected a URL like http://host/v2/keys")
 
 
-def test_a_joining_member_ignores_discovery():
+def test_joining_member_rejects_a_discovery_url():
     lines = problems(
         flags=[("discovery", TOKEN), ("initial-cluster-state", "existing")]
     )
     assert any("should not be set when joining existing" in line for line in lines)
 
 
-def test_https_does_not_go_through_a_proxy():
+def test_https_discovery_url_with_a_proxy_is_rejected():
     flags = [("discovery", "https://d.example/1"), ("discovery-proxy", "p:1")]
     (line,) = problems(flags=flags)
     assert line.startswith("discovery-proxy: https through a proxy is not supported")
@@ -160,7 +160,7 @@ def test_https_does_not_go_through_a_proxy():
     )
 
 
-def test_the_scheme_of_a_peer_url_counts():
+def test_peer_urls_with_different_schemes_do_not_match():
     line, _ = problems(
         flags=[
             ("initial-cluster", "default=https://127.0.0.1:2380"),
@@ -170,8 +170,8 @@ def test_the_scheme_of_a_peer_url_counts():
     assert "--initial-cluster has default=https://127.0.0.1:2380 but missing" in line
 
 
-def test_an_address_found_for_the_others_is_not_a_cluster():
-    """The address advertised by default on 0.0.0.0 must not take discovery's place."""
+def test_default_route_address_does_not_override_discovery():
+    """The address advertised for 0.0.0.0 must not fill in ``initial-cluster``."""
     config, (line,) = with_reachable_urls(
         attrs.evolve(
             Config(),

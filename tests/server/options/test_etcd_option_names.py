@@ -1,8 +1,8 @@
 """
-Every flag of etcd 3.4 to 3.7: taken, refused, or ignored with a line that says why.
+Every flag of etcd 3.4 to 3.7 is supported, rejected, or ignored with a warning.
 
-They are those of 3.4.45, 3.5.33, 3.6.14 and 3.7.1. Most that began with ``experimental-``
-lost that in 3.6; 3.7 knows the new names only.
+The flags are those of 3.4.45, 3.5.33, 3.6.14 and 3.7.1. Most dropped their
+``experimental-`` prefix in 3.6, and 3.7 accepts only the new names.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from kvd.config import Config
 from kvd.server.options.load import current_option_name
 from tests.server.options.test_load import BESIDE, loaded, problems
 
-# Taken: the member does as etcd does.
+# Supported options, which behave as in etcd.
 TAKEN = """
 advertise-client-urls http://127.0.0.1:7
 auth-token jwt,sign-method=RS256,priv-key=k
@@ -96,7 +96,7 @@ wal-dir x
 watch-progress-notify-interval 7s
 """
 
-# What kvd does anyway, whatever is said.
+# Options that request what kvd always does.
 ANYWAY = """
 enable-v2 true
 experimental-compact-hash-check-enabled true
@@ -107,7 +107,7 @@ initial-election-tick-advance false
 socket-reuse-address true
 """
 
-# Ignored with a line.
+# Options that are ignored with a warning.
 IGNORED = """
 backend-batch-interval 7s
 backend-batch-limit 7
@@ -187,7 +187,7 @@ test.coverprofile 7
 test.outputdir 7
 """
 
-# The member would do something else than asked.
+# Options that are rejected, because ignoring them would be unsafe.
 REFUSED = """
 discovery-endpoints x
 discovery-token x
@@ -201,7 +201,7 @@ def rows(block: str) -> list[list[str]]:
 
 
 def in_file(text: str) -> str:
-    """A value as etcd reads it from a file: durations are whole nanoseconds there."""
+    """Format a value for etcd's configuration file, where durations are nanoseconds."""
     seconds = re.fullmatch(r"(\d+)s", text)
     if seconds:
         return f"{seconds[1]}000000000"
@@ -210,7 +210,7 @@ def in_file(text: str) -> str:
 
 
 def set_in_each_way(name, text):
-    """The same option as a flag, as a variable, and in a file."""
+    """Set the same option as a flag, as an environment variable, and in a file."""
     others = {"advertise-client-urls": "http://127.0.0.1:9", **BESIDE}
     others.pop(current_option_name(name), None)
     beside = list(others.items())
@@ -223,12 +223,12 @@ def set_in_each_way(name, text):
 
 
 def told(result):
-    """The warnings, but for those of certificates for ports that have no TLS."""
+    """Return the warnings, except those about certificates for non-TLS ports."""
     return [line for line in result.warnings if "is HTTP while" not in line]
 
 
 @pytest.mark.parametrize(("name", "text"), rows(TAKEN))
-def test_an_option_of_etcd_has_its_effect(name, text):
+def test_supported_etcd_option_takes_effect(name, text):
     today = current_option_name(name)
     field = today.replace("-", "_")
     values = set()
@@ -241,13 +241,13 @@ def test_an_option_of_etcd_has_its_effect(name, text):
 
 
 @pytest.mark.parametrize(("name", "text"), rows(ANYWAY))
-def test_an_option_of_etcd_asks_for_what_kvd_does_anyway(name, text):
+def test_etcd_option_that_matches_kvd_behavior_causes_no_warning(name, text):
     for sources in set_in_each_way(name, text):
         assert told(loaded(**sources)) == []
 
 
 @pytest.mark.parametrize(("name", "text"), rows(IGNORED))
-def test_an_option_of_etcd_without_effect_gets_a_line(name, text):
+def test_ignored_etcd_option_causes_a_warning(name, text):
     for sources in set_in_each_way(name, text):
         (line,) = told(loaded(**sources))
         assert current_option_name(name) in line
@@ -255,7 +255,7 @@ def test_an_option_of_etcd_without_effect_gets_a_line(name, text):
 
 
 @pytest.mark.parametrize(("name", "text"), rows(REFUSED))
-def test_an_option_of_etcd_that_would_be_something_else_here_is_refused(name, text):
+def test_etcd_option_that_is_unsafe_to_ignore_is_rejected(name, text):
     for sources in set_in_each_way(name, text):
         line, *_ = problems(**sources)
         assert line.startswith(f"{name}: ")
@@ -264,7 +264,7 @@ def test_an_option_of_etcd_that_would_be_something_else_here_is_refused(name, te
 @pytest.mark.parametrize(
     "name", [name for name, text in rows(TAKEN + ANYWAY + IGNORED) if text == "true"]
 )
-def test_a_switch_of_etcd_takes_no_word_of_its_own(name):
+def test_boolean_etcd_flag_takes_no_separate_argument(name):
     assert split_flags([f"--{name}", "--name", "m1"]) == [
         (name, "true"),
         ("name", "m1"),

@@ -1,4 +1,4 @@
-"""The option ``feature-gates``, and what it has to do with an older option."""
+"""The ``feature-gates`` option, and its precedence over the older lease option."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from kvd.config import Config
 from kvd.server.options.values import FeatureGates
 
 
-def test_gates_are_read():
+def test_feature_gates_are_parsed():
     gates = FeatureGates().read("LeaseCheckpoint=true, PriorityRequest=false,")
     assert gates == (("LeaseCheckpoint", True), ("PriorityRequest", False))
 
@@ -14,12 +14,12 @@ def test_gates_are_read():
 @pytest.mark.parametrize(
     "text", ["LeaseCheckpoint", "Leases=true", "LeaseCheckpoint=perhaps"]
 )
-def test_others_are_refused(text):
+def test_invalid_feature_gates_are_rejected(text):
     with pytest.raises(ValueError, match=r"expected|unrecognized"):
         FeatureGates().read(text)
 
 
-def test_a_gate_goes_before_the_older_option():
+def test_feature_gate_overrides_the_older_option():
     off = (("LeaseCheckpoint", False),)
     assert not Config().lease_checkpoints
     assert Config(experimental_enable_lease_checkpoint=True).lease_checkpoints

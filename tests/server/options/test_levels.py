@@ -1,4 +1,4 @@
-"""Levels of single packages."""
+"""Parsing the ``log-package-levels`` option."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from kvd.server.options.values import PackageLevels
 
 
-def test_pairs_are_read_with_etcds_levels():
+def test_package_levels_accept_etcd_level_names():
     text = (
         "etcdmain=CRITICAL, etcdserver/api=d,*=Notice,,wal=WARN,http=trace,http=error"
     )
@@ -21,11 +21,11 @@ def test_pairs_are_read_with_etcds_levels():
 
 
 @pytest.mark.parametrize("text", ["http", "http=", "=info", "http=loud", "a b=info"])
-def test_what_is_no_pair_is_refused(text):
+def test_malformed_package_level_is_rejected(text):
     with pytest.raises(ValueError, match="expected package=LEVEL pairs"):
         PackageLevels().read(text)
 
 
-def test_none_is_no_text():
+def test_no_package_levels_corresponds_to_empty_text():
     assert PackageLevels().read("") == ()
     assert PackageLevels().show(()) == ""

@@ -1,4 +1,4 @@
-"""File, environment and flags to one configuration, or every mistake at once."""
+"""Loading a configuration from a file, the environment and flags."""
 
 from __future__ import annotations
 
@@ -37,34 +37,34 @@ def problems(file="", **others):
     return list(caught.value.problems)
 
 
-def test_nothing_at_all_is_one_member_on_the_loopback_interface():
+def test_default_config_is_a_single_member_on_localhost():
     assert loaded().config == Config()
     assert loaded().warnings == ()
 
 
-def test_a_number_in_a_file_is_one_of_nanoseconds_where_etcd_has_a_duration():
+def test_numeric_duration_in_a_file_is_in_nanoseconds():
     file = "grpc-keepalive-interval: 7200000000000\ngrpc-keepalive-timeout: 7s\n"
     config = loaded(file).config
     assert config.grpc_keepalive_interval == 7_200_000
     assert config.grpc_keepalive_timeout == 7000
-    # Not never, which is what 0 means.
+    # Rounded up, because 0 would mean "never".
     assert loaded("grpc-keepalive-interval: 1").config.grpc_keepalive_interval == 1
-    # In etcd's file this one is a text, and in hours.
+    # In etcd's file, this option is a string and counts hours.
     config = loaded("auto-compaction-retention: 8").config
     assert config.compaction_period_seconds == 8 * 3600
     (line,) = problems(flags=[("grpc-keepalive-interval", "7200000000000")])
     assert "expected a duration such as 5s" in line
 
 
-def test_the_oldest_version_of_tls_is_none_after_the_newest():
+def test_tls_min_version_must_not_exceed_the_max_version():
     file = "tls-min-version: TLS1.3\n"
     assert loaded(file).config.tls_min_version == "TLS1.3"
     (line,) = problems(f"{file}tls-max-version: TLS1.2\n")
     assert line.startswith("tls-min-version: min version (TLS1.3) is greater than max")
 
 
-def test_an_empty_text_in_a_file_is_an_unset_option_where_it_can_be_none():
-    # With each of them an etcd runs on its default.
+def test_empty_file_value_means_unset_if_it_would_be_invalid():
+    # etcd also uses its default if one of these is empty.
     names = (
         "data-dir",
         "initial-cluster-state",
@@ -85,7 +85,7 @@ def test_an_empty_text_in_a_file_is_an_unset_option_where_it_can_be_none():
     assert problems("metrics: {}")
 
 
-def test_a_name_that_is_no_utf_8_is_the_same_from_each_source():
+def test_non_utf8_name_is_handled_the_same_from_every_source():
     name = b"/data/\xff".decode("utf-8", "surrogateescape")
     assert loaded(environ={"KVD_DATA_DIR": name}).config.data_dir == name
     assert loaded(flags=[("data-dir", name)]).config.data_dir == name
@@ -95,7 +95,7 @@ def test_a_name_that_is_no_utf_8_is_the_same_from_each_source():
         line.encode()
 
 
-def test_flags_go_before_environment_before_file():
+def test_flags_override_environment_which_overrides_file():
     file = "name: file\nsnapshot-count: 1\nmax-wals: 1\nmax-snapshots: 1\n"
     result = loaded(
         file,
@@ -117,11 +117,11 @@ def test_flags_go_before_environment_before_file():
     )
 
 
-def test_an_empty_variable_is_an_unset_one():
+def test_empty_variable_counts_as_unset():
     assert loaded(environ={"ETCD_NAME": "", "KVD_NAME": ""}).config.name == "default"
 
 
-def test_the_file_can_be_named_by_the_environment():
+def test_config_file_can_be_named_in_the_environment():
     for name in ("KVD_CONFIG_FILE", "ETCD_CONFIG_FILE"):
         result = load(
             flags=(),
@@ -133,12 +133,12 @@ def test_the_file_can_be_named_by_the_environment():
         assert result.file == "e.yml"
 
 
-def test_two_different_files_are_refused():
+def test_two_different_config_files_are_rejected():
     lines = problems("name: a", flags=[("config-file", "other.yml")])
     assert lines == ['config-file: expected one file, got "kvd.yml" and "other.yml"']
 
 
-def test_a_file_that_cannot_be_read_is_one_line():
+def test_unreadable_config_file_gives_a_single_error():
     def read_file(path):
         raise FileNotFoundError(2, "No such file or directory", path)
 
@@ -154,13 +154,13 @@ def test_a_file_that_cannot_be_read_is_one_line():
     )
 
 
-def test_only_the_name_is_changed_and_the_rest_follows():
+def test_defaults_are_derived_from_the_member_name():
     config = loaded("name: m1").config
     assert config.data_dir == "m1.kvd"
     assert config.initial_cluster == (("m1", ("http://localhost:2380",)),)
 
 
-def test_every_mistake_is_reported_at_once_with_value_and_place():
+def test_all_errors_are_reported_together_with_value_and_source():
     lines = problems(
         "snapshot-count: 1,000\n"
         "listen-client-urls: http://example.com:1\n"
@@ -207,7 +207,7 @@ def test_every_mistake_is_reported_at_once_with_value_and_place():
     ]
 
 
-def test_warnings_stand_after_the_mistakes_that_they_may_explain():
+def test_warnings_are_listed_after_the_errors():
     lines = problems(
         "initial-cluser: a=http://127.0.0.1:1\nname: b\nenable-pprof: true\nmax-wals: x\n",
         environ={"ETCD_NAMEE": "c", "KVD_MAX_WALS": "y"},
@@ -235,7 +235,7 @@ def test_warnings_stand_after_the_mistakes_that_they_may_explain():
 @pytest.mark.parametrize(
     ("file", "names"),
     [
-        # Independent of the bad value beside them.
+        # These errors are independent of the invalid value next to them.
         (
             "heartbeat-interval: x\nelection-timeout: 60000",
             ["heartbeat-interval", "election-timeout"],
@@ -275,7 +275,7 @@ def test_warnings_stand_after_the_mistakes_that_they_may_explain():
             "heartbeat-interval: 60000\nelection-timeout: 55000",
             ["election-timeout", "election-timeout"],
         ),
-        # Right with the value that was meant, or perhaps: no complaint.
+        # These may be valid with the intended value, so no conflict is reported.
         ("heartbeat-interval: 50 ms\nelection-timeout: 300", ["heartbeat-interval"]),
         ("heartbeat-interval: 300\nelection-timeout: 2s", ["election-timeout"]),
         (
@@ -309,12 +309,12 @@ def test_warnings_stand_after_the_mistakes_that_they_may_explain():
         ),
     ],
 )
-def test_a_bad_value_hides_no_other_mistake_and_makes_none_up(file, names):
+def test_invalid_value_neither_hides_nor_causes_other_errors(file, names):
     assert [line.split(":")[0] for line in problems(file)] == names
 
 
 @pytest.mark.parametrize("file", ["a: b: c", "- x"])
-def test_what_a_file_that_cannot_be_read_may_say_is_not_missed(file):
+def test_unreadable_file_causes_no_errors_about_missing_options(file):
     lines = problems(
         file,
         flags=[
@@ -333,7 +333,7 @@ def test_what_a_file_that_cannot_be_read_may_say_is_not_missed(file):
     assert [line.split(":")[0] for line in lines] == ["kvd.yml", "election-timeout"]
 
 
-def test_of_two_files_the_other_one_may_say_more():
+def test_two_config_files_cause_no_errors_about_missing_options():
     lines = problems(
         "name: a",
         flags=[("config-file", "b.yml"), ("listen-client-urls", "http://127.0.0.1:9")],
@@ -417,33 +417,33 @@ def test_of_two_files_the_other_one_may_say_more():
         ),
     ],
 )
-def test_options_that_do_not_fit_together(file, said):
+def test_conflicting_options_are_rejected(file, said):
     assert any(said in line for line in problems(file)), problems(file)
 
 
-def test_an_address_may_be_written_in_two_ways():
+def test_equivalent_spellings_of_an_address_match():
     file = "initial-cluster: default=http://[fd:0::1]:1\ninitial-advertise-peer-urls: "
     assert loaded(file + "http://[fd::1]:1").config.initial_cluster
 
 
 def test_a_joining_member_needs_no_advertised_urls():
-    # The cluster knows it; etcd compares nothing either.
+    # The cluster already knows its peer URLs. etcd does not compare them either.
     file = "initial-cluster: default=http://10.0.0.1:1\ninitial-cluster-state: "
     assert loaded(file + "existing").config.initial_cluster_state == "existing"
     assert any("missing from" in line for line in problems(file + "new"))
 
 
-def test_initial_options_do_not_matter_once_there_is_a_member():
+def test_initial_options_are_not_checked_for_an_existing_member():
     file = "initial-cluster: a=http://127.0.0.1:1\ninitial-cluster-state: existing"
     assert loaded(file, new=False).config.name == "default"
 
 
-def test_advertised_host_names_are_not_compared():
+def test_advertised_host_names_are_not_compared_at_load_time():
     config = loaded("initial-advertise-peer-urls: http://here.example:2380").config
     assert config.initial_advertise_peer_urls == ("http://here.example:2380",)
 
 
-def test_unknown_keys_warn_and_suggest():
+def test_unknown_options_warn_and_suggest_a_similar_name():
     result = loaded(
         "listen-client-url: x\nzzzzzz: y\ndata_dir: z\n",
         environ={
@@ -466,7 +466,7 @@ def test_unknown_keys_warn_and_suggest():
     )
 
 
-def test_kvds_own_options_have_no_etcd_variable():
+def test_etcd_variables_do_not_set_kvd_only_options():
     result = loaded(environ={"ETCD_SEGMENT_BYTES": "1"})
     assert result.config == Config()
     assert result.warnings == (
@@ -479,7 +479,7 @@ def test_kvds_own_options_have_no_etcd_variable():
 
 
 def other_text(option):
-    """A text that etcd would accept with another meaning, empty when there is none."""
+    """Return a valid value that changes etcd's behavior, or an empty string."""
     for text in ("something", "true", "false", "7", "7s", "gone", "console"):
         try:
             inert = option.is_no_op_value(text)
@@ -491,7 +491,7 @@ def other_text(option):
 
 
 @pytest.mark.parametrize("option", UNSUPPORTED, ids=lambda option: option.name)
-def test_known_options_that_are_not_honoured_are_never_silently_ignored(option):
+def test_unsupported_options_are_never_silently_ignored(option):
     text = other_text(option)
     file = f"{option.name}: {text}"
     if not text:
@@ -510,7 +510,7 @@ def test_known_options_that_are_not_honoured_are_never_silently_ignored(option):
         )
 
 
-def test_one_line_names_all_options_that_have_nothing_to_change():
+def test_one_warning_lists_all_harmless_ignored_options():
     (line,) = loaded(
         "experimental-compaction-batch-limit: 5",
         flags=[("backend-batch-interval", "1h")],
@@ -536,26 +536,26 @@ def test_one_line_names_all_options_that_have_nothing_to_change():
         "cert-file: {a: b}",
     ],
 )
-def test_an_option_that_is_not_honoured_is_read_all_the_same(file):
+def test_unsupported_option_value_is_still_validated(file):
     (line,) = problems(file)
     assert line.startswith(f"{file.split(':')[0]}: ")
     assert "expected" in line
     assert line.endswith("kvd.yml:1)")
 
 
-def test_a_value_counts_and_not_how_it_is_written():
+def test_no_op_values_are_compared_after_parsing():
     assert loaded("enable-pprof: 'FALSE'\nquota-backend-bytes: 00").warnings == ()
 
 
 @pytest.mark.parametrize("option", UNSUPPORTED, ids=lambda option: option.name)
-def test_what_kvd_does_anyway_needs_no_warning(option):
+def test_value_that_matches_kvd_behavior_causes_no_warning(option):
     for text in option.inert:
         result = loaded(yaml.safe_dump({option.name: text}))
         assert result.warnings == ()
         assert result.config == Config()
 
 
-def test_etcds_own_sample_file_is_accepted():
+def test_etcd_sample_config_file_is_accepted():
     sample = """
 name: 'default'
 data-dir:
@@ -609,7 +609,7 @@ auto-compaction-retention: "1"
     assert "enable-pprof" in pprof
 
 
-def test_what_a_file_forbids_by_the_names_of_flags_is_not_lost():
+def test_tls_restrictions_under_flag_names_in_a_file_are_applied():
     file = """
 client-transport-security: {client-cert-allowed-hostname: a}
 peer-transport-security: {cert-allowed-cn: b, cert-allowed-hostname: c}
@@ -620,7 +620,7 @@ peer-transport-security: {cert-allowed-cn: b, cert-allowed-hostname: c}
     assert config.peer_cert_allowed_hostname == ("c",)
 
 
-def test_a_file_in_json_is_the_same():
+def test_json_file_gives_the_same_config_as_yaml():
     file = (
         '{"name": "m1", "snapshot-count": 7, "pre-vote": false, "cors": ["a", "b"],\n'
         ' "client-transport-security": {"cert-file": null, "auto-tls": false}}'
@@ -632,21 +632,21 @@ def test_a_file_in_json_is_the_same():
     assert not result.config.pre_vote
 
 
-def test_an_older_name_is_the_same_option():
+def test_old_option_name_sets_the_current_option():
     result = loaded(flags=[("log-output", "stdout")])
     assert result.config.log_outputs == ("stdout",)
     assert result.given["log-outputs"].where == "flag --log-output"
     assert closest_option_name("log-outptu") == "log-output"
 
 
-def test_only_name_and_advertised_url_are_enough():
+def test_name_and_advertised_url_are_a_sufficient_config():
     config = loaded(
         "name: m1\ninitial-advertise-peer-urls: http://10.0.0.1:2380"
     ).config
     assert config.initial_cluster == (("m1", ("http://10.0.0.1:2380",)),)
 
 
-def test_the_guides_three_member_file_is_accepted():
+def test_three_member_config_from_the_guide_is_accepted():
     config = loaded(
         """
 name: etcd-1
@@ -672,7 +672,7 @@ initial-cluster-state: new
     ]
 
 
-def test_the_table_is_the_configuration():
+def test_option_table_matches_the_config_fields():
     assert [option.field for option in OPTIONS if option.field != ""] == [
         field.name for field in attrs.fields(Config)
     ]
@@ -687,7 +687,7 @@ def test_every_default_is_a_value_that_the_option_accepts(option):
     assert option.kind.metavar
 
 
-# What other options need beside them.
+# Additional settings that some options require.
 BESIDE = {
     "cert-file": "c",
     "key-file": "k",
@@ -771,19 +771,19 @@ def test_every_option_can_be_set_by_each_source(option):
         assert option.name in result.given
 
 
-def test_a_founding_option_that_is_refused_is_not_checked_further():
+def test_invalid_bootstrap_option_causes_no_follow_up_errors():
     (line,) = problems("initial-cluster: nonsense")
     assert line.startswith("initial-cluster: expected a member in the form name=url")
 
 
-def test_the_nearest_name_is_found_or_none():
+def test_closest_option_name_is_suggested_only_if_similar():
     assert closest_option_name("lisen-peer-urls") == "listen-peer-urls"
-    # Variables that others set beside those of etcd, and none that are mistyped.
+    # Other software sets these variables, so they are not typos.
     for name in ("port", "service-host", "version", "root-password", "user"):
         assert closest_option_name(name) == ""
 
 
-def test_a_long_or_unprintable_value_is_shown_short_and_clean():
+def test_long_or_unprintable_value_is_truncated_and_escaped():
     (line,) = problems(flags=[("snapshot-count", "\x1b[31m" + "9" * 5000)])
     assert len(line) < 250
     assert "\x1b" not in line
@@ -794,7 +794,7 @@ def test_a_long_or_unprintable_value_is_shown_short_and_clean():
 
 @pytest.mark.parametrize("mode", ["on", "readonly"])
 def test_a_proxy_needs_no_advertised_urls(mode):
-    # Etcd says so too; and its own name need not be one of the members'.
+    # As in etcd, a proxy's name need not appear in initial-cluster.
     config = loaded(
         f"proxy: {mode}\nname: p\nlisten-client-urls: http://127.0.0.1:2380\n"
         "listen-peer-urls: http://127.0.0.1:2380\n"
@@ -807,13 +807,13 @@ def test_a_proxy_needs_no_advertised_urls(mode):
     )
 
 
-def test_what_a_proxy_would_not_need_is_not_asked_for_while_its_mode_is_unsure():
+def test_member_only_checks_are_skipped_if_the_proxy_mode_is_invalid():
     assert problems("proxy: maybe\nlisten-client-urls: http://127.0.0.1:9\n") == [
         'proxy: expected one of off, readonly, on (got "maybe", kvd.yml:1)'
     ]
 
 
-def test_a_folder_that_is_a_proxys_needs_no_word_of_it():
+def test_proxy_data_directory_needs_no_proxy_option():
     file = "listen-client-urls: http://127.0.0.1:2380\ninitial-cluster: m=http://m:1\n"
     config = load(
         flags=[],
@@ -825,7 +825,7 @@ def test_a_folder_that_is_a_proxys_needs_no_word_of_it():
     assert config.proxy == "off"
 
 
-def test_the_times_of_a_proxy_are_etcds():
+def test_proxy_timeouts_default_to_etcd_values():
     config = loaded("proxy: off\n").config
     assert config.proxy_failure_wait == 5000
     assert config.proxy_refresh_interval == 30000

@@ -1,4 +1,4 @@
-"""Options that https URLs need, in etcd's words, and that http ones do not use."""
+"""Validating the TLS options against http and https URLs."""
 
 from __future__ import annotations
 
@@ -51,19 +51,19 @@ def test_https_needs_a_certificate():
 @pytest.mark.parametrize(
     ("given", "missing"), [("cert-file", "key-file"), ("key-file", "cert-file")]
 )
-def test_certificate_and_key_go_together(given, missing):
+def test_certificate_and_key_must_be_set_together(given, missing):
     (line,) = refusals((given, "x.pem"))
     assert line.startswith(f"{missing}: must be set together with {given}")
 
 
-def test_requiring_certificates_needs_an_authority():
+def test_client_cert_auth_requires_a_trusted_ca():
     (line,) = refusals(*CLIENT, *PAIR, ("client-cert-auth", "true"))
     assert line.startswith("trusted-ca-file: must be set when client-cert-auth")
     for option in ("trusted-ca-file", "ca-file"):
         assert loaded(*CLIENT, *PAIR, ("client-cert-auth", "true"), (option, "a.pem"))
 
 
-def test_certificates_beside_http_urls_are_only_warned_about():
+def test_certificates_with_http_urls_cause_only_a_warning():
     given = (*PAIR, ("client-cert-auth", "true"), ("trusted-ca-file", "a.pem"))
     files, asking = loaded(*given).warnings
     assert files == (
@@ -76,7 +76,7 @@ def test_certificates_beside_http_urls_are_only_warned_about():
     )
 
 
-def test_the_sections_of_a_file_are_read():
+def test_tls_sections_of_a_config_file_are_read():
     file = b"""
 client-transport-security:
   cert-file: c.pem
@@ -112,7 +112,7 @@ peer-transport-security:
         ("TLS_NONSENSE", 'unexpected TLS cipher suite "TLS_NONSENSE"'),
     ],
 )
-def test_suites_that_are_weak_or_unknown_are_refused(suite, why):
+def test_weak_or_unknown_cipher_suites_are_rejected(suite, why):
     (line,) = refusals(("cipher-suites", suite))
     assert line.startswith("cipher-suites: ")
     assert why in line
@@ -133,5 +133,5 @@ def test_suites_that_are_weak_or_unknown_are_refused(suite, why):
         ),
     ],
 )
-def test_peer_ports_that_are_open_to_others_are_found(urls, tls, found):
+def test_unauthenticated_public_peer_urls_are_detected(urls, tls, found):
     assert unauthenticated_peer_urls(Config(listen_peer_urls=urls, **tls)) == found

@@ -1,7 +1,8 @@
 """
-Configurations of others for an etcd: a member starts with them unchanged, or says why not.
+Real-world etcd configurations either work unchanged or fail with a reason.
 
-They are written anew from the options that each one uses, as flags, variables or a file.
+Each one is reconstructed from the options that it uses, as flags, environment variables
+or a file.
 """
 
 from __future__ import annotations
@@ -106,7 +107,7 @@ ETCD_AUTO_COMPACTION_RETENTION=1000
 ETCD_QUOTA_BACKEND_BYTES=4294967296
 ETCD_SNAPSHOT_COUNT=50000
 """
-# Etcd's sample file: null is "not set" there, too.
+# etcd's sample file, in which null also means "not set".
 SAMPLE = {
     "name": "default",
     "snapshot-count": 10000,
@@ -167,7 +168,7 @@ SAMPLE = {
     "discovery-srv": None,
     "initial-cluster": None,
 }
-# An operator's own, tuned for large values.
+# An operator's configuration, tuned for large values.
 TUNED = {
     "quota-backend-bytes": 8_589_934_592,
     "backend-batch-interval": 100_000_000,
@@ -195,11 +196,11 @@ TUNED = {
 @attrs.frozen
 class Case:
     """
-    A configuration of somebody's.
+    A third-party etcd configuration, and the expected result.
 
-    :ivar told: options that a line in the log is about.
-    :ivar is_fatal: the option for which the member does not start.
-    :ivar sets: some of what the member then has.
+    :ivar told: the options that cause a warning.
+    :ivar refused: the option that prevents the member from starting, if any.
+    :ivar sets: some of the expected configuration values.
     """
 
     name: str
@@ -315,7 +316,7 @@ CASES = (
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
-def test_a_member_starts_with_it_or_names_the_option_and_the_reason(case):
+def test_etcd_config_is_accepted_or_rejected_with_option_and_reason(case):
     if case.is_fatal:
         lines = problems(**case.sources())
         (line,) = (each for each in lines if each.startswith(f"{case.is_fatal}: "))

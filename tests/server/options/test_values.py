@@ -1,4 +1,4 @@
-"""Accepted and refused texts for each kind of value."""
+"""Valid and invalid input for each type of option value."""
 
 from __future__ import annotations
 
@@ -25,19 +25,19 @@ from kvd.server.options.values import (
     "text",
     ["1_000", "１２", " 5", "5 ", "+5", "0x10", "1e3", "", "9" * 6000, "-1", "11"],
 )
-def test_a_whole_number_is_decimal_digits_within_bounds(text):
+def test_integer_must_be_decimal_and_within_bounds(text):
     with pytest.raises(ValueError, match="expected a whole number from 0 to 10 ms"):
         Integer(0, 10, "ms").read(text)
 
 
-def test_zero_may_stand_for_another_number():
+def test_zero_can_select_a_default_value():
     assert Integer(0, 10, zero=7).read("0") == 7
     assert Integer(0, 10).read("0") == 0
     assert BY_NAME["snapshot-count"].kind.read("0") == Config().snapshot_count
 
 
 @given(strategies.integers(min_value=-(10**17), max_value=10**17))
-def test_a_whole_number_reads_what_it_shows(value):
+def test_integer_round_trips_through_its_text_form(value):
     kind = Integer(-(10**17), 10**17)
     assert kind.read(kind.show(value)) == value
 
@@ -46,24 +46,24 @@ def test_a_whole_number_reads_what_it_shows(value):
     ("text", "value"),
     [("1", True), ("t", True), ("TRUE", True), ("0", False), ("off", False)],
 )
-def test_booleans_are_the_words_of_go_and_of_yaml(text, value):
+def test_boolean_accepts_go_and_yaml_spellings(text, value):
     assert Boolean().read(text) is value
     assert Boolean().read(Boolean().show(value)) is value
 
 
-def test_another_boolean_is_refused():
+def test_invalid_boolean_is_rejected():
     with pytest.raises(ValueError, match="expected true or false"):
         Boolean().read("maybe")
 
 
-def test_a_choice_lists_its_words():
+def test_choice_error_lists_the_valid_values():
     assert Choice(("new", "existing")).read("new") == "new"
     with pytest.raises(ValueError, match="expected one of new, existing"):
         Choice(("new", "existing")).read("old")
     assert Choice(("new", "existing")).metavar == "new|existing"
 
 
-def test_text_has_no_control_characters():
+def test_text_rejects_control_characters():
     with pytest.raises(ValueError, match="control characters"):
         Text().read("a\nb")
     with pytest.raises(ValueError, match="non-empty"):
@@ -72,12 +72,12 @@ def test_text_has_no_control_characters():
 
 
 @pytest.mark.parametrize("name", ["", "a=b", "a,b", "a\x00"])
-def test_a_name_cannot_confuse_initial_cluster(name):
+def test_member_name_rejects_initial_cluster_separators(name):
     with pytest.raises(ValueError, match="expected a non-empty name"):
         MemberName().read(name)
 
 
-def test_words_skip_empty_pieces():
+def test_string_list_skips_empty_items():
     assert StringList().read("a, b,,") == ("a", "b")
     assert StringList().show(("a", "b")) == "a,b"
     with pytest.raises(ValueError, match="control characters"):
@@ -111,7 +111,7 @@ def test_urls_are_kept_as_given():
         ("http://127.0.0.1:1,http://127.0.0.1:1", "the same URL more than once"),
     ],
 )
-def test_a_bad_url_to_bind_is_named(url, said):
+def test_invalid_listen_url_is_named_in_the_error(url, said):
     with pytest.raises(ValueError, match=said.replace("(", "\\(")) as caught:
         Urls(bind=True).read(url)
     assert "\n" not in str(caught.value)
@@ -125,7 +125,7 @@ def test_a_bad_url_to_bind_is_named(url, said):
         ("http://ä:1", "expected a host name or an IP address"),
     ],
 )
-def test_a_bad_url_to_advertise_is_named(url, said):
+def test_invalid_advertised_url_is_named_in_the_error(url, said):
     with pytest.raises(ValueError, match=said):
         Urls().read(url)
 
@@ -134,7 +134,7 @@ def test_a_host_name_can_be_advertised():
     assert Urls().read("http://host-1.example:1") == ("http://host-1.example:1",)
 
 
-def test_a_repeated_name_collects_urls():
+def test_repeated_member_name_collects_several_urls():
     members = Members().read("a=http://h:1,b=http://h:2,,a=http://h:3")
     assert members == (("a", ("http://h:1", "http://h:3")), ("b", ("http://h:2",)))
     assert Members().show(members) == "a=http://h:1,a=http://h:3,b=http://h:2"
@@ -143,7 +143,7 @@ def test_a_repeated_name_collects_urls():
 @pytest.mark.parametrize(
     "text", ["", "default", "=http://h:1", "a=", "a=h:1", "a=ftp://h:1", ",,"]
 )
-def test_initial_cluster_is_pairs_of_name_and_url(text):
+def test_initial_cluster_requires_name_url_pairs(text):
     with pytest.raises(ValueError, match=r"expected|URL scheme"):
         Members().read(text)
 
@@ -151,7 +151,7 @@ def test_initial_cluster_is_pairs_of_name_and_url(text):
 @pytest.mark.parametrize(
     "url", ["unix:///run/kvd.sock", "unix://localhost:2379", "unix://127.0.0.1:1"]
 )
-def test_sockets_in_the_file_system_are_urls_for_clients(url):
+def test_client_urls_accept_unix_sockets(url):
     assert Urls(bind=True, unix=True).read(f"http://127.0.0.1:1,{url}")[1] == url
     with pytest.raises(UnusableValueError, match="Unix sockets are not supported"):
         Urls(bind=True).read(url)
@@ -168,12 +168,12 @@ def test_sockets_in_the_file_system_are_urls_for_clients(url):
         ("unixs://localhost:1", "unixs is not supported"),
     ],
 )
-def test_a_socket_needs_a_name_that_the_file_system_takes(url, said):
+def test_invalid_unix_socket_path_is_rejected(url, said):
     with pytest.raises(ValueError, match=said):
         Urls(unix=True).read(url)
 
 
-def test_signed_tokens_have_a_method_and_keys():
+def test_jwt_auth_token_settings_are_parsed():
     kind = AuthToken()
     assert kind.read("simple") is None
     text = "jwt,priv-key=a.pem,pub-key=b.pem,sign-method=ES256,ttl=10m"
@@ -197,6 +197,6 @@ def test_signed_tokens_have_a_method_and_keys():
         ("jwt,sign-method=RS256,priv-key=a,ttl=5ms", "a token ttl of at least 1s"),
     ],
 )
-def test_signed_tokens_that_cannot_be(text, expected):
+def test_invalid_jwt_auth_token_settings_are_rejected(text, expected):
     with pytest.raises(ValueError, match=expected):
         AuthToken().read(text)

@@ -1,4 +1,4 @@
-"""A proxy's client port before members that a test speaks for."""
+"""Fixtures for a proxy's client port in front of scripted fake members."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ONE, TWO, THREE = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3))
 
 
 class Taker:
-    """The protocol of a body, as the member's side of it speaks to it."""
+    """Lets a fake member finish or interrupt the protocol that receives its body."""
 
     def __init__(self, protocol) -> None:
         self.piece = protocol.dataReceived
@@ -40,12 +40,13 @@ class Taker:
 
 
 class FakeSource:
-    """The body of an answer; the test says its pieces."""
+    """A fake response body whose chunks the test supplies."""
 
     def __init__(self) -> None:
         self.taker: Taker | None = None
         self.said: list[str] = []
-        self.early: list[bytes | None] = []  # before deliverBody returns; None: its end
+        # delivered during deliverBody(); None ends the body
+        self.early: list[bytes | None] = []
 
     def deliver(self, protocol) -> None:
         self.taker = Taker(protocol)
@@ -79,7 +80,7 @@ class FakeResponse:
 
 @attrs.define
 class Asked:
-    """A question on its way to a member."""
+    """A pending request from the proxy to a fake member."""
 
     url: str
     question: UpstreamRequest
@@ -95,7 +96,7 @@ class Asked:
         length: int | None = None,
         phrase: bytes = b"OK",
     ) -> FakeSource:
-        """A head and, if one is given, a whole body."""
+        """Respond with headers and, if one is given, a complete body."""
         if body is not None:
             self.source.early = [body, None]
         headers = Headers()
@@ -112,7 +113,7 @@ class Asked:
 
 
 class FakeUpstream:
-    """Provides ``Upstream``."""
+    """A fake ``MemberClient`` that records the requests to members."""
 
     def __init__(self) -> None:
         self.asked: list[Asked] = []
@@ -134,7 +135,7 @@ class FakeUpstream:
 
 
 class ProxyHouse:
-    """The port, its endpoints, and the members as they are asked."""
+    """A proxy port with its endpoints and fake members."""
 
     def __init__(self, *urls: str, **options: object) -> None:
         config = Config(**{"proxy": "on", "cors": ("*",), **options})
@@ -165,7 +166,7 @@ class ProxyHouse:
         return Client(self)
 
     def send(self, head: str, body: bytes = b"") -> Client:
-        """A request of HTTP/1.1 on a connection of its own."""
+        """Send an HTTP/1.1 request on a new connection."""
         lines = head if head.endswith("\r\n") else f"{head}\r\n"
         if body:
             lines += f"Content-Length: {len(body)}\r\n"
@@ -174,7 +175,7 @@ class ProxyHouse:
         return self.connect().send(data + body)
 
     def ask(self, head: str, body: bytes = b"") -> Said:
-        """The answer to a request that the proxy answers at once."""
+        """Send a request that the proxy serves itself, and return the response."""
         client = self.send(head, body)
         (answer,) = read_answers(client.said, [head.split(maxsplit=1)[0]])
         return answer

@@ -1,4 +1,4 @@
-"""Members that a test speaks for, below Twisted's HTTP client: one fake connection each."""
+"""Scripted fake members that Twisted's HTTP client reaches over fake connections."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvd.server.proxy.relay import relay_response
 
 
 class Wire(StringTransport):
-    """One connection as the member sees it."""
+    """A fake connection between the proxy and a member."""
 
     def __init__(self, url: str, clock: Clock) -> None:
         super().__init__()
@@ -39,7 +39,9 @@ class Wire(StringTransport):
         self._end("aborted")
 
     def _end(self, end: str) -> None:
-        """By the proxy's side, which hears of it a turn later."""
+        """
+        Close from the proxy's side. The protocol is notified in the next iteration.
+        """
         if self.end == "open":
             self.end = end
             reason = Failure(error.ConnectionDone())
@@ -54,7 +56,7 @@ class Wire(StringTransport):
         self.protocol.dataReceived(data)
 
     def break_off(self) -> None:
-        """By the member's side."""
+        """Close the connection from the member's side."""
         self.end = "broken"
         self.protocol.connectionLost(Failure(error.ConnectionDone()))
 
@@ -84,7 +86,7 @@ class Place:
 
 
 class Members:
-    """All members, and the client that asks them."""
+    """A set of fake members, and the ``MemberClient`` that connects to them."""
 
     def __init__(self, *, read_seconds: float = 0.0) -> None:
         self.clock = Clock()
@@ -104,7 +106,7 @@ class Members:
         )
 
     def send(self, url: str, question: UpstreamRequest) -> Deferred:
-        """Fires with the answer, as the proxy passes it on to its client."""
+        """Send a request. Fires with the response that the proxy would relay."""
         return self.client.send(url, question).addCallback(
             relay_response,
             question.method.decode(),
@@ -119,7 +121,7 @@ class Members:
 
 
 class Taken:
-    """Provides ``Outlet``: a body, as it came."""
+    """A fake ``Outlet`` that records the relayed response body."""
 
     def __init__(self) -> None:
         self.pieces: list[bytes] = []

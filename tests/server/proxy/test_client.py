@@ -1,4 +1,4 @@
-"""Asking members over HTTP: connections, what is sent again, what breaks off."""
+"""The proxy's HTTP client: connection reuse, retries and interrupted responses."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nX-Etcd-Index: 7\r\n\r\nok"
 
 
 def results(deferred):
-    """The results of a Deferred, none while it has not fired."""
+    """Return a list that receives the Deferred's result when it fires."""
     got = []
     deferred.addBoth(got.append)
     return got
@@ -46,7 +46,7 @@ def members():
     return Members()
 
 
-def test_a_request_is_written_as_it_was_given(members):
+def test_request_is_sent_to_the_member_unchanged(members):
     members.send(URL, GET)
     assert members.last.said() == b"GET /v2/keys/a?x=1 HTTP/1.1\r\nHost: kvd\r\n\r\n"
     members.send(URL, PUT)
@@ -57,13 +57,13 @@ def test_a_request_is_written_as_it_was_given(members):
     assert body == b"value=1"
 
 
-def test_a_request_without_a_host_gets_the_members(members):
+def test_missing_host_header_defaults_to_the_member_address(members):
     members.send("http://[::1]:2379", DELETE)
     assert members.dialled == ["http://[::1]:2379"]
     assert b"\r\nHost: [::1]:2379\r\n" in members.last.said()
 
 
-def test_the_answer_has_its_status_its_fields_and_its_body(members):
+def test_response_keeps_its_status_headers_and_body(members):
     got = results(members.send(URL, GET))
     members.last.answer(OK)
     (answered,) = got
@@ -74,7 +74,7 @@ def test_the_answer_has_its_status_its_fields_and_its_body(members):
     assert (taken.pieces, taken.end_seen) == ([b"ok"], "ended")
 
 
-def test_chunks_come_as_they_are_sent(members):
+def test_chunks_are_delivered_as_they_arrive(members):
     got = results(members.send(URL, GET))
     members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
     (answered,) = got
@@ -86,7 +86,7 @@ def test_chunks_come_as_they_are_sent(members):
     assert (taken.pieces, taken.end_seen) == ([b"a\n", b"b\n"], "ended")
 
 
-def test_a_body_that_ends_with_its_connection_has_ended(members):
+def test_close_delimited_body_finishes_normally(members):
     got = results(members.send(URL, GET))
     members.last.answer(b"HTTP/1.0 200 OK\r\n\r\na")
     taken = body_of(got[0])
@@ -103,7 +103,7 @@ def test_a_body_that_ends_with_its_connection_has_ended(members):
         (b"GET", b"304 Not Modified", b""),
     ],
 )
-def test_an_answer_without_a_body(members, method, head, fields):
+def test_response_without_a_body_finishes_immediately(members, method, head, fields):
     got = results(members.send(URL, UpstreamRequest(method=method, target=b"/")))
     members.last.answer(b"HTTP/1.1 %b\r\n\r\n" % head)
     (answered,) = got
@@ -112,14 +112,14 @@ def test_an_answer_without_a_body(members, method, head, fields):
     assert (taken.pieces, taken.end_seen) == ([], "ended")
 
 
-def test_a_length_of_zero_is_told(members):
+def test_zero_content_length_is_preserved(members):
     got = results(members.send(URL, GET))
     members.last.answer(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
     assert got[0].headers == b"Content-Length: 0\r\n"
     assert body_of(got[0]).end_seen == "ended"
 
 
-def test_an_interim_answer_is_not_the_answer(members):
+def test_informational_response_is_skipped(members):
     got = results(members.send(URL, GET))
     members.last.answer(b"HTTP/1.1 100 Continue\r\n\r\n")
     assert got == []
@@ -130,19 +130,19 @@ def test_an_interim_answer_is_not_the_answer(members):
 # -- connections -------------------------------------------------------------------------
 
 
-def test_without_a_connection_nothing_was_sent(members):
+def test_connection_failure_is_reported_as_not_sent(members):
     members.down.add(URL)
     got = results(members.send(URL, PUT))
     assert isinstance(problem(got), RequestNotSentError)
     assert "refused" in str(problem(got))
 
 
-def test_a_handshake_that_fails_is_no_connection(members):
+def test_tls_handshake_failure_is_reported_as_not_sent(members):
     members.strange.add(URL)
     assert isinstance(problem(results(members.send(URL, PUT))), RequestNotSentError)
 
 
-def test_a_connection_is_used_again(members):
+def test_connection_is_reused(members):
     for question in (GET, PUT, GET, DELETE):
         got = results(members.send(URL, question))
         members.last.answer(OK)
@@ -151,7 +151,7 @@ def test_a_connection_is_used_again(members):
     assert members.prepared == [members.last]
 
 
-def test_what_comes_after_an_answer_is_not_the_next_one(members):
+def test_trailing_data_is_not_taken_as_the_next_response(members):
     got = results(members.send(URL, GET))
     members.last.answer(OK + OK[:9])
     assert body_of(got[0]).end_seen == "ended"
@@ -199,7 +199,7 @@ def used_once(members, question):
     return wire
 
 
-def test_a_read_on_a_used_connection_that_was_closed_meanwhile_is_sent_again(members):
+def test_read_is_retried_if_the_pooled_connection_was_closed(members):
     wire = used_once(members, GET)
     got = results(members.send(URL, GET))
     wire.break_off()
@@ -211,9 +211,7 @@ def test_a_read_on_a_used_connection_that_was_closed_meanwhile_is_sent_again(mem
 
 
 @pytest.mark.parametrize("question", [PUT, DELETE])
-def test_a_write_on_a_used_connection_that_was_closed_meanwhile_is_not(
-    members, question
-):
+def test_write_is_not_retried_if_the_pooled_connection_was_closed(members, question):
     wire = used_once(members, question)
     got = results(members.send(URL, question))
     assert wire.said()
@@ -222,7 +220,7 @@ def test_a_write_on_a_used_connection_that_was_closed_meanwhile_is_not(
     assert len(members.wires) == 1
 
 
-def test_a_connection_that_was_closed_before_is_not_used(members):
+def test_closed_pooled_connection_is_not_reused(members):
     wire = used_once(members, PUT)
     wire.break_off()
     got = results(members.send(URL, PUT))
@@ -231,7 +229,7 @@ def test_a_connection_that_was_closed_before_is_not_used(members):
     assert got[0].status == 200
 
 
-def test_unused_connections_are_bounded_in_number_and_time(members):
+def test_idle_connections_are_limited_in_number_and_age(members):
     asked = [results(members.send(URL, GET)) for _ in range(IDLE_CONNECTIONS_MAX + 5)]
     wires = list(members.wires)
     assert len(wires) == IDLE_CONNECTIONS_MAX + 5
@@ -244,7 +242,7 @@ def test_unused_connections_are_bounded_in_number_and_time(members):
     assert {wire.end for wire in wires} == {"closed"}
 
 
-def test_close_closes_what_is_not_in_use(members):
+def test_close_closes_the_idle_connections(members):
     got = results(members.send(URL, GET))
     wire = members.last
     members.send(URL, PUT)
@@ -259,11 +257,11 @@ def test_close_closes_what_is_not_in_use(members):
     assert not members.clock.getDelayedCalls()
 
 
-# -- what breaks off ---------------------------------------------------------------------
+# -- interrupted responses -------------------------------------------------------------
 
 
 @pytest.mark.parametrize("began", [b"", b"HTTP/1.1 200 OK\r\n"])
-def test_an_answer_that_does_not_come_is_lost(members, began):
+def test_disconnect_before_the_response_is_reported_as_lost(members, began):
     got = results(members.send(URL, GET))
     if began:
         members.last.answer(began)
@@ -280,7 +278,7 @@ def test_an_answer_that_does_not_come_is_lost(members, began):
         b"HTTP/1.1 200 OK\r\nA: " + b"a" * 20_000,
     ],
 )
-def test_what_is_no_answer_is_lost(members, data):
+def test_malformed_response_is_reported_as_lost(members, data):
     got = results(members.send(URL, GET))
     members.last.answer(data)
     members.clock.advance(0)
@@ -289,7 +287,7 @@ def test_what_is_no_answer_is_lost(members, data):
 
 
 @pytest.mark.parametrize("line", [b"A: b", b" b", b"\r\nHTTP/1.1 100 Continue"])
-def test_a_head_that_does_not_end_is_lost(members, line):
+def test_unterminated_response_headers_are_reported_as_lost(members, line):
     got = results(members.send(URL, GET))
     members.last.answer(b"HTTP/1.1 100 Continue\r\nA: b\r\n")
     while members.last.end == "open":
@@ -302,7 +300,7 @@ def test_a_head_that_does_not_end_is_lost(members, line):
 @pytest.mark.parametrize(
     "head", [b"Content-Length: 5\r\n\r\na", b"Transfer-Encoding: chunked\r\n\r\n5\r\na"]
 )
-def test_a_body_that_breaks_off_is_told(members, head, log_lines):
+def test_truncated_body_aborts_the_relay(members, head, log_lines):
     got = results(members.send(URL, GET))
     members.last.answer(b"HTTP/1.1 200 OK\r\n" + head)
     taken = body_of(got[0])
@@ -314,7 +312,7 @@ def test_a_body_that_breaks_off_is_told(members, head, log_lines):
     )
 
 
-def test_cancelling_closes_the_connection_and_is_no_failure_of_the_member(members):
+def test_cancelling_closes_the_connection_without_a_member_failure(members):
     for question in (GET, PUT):
         asked = members.send(URL, question)
         got = results(asked)
@@ -323,7 +321,7 @@ def test_cancelling_closes_the_connection_and_is_no_failure_of_the_member(member
         assert members.last.end == "aborted"
 
 
-def test_cancelling_an_attempt_to_connect_is_no_failure_of_the_member(members):
+def test_cancelling_a_connection_attempt_is_not_a_member_failure(members):
     members.silent.add(URL)
     asked = members.send(URL, GET)
     got = results(asked)
@@ -331,7 +329,7 @@ def test_cancelling_an_attempt_to_connect_is_no_failure_of_the_member(members):
     assert isinstance(problem(got), CancelledError)
 
 
-def test_a_dropped_body_delivers_no_more(members):
+def test_stopped_body_delivers_no_more_data(members):
     got = results(members.send(URL, GET))
     members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
     taken = Taken()
@@ -355,10 +353,10 @@ def test_a_paused_body_is_not_read(members):
     assert members.last.reading
 
 
-# -- the time-out for reading ------------------------------------------------------------
+# -- read timeout ----------------------------------------------------------------------
 
 
-def test_without_a_time_out_an_answer_may_take_for_ever(members):
+def test_response_may_take_forever_without_a_read_timeout(members):
     got = results(members.send(URL, GET))
     assert not members.clock.getDelayedCalls()
     members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -366,7 +364,7 @@ def test_without_a_time_out_an_answer_may_take_for_ever(members):
     assert not members.clock.getDelayedCalls()
 
 
-def test_an_answer_that_does_not_begin_in_time_is_lost():
+def test_response_that_does_not_start_in_time_is_reported_as_lost():
     members = Members(read_seconds=2.0)
     for question in (GET, PUT):
         got = results(members.send(URL, question))
@@ -378,7 +376,7 @@ def test_an_answer_that_does_not_begin_in_time_is_lost():
         assert members.last.end == "aborted"
 
 
-def test_a_silent_body_breaks_off_but_not_while_it_is_paused(log_lines):
+def test_idle_body_times_out_unless_it_is_paused(log_lines):
     members = Members(read_seconds=2.0)
     got = results(members.send(URL, GET))
     members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -405,7 +403,7 @@ def test_a_silent_body_breaks_off_but_not_while_it_is_paused(log_lines):
     assert not members.clock.getDelayedCalls()
 
 
-def test_a_body_that_has_ended_is_not_waited_for():
+def test_finished_body_cancels_the_read_timeout():
     members = Members(read_seconds=2.0)
     got = results(members.send(URL, GET))
     members.last.answer(OK)

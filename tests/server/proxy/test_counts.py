@@ -1,4 +1,4 @@
-"""Counters of a proxy, by etcd's names."""
+"""The proxy's request counters, which match etcd's metrics."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.server.proxy.forwarder import DropReason
 
 
-def test_what_a_member_answered_is_handled(house):
+def test_member_response_is_counted_as_handled(house):
     for status in (200, 404, 404):
         house.send("GET /v2/keys/a")
         house.clock.advance(0.3)
@@ -19,14 +19,14 @@ def test_what_a_member_answered_is_handled(house):
     assert 0.89 < taken.total < 0.91
 
 
-def test_the_time_of_a_watch_says_nothing(house):
+def test_watch_is_excluded_from_the_latency_histogram(house):
     house.send("GET /v2/keys/a?wait=true")
     house.upstream.last.answer()
     assert house.counts.handled == {("GET", 200): 1}
     assert house.counts.latency_seconds == {}
 
 
-def test_each_attempt_that_failed_is_told_and_what_got_no_answer(house):
+def test_failed_attempts_and_failed_requests_are_counted_as_dropped(house):
     house.send("PUT /v2/keys/a")
     house.upstream.last.fail(RequestNotSentError("refused"))
     house.upstream.last.fail(ResponseLostError("reset"))
@@ -44,7 +44,7 @@ def test_each_attempt_that_failed_is_told_and_what_got_no_answer(house):
     assert house.counts.handled == {}
 
 
-def test_a_body_that_cannot_be_taken_is_told(make_house):
+def test_rejected_request_body_is_counted_as_dropped(make_house):
     house = make_house("http://m:1", request_bytes_max=1024, outbox_bytes_max=1024)
     house.ask("PUT /a", b"a" * 1025)
     house.send("PUT /a", b"a" * 1000)
@@ -55,7 +55,7 @@ def test_a_body_that_cannot_be_taken_is_told(make_house):
     }
 
 
-def test_methods_that_clients_invent_are_one(house):
+def test_unknown_http_methods_share_one_label(house):
     for number in range(50):
         house.send(f"M{number} /v2/keys/a")
         house.upstream.last.answer(405, b"", length=0)

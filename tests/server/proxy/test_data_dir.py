@@ -1,4 +1,4 @@
-"""The files of a proxy."""
+"""The proxy's data directory and its file of peer URLs."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ def opened(disk):
     return folder, folder.open()
 
 
-def test_a_new_folder_is_made_and_has_no_peers(disk):
+def test_new_data_directory_is_created_without_peer_urls(disk):
     _, urls = opened(disk)
     assert urls == ()
     assert disk.list("/data") == ["lock", "proxy"]
     assert disk.list("/data/proxy") == []
 
 
-def test_what_was_written_is_there_at_the_next_start(disk):
+def test_saved_peer_urls_survive_a_restart(disk):
     folder, _ = opened(disk)
     folder.write(URLS[:1])
     folder.write(URLS)
@@ -43,7 +43,7 @@ def test_what_was_written_is_there_at_the_next_start(disk):
     assert disk.read(PATH, 0, 1000) == encode_peer_urls(URLS)
 
 
-def test_only_its_owner_may_read_it(tmp_path):
+def test_proxy_data_is_readable_only_by_its_owner(tmp_path):
     folder = ProxyDataDir(RealDisk(), str(tmp_path / "data"))
     folder.open()
     folder.write(URLS)
@@ -53,7 +53,7 @@ def test_only_its_owner_may_read_it(tmp_path):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_after_a_power_cut_there_is_the_old_one_or_the_new_one(seed):
+def test_power_failure_leaves_the_old_or_the_new_peer_urls(seed):
     step, finished = 0, False
     while not finished:
         disk = SimulatedDisk(Random(seed))
@@ -71,15 +71,15 @@ def test_after_a_power_cut_there_is_the_old_one_or_the_new_one(seed):
     assert step > 3
 
 
-def test_what_a_crash_left_is_written_over(disk):
+def test_temporary_file_left_by_a_crash_is_overwritten(disk):
     folder, _ = opened(disk)
     disk.create(f"{PATH}.tmp").close()
     folder.write(URLS)
     assert disk.list("/data/proxy") == ["cluster"]
 
 
-def test_data_dir_lock(disk):
-    # S16: a proxy, like a member, keeps every other kvd out.
+def test_proxy_locks_its_data_directory(disk):
+    # S16: like a member, a proxy locks out every other kvd process.
     folder, _ = opened(disk)
     with pytest.raises(StorageError, match="another kvd"):
         opened(disk)
@@ -89,7 +89,7 @@ def test_data_dir_lock(disk):
 
 
 @pytest.mark.parametrize("data", [b"", b"{}", b'{"PeerURLs":["x"]}', b" " * (1 << 21)])
-def test_an_unreadable_file_is_named_and_leaves_no_lock(disk, data):
+def test_unreadable_file_is_reported_and_the_lock_is_released(disk, data):
     folder, _ = opened(disk)
     folder.release()
     file = disk.create(PATH)
@@ -102,7 +102,7 @@ def test_an_unreadable_file_is_named_and_leaves_no_lock(disk, data):
     assert opened(disk)[1] == ()
 
 
-def test_a_disk_that_says_no_is_an_error_of_ours(tmp_path):
+def test_disk_error_is_raised_as_storage_error(tmp_path):
     (tmp_path / "data").write_text("a file")
     with pytest.raises(StorageError, match="data"):
         ProxyDataDir(RealDisk(), str(tmp_path / "data")).open()

@@ -13,7 +13,7 @@ from kvd.server.proxy.documents import (
 )
 
 
-def test_the_file_is_etcds():
+def test_peer_url_file_uses_the_etcd_format():
     urls = ("http://127.0.0.1:2380", "http://[::1]:2380")
     data = b'{"PeerURLs":["http://127.0.0.1:2380","http://[::1]:2380"]}'
     assert encode_peer_urls(urls) == data
@@ -35,12 +35,12 @@ def test_the_file_is_etcds():
         (b" " * (BYTES_MAX + 1), "larger than"),
     ],
 )
-def test_anything_else_is_refused_with_the_reason(data, said):
+def test_invalid_peer_url_file_is_rejected_with_a_reason(data, said):
     with pytest.raises(ValueError, match=said):
         decode_peer_urls(data)
 
 
-def test_members_of_an_etcd():
+def test_etcd_member_list_is_decoded():
     data = (
         b'[{"id":4434235373138524259,"peerURLs":["http://a:2380","http://b:2380"],'
         b'"name":"m","clientURLs":["http://a:2379"]},'
@@ -52,6 +52,6 @@ def test_members_of_an_etcd():
 
 
 @pytest.mark.parametrize("data", [b"{}", b"[1]", b"[{}]", b'[{"peerURLs":[{}]}]'])
-def test_other_lists_are_none(data):
+def test_invalid_member_list_is_rejected(data):
     with pytest.raises(ValueError, match="expected"):
         decode_members(data)

@@ -1,4 +1,4 @@
-"""Keeping the list of endpoints current."""
+"""Refreshing the proxy's endpoints from the cluster's member list."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class House:
         return stopped
 
 
-def test_an_answer_gives_endpoints_and_the_next_peers():
+def test_member_list_updates_the_endpoints_and_peer_urls():
     house = House().start()
     assert house.first == []
     house.answer()
@@ -70,10 +70,10 @@ def test_an_answer_gives_endpoints_and_the_next_peers():
     house.clock.advance(0.1)
     assert house.asked == [PEERS, LISTED.peer_urls]
     house.answer()
-    assert house.kept == [LISTED.peer_urls]  # they have not changed
+    assert house.kept == [LISTED.peer_urls]  # unchanged URLs are not saved again
 
 
-def test_removed_members_are_not_asked_any_more_and_new_ones_are():
+def test_refresh_queries_added_members_but_not_removed_ones():
     house = House().start()
     house.answer()
     house.clock.advance(30)
@@ -84,16 +84,16 @@ def test_removed_members_are_not_asked_any_more_and_new_ones_are():
     assert len(house.kept) == 2
 
 
-def test_what_was_written_before_is_not_written_again():
+def test_unchanged_peer_urls_are_not_saved_again():
     house = House().start(saved=LISTED.peer_urls)
     house.answer()
     assert house.kept == []
 
 
-def test_as_long_as_there_is_no_endpoint_it_asks_every_second():
+def test_refresh_runs_every_second_while_there_is_no_endpoint():
     house = House().start()
     house.fail()
-    assert house.first == [None]  # whatever came of it
+    assert house.first == [None]  # fires even after a failure
     for times in range(2, 5):
         house.clock.advance(1)
         assert len(house.asked) == times
@@ -104,7 +104,7 @@ def test_as_long_as_there_is_no_endpoint_it_asks_every_second():
     assert len(house.asked) == 5
 
 
-def test_a_shorter_interval_is_kept():
+def test_short_refresh_interval_is_used_even_without_endpoints():
     house = House(interval_seconds=2.0).start()
     house.fail()
     house.clock.advance(1.9)
@@ -113,7 +113,7 @@ def test_a_shorter_interval_is_kept():
     assert len(house.asked) == 2
 
 
-def test_without_an_answer_the_endpoints_stay():
+def test_failed_refresh_keeps_the_endpoints():
     house = House().start()
     house.answer()
     house.clock.advance(30)
@@ -121,12 +121,13 @@ def test_without_an_answer_the_endpoints_stay():
     assert house.endpoints.available() == LISTED.client_urls
     assert house.refreshing.peer_urls == LISTED.peer_urls
     house.clock.advance(30)
-    house.answer(MemberUrls(("http://p9:2380",), ()))  # nobody has told its URLs yet
+    # no client URLs are published yet
+    house.answer(MemberUrls(("http://p9:2380",), ()))
     assert house.endpoints.available() == LISTED.client_urls
     assert house.refreshing.peer_urls == ("http://p9:2380",)
 
 
-def test_urls_that_cannot_be_used_are_left_out():
+def test_invalid_member_urls_are_skipped():
     house = House().start()
     house.answer(
         MemberUrls(
@@ -138,7 +139,7 @@ def test_urls_that_cannot_be_used_are_left_out():
     assert house.kept == []
 
 
-def test_peers_that_cannot_be_written_down_do_not_stop_it():
+def test_failure_to_save_peer_urls_does_not_stop_the_refresh():
     house = House(interval_seconds=1.0)
     house.keeping = Deferred()
     house.start()
@@ -150,10 +151,10 @@ def test_peers_that_cannot_be_written_down_do_not_stop_it():
     house.keeping = None
     house.clock.advance(1)
     house.answer()
-    assert house.kept == [LISTED.peer_urls] * 2  # tried again
+    assert house.kept == [LISTED.peer_urls] * 2  # the write is retried
 
 
-def test_a_bug_is_logged_and_the_next_turn_comes(logged_failures):
+def test_unexpected_exception_is_logged_and_refresh_continues(logged_failures):
     house = House(interval_seconds=1.0).start()
     house.question.errback(ZeroDivisionError())
     assert house.first == [None]
@@ -162,21 +163,21 @@ def test_a_bug_is_logged_and_the_next_turn_comes(logged_failures):
     assert len(house.asked) == 2
 
 
-def test_stopping_ends_what_is_under_way():
+def test_stop_cancels_a_refresh_in_flight():
     house = House().start()
     assert house.stop() == [None]
     assert house.first == [None]
     assert not house.clock.getDelayedCalls()
 
 
-def test_stopping_between_two_turns_ends_the_waiting():
+def test_stop_cancels_the_delay_between_refreshes():
     house = House().start()
     house.answer()
     assert house.stop() == [None]
     assert not house.clock.getDelayedCalls()
 
 
-def test_after_a_stop_nothing_is_begun():
+def test_start_after_stop_does_nothing():
     house = House()
     assert house.stop() == [None]
     house.start()

@@ -1,4 +1,4 @@
-"""The order in which members are tried, and those that are skipped for a while."""
+"""The order in which a proxy tries members, and how it skips failed ones."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ def endpoints(clock, shuffle=lambda urls: None):
     return Endpoints(clock=clock, shuffle=shuffle, failure_wait_seconds=5.0)
 
 
-def test_there_are_none_at_first():
+def test_endpoints_are_initially_empty():
     assert endpoints(Clock()).available() == ()
 
 
-def test_each_refresh_brings_them_into_another_order():
+def test_each_refresh_shuffles_the_endpoints():
     def turn(urls):
         urls.reverse()
 
@@ -24,7 +24,7 @@ def test_each_refresh_brings_them_into_another_order():
     assert made.available() == ("http://b:1", "http://a:1")
 
 
-def test_one_that_failed_is_skipped_for_the_failure_wait():
+def test_failed_endpoint_is_skipped_for_the_failure_wait():
     clock = Clock()
     made = endpoints(clock)
     made.replace(["http://a:1", "http://b:1"])
@@ -37,7 +37,7 @@ def test_one_that_failed_is_skipped_for_the_failure_wait():
     assert made.available() == ("http://a:1", "http://b:1")
 
 
-def test_a_refresh_does_not_let_a_failed_one_back():
+def test_refresh_does_not_restore_a_failed_endpoint():
     made = endpoints(Clock())
     made.replace(["http://a:1", "http://b:1"])
     made.mark_failed("http://a:1", "refused")
@@ -45,7 +45,7 @@ def test_a_refresh_does_not_let_a_failed_one_back():
     assert made.available() == ("http://b:1",)
 
 
-def test_what_is_gone_is_forgotten_with_its_failure():
+def test_removed_endpoint_loses_its_failure_mark():
     made = endpoints(Clock())
     made.replace(["http://a:1"])
     made.mark_failed("http://a:1", "refused")

@@ -1,4 +1,4 @@
-"""A request on its way to one member after the other."""
+"""Forwarding requests to members, with failover, limits and streaming."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def message(answer):
     return json.loads(answer.body)["message"]
 
 
-def test_a_request_is_sent_on_as_it_came(house):
+def test_request_is_forwarded_unchanged(house):
     house.send(f"PUT /v2/keys/a?prevExist=false\r\n{FORM}X-Mine: 1\r\n", b"value=1")
     question = house.upstream.last.question
     assert house.upstream.last.url == ONE
@@ -46,14 +46,12 @@ def test_a_request_is_sent_on_as_it_came(house):
         ("http://other:1/v2/keys/a?b", b"/v2/keys/a?b"),
     ],
 )
-def test_a_target_means_the_same_in_characters_that_any_server_takes(
-    house, target, sent
-):
+def test_request_target_is_escaped_without_changing_its_meaning(house, target, sent):
     house.connect().send(f"GET {target} HTTP/1.1\r\nHost: kvd\r\n\r\n")
     assert house.upstream.last.question.target == sent
 
 
-def test_the_host_is_the_one_that_the_client_meant(house):
+def test_client_host_header_is_forwarded(house):
     house.connect().send("GET http://other:1/a HTTP/1.1\r\nHost: kvd\r\n\r\n")
     assert dict(house.upstream.last.question.fields)[b"Host"] == b"other:1"
     house.connect().send("GET /a HTTP/1.0\r\n\r\n")
@@ -61,7 +59,7 @@ def test_the_host_is_the_one_that_the_client_meant(house):
 
 
 @pytest.mark.parametrize("status", [200, 404, 500, 503])
-def test_the_first_answer_counts_whatever_it_is(house, read, status):
+def test_first_response_is_relayed_regardless_of_status(house, read, status):
     client = house.send("GET /v2/keys/a")
     house.upstream.last.answer(
         status, b"body", ((b"Content-Length", b"4"), (b"X-Etcd-Index", b"7")), length=4
@@ -81,7 +79,7 @@ def test_the_first_answer_counts_whatever_it_is(house, read, status):
 
 
 @pytest.mark.parametrize(("status", "phrase"), [(200, b"OK"), (299, b"Unknown")])
-def test_an_answer_without_a_phrase_is_one(house, status, phrase):
+def test_response_without_a_reason_phrase_is_relayed(house, status, phrase):
     client = house.send("GET /v2/keys/a")
     date = (b"Date", b"then")
     house.upstream.last.answer(status, b"body", (date,), length=4, phrase=b"")
@@ -91,7 +89,7 @@ def test_an_answer_without_a_phrase_is_one(house, status, phrase):
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "POST", "DELETE", "PATCH"])
-def test_without_a_connection_the_next_one_is_tried_with_any_method(house, method):
+def test_any_method_fails_over_after_a_connection_failure(house, method):
     house.send(f"{method} /v2/keys/a")
     house.upstream.last.fail(RequestNotSentError("refused"))
     house.upstream.last.fail(RequestNotSentError("refused"))
@@ -103,7 +101,7 @@ def test_without_a_connection_the_next_one_is_tried_with_any_method(house, metho
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
-def test_what_only_reads_is_sent_again_when_an_answer_is_lost(house, read, method):
+def test_read_fails_over_when_the_response_is_lost(house, read, method):
     client = house.send(f"{method} /v2/keys/a")
     house.upstream.last.fail(ResponseLostError("reset"))
     assert house.endpoints.available() == (TWO, THREE)
@@ -113,9 +111,7 @@ def test_what_only_reads_is_sent_again_when_an_answer_is_lost(house, read, metho
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE", "PATCH", "get"])
-def test_a_write_that_may_have_been_carried_out_is_never_sent_twice(
-    house, read, method
-):
+def test_write_that_may_have_taken_effect_is_never_retried(house, read, method):
     # etcd's client retried writes that are not idempotent (etcd #18424).
     client = house.send(f"{method} /v2/keys/a")
     house.upstream.last.fail(ResponseLostError("reset"))
@@ -129,14 +125,14 @@ def test_a_write_that_may_have_been_carried_out_is_never_sent_twice(
     assert house.endpoints.available() == (TWO, THREE)
 
 
-def test_without_any_endpoint_it_is_503(make_house):
+def test_no_available_endpoint_gives_503(make_house):
     answer = make_house().ask("GET /v2/keys/a")
     assert answer.status == 503
     assert message(answer) == "httpproxy: zero endpoints currently available"
     assert answer["Content-Type"] == "application/json"
 
 
-def test_when_all_have_failed_it_is_502_and_then_503(house, read):
+def test_failure_of_all_endpoints_gives_502_and_then_503(house, read):
     client = house.send("PUT /v2/keys/a")
     for _ in range(3):
         house.upstream.last.fail(RequestNotSentError("refused"))
@@ -146,7 +142,7 @@ def test_when_all_have_failed_it_is_502_and_then_503(house, read):
     assert house.ask("PUT /v2/keys/a").status == 503
 
 
-def test_a_client_that_is_gone_cancels_its_request(house):
+def test_client_disconnect_cancels_the_forwarded_request(house):
     client = house.send("GET /v2/keys/a")
     client.lose()
     assert house.upstream.last.cancelled
@@ -154,7 +150,7 @@ def test_a_client_that_is_gone_cancels_its_request(house):
     assert house.endpoints.available() == (ONE, TWO, THREE)
 
 
-def test_a_client_that_sends_no_more_does_not_wait_for_a_member_that_hangs(house):
+def test_half_closed_client_does_not_wait_for_a_hung_member(house):
     client = house.connect().send("GET /a HTTP/1.1\r\nHost: kvd\r\n\r\n" * 2)
     client.protocol.readConnectionLost()
     assert [asked.cancelled for asked in house.upstream.asked] == [True]
@@ -163,7 +159,7 @@ def test_a_client_that_sends_no_more_does_not_wait_for_a_member_that_hangs(house
     assert not house.site.connections
 
 
-def test_a_client_that_sends_no_more_does_not_wait_for_the_rest_of_an_answer(house):
+def test_half_closed_client_does_not_wait_for_the_rest_of_a_response(house):
     client = house.send("GET /a")
     source = house.upstream.last.answer(length=9)
     source.taker.piece(b"half")
@@ -176,7 +172,7 @@ def test_a_client_that_sends_no_more_does_not_wait_for_the_rest_of_an_answer(hou
 # -- bodies ------------------------------------------------------------------------------
 
 
-def test_a_body_is_read_completely_before_a_member_is_asked(house):
+def test_request_body_is_read_completely_before_forwarding(house):
     client = house.connect().send(
         f"PUT /a HTTP/1.1\r\nHost: k\r\n{FORM}Transfer-Encoding: chunked\r\n\r\n"
     )
@@ -193,7 +189,7 @@ def test_any_method_may_have_a_body(house):
     assert house.upstream.last.question.body == b"abc"
 
 
-def test_a_body_that_cannot_be_read_is_500(house, read):
+def test_unreadable_request_body_gives_500(house, read):
     client = house.connect().send(
         "PUT /a HTTP/1.1\r\nHost: k\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n"
     )
@@ -207,7 +203,7 @@ def test_a_body_that_cannot_be_read_is_500(house, read):
 
 
 @pytest.mark.parametrize("chunked", [False, True])
-def test_a_body_over_the_limit_is_413_and_goes_nowhere(make_house, read, chunked):
+def test_oversized_body_gives_413_and_is_not_forwarded(make_house, read, chunked):
     house = make_house(ONE, request_bytes_max=1024)
     if chunked:
         data = f"Transfer-Encoding: chunked\r\n\r\n401\r\n{'a' * 1025}\r\n"
@@ -220,20 +216,20 @@ def test_a_body_over_the_limit_is_413_and_goes_nowhere(make_house, read, chunked
     assert not house.upstream.asked
 
 
-def test_a_body_of_just_the_limit_is_sent(make_house):
+def test_body_exactly_at_the_limit_is_forwarded(make_house):
     house = make_house(ONE, request_bytes_max=1024)
     house.send("PUT /a", b"a" * 1024)
     assert len(house.upstream.last.question.body) == 1024
 
 
-def test_bodies_that_wait_for_an_answer_are_bounded_in_all(make_house, read):
+def test_total_size_of_pending_request_bodies_is_limited(make_house, read):
     house = make_house(ONE, outbox_bytes_max=2000)
     clients = [house.send("PUT /a", b"a" * 1000) for _ in range(3)]
     assert len(house.upstream.asked) == 2
     (answer,) = read(clients[2].said)
     assert answer.status == 503
     assert message(answer) == "httpproxy: too many request bodies"
-    # One that is answered, or whose client is gone, makes room.
+    # A response or a client disconnect frees capacity.
     house.upstream.asked[0].answer(200, b"", length=0)
     clients[1].lose()
     assert house.upstream.asked[1].cancelled
@@ -243,7 +239,7 @@ def test_bodies_that_wait_for_an_answer_are_bounded_in_all(make_house, read):
     assert house.ask("PUT /a", b"a").status == 503
 
 
-def test_bodies_of_one_address_leave_room_to_others(make_house):
+def test_one_client_cannot_use_all_capacity_for_bodies(make_house):
     house = make_house(ONE, outbox_bytes_max=2000)
     lock = b"POST /v3/lock/lock HTTP/1.1\r\nHost: kvd\r\nContent-Length: 500\r\n\r\n"
     for _ in range(4):
@@ -251,12 +247,12 @@ def test_bodies_of_one_address_leave_room_to_others(make_house):
     assert len(house.upstream.asked) == 2
     Client(house, "10.0.0.9").send(lock + b"a" * 500)
     assert len(house.upstream.asked) == 3
-    # A read takes none of it.
+    # A read uses no capacity.
     Client(house, "10.0.0.8").send(b"GET /v2/keys/a HTTP/1.1\r\nHost: kvd\r\n\r\n")
     assert len(house.upstream.asked) == 4
 
 
-def test_a_client_that_waits_to_be_told_is_told_to_send_its_body(house):
+def test_expect_header_gets_100_continue(house):
     client = house.connect().send(
         "PUT /a HTTP/1.1\r\nHost: k\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n"
     )
@@ -266,12 +262,12 @@ def test_a_client_that_waits_to_be_told_is_told_to_send_its_body(house):
     assert b"Expect" not in dict(house.upstream.last.question.fields)
 
 
-# -- what comes back, in pieces ----------------------------------------------------------
+# -- streamed responses ----------------------------------------------------------------
 
 WATCH = "GET /v2/keys/a?wait=true&stream=true"
 
 
-def test_a_head_leaves_at_once_and_pieces_as_they_come(house):
+def test_headers_and_chunks_are_relayed_as_they_arrive(house):
     client = house.send(WATCH)
     source = house.upstream.last.answer(fields=((b"X-Etcd-Index", b"7"),))
     head = client.said
@@ -290,7 +286,7 @@ def test_a_head_leaves_at_once_and_pieces_as_they_come(house):
     assert house.upstream.last.question.target == b"/b"
 
 
-def test_a_client_that_does_not_read_pauses_the_member(house):
+def test_slow_client_pauses_reading_from_the_member(house):
     client = house.send(WATCH)
     source = house.upstream.last.answer()
     client.wire.room = 0
@@ -300,7 +296,7 @@ def test_a_client_that_does_not_read_pauses_the_member(house):
     assert source.said == ["pause", "resume"]
 
 
-def test_a_client_that_did_not_read_before_pauses_the_member_from_the_start(house):
+def test_already_blocked_client_pauses_the_member_immediately(house):
     client = house.connect()
     client.send("GET /a HTTP/1.1\r\nHost: k\r\n\r\n")
     client.protocol.pauseProducing()
@@ -308,7 +304,7 @@ def test_a_client_that_did_not_read_before_pauses_the_member_from_the_start(hous
     assert source.said == ["pause"]
 
 
-def test_a_client_that_leaves_a_watch_ends_it_at_the_member(house):
+def test_client_disconnect_closes_the_watch_on_the_member(house):
     client = house.send(WATCH)
     source = house.upstream.last.answer()
     client.lose()
@@ -318,7 +314,7 @@ def test_a_client_that_leaves_a_watch_ends_it_at_the_member(house):
     source.taker.broken("late")
 
 
-def test_a_client_that_says_no_more_gets_no_more_of_a_watch(house):
+def test_half_closed_client_stops_receiving_a_watch(house):
     client = house.send(WATCH)
     source = house.upstream.last.answer()
     assert client.said
@@ -328,17 +324,17 @@ def test_a_client_that_says_no_more_gets_no_more_of_a_watch(house):
     assert client.end == "closed"
 
 
-def test_a_member_that_breaks_off_cuts_the_client(house):
+def test_member_disconnect_aborts_the_client_connection(house):
     client = house.send(WATCH)
     source = house.upstream.last.answer()
     source.taker.piece(b"1\n")
     assert client.said
     source.taker.broken("reset")
-    assert client.said == b""  # no end that could be taken for the real one
+    assert client.said == b""  # no final chunk, which would signal success
     assert client.end == "aborted"
 
 
-def test_a_length_that_is_known_is_told_and_the_pieces_are_bare(house):
+def test_response_with_a_known_length_is_not_chunked(house):
     client = house.send("GET /a")
     source = house.upstream.last.answer(fields=((b"Content-Length", b"4"),), length=4)
     assert client.said.endswith(b"Content-Length: 4\r\n\r\n")
@@ -350,7 +346,7 @@ def test_a_length_that_is_known_is_told_and_the_pieces_are_bare(house):
 
 
 @pytest.mark.parametrize("fields", [(), ((b"Content-Length", b"84"),)])
-def test_an_answer_to_head_has_no_body(house, fields):
+def test_head_response_has_no_body(house, fields):
     client = house.send("HEAD /a")
     house.upstream.last.answer(200, b"", fields, length=0)
     head = client.said
@@ -361,7 +357,7 @@ def test_an_answer_to_head_has_no_body(house, fields):
     assert client.end == "open"
 
 
-def test_to_http_1_0_a_body_without_a_length_ends_with_the_connection(house):
+def test_http_1_0_body_of_unknown_length_closes_the_connection(house):
     client = house.connect().send("GET /a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
     source = house.upstream.last.answer()
     assert client.said.startswith(b"HTTP/1.0 200 OK\r\n")
@@ -371,7 +367,7 @@ def test_to_http_1_0_a_body_without_a_length_ends_with_the_connection(house):
     assert client.end == "closed"
 
 
-def test_to_http_1_0_a_length_lets_the_connection_live(house):
+def test_http_1_0_response_with_a_length_keeps_the_connection_open(house):
     client = house.connect().send("GET /a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
     house.upstream.last.answer(200, b"abc", ((b"Content-Length", b"3"),), length=3)
     assert client.said.endswith(
@@ -380,17 +376,17 @@ def test_to_http_1_0_a_length_lets_the_connection_live(house):
     assert client.end == "open"
 
 
-def test_the_last_answer_says_so(house):
+def test_last_response_has_connection_close(house):
     client = house.send("GET /a\r\nConnection: close\r\n")
     house.upstream.last.answer(200, b"abc", ((b"Content-Length", b"3"),), length=3)
     assert client.said.endswith(b"Content-Length: 3\r\nConnection: close\r\n\r\nabc")
     assert client.end == "closed"
 
 
-# -- the end of the proxy ----------------------------------------------------------------
+# -- proxy shutdown --------------------------------------------------------------------
 
 
-def test_a_stop_ends_watches_and_lets_other_answers_come(house, read):
+def test_shutdown_closes_watches_and_finishes_other_responses(house, read):
     watching, reading = house.send(WATCH), house.send("GET /big")
     watched = house.upstream.asked[0].answer()
     read_from = house.upstream.asked[1].answer()
@@ -413,7 +409,7 @@ def test_a_stop_ends_watches_and_lets_other_answers_come(house, read):
     assert done == [None]
 
 
-def test_a_stop_ends_the_streams_of_open_pages(house):
+def test_shutdown_closes_web_ui_event_streams(house):
     client = house.send("GET /ui/api/stream")
     source = house.upstream.last.answer(
         fields=((b"Content-Type", b"text/event-stream"),)
@@ -426,7 +422,7 @@ def test_a_stop_ends_the_streams_of_open_pages(house):
     client.lose()
 
 
-def test_a_stop_in_the_middle_of_an_event_waits_for_the_rest_of_it(house):
+def test_shutdown_waits_for_a_partial_event_to_complete(house):
     client = house.send(WATCH)
     source = house.upstream.last.answer()
     source.taker.piece(b'{"action":')
@@ -441,7 +437,7 @@ def test_a_stop_in_the_middle_of_an_event_waits_for_the_rest_of_it(house):
     house.clock.advance(5)
 
 
-def test_what_does_not_come_to_an_end_is_cut(house):
+def test_shutdown_aborts_responses_that_do_not_finish(house):
     client = house.send("GET /big")
     house.upstream.last.answer().taker.piece(b"1")
     house.site.drain(5.0)
@@ -449,7 +445,7 @@ def test_what_does_not_come_to_an_end_is_cut(house):
     assert client.end == "aborted"
 
 
-def test_a_watch_that_is_not_answered_yet_is_waited_for(house):
+def test_shutdown_waits_for_a_watch_without_response_headers(house):
     client = house.send(WATCH)
     house.site.drain(5.0)
     house.upstream.last.answer()
@@ -461,7 +457,7 @@ def test_a_watch_that_is_not_answered_yet_is_waited_for(house):
 
 @pytest.mark.parametrize("target", ["/{}", "/v2/keys/a?{}"])
 @pytest.mark.parametrize("unit", ["ä", "a", "#", "%zz"])
-def test_no_target_keeps_a_proxy_busy(make_house, target, unit):
+def test_hostile_request_target_does_not_stall_the_proxy(make_house, target, unit):
     long = unit * (1_048_000 // len(unit.encode()))
     head = f"GET {target.format(long)} HTTP/1.1\r\nHost: kvd\r\n\r\n"
 

@@ -1,11 +1,11 @@
-"""Header fields on their way through."""
+"""How the proxy rewrites the header fields of requests and responses."""
 
 from __future__ import annotations
 
 from kvd.server.proxy.header_fields import request_fields, response_fields
 
 
-def test_what_concerns_one_connection_stays_on_it():
+def test_hop_by_hop_fields_are_not_forwarded():
     fields = (
         (b"connection", b"close, X-Mine , keep-alive"),
         (b"x-mine", b"1"),
@@ -28,7 +28,7 @@ def test_what_concerns_one_connection_stays_on_it():
     )
 
 
-def test_how_the_body_came_does_not_matter_any_more():
+def test_body_framing_fields_are_not_forwarded():
     fields = (
         (b"content-length", b"7"),
         (b"expect", b"100-continue"),
@@ -41,7 +41,7 @@ def test_how_the_body_came_does_not_matter_any_more():
     assert sent == ((b"X-Twice", b"1"), (b"X-Twice", b"2"), (b"Host", b"b"))
 
 
-def test_the_client_is_added_to_the_route():
+def test_client_address_is_appended_to_x_forwarded_for():
     assert request_fields((), client="10.0.0.9", host=None) == (
         (b"X-Forwarded-For", b"10.0.0.9"),
     )
@@ -54,7 +54,7 @@ def test_the_client_is_added_to_the_route():
     )
 
 
-def test_an_answer_keeps_its_fields_in_the_order_of_their_names():
+def test_response_fields_are_sorted_by_name():
     fields = (
         (b"X-Etcd-Index", b"7"),
         (b"date", b"Tue, 24 Nov 2026 13:06:25 GMT"),
@@ -78,7 +78,7 @@ def test_an_answer_keeps_its_fields_in_the_order_of_their_names():
     )
 
 
-def test_a_length_of_the_heads_own_stays_where_none_is_given():
+def test_content_length_is_kept_unless_overridden():
     fields = ((b"content-length", b"84"),)
     assert response_fields(fields, length=None) == ((b"Content-Length", b"84"),)
     assert response_fields(fields, length=84) == ((b"Content-Length", b"84"),)

@@ -1,4 +1,4 @@
-"""Noticing that the machine at the other end is gone."""
+"""TCP keepalive settings, which detect that a member's host is down."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvd.server.proxy.client import KEEPALIVE_SECONDS, enable_keepalive
 
 
 class Transport:
-    """A TCP transport on a real socket that goes nowhere."""
+    """A fake TCP transport backed by a real, unconnected socket."""
 
     def __init__(self, handle):
         self.handle = handle
@@ -40,15 +40,15 @@ def watched(write_milliseconds, wrapped=lambda transport: transport):
         ]
 
 
-def test_silence_is_looked_into_and_a_write_has_its_time():
+def test_keepalive_probes_and_write_timeout_are_configured():
     assert watched(5000) == [KEEPALIVE_SECONDS, 5000]
 
 
-def test_without_a_time_out_the_system_decides_about_writes():
+def test_zero_write_timeout_keeps_the_system_default():
     assert watched(0) == [KEEPALIVE_SECONDS, 0]
 
 
-def test_below_tls_there_is_tcp():
+def test_keepalive_is_enabled_on_the_socket_under_tls():
     def secured(transport):
         factory = TLSMemoryBIOFactory(optionsForClientTLS("kvd"), True, Factory())
         made = TLSMemoryBIOProtocol(factory, Protocol())
@@ -59,7 +59,7 @@ def test_below_tls_there_is_tcp():
     assert watched(5000, secured) == [KEEPALIVE_SECONDS, 5000]
 
 
-def test_what_is_not_tcp_is_left_alone():
+def test_non_tcp_transport_is_ignored():
     transport = StringTransport()
     enable_keepalive(transport, write_milliseconds=5000)
     assert transport.value() == b""

@@ -1,4 +1,4 @@
-"""Asking peers, kvd's or etcd's, where all members are."""
+"""Fetching the member list from kvd peers and from etcd peers."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ LISTED = MemberUrls(("http://e1:2380",), ("http://e1:2379",))
 
 
 class House:
-    """Peers that speak AMP, behind them ones that speak HTTP, and one who asks."""
+    """A ``MemberQuery`` with fake AMP peers and fake HTTP peers."""
 
     def __init__(self, records=RECORDS):
         self.world = World().start()
@@ -59,7 +59,7 @@ class House:
         return str(self.result)
 
 
-def test_a_kvd_is_asked_by_amp():
+def test_kvd_peer_is_queried_over_amp():
     house = House().fetch_members()
     assert house.result == MemberUrls(
         ("http://m1:2380", "http://m2:2380", "http://m3:2380"),
@@ -68,14 +68,14 @@ def test_a_kvd_is_asked_by_amp():
     assert not house.upstream.asked
 
 
-def test_a_member_that_stays_a_learner_is_sent_no_requests():
+def test_permanent_learner_is_not_used_as_an_endpoint():
     one, _, three = RECORDS
     learner = attrs.evolve(three, learner=True, stays_learner=True)
     house = House((one, learner)).fetch_members()
     assert house.result == MemberUrls(one.peer_urls + three.peer_urls, one.client_urls)
 
 
-def test_an_etcd_is_asked_by_http():
+def test_etcd_peer_is_queried_over_http():
     house = House(()).fetch_members()
     asked = house.upstream.last
     assert asked.url == "http://m1:2380"
@@ -84,7 +84,7 @@ def test_an_etcd_is_asked_by_http():
     assert house.result == LISTED
 
 
-def test_what_worked_is_tried_first_the_next_time():
+def test_last_successful_protocol_is_tried_first():
     house = House(()).fetch_members()
     house.upstream.last.answer(200, ETCDS)
     connections = len(house.world.network.connections)
@@ -94,7 +94,7 @@ def test_what_worked_is_tried_first_the_next_time():
     assert len(house.world.network.connections) == connections
 
 
-def test_an_etcd_that_became_a_kvd_is_found_again():
+def test_query_switches_protocol_after_migration_from_etcd_to_kvd():
     house = House(()).fetch_members()
     house.upstream.last.answer(200, ETCDS)
     for member in house.world.members:
@@ -106,7 +106,7 @@ def test_an_etcd_that_became_a_kvd_is_found_again():
     assert house.result.client_urls[0] == "http://m1:2379"
 
 
-def test_without_an_answer_each_members_error_is_given():
+def test_query_failure_lists_the_error_of_each_peer():
     house = House(()).fetch_members()
     house.upstream.last.fail(RequestNotSentError("refused"))
     house.upstream.last.answer(404, b"404 page not found\n")
@@ -129,13 +129,13 @@ def test_without_an_answer_each_members_error_is_given():
         (b" " * (BYTES_MAX + 1), "too large"),
     ],
 )
-def test_what_is_no_list_of_members_is_none(body, said):
+def test_invalid_member_list_is_an_error(body, said):
     house = House(()).fetch_members(URLS[:1])
     house.upstream.last.answer(200, body)
     assert said in house.problem
 
 
-def test_an_endless_list_is_cut():
+def test_oversized_member_list_is_an_error():
     house = House(()).fetch_members(URLS[:1])
     source = house.upstream.last.answer()
     for _ in range(BYTES_MAX // 65536):
@@ -147,7 +147,7 @@ def test_an_endless_list_is_cut():
     source.taker.ended()
 
 
-def test_a_list_that_breaks_off_is_none():
+def test_truncated_member_list_is_an_error():
     house = House(()).fetch_members(URLS[:1])
     source = house.upstream.last.answer()
     source.taker.piece(b"[")
@@ -155,7 +155,7 @@ def test_a_list_that_breaks_off_is_none():
     assert "/members: reset" in house.problem
 
 
-def test_each_has_its_time():
+def test_each_peer_has_its_own_timeout():
     house = House(()).fetch_members()
     house.upstream.last.answer().taker.piece(b"[")
     house.world.run(QUERY_TIMEOUT_SECONDS - 0.1)
@@ -168,7 +168,7 @@ def test_each_has_its_time():
     assert "no response within 3 seconds" in house.problem
 
 
-def test_cancelling_gives_up_at_once():
+def test_cancelling_aborts_the_query_immediately():
     house = House(()).fetch_members()
     house.question.cancel()
     assert isinstance(house.result, CancelledError)

@@ -1,4 +1,4 @@
-"""Answers of the proxy itself, in the order of etcd's proxy."""
+"""Requests that the proxy serves itself, checked in the same order as in etcd."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.server.proxy.conftest import ONE, TWO
 ORIGIN = "Access-Control-Allow-Origin"
 
 
-def test_where_requests_go_can_be_asked(house, make_house):
+def test_local_proxy_path_lists_the_endpoints(house, make_house):
     answer = make_house(ONE, TWO).ask("GET /v2/config/local/proxy")
     assert answer.status == 200
     assert answer.body == f'{{"endpoints":["{ONE}","{TWO}"]}}\n'.encode()
@@ -20,7 +20,7 @@ def test_where_requests_go_can_be_asked(house, make_house):
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE", "HEAD"])
-def test_where_requests_go_cannot_be_changed(house, method):
+def test_local_proxy_path_rejects_writes(house, method):
     answer = house.ask(f"{method} /v2/config/local/proxy")
     assert answer.status == 405
     assert answer["Allow"] == "GET"
@@ -28,27 +28,27 @@ def test_where_requests_go_cannot_be_changed(house, method):
 
 
 @pytest.mark.parametrize("path", ["/v2/config/local/proxy/", "/v2/config/local/log"])
-def test_other_paths_are_the_members(house, path):
+def test_other_paths_are_forwarded(house, path):
     house.send(f"GET {path}")
     assert house.upstream.last.question.target == path.encode()
 
 
 @pytest.mark.parametrize("path", ["/v2/keys/a", "/nowhere", "/v2/config/local/proxy"])
-def test_options_is_answered_here(house, path):
+def test_options_request_is_served_by_the_proxy(house, path):
     answer = house.ask(f"OPTIONS {path}")
     assert (answer.status, answer.body) == (200, b"")
     assert answer[ORIGIN] == "*"
     assert not house.upstream.asked
 
 
-def test_options_of_everything_is_answered_here(house):
+def test_options_asterisk_is_served_by_the_proxy(house):
     answer = house.ask("OPTIONS *")
     assert answer.status == 200
     assert answer[ORIGIN] is None
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "OPTIONS"])
-def test_a_path_that_is_not_clean_is_redirected_before_all_else(make_house, method):
+def test_unclean_path_is_redirected_before_other_checks(make_house, method):
     for mode in ("on", "readonly"):
         house = make_house(ONE, proxy=mode)
         answer = house.ask(f"{method} /v2//keys/a?x=1")
@@ -58,7 +58,7 @@ def test_a_path_that_is_not_clean_is_redirected_before_all_else(make_house, meth
         assert not house.upstream.asked
 
 
-def test_connect_is_refused(house, read):
+def test_connect_method_is_rejected(house, read):
     client = house.connect().send("CONNECT a:1 HTTP/1.1\r\nHost: a:1\r\n\r\n")
     (answer,) = read(client.said)
     assert answer.status == 404
@@ -67,7 +67,7 @@ def test_connect_is_refused(house, read):
 
 
 @pytest.mark.parametrize("method", ["HEAD", "PUT", "POST", "DELETE", "OPTIONS", "get"])
-def test_a_proxy_that_only_reads_refuses_everything_but_get(make_house, method):
+def test_read_only_proxy_rejects_everything_but_get(make_house, method):
     house = make_house(ONE, proxy="readonly")
     for path in ("/v2/keys/a", "/v2/config/local/proxy"):
         answer = house.ask(f"{method} {path}")
@@ -79,16 +79,14 @@ def test_a_proxy_that_only_reads_refuses_everything_but_get(make_house, method):
     assert not house.upstream.asked
 
 
-def test_a_proxy_that_only_reads_forwards_get(make_house):
+def test_read_only_proxy_forwards_get(make_house):
     house = make_house(ONE, proxy="readonly")
     house.send("GET /v2/keys/a")
     assert house.upstream.last.url == ONE
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "OPTIONS"])
-def test_the_metrics_are_the_proxys_own_whatever_the_method_and_the_mode(
-    make_house, method
-):
+def test_proxy_serves_its_own_metrics_for_any_method_and_mode(make_house, method):
     for mode in ("on", "readonly"):
         house = make_house(ONE, proxy=mode)
         answer = house.ask(f"{method} /metrics")
@@ -99,7 +97,7 @@ def test_the_metrics_are_the_proxys_own_whatever_the_method_and_the_mode(
         assert not house.upstream.asked
 
 
-def test_only_our_own_origins_are_told(make_house, read):
+def test_cors_headers_come_from_the_proxy_not_the_member(make_house, read):
     house = make_house(ONE, cors=("http://a.example",))
     for origin, told in (("http://a.example", True), ("http://b.example", False)):
         client = house.send(f"GET /a\r\nOrigin: {origin}\r\n")
@@ -108,7 +106,7 @@ def test_only_our_own_origins_are_told(make_house, read):
         assert answer[ORIGIN] == (origin if told else None)
 
 
-def test_what_a_member_keeps_from_other_sites_is_not_told_to_them(make_house, read):
+def test_same_origin_response_gets_no_cors_headers(make_house, read):
     house = make_house(ONE, cors=("*",))
     client = house.send("GET /ui/api/me\r\nOrigin: http://b.example\r\n")
     fields = ((b"Cross-Origin-Resource-Policy", b"same-origin"),)
@@ -120,8 +118,8 @@ def test_what_a_member_keeps_from_other_sites_is_not_told_to_them(make_house, re
     ]
 
 
-def test_pages_of_other_sites_write_only_if_they_are_named(make_house):
-    """A proxy cannot check passwords, and etcd behind it looks at no origin."""
+def test_cross_origin_write_requires_an_allowed_origin(make_house):
+    """A proxy cannot check passwords, and an etcd behind it does not check origins."""
     house = make_house(ONE, cors=("*", "http://a.example"))
     for method in ("PUT", "POST", "DELETE"):
         head = f"{method} /v2/keys/a\r\nAuthorization: Basic eA==\r\nOrigin: http://"
@@ -133,7 +131,7 @@ def test_pages_of_other_sites_write_only_if_they_are_named(make_house):
     assert house.upstream.asked
 
 
-def test_the_web_page_is_served_here_and_asks_a_member(house, make_house):
+def test_web_ui_files_are_served_locally_and_its_api_is_forwarded(house, make_house):
     browser = "GET /\r\nAccept: text/html\r\n"
     assert house.ask(browser)["Location"] == "ui/"
     page = house.ask("GET /ui/")
@@ -148,13 +146,13 @@ def test_the_web_page_is_served_here_and_asks_a_member(house, make_house):
     assert len(house.upstream.asked) == 2
 
 
-def test_other_hosts_are_not_answered(make_house):
+def test_host_outside_the_whitelist_is_rejected(make_house):
     house = make_house(ONE, host_whitelist=("elsewhere",))
     assert house.ask("GET /v2/keys/a").status == 421
     assert not house.upstream.asked
 
 
-def test_connections_and_with_them_watches_are_bounded(make_house, read):
+def test_connection_limit_also_applies_to_watches(make_house, read):
     house = make_house(ONE, connections_max=1)
     first = house.send("GET /v2/keys/a?wait=true")
     house.upstream.last.answer()
@@ -176,14 +174,16 @@ def test_connections_and_with_them_watches_are_bounded(make_house, read):
         ({"request_line_bytes_max": 256}, f"GET /{'a' * 256}", 431),
     ],
 )
-def test_the_limits_of_a_members_port_hold_here(make_house, options, head, status):
+def test_member_request_limits_also_apply_to_the_proxy(
+    make_house, options, head, status
+):
     house = make_house(ONE, **options)
     client = house.send(head)
     assert client.said.startswith(b"HTTP/1.1 %d " % status)
     assert not house.upstream.asked
 
 
-def test_a_head_that_does_not_arrive_in_time_is_408(make_house):
+def test_header_timeout_gives_408(make_house):
     house = make_house(ONE, header_timeout=1000)
     client = house.connect().send("GET /a HTTP/1.1\r\n")
     house.clock.pump([1, 1])

@@ -1,4 +1,4 @@
-"""A proxy as a service: everything real but the reactor, the disk and the worker."""
+"""The proxy service, with a fake reactor, disk and worker thread."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Process(MemberProcess):
 
 
 class House:
-    """One computer on which proxies live one after the other."""
+    """A fake machine on which a proxy can be started and restarted."""
 
     process_kind = Process
 
@@ -75,11 +75,11 @@ class House:
             self.reactor.advance(0.01)
 
     def dialled(self):
-        """Host and port of each attempt to connect that is under way."""
+        """Return the host and port of each pending connection attempt."""
         return [(each[0], each[1]) for each in self.reactor.tcpClients]
 
     def connect(self):
-        """The last attempt succeeds; what the other side is written to."""
+        """Complete the latest connection attempt, and return its transport."""
         _, _, factory, _, _ = self.reactor.tcpClients.pop()
         protocol = factory.buildProtocol(None)
         transport = Transport(protocol, self.reactor)
@@ -87,13 +87,15 @@ class House:
         return protocol, transport
 
     def refuse(self):
-        """The last attempt fails."""
+        """Fail the latest connection attempt."""
         _, _, factory, _, _ = self.reactor.tcpClients.pop()
         factory.clientConnectionFailed(None, Failure(ConnectionDone()))
         self.run()
 
     def tell_members(self, members=MEMBERS):
-        """As an etcd does, after it did not understand what a kvd would."""
+        """
+        Respond like etcd: fail the AMP query, then send the member list over HTTP.
+        """
         self.refuse()
         protocol, transport = self.connect()
         assert transport.value().startswith(b"GET /members HTTP/1.1\r\n")
@@ -140,7 +142,7 @@ def house():
     globalLogPublisher.removeObserver(observe)
 
 
-def test_a_proxy_asks_where_the_members_are_and_then_serves(house):
+def test_proxy_fetches_the_member_list_and_then_serves(house):
     house.start(warnings=["option x is odd"], source="kvd.yml")
     assert not house.reactor.ports["127.0.0.1", 2379].reading
     assert house.dialled() == [("10.0.0.1", 2380)]
@@ -164,7 +166,7 @@ def test_a_proxy_asks_where_the_members_are_and_then_serves(house):
     house.line("info", "stopped")
 
 
-def test_it_serves_without_an_answer_and_goes_on_asking(house):
+def test_proxy_serves_and_keeps_retrying_if_no_peer_responds(house):
     house.start()
     house.refuse()
     house.refuse()
@@ -177,7 +179,7 @@ def test_it_serves_without_an_answer_and_goes_on_asking(house):
     house.stop()
 
 
-def test_the_next_start_asks_the_peers_that_were_written_down(house):
+def test_restarted_proxy_queries_the_saved_peer_urls(house):
     house.start().tell_members()
     house.stop()
     house.lines.clear()
@@ -187,13 +189,13 @@ def test_the_next_start_asks_the_peers_that_were_written_down(house):
     house.stop()
 
 
-def test_peers_can_be_given(house):
+def test_peer_urls_can_be_passed_to_the_service(house):
     house.start(peer_urls=["http://10.9.9.9:2380"])
     assert house.dialled() == [("10.9.9.9", 2380)]
     house.stop()
 
 
-def test_a_mode_that_only_reads_is_said(house):
+def test_read_only_mode_is_logged(house):
     house.start(Config(**{**_fields(CONFIG), "proxy": "readonly"}))
     house.line("info", "(read-only)")
     house.stop()
@@ -203,7 +205,7 @@ def _fields(config):
     return {name: getattr(config, name) for name in Config.__slots__ if name[0] != "_"}
 
 
-def test_no_more_clients_are_taken_than_the_process_has_room(house):
+def test_client_connections_are_limited_by_process_capacity(house):
     class Poor(Process):
         def __init__(self):
             super().__init__(room=ConnectionLimits(clients=1, handshakes=1))
@@ -219,7 +221,7 @@ def test_no_more_clients_are_taken_than_the_process_has_room(house):
     house.stop()
 
 
-def test_the_metrics_tell_what_became_of_requests(house):
+def test_metrics_report_forwarded_requests(house):
     house.start(
         Config(**{**_fields(CONFIG), "listen_metrics_urls": ("http://[::1]:9",)})
     )
@@ -252,14 +254,14 @@ def test_the_metrics_tell_what_became_of_requests(house):
     house.stop()
 
 
-def test_a_port_in_use_ends_the_start(house):
+def test_startup_fails_if_the_port_is_in_use(house):
     house.start(taken={2379})
     assert house.process.said == [("prepare", 2), 1]
     assert "listen-client-urls" in house.line("critical", "Address already in use")
     house.stop()
 
 
-def test_a_folder_in_use_ends_the_start(house):
+def test_startup_fails_if_the_data_directory_is_locked(house):
     first = house.start()
     reactor, service = first.reactor, first.service
     house.start()
@@ -273,7 +275,7 @@ def test_a_folder_in_use_ends_the_start(house):
     house.stop()
 
 
-def test_a_file_that_cannot_be_read_ends_the_start(house):
+def test_startup_fails_if_the_peer_url_file_is_unreadable(house):
     house.disk.make_directory("/data/proxy")
     file = house.disk.create("/data/proxy/cluster")
     file.append(b"nonsense")
@@ -284,7 +286,7 @@ def test_a_file_that_cannot_be_read_ends_the_start(house):
     house.stop()
 
 
-def test_a_bug_ends_the_start(house, logged_failures):
+def test_startup_fails_on_an_unexpected_exception(house, logged_failures):
     class Failing(Process):
         def prepare(self, *, sockets_each=1):
             raise ZeroDivisionError
@@ -296,7 +298,7 @@ def test_a_bug_ends_the_start(house, logged_failures):
     house.stop()
 
 
-def test_a_stop_before_the_first_answer_ends_the_question(house):
+def test_stop_cancels_the_first_member_query(house):
     house.start()
     assert house.served == []
     house.stop()
@@ -304,14 +306,14 @@ def test_a_stop_before_the_first_answer_ends_the_question(house):
     assert house.process.said == [("prepare", 2)]
 
 
-def test_after_a_stop_others_may_have_the_folder(house):
+def test_stop_unlocks_the_data_directory(house):
     house.start()
     house.stop()
     assert not house.disk.locked
     assert house.reactor.ports["127.0.0.1", 2379].closed
 
 
-def test_a_second_stop_waits_for_the_same_end(house):
+def test_second_stop_waits_for_the_same_shutdown(house):
     service = house.start().service
     stops = [service.stopService(), service.stopService()]
     house.run(6)
@@ -320,7 +322,7 @@ def test_a_second_stop_waits_for_the_same_end(house):
     house.line("info", "stopped")
 
 
-def test_a_stop_ends_a_watch_and_closes_the_members_connection(house):
+def test_stop_closes_a_watch_and_its_member_connection(house):
     house.start().tell_members()
     transport = house.client(GET.replace(b"/a ", b"/a?wait=true "))
     protocol, upstream = house.connect()
@@ -332,7 +334,7 @@ def test_a_stop_ends_a_watch_and_closes_the_members_connection(house):
     house.run(6)
 
 
-def test_peers_that_cannot_be_written_down_are_no_reason_to_stop(house):
+def test_proxy_keeps_running_if_peer_urls_cannot_be_saved(house):
     house.start()
     house.disk.failing_syncs = 1
     house.tell_members()
@@ -345,7 +347,7 @@ NOWHERE = attrs.evolve(CONFIG, initial_cluster=())
 
 
 class Finding:
-    """Tells where the members are when the test does."""
+    """A fake discovery whose result the test supplies."""
 
     def __init__(self):
         self.asked = 0
@@ -356,7 +358,7 @@ class Finding:
         return await self.told
 
 
-def test_a_proxy_may_find_the_members_by_discovery(house):
+def test_proxy_finds_the_members_by_discovery(house):
     find = Finding()
     house.start(NOWHERE, find=find)
     assert house.dialled() == []
@@ -366,14 +368,14 @@ def test_a_proxy_may_find_the_members_by_discovery(house):
     house.tell_members()
     assert house.served == [None]
     house.stop()
-    # From then on they are written down.
+    # The discovered URLs were saved, so the next start skips discovery.
     house.start(NOWHERE, find=find)
     assert house.dialled() == [("10.0.0.2", 2380)]
     assert find.asked == 1
     house.stop()
 
 
-def test_a_proxy_that_knows_members_needs_no_discovery(house):
+def test_proxy_with_known_peer_urls_skips_discovery(house):
     find = Finding()
     house.start(find=find)
     assert house.dialled() == [("10.0.0.1", 2380)]
@@ -381,7 +383,7 @@ def test_a_proxy_that_knows_members_needs_no_discovery(house):
     house.stop()
 
 
-def test_a_proxy_that_finds_no_member_does_not_start(house):
+def test_proxy_startup_fails_if_discovery_fails(house):
     find = Finding()
     house.start(NOWHERE, find=find)
     find.told.errback(ConfigError(["discovery-srv: nobody"]))
@@ -391,7 +393,7 @@ def test_a_proxy_that_finds_no_member_does_not_start(house):
     house.stop()
 
 
-def test_a_stop_ends_the_search(house):
+def test_stop_cancels_discovery(house):
     house.start(NOWHERE, find=Finding())
     house.stop()
     assert not any(level == "critical" for level, _ in house.lines)
