@@ -211,7 +211,9 @@ class AvailabilityChecker:
 
     def _keep_alive(self, run: CheckedRun, renewals: LeaseRequestBatcher) -> None:
         if (
-            self._expect_success("a keep-alive", run, lambda _: renewals.ask(_LEASE))
+            self._expect_success(
+                "a keep-alive", run, lambda _: renewals.request(_LEASE)
+            )
             != _TTL
         ):
             raise Violated(f"{self._fault}: a lease cannot be kept alive")

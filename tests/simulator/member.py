@@ -51,7 +51,7 @@ from tests.simulator.transport import DialingTransport
 if TYPE_CHECKING:
     from tests.simulator.cluster import CheckedCluster
 
-UNTAKEN_LOOKS = 2
+STALLED_WATCHER_POLLS = 2
 """
 The number of once-per-second checks for which compaction waits for a stalled watcher.
 
@@ -279,7 +279,7 @@ class CheckedRun(Run):
             secret=b"",
         )
         self.tokens = api.tokens
-        GarbageCollector(context, untaken_looks=UNTAKEN_LOOKS).start()
+        GarbageCollector(context, stalled_watcher_polls=STALLED_WATCHER_POLLS).start()
         return api.authorization.protect(api.key_rpcs())
 
     def _start_listener(

@@ -72,7 +72,7 @@ class Service:
 
     def begin(self, method, request):
         rpc = self.rpcs[f"/etcdserverpb.Lease/{method}"]
-        return rpc, rpc.ask(self.caller, request)
+        return rpc, rpc.invoke(self.caller, request)
 
     def check_lease(self):
         if self.is_full:
