@@ -218,12 +218,12 @@ class AuditLog:
         revision: int = 0,
     ) -> None:
         """
-        Write a line, soon.
+        Buffer one audit line for writing.
 
-        :param fields: fields of a JSON object, the first ones of the line.
-        :param user: name of the user who was proved to ask; empty: it may be anybody.
-        :param revision: the revision of v3 that the request has made, whose client is
-            remembered; 0: none.
+        :param fields: the JSON fields that describe the request.
+        :param user: the authenticated user, or an empty string for an anonymous client.
+        :param revision: the v3 revision that the request created, or 0. Its writer is
+            recorded for :meth:`client_of`.
         """
         if result == "ok" or self._admits_error(
             (user, address, result), len(fields) + len(user) + _OTHER_FIELDS_BYTES
@@ -305,10 +305,10 @@ class AuditLog:
         self, lines: Iterator[str], size: int, user: str, address: str
     ) -> None:
         """
-        Write the further lines of a large change, as fast as the disk takes them.
+        Write the remaining lines of a large change, as fast as the disk allows.
 
         :param lines: yields the ``fields`` of each line; see :meth:`write`.
-        :param size: bytes of memory that ``lines`` holds.
+        :param size: the memory that ``lines`` holds, in bytes.
         """
         fields = next(lines, None)
         if fields is None:

@@ -30,8 +30,8 @@ def metrics_settings(config: Config) -> Config:
 
 class MetricsPort(HttpPort):
     """
-    Serves metrics and health checks on connections of its own, so that no crowd of
-    clients keeps a probe out.
+    Serves metrics and health checks with a separate connection limit, so that client
+    load cannot lock out a probe.
 
     :param config: see :func:`metrics_settings`.
     :param handler: handles the requests for ``PATHS``.

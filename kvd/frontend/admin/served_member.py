@@ -20,11 +20,11 @@ from kvd.store.v2.machine import V2
 @attrs.frozen(kw_only=True)
 class ServedMember:
     """
-    The member that a client port serves: its node, its state machines, its clocks.
+    The components of a member that request handlers use: node, stores and clocks.
 
-    :ivar diagnostics: figures of the process.
-    :ivar late_imports: the imports that every Klein route waits for.
-    :ivar wall_time_ns: returns the time of day, for dates and the rest of a ttl.
+    :ivar diagnostics: process metrics and log level control.
+    :ivar late_imports: the deferred imports that every Klein route waits for.
+    :ivar wall_time_ns: returns the wall-clock time, for dates and remaining TTLs.
     """
 
     config: Config

@@ -19,11 +19,10 @@ BAD_SECONDS: Final = 5.0
 @attrs.frozen
 class DateSample:
     """
-    The ``Date`` of one answer: whole seconds, so its clock stood there or up to one
-    later.
+    The ``Date`` header of one response, which is truncated to whole seconds.
 
-    :ivar sent_at: our clock when the request left.
-    :ivar received_at: our clock when the answer was here.
+    :ivar sent_at: the local time when the request was sent.
+    :ivar received_at: the local time when the response arrived.
     """
 
     sent_at: float

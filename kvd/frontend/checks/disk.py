@@ -66,10 +66,10 @@ def check_fsync_latency(directory: str, seconds: Sequence[float]) -> Finding:
 
 def check_data_dir(directory: str, mounts: str, free_bytes: int) -> Iterator[Finding]:
     """
-    Measure and judge the disk under a data folder.
+    Check the file system type and the free space of a data directory.
 
-    :param directory: absolute, without symbolic links.
-    :param mounts: the text of ``/proc/self/mounts``.
+    :param directory: an absolute path without symbolic links.
+    :param mounts: the contents of ``/proc/self/mounts``.
     """
     kind = file_system_type(directory, mounts)
     if kind in _MEMORY:

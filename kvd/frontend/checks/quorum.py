@@ -18,9 +18,9 @@ NOT_REACHED: Final = (
 
 def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
     """
-    Check the members of one cluster.
+    Run all quorum and member checks for one cluster.
 
-    :param observations: a look at each that the cluster's list has, the unreachable ones too.
+    :param observations: one per member, including unreachable members.
     """
     voters = [
         observation for observation in observations if not _is_learner(observation)

@@ -54,15 +54,14 @@ _STATUS_WORDS = {
 @attrs.frozen(kw_only=True)
 class RuntimeMetricSources:
     """
-    Figures from outside the member: event loop, garbage collector, certificates.
+    Sources of metrics outside the Raft node: event loop, GC, TLS and audit log.
 
-    :ivar pauses: pauses of the garbage collector, by generation; empty if not measured.
-    :ivar iterations: processor time of the event loop's turns; None if it is not measured.
-    :ivar certificates: returns the name of each TLS certificate that is in use, and the days
-        that are left to it.
-    :ivar handshakes: returns the number of TLS handshakes under way at the port that has
-        most, and its limit.
-    :ivar audit_log: the audit log; None: there is none.
+    :ivar pauses: garbage collection pauses by generation. Empty if not measured.
+    :ivar iterations: CPU time per event-loop iteration, or None if not measured.
+    :ivar certificates: returns the name and remaining days of each TLS certificate.
+    :ivar handshakes: returns the number of TLS handshakes in flight on the busiest
+        port, and the limit.
+    :ivar audit_log: None if audit logging is disabled.
     """
 
     loop: StallWatchdog

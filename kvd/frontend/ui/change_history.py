@@ -95,15 +95,15 @@ class _DirectoryQueue:
 
 class StoreHistory:
     """
-    The remembered changes of one store.
+    The recorded changes of one store (v2 or v3).
 
-    :ivar index: index of the newest change.
-    :ivar bytes: size of all rows.
-    :ivar undelivered: changes that the listener is to be told next.
-    :ivar missed: changes that went by unseen, of those that are to be told next.
-    :ivar evicted_until_ms: the time of the newest change that was forgotten with its whole
-        directory, or of the first after a gap; 0: there was none.
-    :ivar lost: the index of the newest of these.
+    :ivar index: the index of the newest change.
+    :ivar bytes: the total size of all directory queues.
+    :ivar undelivered: changes that the listener has not received yet.
+    :ivar missed: the number of unrecorded changes to report to the listener next.
+    :ivar evicted_until_ms: the time of the newest change that was evicted together with
+        its whole queue, or of the first change after a gap. 0 if there was neither.
+    :ivar lost: the index of the newest change that was lost in either way.
     """
 
     def __init__(self) -> None:

@@ -68,13 +68,13 @@ class SurveyResponse:
 @attrs.define(eq=False)
 class ClusterSurvey:
     """
-    Surveys the cluster for the pages that are open at this member.
+    Polls all members for their status on behalf of this member's web UI.
 
-    :param own: makes the report of this member.
-    :ivar lock: locked while a survey is under way.
-    :ivar latest: last answer of each member, by its id; empty before the first survey.
-    :ivar polled_at: clock time of the last survey.
-    :ivar known: the last report of each member, also of one that answers no more.
+    :param own: builds this member's report.
+    :ivar lock: held while a poll is in flight.
+    :ivar latest: the last response by member ID. Empty before the first poll.
+    :ivar polled_at: the reactor time of the last poll.
+    :ivar known: the last report of each member, including unreachable members.
     """
 
     _member: ServedMember

@@ -1,4 +1,4 @@
-"""Endpoint ``describe_current_user``: the viewer, the member that is asked, and where its stores are."""
+"""The ``me`` endpoint, which describes the current user and the serving member."""
 
 from __future__ import annotations
 

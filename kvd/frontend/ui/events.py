@@ -32,10 +32,11 @@ _WAITING_MAX: Final = 1000  # number of pending changes that triggers folding
 @attrs.frozen
 class Scope:
     """
-    The changes that a viewer wants and may see.
+    The subset of key changes that a viewer requested and may read.
 
-    :ivar path: path at or below which they are.
-    :ivar readable_tree: part of the store that the viewer may read; None: everything.
+    :ivar path: only changes at or below this path are included.
+    :ivar readable_tree: the part of the store that the viewer may read, or None for
+        all.
     """
 
     root: Root

@@ -127,9 +127,10 @@ def changes_message(
     encoded: list[dict[str, object]], *, index: int, count: int, missed: int
 ) -> bytes:
     """
-    Make a message about changes up to an index.
+    Encode a ``changes`` event that covers the store up to ``index``.
 
-    :param count: number of the changes in ``encoded``; ``missed``: of those that are not.
+    :param count: the number of changes that the lines represent.
+    :param missed: the number of changes that were skipped.
     """
     value = {"index": index, "changes": encoded, "count": count, "missed": missed}
     return encode_sse_event("changes", value, index=index)
