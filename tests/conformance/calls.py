@@ -1,4 +1,4 @@
-"""The same gRPC calls at two servers, and their answers side by side."""
+"""Makes the same gRPC calls to two servers, and compares the responses."""
 
 import re
 from math import inf
@@ -15,9 +15,9 @@ _KEYS = re.compile(r"(?:^keys: .*\n)+", re.MULTILINE)
 
 class CallSide:
     """
-    A server under comparison, on one gRPC connection.
+    A gRPC connection to one of the two servers under comparison.
 
-    :ivar metadata: of all calls.
+    :ivar metadata: sent with every call.
     """
 
     def __init__(self, port):
@@ -26,17 +26,15 @@ class CallSide:
         self._tokens = {"": ()}
 
     def call(self, path, **fields):
-        """The text of the response, without what differs between servers, or the error."""
+        """Make a call, and return its normalized response or error as text."""
         try:
             response = self._answer(path, **fields)
         except grpc.RpcError as error:
             return f"{error.code().name}: {error.details()}"
         if getattr(response, "TTL", 0) > 0.9 * getattr(response, "grantedTTL", inf):
-            response.TTL = (
-                response.grantedTTL
-            )  # some seconds have passed at one of them
+            response.TTL = response.grantedTTL  # TTLs may differ by a few seconds
         text = _SERVER_IDS.sub("", str(response))
-        # A lease's keys come in any order from etcd.
+        # etcd returns the keys of a lease in arbitrary order.
         return _KEYS.sub(lambda keys: "".join(sorted(keys[0].splitlines(True))), text)
 
     def _answer(self, path, **fields):
@@ -49,19 +47,18 @@ class CallSide:
         return answer(method.request(**fields), timeout=SECONDS, metadata=self.metadata)
 
     def sign_in(self, user, password):
-        """Get a token for :meth:`become`."""
+        """Authenticate a user, and store the token for :meth:`become`."""
         path = "/etcdserverpb.Auth/Authenticate"
         token = self._answer(path, name=user, password=password).token
         self._tokens[user] = (("token", token),)
 
     def become(self, user):
-        """Make all calls as a user from now on; empty: as nobody."""
+        """Make subsequent calls as this user, or anonymously if the name is empty."""
         self.metadata = self._tokens[user]
 
     def stream(self, path, requests):
         """
-        The texts of all responses, and of the end; the client half-closes behind the
-        last request.
+        Send the requests and half-close, then return all responses and the status.
         """
         method = METHODS[path]
         call = self._channel.stream_stream(
@@ -86,13 +83,15 @@ class CallSide:
 
 
 class CallPair:
-    """The oracle and the subject."""
+    """gRPC connections to the reference server (etcd) and the server under test."""
 
     def __init__(self, *ports):
         self.sides = [CallSide(port) for port in ports]
 
     def agree(self, path, **fields):
-        """Call both; nothing may differ. Returns the answer."""
+        """
+        Call both servers, assert that the responses match, and return the response.
+        """
         oracle, subject = (side.call(path, **fields) for side in self.sides)
         assert subject == oracle, f"{path} {fields}"
         return oracle

@@ -1,8 +1,8 @@
 """
-The pair that the tables run against: kvd, and a real etcd 3.4 beside it.
+Fixtures that run kvd next to a real etcd 3.4 for the conformance tables.
 
-``KVD_CONFORMANCE_SUBJECT=etcd`` puts a second etcd in kvd's place: then nothing may
-differ at all, which is how the comparison itself is checked.
+``KVD_CONFORMANCE_SUBJECT=etcd`` replaces kvd with a second etcd. No difference is
+allowed then, which tests the comparison itself.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ from .v3_sides import V3Pair
 
 SUBJECT = Make(os.environ.get("KVD_CONFORMANCE_SUBJECT", "kvd"))
 ALIKE = {"cors": "*"}
-"""Options whose defaults differ on purpose; ``test_origins`` has the difference."""
+"""Options whose defaults differ on purpose. ``test_origins`` tests the difference."""
 STEADY = {"election-timeout": 5000}
-"""Options of a cluster that keeps its first leader, also on a machine that is busy."""
+"""Options that keep the first leader in place, even on a busy machine."""
 
 
 @pytest.fixture(scope="session")
 def oracle() -> None:
-    """Skip without etcd, unless this is CI: there it is an error."""
+    """Skip the test if etcd is not installed, or fail it in CI."""
     missing = missing_tools("etcd")
     if missing and os.environ.get("CI") == "true":
         pytest.fail("CI without etcd proves nothing: install etcd-server")
@@ -49,7 +49,7 @@ def oracle() -> None:
 def started_pairs(
     folders: pytest.TempPathFactory,
 ) -> Iterator[Callable[..., list[Server]]]:
-    """Make started pairs of one-member clusters, etcd's first; they end with the context."""
+    """Yield a factory for running (etcd, kvd) single-member clusters."""
     started: list[Server] = []
 
     def make(**options: object) -> list[Server]:
@@ -69,14 +69,14 @@ def started_pairs(
 
 @pytest.fixture(scope="module")
 def lone_servers(oracle, tmp_path_factory) -> Iterator[Callable[..., list[Server]]]:
-    """Make pairs of one-member clusters for the tests of one file."""
+    """A factory for pairs of single-member clusters, shared within a test module."""
     with started_pairs(tmp_path_factory) as make:
         yield make
 
 
 @pytest.fixture(scope="session")
 def pair(oracle, tmp_path_factory) -> Iterator[Pair]:
-    """The pair that most tables share."""
+    """The etcd and kvd pair that most conformance tables share."""
     with started_pairs(tmp_path_factory) as make:
         shared = Pair(*(Side(server.port) for server in make()))
         yield shared
@@ -85,7 +85,7 @@ def pair(oracle, tmp_path_factory) -> Iterator[Pair]:
 
 @pytest.fixture(scope="session")
 def v3_pair(pair) -> Iterator[V3Pair]:
-    """The same two members, asked by gRPC."""
+    """The shared etcd and kvd pair, accessed over gRPC."""
     shared = V3Pair(side.port for side in pair.sides)
     yield shared
     shared.close()
@@ -93,7 +93,9 @@ def v3_pair(pair) -> Iterator[V3Pair]:
 
 @pytest.fixture
 def fresh_servers(lone_servers) -> Iterator[Callable[..., list[Server]]]:
-    """Make pairs of this test's own, to restart or to count from the start."""
+    """
+    A factory for private server pairs, for tests that restart or need fresh counters.
+    """
     made: list[Server] = []
 
     def make(**options: object) -> list[Server]:
@@ -106,7 +108,7 @@ def fresh_servers(lone_servers) -> Iterator[Callable[..., list[Server]]]:
 
 @contextmanager
 def started_clusters(folders: pytest.TempPathFactory) -> Iterator[Callable[..., list]]:
-    """Make started clusters of three, etcd's first; they end with the context."""
+    """Yield a factory for running (etcd, kvd) three-member clusters."""
     made: list[Server] = []
 
     def make_both(**options: object) -> list[list[Server]]:
@@ -125,14 +127,14 @@ def started_clusters(folders: pytest.TempPathFactory) -> Iterator[Callable[..., 
 
 @pytest.fixture(scope="module")
 def make_clusters(oracle, tmp_path_factory) -> Iterator[Callable[..., list]]:
-    """Make two clusters of three for the tests of one file."""
+    """A factory for pairs of three-member clusters, shared within a test module."""
     with started_clusters(tmp_path_factory) as make:
         yield make
 
 
 @pytest.fixture(scope="session")
 def follower_pair(oracle, tmp_path_factory) -> Iterator[Pair]:
-    """A follower of each cluster of three."""
+    """One follower from each of the three-member clusters."""
     with started_clusters(tmp_path_factory) as make:
         followers = []
         for servers in make(**STEADY):
@@ -145,7 +147,7 @@ def follower_pair(oracle, tmp_path_factory) -> Iterator[Pair]:
 
 
 def check(pair: Pair, row: Row) -> None:
-    """Nothing may differ, but for what is meant to."""
+    """Assert that the servers respond alike, unless the row expects a difference."""
     difference = pair.difference(row)
     if row.meant and SUBJECT is Make.KVD:
         assert difference, f"no longer differs, though meant: {row.meant}"
@@ -155,19 +157,19 @@ def check(pair: Pair, row: Row) -> None:
 
 @pytest.fixture
 def agree(pair) -> Callable[[Row], None]:
-    """Run a row on two lone members."""
+    """A function that checks a row on two single-member clusters."""
     return lambda row: check(pair, row)
 
 
 @pytest.fixture
 def followers_agree(follower_pair) -> Callable[[Row], None]:
-    """Run a row on a follower of each of two clusters."""
+    """A function that checks a row on one follower of each cluster."""
     return lambda row: check(follower_pair, row)
 
 
 @pytest.fixture
 def v3_agree(v3_pair) -> Callable[[V3Row], None]:
-    """Run a row of the v3 API on two lone members; nothing but what is meant differs."""
+    """A function that checks a v3 row on two single-member clusters."""
 
     def agree(row: V3Row) -> None:
         difference = v3_pair.difference(row.steps(v3_pair.begin()))

@@ -1,8 +1,7 @@
 """
-The same command line typed to etcdctl and to kvctl, at an etcd and at a kvd.
+Runs the same command with etcdctl and kvctl, against both etcd and kvd.
 
-Each program has servers of its own, so that both see the same indexes; kvctl runs
-in-process.
+Each tool has its own servers, so both see the same indexes. kvctl runs in-process.
 """
 
 from __future__ import annotations
@@ -19,17 +18,17 @@ from tests.conformance.programs import PATIENTLY, PROGRAMS, Said
 from tests.servers import Make, Server, free_ports, kill_all, lone_member, start_all
 
 _TIME = re.compile(r"\d{4}-\d\d-\d\dT[0-9:.]+Z")
-# Seconds go by between two commands.
+# TTLs decrease between two commands.
 _TTL = re.compile(r'("ttl":|TTL: )(\d+)')
-# What only one of the programs has to tell.
+# Output that only one of the two tools prints.
 _GUESS = re.compile(r' \(possibly because of ".*?" while .*? certificate ".*?"\)')
 
-# Errors of the system, of TLS and of HTTP are the words of each program's own libraries.
+# System, TLS and HTTP error messages come from each tool's own libraries.
 CONNECTION_ERROR = re.compile(
     r"(error #\d+: )(?!client: )[^\n]*|(Error:  )(?:dial |<\w+>: )[^\n]*"
 )
 
-# What is wrong with a flag's value, a URL or a document is told in each program's own words.
+# Each tool has its own messages for invalid flag values, URLs and JSON.
 BAD_SYNTAX = re.compile(
     r"invalid (?:boolean )?value [^\n]*|^(?:parse |URL must |URL address |URL scheme |endpoint |expected a peer URL "
     r"|invalid character |unexpected end of JSON|the response is not valid JSON: )[^\n]*",
@@ -38,16 +37,16 @@ BAD_SYNTAX = re.compile(
 
 
 def _rounded(seconds: int) -> int:
-    """Up to twenties: what was 1000 is that for a while."""
+    """Round a TTL up to a multiple of 20 seconds, so that it is stable for a while."""
     return -(-seconds // 20) * 20
 
 
 class Typed(NamedTuple):
     """
-    One row: what is typed, the exit status, what is sent to it, and the environment.
+    A command line with its expected exit status, standard input and environment.
 
-    ``{server}`` is the server's URL, ``{dead}`` one where nobody listens, ``{after1}``
-    the index of the first change; other words are what the test says.
+    ``{server}`` is the server's URL, ``{dead}`` a URL where nothing listens, and
+    ``{after1}`` the index of the first change. Tests may define more placeholders.
     """
 
     line: str
@@ -57,7 +56,7 @@ class Typed(NamedTuple):
 
 
 class Four:
-    """etcdctl and kvctl, each with an etcd and a kvd of its own."""
+    """etcdctl and kvctl, each with its own etcd server and kvd server."""
 
     def __init__(self, servers: dict[tuple[str, Make], Server]) -> None:
         self.servers = servers
@@ -67,7 +66,7 @@ class Four:
 
     @classmethod
     def lone(cls, folder: Path) -> Four:
-        """Four members, each of a cluster of its own, all of which say the same."""
+        """Create four single-member clusters that advertise the same identity."""
         servers = {}
         for name in PROGRAMS:
             for make in Make:
@@ -84,7 +83,9 @@ class Four:
         kill_all(list(self.servers.values()))
 
     def said(self, name: str, make: Make, row: Typed) -> Said:
-        """Output of one of the programs, without what depends on ports and folders."""
+        """
+        Run a command with one tool, and return its output without ports and paths.
+        """
         server = self.servers[name, make]
         words = {
             "server": str(server.options["advertise-client-urls"]),
@@ -117,8 +118,7 @@ class Four:
         self, row: Typed, shorten: Callable[[str], str], makes: Sequence[Make]
     ) -> str:
         """
-        The difference between them, or from the row's exit status; empty if there is
-        none.
+        Describe how the outputs or exit statuses differ, or return an empty string.
         """
         told = {}
         for name in PROGRAMS:
@@ -137,13 +137,15 @@ class Four:
         shorten: Callable[[str], str] = lambda text: text,
         makes: Sequence[Make] = tuple(Make),
     ) -> None:
-        """All say the same to each row, at servers of all makes, and end as it says."""
+        """
+        Assert that each row gives the same output and status in all four combinations.
+        """
         found = [self.difference(row, shorten, makes) for row in rows]
         found = [each for each in found if each]
         assert not found, "\n".join(found)
 
     def begin(self) -> None:
-        """Nothing is there, and all four have the same index."""
+        """Delete all keys, and bring all four servers to the same index."""
         servers = list(self.servers.values())
         for server in servers:
             listed = json.loads(server.ask("/v2/keys")[2])["node"].get("nodes", [])

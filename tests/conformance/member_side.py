@@ -1,10 +1,9 @@
 """
-One of two servers that are compared while their members change, with ids of its own for
-them.
+Normalizes member IDs, so that membership changes on two servers can be compared.
 
-In a target ``<new-1>`` stands for the first member that was added through this side; what
-a server says of members is compared with such words in place of ids, and listings in the
-order of their texts, since ids order them.
+In a request target, ``<new-1>`` stands for the first member added through that server.
+In responses, IDs are replaced with the same placeholders. Member lists are sorted by
+their text, because the servers order them by ID.
 """
 
 from __future__ import annotations
@@ -56,7 +55,7 @@ class MemberSide(Side):
         return super()._json(attrs.evolve(step, target=self._with_ids(step.target)))
 
     def add(self, *peer_urls: str) -> str:
-        """Add a member and return its id, without a comparison."""
+        """Add a member and return its ID, without comparing the response."""
         body = json.dumps({"peerURLs": peer_urls}).encode()
         answer = self.exchange(Json("POST", "/v2/members", body).request)
         self._remember(answer)

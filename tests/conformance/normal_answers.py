@@ -1,4 +1,4 @@
-"""Normalizes servers' answers for comparison: times, ids and lengths aside."""
+"""Normalizes times, IDs and lengths in HTTP responses, so that they can be compared."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ _UPTIME = re.compile(rb'"uptime":"[0-9hm.]+(?:s|ms|\xc2\xb5s)"')
 _VERSIONS = re.compile(
     rb'"etcdserver":"3\.\d+\.\d\d","etcdcluster":"(?:3\.\d+\.0|not_decided)"'
 )
-# What is wrong with a document or a URL is told in words that are no contract. A pattern looks
-# for a word from its first letter on alone: a value of 10 MiB may be one word.
+# The error messages for invalid JSON or URLs are not part of the API contract. Each
+# pattern matches only at the start of a word, because a 10 MiB value may be one word.
 _WORDS = {
     b"<bad JSON>": re.compile(
         rb"(?:invalid character |unexpected (?:end of JSON input|EOF)|json: cannot unmarshal "
@@ -38,9 +38,10 @@ _POSITIVE = re.compile(r"[1-9]\d*")
 
 class NormalAnswer(NamedTuple):
     """
-    A normalized answer of one server.
+    A normalized HTTP response from one server.
 
-    :ivar numbers: times in seconds from the request, and ttls; compared with slack.
+    :ivar numbers: TTLs, and times in seconds since the request. They are compared with
+        a tolerance.
     """
 
     text: str
@@ -79,7 +80,7 @@ def _sort_nodes(node: dict[str, object]) -> None:
 
 
 def without_words(body: bytes) -> bytes:
-    """A body that says what kind of mistake a request has, and no more of it."""
+    """Replace implementation-specific error messages in a body with their category."""
     for kind, words in _WORDS.items():
         body = words.sub(kind, body)
     return body
@@ -88,7 +89,7 @@ def without_words(body: bytes) -> bytes:
 def normal_body(
     body: bytes, now: float, *, sorted_nodes: bool = True
 ) -> tuple[str, tuple[float, ...]]:
-    """Normalize a body, and take the numbers out of it."""
+    """Normalize a body, and extract its times and TTLs."""
     numbers: list[float] = []
 
     def expiration(found: re.Match[bytes]) -> bytes:
@@ -102,11 +103,12 @@ def normal_body(
     body = _TTL.sub(ttl, EXPIRATION.sub(expiration, body))
     body = _START_TIME.sub(b'"startTime":"<time>"', body)
     body = _UPTIME.sub(b'"uptime":"<duration>"', body)
-    body = _VERSIONS.sub(b"<versions>", body)  # kvd claims those that clients want
+    body = _VERSIONS.sub(b"<versions>", body)  # kvd reports a newer version
     body = without_words(body)
     text = body.decode("utf-8", "backslashreplace")
     if not sorted_nodes and '"nodes":[' in text:
-        # Times were taken out in wire order: in an unsorted listing pair them by size.
+        # Times were extracted in wire order. Sort them, because the listing is
+        # unsorted.
         numbers.sort()
         parsed = json.loads(text)
         _sort_nodes(parsed["node"])
@@ -127,9 +129,9 @@ def _normal_header(name: str, value: str, *, moving: bool) -> str:
 
 
 def normal_answer(answer: Answer, now: float, *, sorted_nodes: bool) -> NormalAnswer:
-    """Normalize a whole answer or, without a body, a head."""
+    """Normalize a complete response, or only its headers if it has no body."""
     body, numbers = normal_body(answer.body, now, sorted_nodes=sorted_nodes)
-    # A time's length changes, and so do words.
+    # Timestamps and error messages vary in length.
     moving = b"Time" in answer.body or bool(numbers) or "<bad " in body
     lines = [
         answer.status,
@@ -141,11 +143,11 @@ def normal_answer(answer: Answer, now: float, *, sorted_nodes: bool) -> NormalAn
 
 
 def differs(oracle: NormalAnswer, subject: NormalAnswer) -> str:
-    """The difference of two answers; empty when they are the same."""
+    """Describe how two responses differ, or return an empty string."""
     if oracle.text != subject.text:
         return f"--- etcd\n{oracle.text}\n--- kvd\n{subject.text}"
     for expected, got in zip(oracle.numbers, subject.numbers, strict=True):
-        # A huge time is a float that has lost its seconds.
+        # A very large time loses precision as a float, so scale the tolerance.
         if abs(expected - got) > TTL_SLACK_SECONDS + abs(expected) * 1e-9:
             return f"{oracle.text}\n--- etcd {expected} --- kvd {got}"
     return ""

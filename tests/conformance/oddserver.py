@@ -1,7 +1,7 @@
 """
-Servers that answer as no v2 server does: what clients make of them.
+An HTTP server that sends invalid v2 responses, to test clients' error handling.
 
-The first segment of a path says how; behind it is what was asked for.
+The first path segment selects the misbehavior. The rest is the client's request.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class Handler(BaseHTTPRequestHandler):
             self.wfile.write(b"%x\r\n%s\r\n" % (len(piece), piece))
 
     def _torn(self) -> None:
-        """Chunks without an end."""
+        """Send a chunked body without its final chunk."""
         self.send_response(200)
         self.send_header("Transfer-Encoding", "chunked")
         self.end_headers()
@@ -94,7 +94,7 @@ class Handler(BaseHTTPRequestHandler):
         self.close_connection = True
 
     def _old(self) -> None:
-        """HTTP/1.0, whose body ends with the connection."""
+        """Send an HTTP/1.0 response whose body ends when the connection closes."""
         self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n" + EVENT)
         self.close_connection = True
 
@@ -103,7 +103,7 @@ class Handler(BaseHTTPRequestHandler):
         self.close_connection = True
 
     def _silent(self) -> None:
-        """Headers, but no body."""
+        """Send the headers, but never the body."""
         self.send_response(200)
         self.send_header("Content-Length", "10")
         self.end_headers()
@@ -125,7 +125,7 @@ class _Server(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
 
     def handle_error(self, *_: object) -> None:
-        """A client went away."""
+        """Ignore errors, which occur when a client disconnects."""
 
     def shutdown_request(self, request: socket.socket) -> None:
         self.close_request(request)
@@ -133,7 +133,7 @@ class _Server(ThreadingHTTPServer):
 
 @contextmanager
 def odd_server() -> Iterator[str]:
-    """Its URL, while it runs."""
+    """Run the misbehaving server, and yield its URL."""
     with _Server() as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()

@@ -1,4 +1,4 @@
-"""The command-line programs: etcd's ``etcdctl``, and ``kvctl``."""
+"""Runs the command-line clients ``etcdctl`` and ``kvctl``."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from kvd.cli.kvctl.streams import ERROR_HANDLER, Streams
 from tests.servers import missing_tools
 
 COMMAND_SECONDS = 60
-# A machine with other things to do may take long for what is asked.
+# Use long timeouts, because the machine may be busy.
 PATIENTLY = ("--timeout", "20s", "--total-timeout", "50s")
 _STTY = re.compile(r"^stty: .*\n", re.MULTILINE)
 
 
 class Said(NamedTuple):
-    """The outcome of a command."""
+    """The exit status and output of a command."""
 
     status: int
     out: str
@@ -34,9 +34,9 @@ Program = Callable[[Sequence[str], bytes, Mapping[str, str]], Said]
 
 def etcdctl(words: Sequence[str], stdin: bytes, environ: Mapping[str, str]) -> Said:
     """
-    As a process, without what ``stty`` complains of when there is no terminal.
+    Run etcdctl as a subprocess, dropping ``stty`` errors about the missing terminal.
 
-    :param environ: by the names behind ``ETCDCTL_``.
+    :param environ: environment variables, without the ``ETCDCTL_`` prefix.
     """
     done = subprocess.run(
         ["etcdctl", *words],
@@ -52,7 +52,7 @@ def etcdctl(words: Sequence[str], stdin: bytes, environ: Mapping[str, str]) -> S
 
 
 def kvctl(words: Sequence[str], stdin: bytes, environ: Mapping[str, str]) -> Said:
-    """In this process."""
+    """Run kvctl in this process."""
     out, err = (io.TextIOWrapper(io.BytesIO(), "utf-8", ERROR_HANDLER) for _ in "oe")
     status = program.run(
         words,
@@ -74,7 +74,7 @@ PROGRAMS: dict[str, Program] = {"etcdctl": etcdctl, "kvctl": kvctl}
 
 
 def require_etcdctl() -> None:
-    """Skip without it, unless this is CI: there it is an error."""
+    """Skip the test if etcdctl is not installed, or fail it in CI."""
     missing = missing_tools("etcdctl")
     if missing and os.environ.get("CI") != "true":
         pytest.skip("no etcdctl 3.4 (Debian 12: etcd-client)")

@@ -1,22 +1,22 @@
 """
-The rows of a conformance table: each a sentence, and the steps that show it.
+The rows of a conformance table. Each row is a description and a list of steps.
 
-In a step ``$`` stands for the row's own key
-prefix (``/v2/keys/...``), ``@5`` for the etcd index at the row's start plus five, and
-``@@5`` for that as an in-order name::
+In a step, ``$`` stands for the row's key prefix (``/v2/keys/...``), ``@5`` for the etcd
+index at the start of the row plus five, and ``@@5`` for that index as an in-order key
+name::
 
-    PUT $/a value=1            a request, its form as body; the answers are compared
-    GET /version               any other target is taken as it is
-    w> GET $/a?wait=true       open the watch ``w``: its head is compared
-    w<                         the next event of ``w`` is compared
-    w< end                     its body must end
-    w< nothing                 for a moment, nothing may come
-    w gone                     the client goes away
-    until gone $/a             ask until it is 404 (nothing else expires by itself)
-    pause 0.2
-    1000 x PUT $/a value=1     many times, only the last answers are compared
-    as ann:secret GET $/a      a request with credentials; ``as =text`` sends the text
-                               as it is for the Authorization field, dots for blanks
+    PUT $/a value=1            send a request with a form body; compare responses
+    GET /version               other targets are sent unchanged
+    w> GET $/a?wait=true       open the watch ``w``; compare the headers
+    w<                         compare the next event of ``w``
+    w< end                     expect the body to end
+    w< nothing                 expect no event for a moment
+    w gone                     disconnect the client
+    until gone $/a             poll until the response is 404
+    pause 0.2                  sleep
+    1000 x PUT $/a value=1     repeat; compare only the last responses
+    as ann:secret GET $/a      send credentials; ``as =text`` sends the text as the
+                               Authorization header, with dots for spaces
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ _LIFE = re.compile(r"\bttl=([1-9]\d*)")
 @attrs.frozen
 class Raw:
     """
-    Bytes to send on a connection of their own, as they are.
+    A step that sends raw bytes on a new connection.
 
-    :ivar answers: how many to wait for; fewer may come.
-    :ivar heads: whether the requests are HEAD (their answers have no bodies).
-    :ivar then: more bytes, sent when the first answer has come.
-    :ivar finish: close the sending half after the bytes.
+    :ivar answers: the number of responses to wait for. Fewer may arrive.
+    :ivar heads: True for HEAD requests, whose responses have no body.
+    :ivar then: more bytes to send after the first response.
+    :ivar finish: True to half-close the connection after sending.
     """
 
     data: bytes
@@ -53,9 +53,9 @@ class Raw:
 @attrs.frozen
 class Json:
     """
-    A request with a JSON document as its body, or with what should be one.
+    A step that sends a request with a JSON body, which may be invalid.
 
-    :ivar kind: the Content-Type, None for none.
+    :ivar kind: the Content-Type, or None to omit the header.
     """
 
     method: str
@@ -79,10 +79,10 @@ Step = str | Raw | Json
 @attrs.frozen
 class Row:
     """
-    One behaviour: a sentence, and the steps that show it.
+    One conformance case: a description, and the steps that exercise it.
 
-    :ivar meant: why kvd answers otherwise on purpose, empty where it does not.
-    :ivar listens: whether what is left in the open watches is compared at the end.
+    :ivar meant: why kvd deliberately differs from etcd here, or an empty string.
+    :ivar listens: True to compare the remaining events of open watches at the end.
     """
 
     name: str
@@ -92,16 +92,16 @@ class Row:
 
     @property
     def shortest_life(self) -> float:
-        """The least time to live in its steps, in seconds; infinite without one."""
+        """
+        The smallest TTL in the row's steps, in seconds, or infinity if there is none.
+        """
         return min(
             (int(found) for found in _LIFE.findall(str(self.steps))), default=inf
         )
 
     @property
     def counts_comparable(self) -> bool:
-        """
-        True if the counters can be compared; polling sends as many requests as it must.
-        """
+        """True unless the row polls, which makes the request counters unpredictable."""
         return not any(
             isinstance(step, str) and step.startswith("until") for step in self.steps
         )
@@ -115,10 +115,10 @@ def request_bytes(
     method: str, target: str, form: str | None = None, user: str = ""
 ) -> bytes:
     """
-    Encode a request, with a form as its body.
+    Encode a request with a form body.
 
-    :param user: ``name:password``, or behind ``=`` a whole Authorization with ``.`` for
-        blanks.
+    :param user: ``name:password``, or ``=`` followed by a literal Authorization header
+        with dots for spaces.
     """
     head = f"{method} {target} HTTP/1.1\r\nHost: server\r\n"
     if user:
@@ -156,12 +156,12 @@ def placed(step: Step, prefix: str, base: int) -> Step:
 
 
 def waits(step: Step) -> bool:
-    """True if a step takes as long as something takes to happen at the servers."""
+    """Return True if a step waits for time to pass or for a server event."""
     return isinstance(step, str) and (
         step.startswith("until ") or step.partition(" ")[0].endswith("<")
     )
 
 
 def names(rows: Sequence[Row]) -> list[str]:
-    """The rows' sentences, as ids of a parametrised test."""
+    """Return the rows' descriptions, as IDs for a parametrized test."""
     return [each.name for each in rows]

@@ -1,9 +1,9 @@
 """
-Sends the same requests to two servers, and finds the differences of their answers.
+Sends the same requests to two servers, and reports how the responses differ.
 
-Before a row (:mod:`tests.conformance.rows`) the server that lags writes until both stores have
-the same index. So indexes, in-order names and raw body bytes can be compared as they
-are; only times, raft positions and the order of unsorted listings need care
+Before each row (:mod:`tests.conformance.rows`), filler writes bring both stores to the
+same index. Indexes, in-order key names and raw bodies can then be compared directly.
+Only times, Raft positions and unsorted listings need normalizing
 (:mod:`tests.conformance.normal_answers`).
 """
 
@@ -35,9 +35,9 @@ ATTEMPTS_MAX = 20
 
 class Side:
     """
-    One of the two servers, with its connections.
+    One of the two servers under comparison, with its connections.
 
-    :ivar names: names that only this server has (its ids), and a word for both.
+    :ivar names: maps server-specific strings, such as IDs, to shared placeholders.
     """
 
     def __init__(self, port: int, names: dict[str, str] | None = None) -> None:
@@ -61,14 +61,14 @@ class Side:
         """
         Send a request on the main connection.
 
-        :param user: ``name:password``, or what the Authorization field is after a
-            ``=``, with dots for blanks.
+        :param user: ``name:password``, or ``=`` followed by a literal Authorization
+            header with dots for spaces.
         """
         request = request_bytes(method, target, form, user)
         return self.exchange(request, head=method == "HEAD")
 
     def exchange(self, data: bytes, *, head: bool = False) -> Answer:
-        """Send the bytes of one request on the main connection, and read its answer."""
+        """Send an encoded request on the main connection, and read the response."""
         if self._main is None:
             self._main = Connection(self.port)
         self._main.send(data)
@@ -88,8 +88,10 @@ class Side:
 
     def counters(self) -> dict[str, int]:
         """
-        The store's statistics, without those that change by themselves some time later:
-        when connections have closed, and when times to live have ended.
+        Return the store's statistics, except those that change asynchronously.
+
+        Closed connections and expired TTLs update those counters at unpredictable
+        times.
         """
         counters: dict[str, int] = json.loads(self.ask("GET", "/v2/stats/store").body)
         return {
@@ -99,10 +101,7 @@ class Side:
         }
 
     def step(self, step: Step) -> NormalAnswer:
-        """
-        Carry out a step, and return the normalized answer; never raises for what the
-        server does.
-        """
+        """Run a step and return the normalized response. Server errors do not raise."""
         try:
             if isinstance(step, Raw):
                 return self._raw(step)
@@ -148,7 +147,9 @@ class Side:
         return self._seen(answer, now, sorted_nodes=True)
 
     def _as_its_get(self, answer: Answer, target: str) -> Answer:
-        """A HEAD's length is right if it is the GET's; times make it change."""
+        """
+        Check a HEAD response's length against a GET, since timestamps make it vary.
+        """
         length = self.ask("GET", target).header("Content-Length")
         return answer._replace(
             headers=tuple(
@@ -218,7 +219,7 @@ class Side:
         )
 
     def tidy(self, prefix: str) -> None:
-        """Remove the row's keys, once nothing of them is about to expire."""
+        """Delete the row's keys, once none of them is about to expire."""
         deadline = time.monotonic() + PATIENCE_SECONDS
         while time.monotonic() < deadline:
             answer = self.ask("GET", f"{prefix}?recursive=true")
@@ -230,7 +231,7 @@ class Side:
 
     def listen(self, heard: dict[str, list[NormalAnswer]]) -> bool:
         """
-        Read the events that the open watches have at once; true if there were any.
+        Read the pending events of the open watches. Return True if there were any.
         """
         news = False
         for name, watch in list(self._watches.items()):
@@ -264,14 +265,14 @@ class Side:
 
 
 class Pair:
-    """Two servers with the same history, kept in step."""
+    """Two servers that receive the same requests, and are kept at the same index."""
 
     def __init__(self, oracle: Side, subject: Side) -> None:
         self.oracle = oracle
         self.subject = subject
         self._numbers = itertools.count(1)
         self._typing_seconds = 0.0
-        """The longest time that steps of a row took between two that wait."""
+        """The longest time that a row spent between two waiting steps."""
 
     @property
     def sides(self) -> tuple[Side, Side]:
@@ -282,7 +283,7 @@ class Pair:
             side.close()
 
     def fresh_prefix(self) -> str:
-        """Make a key that no row used before, the same on both."""
+        """Return a key prefix that no row has used, the same for both servers."""
         return f"/t{next(self._numbers)}"
 
     def align(self) -> int:
@@ -297,10 +298,10 @@ class Pair:
 
     def difference(self, row: Row) -> str:
         """
-        Run a row on both servers; returns the first difference, or nothing.
+        Run a row on both servers, and return the first difference or an empty string.
 
-        On a busy machine a time to live may run out between two steps at one server, and
-        after them at the other. What was typed so slowly is typed again.
+        On a busy machine, a TTL may expire between two steps on only one server. A row
+        that ran that slowly is retried.
         """
         for _ in range(ATTEMPTS_MAX):
             difference = self._first_difference(row)
@@ -336,12 +337,12 @@ class Pair:
     def step_differences(
         self, steps: Sequence[Step], prefix: str = "", base: int = 0
     ) -> Iterator[str]:
-        """Run the steps on both; each difference as it is found."""
+        """Run the steps on both servers, and yield each difference."""
         began = time.monotonic()
         for number, step in enumerate(steps, start=1):
             ready = placed(step, prefix, base)
             if isinstance(ready, str) and ready.startswith("pause "):
-                time.sleep(float(ready.split()[1]))  # once for both
+                time.sleep(float(ready.split()[1]))  # sleep once for both servers
                 began = time.monotonic()
                 continue
             difference = differs(*(side.step(ready) for side in self.sides))
@@ -353,7 +354,11 @@ class Pair:
                 yield f"step {number}, {ready}:\n{difference}"
 
     def _heard_differences(self) -> Iterator[str]:
-        """Differences between what the open watches hear; a late event is waited for, a lacking one told."""
+        """
+        Yield the differences between the events of the open watches.
+
+        A late event is waited for, and a missing event is reported.
+        """
         heard: list[dict[str, list[NormalAnswer]]] = [{}, {}]
         deadline = time.monotonic() + LATE_SECONDS
         while True:

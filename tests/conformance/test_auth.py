@@ -1,4 +1,4 @@
-"""Users, roles, the switch, and what they let through."""
+"""Compares v2 users, roles, enabling auth and permission checks with etcd."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.conformance.test_metrics import page_of
 
 from .conftest import check
 
-# Each request with a password costs etcd a check.
+# Use fewer examples, because etcd runs bcrypt for each request with a password.
 EXAMPLES = max(5, int(os.environ.get("KVD_CONFORMANCE_EXAMPLES", "30")) // 10)
 USERS = "/v2/auth/users"
 ROLES = "/v2/auth/roles"
@@ -24,7 +24,7 @@ SWITCH = "/v2/auth/enable"
 
 
 def user(name: str, **fields: str) -> str:
-    """A step that puts a user; fields are JSON."""
+    """Return a step that creates or updates a user. The field values are JSON."""
     more = "".join(f', "{key}": {value}' for key, value in fields.items())
     return f'PUT {USERS}/{name} {{"user": "{name}"{more}}}'
 
@@ -35,7 +35,7 @@ def role(name: str, **fields: str) -> str:
 
 
 def kv(read: str = "", write: str = "") -> str:
-    """Permissions; the lists are JSON, or not there."""
+    """Return key permissions. Each list is JSON, and is omitted if empty."""
     parts = [
         f'"{key}": {value}'
         for key, value in (("read", read), ("write", write))
@@ -51,7 +51,7 @@ def as_root(step: str) -> str:
 PASSWORD = '"pw"'
 
 OFF = [
-    # This row is the first, while nothing was ever written.
+    # This row must run first, before anything has been written.
     row(
         "at first there is nobody, and role root",
         f"GET {USERS}",
@@ -203,7 +203,7 @@ OFF = [
                 '{"user": "j2", "user": "j1", "grant": null, "roles": null}',
                 '{"user": "j1", "grant": ["a", null, "b"]}',
                 '{"user": "j1", "grant": ["\\ud800"]}',
-                # The null was an empty name, at which etcd's handler panics.
+                # A null becomes an empty name, which makes etcd's handler panic.
                 '{"user": "j1", "revoke": [""]}',
             )
         ),
@@ -405,7 +405,7 @@ WHO = [
     ),
 ]
 
-# For everybody, whoever he says he is.
+# Requests that are allowed regardless of credentials.
 OPEN = [
     row(
         "what is open to everybody",
@@ -428,7 +428,8 @@ OPEN = [
         ),
     )
 ]
-# What a user may whose role reads /p/a, /p/b/* and /p/c*, and writes /p/a/ and /p/w*.
+# Paths to test with a role that can read /p/a, /p/b/* and /p/c*, and write /p/a/ and
+# /p/w*.
 PATHS = ("/a", "/a/", "/b", "/b/", "/b/k", "/c", "/cd/e", "/w", "/z")
 MAY = [
     row(
@@ -498,7 +499,7 @@ MAY = [
 
 @pytest.fixture(scope="module")
 def auth_pair(lone_servers):
-    """A pair of this file's own: nobody else may have users."""
+    """A server pair private to this module, so that other tests see no users."""
     pair = Pair(*(Side(server.port) for server in lone_servers()))
     yield pair
     pair.close()
@@ -506,7 +507,7 @@ def auth_pair(lone_servers):
 
 @pytest.fixture(scope="module")
 def guarded_pair(auth_pair):
-    """The same, with the switch on, and ann who may little."""
+    """That server pair with auth enabled, and a user "ann" with few permissions."""
     read, write = '["/p/a", "/p/b/*", "/p/c*"]', '["/p/a/", "/p/w*"]'
     for side in auth_pair.sides:
         for step in (
@@ -522,7 +523,7 @@ def guarded_pair(auth_pair):
 
 @pytest.fixture(scope="module")
 def fresh_pair(lone_servers):
-    """Another pair, with user root, for random sequences."""
+    """Another server pair, with a root user, for the random sequences."""
     pair = Pair(*(Side(server.port) for server in lone_servers()))
     for side in pair.sides:
         side.ask(*user("root", password=PASSWORD).split(maxsplit=2))
@@ -532,24 +533,24 @@ def fresh_pair(lone_servers):
 
 @pytest.mark.oracle
 @pytest.mark.parametrize("each", OFF, ids=names(OFF))
-def test_users_roles_and_the_switch(auth_pair, each):
+def test_user_and_role_management_matches_etcd(auth_pair, each):
     check(auth_pair, each)
 
 
 @pytest.mark.oracle
 @pytest.mark.parametrize("each", WHO, ids=names(WHO))
-def test_requests_get_the_rights_of_their_user(guarded_pair, each):
+def test_requests_get_the_permissions_of_their_user(guarded_pair, each):
     check(guarded_pair, each)
 
 
 @pytest.mark.oracle
 @pytest.mark.parametrize("each", OPEN, ids=names(OPEN))
-def test_requests_that_every_client_may_make(guarded_pair, each):
+def test_unauthenticated_endpoints_match_etcd(guarded_pair, each):
     check(guarded_pair, each)
 
 
 @pytest.mark.oracle
-def test_only_what_is_allowed_counts_as_received(guarded_pair):
+def test_only_authorized_requests_are_counted_as_received(guarded_pair):
     name = "etcd_http_received_total"
     before = [page_of(side.port).values(name) for side in guarded_pair.sides]
     for side in guarded_pair.sides:
@@ -575,7 +576,7 @@ def test_only_what_is_allowed_counts_as_received(guarded_pair):
 
 @pytest.mark.oracle
 @pytest.mark.parametrize("each", MAY, ids=names(MAY))
-def test_requests_are_allowed_by_permissions(guarded_pair, each):
+def test_key_permissions_are_enforced_as_in_etcd(guarded_pair, each):
     check(guarded_pair, each)
 
 
@@ -638,9 +639,7 @@ STEPS = st.lists(
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(steps=STEPS)
-def test_random_sequences_about_users_are_answered_as_etcd_answers_them(
-    steps, fresh_pair
-):
+def test_random_auth_requests_match_etcd(steps, fresh_pair):
     end = (f"as root:pw GET {USERS}", f"as root:pw DELETE {SWITCH}")
     difference = fresh_pair.difference(Row("a random sequence", (*steps, *end)))
     if difference:

@@ -1,4 +1,4 @@
-"""Output and exit status of user, role and auth: both programs, both servers."""
+"""Compares the user, role and auth commands of etcdctl and kvctl on both servers."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ pytestmark = pytest.mark.oracle
 ROOT = "--username root:pw"
 ANN = "--username ann:pw"
 
-# The command, its exit status, and what is typed when it asks for a password. At the end
-# everything is as it was at the beginning, for the next program.
+# Each entry is a command, its exit status, and the input for a password prompt. The
+# list restores the initial state at its end, so that the next tool can run it.
 COMMANDS = [
     ("user list", 0),
     ("role list", 0),
@@ -37,7 +37,7 @@ COMMANDS = [
     ("role remove nothing", 1),
     ("role grant nothing --path /a --read", 1),
     ("user add root:pw", 0),
-    ("user add root:pw", 0),  # then it sets the password
+    ("user add root:pw", 0),  # this updates the password
     ("user add ann:pw", 0),
     ("user add", 1),
     ("user add two names", 1),
@@ -174,7 +174,7 @@ COMMANDS = [
     ("role list", 0),
 ]
 
-# What is asked, too.
+# These commands also print their requests.
 DEBUG = [
     ('--debug user add "ann:p\\"w<&>"', 0),
     ("--debug user add bob", 0, "pw\x01\x7f\xa0\u2028\\\n"),
@@ -203,7 +203,7 @@ DEBUG = [
 def typed(
     server: Server, program: Program, command: str, stdin: str = ""
 ) -> tuple[int, str]:
-    """Exit status, and all that was said."""
+    """Run a command, and return its exit status and all of its output."""
     words = [*PATIENTLY, "--no-sync", "--endpoints", server.url]
     done = program([*words, *shlex.split(command)], stdin.encode(), {})
     said = f"{done.out}--- stderr\n{BAD_SYNTAX.sub('<bad syntax>', done.err)}"
@@ -217,7 +217,7 @@ def servers(lone_servers) -> list[Server]:
 
 
 @pytest.mark.parametrize("commands", [COMMANDS, DEBUG], ids=["printed", "asked"])
-def test_commands_about_users_and_roles_print_the_same(servers, commands):
+def test_user_and_role_commands_print_the_same_as_etcdctl(servers, commands):
     expected: dict[str, tuple[int, str]] = {}
     for name, program in PROGRAMS.items():
         for place, (command, status, *stdin) in enumerate(commands):
@@ -228,7 +228,7 @@ def test_commands_about_users_and_roles_print_the_same(servers, commands):
                 assert said[0] == status, (name, server.make, said)
 
 
-# A redirect, which no member sends, is followed by etcdctl alone.
+# Only etcdctl follows redirects, which members never send.
 ODD = [
     *(PLAIN.keys() - {"there"}),
     "closes",
@@ -250,7 +250,7 @@ ODD = [
         "cluster-health",
     ],
 )
-def test_answers_that_no_v2_server_gives_are_read_the_same(command):
+def test_invalid_server_responses_are_handled_like_etcdctl(command):
     require_etcdctl()
     with odd_server() as server:
         for how in ODD:
@@ -258,10 +258,10 @@ def test_answers_that_no_v2_server_gives_are_read_the_same(command):
             theirs, ours = (
                 program([*PATIENTLY, *words], b"", {}) for program in PROGRAMS.values()
             )
-            # What is wrong with a document is told in other words.
+            # The tools have different messages for invalid JSON.
             if re.search("json: cannot|invalid character|end of JSON", theirs.err):
                 theirs = theirs._replace(err=ours.err)
-            # What is wrong with a connection is told in other words, behind its URL.
+            # The tools have different messages for connection errors, after the URL.
             if "error #0: http" in ours.err:
                 theirs, ours = (
                     said._replace(err=re.sub("(error #0: ).*", r"\1", said.err))
@@ -270,8 +270,8 @@ def test_answers_that_no_v2_server_gives_are_read_the_same(command):
             assert ours == theirs, how
 
 
-def test_an_unknown_user_gets_no_password(servers):
-    """etcdctl creates the user, and then fails without a word."""
+def test_passwd_fails_for_an_unknown_user(servers):
+    """etcdctl creates the user instead, and then fails silently."""
     for server in servers:
         status, said = typed(server, kvctl, "user passwd nobody", "secret\n")
         assert status == 1

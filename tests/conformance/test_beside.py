@@ -1,4 +1,4 @@
-"""Requests beside the keys: members, machines, version, health, statistics."""
+"""Compares the members, machines, version, health and stats endpoints with etcd."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ BESIDE = [
     row("statistics about followers", "GET /v2/stats/leader"),
 ]
 
-# Each row's rise of the store's counters is compared as well; these are the odd ones.
+# Every row also compares the store's counters. These rows cover unusual counters.
 COUNTED = [
     row(
         "gets that succeed and fail",
@@ -178,5 +178,5 @@ ROWS = [*BESIDE, *COUNTED]
 
 
 @pytest.mark.parametrize("row", ROWS, ids=names(ROWS))
-def test_as_etcd(row, agree) -> None:
+def test_non_key_endpoints_match_etcd(row, agree) -> None:
     agree(row)

@@ -1,4 +1,4 @@
-"""Time to live: what is shown, when it ends, what is told."""
+"""Compares v2 TTLs with etcd: their display, expiry and expiry events."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.conformance.rows import names, row
 
 pytestmark = [pytest.mark.oracle, pytest.mark.slow]
 
-# Seconds whose nanoseconds wrap around 64 bits, and what is near the edges.
+# TTLs that overflow 64 bits as nanoseconds, and values near those limits.
 EXTREMES = (
     "9223372035",
     "9223372036",
@@ -73,7 +73,8 @@ SHOWN = [
         )
         for ttl in EXTREMES
     ),
-    # One write a row: what ends at once takes an index of its own, some time.
+    # One write per row, because an immediate expiry takes an index at an unpredictable
+    # time.
     *(
         row(f"a post with the ttl {ttl}", f"POST $/q value=1&ttl={ttl}")
         for ttl in EXTREMES
@@ -255,5 +256,5 @@ ROWS = [*SHOWN, *ENDS]
 
 
 @pytest.mark.parametrize("row", ROWS, ids=names(ROWS))
-def test_as_etcd(row, agree) -> None:
+def test_ttl_and_expiry_match_etcd(row, agree) -> None:
     agree(row)

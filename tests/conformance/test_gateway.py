@@ -1,4 +1,4 @@
-"""The JSON gateway of the v3 API beside a real etcd: status, headers and bodies."""
+"""Compares the v3 JSON gateway's statuses, headers and bodies with a real etcd."""
 
 from __future__ import annotations
 
@@ -23,17 +23,18 @@ GRANT, WATCH = "lease/grant", "watch"
 _QUIET_SECONDS = 0.3
 _IDS = re.compile(r'"(cluster_id|member_id|leader|memberID|raft_term|raftTerm)":"\d+"')
 _LEASE = re.compile(r"\b\d{16,19}\b")
-# What the Debian build of 3.4.23 has for FailedPrecondition; all others have 400.
+# Debian's build of 3.4.23 uses this status for FailedPrecondition. Other builds use
+# 400.
 _DEBIAN = 412
 
 
 @attrs.frozen
 class Row:
     """
-    One behaviour.
+    One conformance case for the JSON gateway.
 
-    :ivar steps: path below ``/v3/`` and body, and perhaps further lines of the header.
-    :ivar meant: why kvd does otherwise.
+    :ivar steps: each has a path under ``/v3/``, a body, and optional header lines.
+    :ivar meant: why kvd deliberately differs from etcd here, or an empty string.
     """
 
     name: str
@@ -253,13 +254,13 @@ ROWS = [
 
 
 class Member:
-    """One of the two servers."""
+    """One of the two servers under comparison."""
 
     def __init__(self, port: int) -> None:
         self._port = port
 
     def ask(self, path: str, body: str, *fields: str, method: str = "POST") -> str:
-        """Status, headers that are the gateway's own, and the lines of the body."""
+        """Send a request, and return the status, gateway headers and body as text."""
         data = body.encode()
         head = "".join(f"{field}\r\n" for field in fields)
         connection = Connection(self._port, 5)
@@ -291,7 +292,7 @@ class Member:
 
 
 def _chunks(connection: Connection) -> Iterator[bytes]:
-    """The chunks of a body, until it ends or is quiet."""
+    """Yield the chunks of a body until it ends or goes idle."""
     while True:
         try:
             chunk = connection.read_chunk(_QUIET_SECONDS)
@@ -305,14 +306,14 @@ def _chunks(connection: Connection) -> Iterator[bytes]:
 
 @pytest.fixture(scope="module")
 def members(lone_servers) -> list[Member]:
-    """etcd, then kvd; rows leave the same revisions behind in both."""
-    # Where there is a configuration file, etcd's default is another one.
+    """The etcd and kvd servers. Every row leaves both at the same revision."""
+    # etcd disables the gateway by default when it uses a configuration file.
     servers = lone_servers(**{"enable-grpc-gateway": True})
     return [Member(server.port) for server in servers]
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
-def test_the_gateway_answers_as_etcd_does(members, row):
+def test_gateway_responses_match_etcd(members, row):
     for path, *rest in row.steps:
         etcd, kvd = [member.ask(f"/v3/{path}", *rest) for member in members]
         if row.meant and SUBJECT is Make.KVD:
@@ -322,18 +323,18 @@ def test_the_gateway_answers_as_etcd_does(members, row):
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE", "PATCH"])
-def test_other_methods_are_refused(members, method):
+def test_gateway_rejects_methods_other_than_post(members, method):
     etcd, kvd = [member.ask("/v3/kv/range", "", method=method) for member in members]
     assert etcd == kvd
 
 
-def test_the_older_prefix_leads_to_the_same(members):
+def test_v3beta_prefix_is_an_alias(members):
     etcd, kvd = [member.ask("/v3beta/kv/range", f"{{{KEY}}}") for member in members]
     assert etcd == kvd
     assert json.loads(kvd.partition("] ")[2])["header"]
 
 
-def test_a_lock_that_is_given_up_leaves_no_key(members):
+def test_abandoned_lock_request_leaves_no_key(members):
     for member in members:
         for lease in (82, 83):
             member.ask("/v3/lease/grant", f'{{"ID":{lease},"TTL":600}}')

@@ -1,4 +1,6 @@
-"""Bodies byte by byte: escaping, order, what is left out."""
+"""
+Compares v2 JSON bodies with etcd byte for byte: escaping, order and omitted fields.
+"""
 
 from __future__ import annotations
 
@@ -98,5 +100,5 @@ ROWS = [
 
 
 @pytest.mark.parametrize("row", ROWS, ids=names(ROWS))
-def test_as_etcd(row, agree) -> None:
+def test_json_encoding_matches_etcd(row, agree) -> None:
     agree(row)

@@ -1,4 +1,4 @@
-"""Effect and answer of each operation of the keys API, in all its cases."""
+"""Compares the effect and response of every v2 key operation with etcd."""
 
 from __future__ import annotations
 
@@ -812,10 +812,10 @@ ROWS = [
 
 
 @pytest.mark.parametrize("row", ROWS, ids=names(ROWS))
-def test_as_etcd(row, agree) -> None:
+def test_key_operations_match_etcd(row, agree) -> None:
     agree(row)
 
 
 @pytest.mark.parametrize("row", ROWS, ids=names(ROWS))
-def test_as_etcd_at_a_follower(row, followers_agree) -> None:
+def test_key_operations_on_a_follower_match_etcd(row, followers_agree) -> None:
     followers_agree(row)

@@ -1,6 +1,4 @@
-"""
-Output of etcdctl and kvctl, at etcd and at kvd: four transcripts without a difference.
-"""
+"""Checks that etcdctl and kvctl print the same output against both etcd and kvd."""
 
 from __future__ import annotations
 
@@ -90,7 +88,7 @@ KEYS = [
     Typed("mk --in-order /queue one"),
     Typed("mk --in-order /queue", stdin=b"two"),
     Typed("-o json mk --in-order /queue three --ttl 1000"),
-    Typed("-o json mk /queue --in-order 5"),  # takes 5 along: the key is 5
+    Typed("-o json mk /queue --in-order 5"),  # the key is named after index 5
     Typed("mk --in-order /a six", 4),
     Typed("-o json ls --sort /queue"),
     Typed("update /a seven"),
@@ -172,7 +170,7 @@ WATCHES = [
     Typed("watch", 1),
     Typed("watch --after-index {after0} -r /w"),
     Typed("watch /w/a --after-index {after1}"),
-    Typed("watch -r --after-index {after2} /w"),  # passes by the directory
+    Typed("watch -r --after-index {after2} /w"),  # skips the directory event
     Typed("-o extended watch --after-index {after0} /w/a"),
     Typed("-o json watch -r --after-index {after0} /w"),
     Typed("-o json watch --after-index={after3} /w/a"),
@@ -205,7 +203,7 @@ USAGE = [
     Typed("ls ---sort", 1),
     Typed("rmdir -r /a", 1),
     Typed("watch --after-index '' /a", 1),
-    Typed("watch /foo/bar --forever --index 12", 1),  # as etcd's guide has it
+    Typed("watch /foo/bar --forever --index 12", 1),  # from etcd's guide
     Typed("member zz", 3),
     Typed("member help zz", 3),
     Typed("member --x list", 1),
@@ -392,8 +390,8 @@ USERS = [
 ]
 
 
-# What etcd's own guide of the v2 API types (etcdctl/READMEv2.md and Documentation/v2),
-# in its order; keys that it takes for granted are made before.
+# The commands from etcd's v2 guides (etcdctl/READMEv2.md and Documentation/v2), in
+# order. Keys that the guides assume to exist are created first.
 GUIDE = [
     Typed('set /foo/bar "Hello world"'),
     Typed('set /foo/bar "Hello world" --ttl 60'),
@@ -473,7 +471,8 @@ TLS = [
     Typed("--ca-file {ca} --cert-file {cert} --key-file /none get /a", 1),
 ]
 
-# The server says so only after the handshake, and may be cut short by its own end.
+# The server rejects the client only after the handshake, and may close the connection
+# before the client reads the alert.
 UNWELCOME = [
     Typed("--ca-file {ca} get /a"),
     Typed(
@@ -496,7 +495,7 @@ def started(oracle, tmp_path_factory):
 
 @pytest.fixture
 def four(started):
-    """With nothing in them."""
+    """The four servers, with all keys deleted."""
     started.begin()
     return started
 
@@ -505,42 +504,42 @@ def first_line(text: str) -> str:
     return text.partition("\n")[0]
 
 
-def test_commands_on_keys_print_the_same(four):
+def test_key_commands_print_the_same_as_etcdctl(four):
     four.agree(KEYS)
 
 
-def test_changes_that_were_are_printed_the_same(four):
+def test_past_watch_events_print_the_same_as_etcdctl(four):
     four.agree(WATCHES)
 
 
-def test_usage_errors_begin_with_the_same_line(four):
+def test_usage_errors_start_with_the_same_line_as_etcdctl(four):
     four.agree(USAGE, first_line)
 
 
-def test_help_is_given_where_etcdctl_gives_it(four):
+def test_help_is_shown_in_the_same_cases_as_etcdctl(four):
     four.agree(HELP, lambda text: str(bool(text)))
 
 
-def test_endpoints_are_taken_and_refused_alike(four):
+def test_endpoints_are_validated_like_etcdctl(four):
     four.agree(ENDPOINTS)
 
 
-def test_curl_lines_are_the_same(four):
+def test_debug_curl_output_matches_etcdctl(four):
     four.agree(DEBUG)
 
 
-def test_strange_answers_are_judged_alike(four):
+def test_invalid_server_responses_are_handled_like_etcdctl(four):
     with odd_server() as four.words["odd"]:
         four.agree(ODD)
 
 
-def test_the_environment_is_read_alike(four):
+def test_environment_variables_are_read_like_etcdctl(four):
     four.agree(ENVIRONMENT)
 
 
-def test_what_etcds_guide_types_has_the_same_results(four):
+def test_commands_from_the_etcd_guide_give_the_same_results(four):
     member = json.loads(one_of(four).ask("/v2/members")[2])["members"][0]["id"]
-    four.words["member"] = member  # the same for all, as they all say the same
+    four.words["member"] = member  # all four servers have the same ID
     four.agree(GUIDE)
 
 
@@ -548,7 +547,7 @@ def one_of(four: Four) -> Server:
     return four.servers["kvctl", Make.KVD]
 
 
-def test_users_are_let_in_and_kept_out_alike(four):
+def test_authentication_behaves_like_etcdctl(four):
     for server in four.servers.values():
         protect(server)
     try:
@@ -559,7 +558,7 @@ def test_users_are_let_in_and_kept_out_alike(four):
 
 
 def asked(server: Server, method: str, path: str, document: object = None) -> int:
-    """The status of a request of root's."""
+    """Send a request as root, and return the response status."""
     connection = HTTPConnection("127.0.0.1", server.port, timeout=PATIENCE_SECONDS)
     basic = base64.b64encode(b"root:pw").decode()
     body = None if document is None else json.dumps(document)
@@ -571,7 +570,7 @@ def asked(server: Server, method: str, path: str, document: object = None) -> in
 
 
 def protect(server: Server) -> None:
-    """Let root do anything, ann write below /ann, and everybody else nothing."""
+    """Enable auth, with full access for root, /ann for ann, and none for guests."""
     rights = {"kv": {"read": [], "write": ["/ann/*"]}}
     for path, document, status in (
         ("/v2/auth/users/root", {"user": "root", "password": "pw"}, 201),
@@ -589,7 +588,7 @@ def protect(server: Server) -> None:
 
 @pytest.fixture(scope="module")
 def sealed(started, tmp_path_factory):
-    """An etcd and a kvd that want certificates; both programs ask the same ones."""
+    """An etcd and a kvd that require client certificates, shared by both tools."""
     folder = tmp_path_factory.mktemp("sealed")
     files = Folder(folder / "certificates")
     other = Folder(folder / "other")
@@ -611,7 +610,7 @@ def sealed(started, tmp_path_factory):
 
 
 @pytest.mark.parametrize("make", Make, ids=lambda make: make.value)
-def test_tls_is_spoken_and_its_troubles_are_told_alike(sealed, make):
+def test_tls_connections_and_errors_match_etcdctl(sealed, make):
     sealed.agree(TLS, makes=[make])
     for row in UNWELCOME:
         for name in PROGRAMS:

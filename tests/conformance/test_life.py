@@ -1,4 +1,4 @@
-"""A member's first index, what a restart keeps, and exact statistics."""
+"""Compares a member's initial index, restarts and exact statistics with etcd."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.servers import Server
 
 pytestmark = [pytest.mark.oracle, pytest.mark.slow]
 
-# The first index is asked for while a member starts, so gets are counted from here on.
+# Startup polls for the first index, so gets are counted only from here on.
 COUNTED = (
     ("GET /v2/keys",),
     ("PUT /v2/keys/a value=1", "POST /v2/keys/q value=1"),
@@ -24,8 +24,8 @@ COUNTED = (
     ("PUT /v2/keys/a value=2", "w<", "w< end", "v<"),
     ("DELETE /v2/keys/a", "v<"),
 )
-# Quorum reads are left out: etcd's go through its log and are counted again when the
-# log is replayed, kvd's do not.
+# Quorum reads are omitted. In etcd they go through the Raft log and are counted again
+# on replay, but in kvd they do not.
 BEFORE = (
     "PUT /v2/keys/a value=1",
     "PUT /v2/keys/a value=2",
@@ -82,7 +82,9 @@ def restart(servers: list[Server], *, index: int, kill: bool = False) -> None:
         server.wait_ready(index)
 
 
-def test_a_fresh_member_has_index_three_and_counts_as_etcd_does(fresh_servers) -> None:
+def test_fresh_member_has_index_three_and_the_same_counters_as_etcd(
+    fresh_servers,
+) -> None:
     servers = fresh_servers()
     assert [server.etcd_index() for server in servers] == [3, 3]
     pair = pair_of(servers)
@@ -101,7 +103,7 @@ def test_a_fresh_member_has_index_three_and_counts_as_etcd_does(fresh_servers) -
 
 
 @pytest.mark.parametrize("kill", [False, True], ids=["stopped", "killed"])
-def test_a_restart_keeps_everything_and_takes_one_index(fresh_servers, kill) -> None:
+def test_restart_keeps_all_data_and_consumes_one_index(fresh_servers, kill) -> None:
     servers = fresh_servers()
     pair = pair_of(servers)
     assert_same(pair, *BEFORE, "until gone /v2/keys/short")
@@ -120,18 +122,18 @@ def test_a_restart_from_a_snapshot_keeps_everything(fresh_servers) -> None:
     servers = fresh_servers(**{"snapshot-count": 20})
     pair = pair_of(servers)
     many = (f"PUT /v2/keys/many/{number % 7} value={number}" for number in range(60))
-    # The time to live of the last one must not run out while others are typed.
+    # The last step sets a TTL, which must not expire while the other steps run.
     assert_same(pair, *BEFORE[:-1], *many, BEFORE[-1], "until gone /v2/keys/short")
     before = pair.oracle.etcd_index()
     pair.close()
-    time.sleep(0.5)  # a snapshot is written beside the work
+    time.sleep(0.5)  # the snapshot is written in the background
     restart(servers, index=before + 1)
     counters = [_without_gets(_statistics(side)) for side in pair.sides]
     assert counters[0] == counters[1]
     assert_same(pair, *AFTER)
 
 
-def test_a_key_whose_time_came_while_all_were_down_expires_after_the_start(
+def test_key_whose_ttl_elapsed_during_downtime_expires_after_restart(
     fresh_servers,
 ) -> None:
     servers = fresh_servers()
@@ -146,15 +148,15 @@ def test_a_key_whose_time_came_while_all_were_down_expires_after_the_start(
     pair.close()
     assert event[0].text == event[1].text
     for seen in event:
-        # One starts faster than the other, and is the less overdue; but both are.
+        # The servers start at different speeds, but the key is overdue on both.
         assert seen.numbers[1] <= -1.0
 
 
 def _statistics(side: Side) -> dict[str, int]:
-    """In etcd's order, with the watchers."""
+    """Return the store's statistics in etcd's order, including the watchers."""
     return json.loads(side.ask("GET", "/v2/stats/store").body)
 
 
 def _without_gets(counters: dict[str, int]) -> list[tuple[str, int]]:
-    """The counters that a restart brings back: those of requests in the log."""
+    """Return the counters that a restart restores by replaying the Raft log."""
     return [each for each in counters.items() if not each[0].startswith("gets")]

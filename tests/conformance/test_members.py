@@ -1,4 +1,4 @@
-"""Changing the members: every refusal at a lone member, every change in clusters of three."""
+"""Compares v2 membership changes and their errors with etcd."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ from tests.servers import SAID_PEER_URL, Make, Server, free_ports
 
 pytestmark = pytest.mark.oracle
 
-OWN_ID = "ddd67b312462fd7b"  # of the lone members, which say the same of themselves
+OWN_ID = "ddd67b312462fd7b"  # both single members have this ID
 OWN = f"/v2/members/{OWN_ID}"
-# Nobody listens there, and nobody is to answer.
+# URLs on which nothing listens.
 NOWHERE = [f"http://127.0.0.1:{port}" for port in free_ports(3)]
 
 
@@ -152,7 +152,7 @@ ALONE = [
 
 @pytest.fixture(scope="module")
 def lone_pair(lone_servers) -> Iterator[Pair]:
-    """Two lone members of these tests alone: their URLs change."""
+    """A private pair of single members, because these tests change their URLs."""
     oracle, subject = (MemberSide(server.port) for server in lone_servers())
     oracle.forgets = True
     shared = Pair(oracle, subject)
@@ -161,12 +161,12 @@ def lone_pair(lone_servers) -> Iterator[Pair]:
 
 
 @pytest.mark.parametrize("row", ALONE, ids=names(ALONE))
-def test_as_etcd_alone(row, lone_pair) -> None:
+def test_member_api_on_a_single_member_matches_etcd(row, lone_pair) -> None:
     check(lone_pair, row)
 
 
-def test_no_member_has_the_id_zero(lone_pair) -> None:
-    # Without a look at the counters: kvd knows it without asking the cluster.
+def test_member_id_zero_is_not_found(lone_pair) -> None:
+    # The counters are not compared, because kvd rejects this without a proposal.
     steps = [put(urls("http://c:1"), target="/v2/members/00"), "DELETE /v2/members/0"]
     assert not next(lone_pair.step_differences(steps), "")
 
@@ -193,18 +193,18 @@ bodies = st.one_of(
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(body=bodies)
-def test_random_bodies_are_read_as_etcd_reads_them(body, lone_pair) -> None:
+def test_random_member_bodies_are_parsed_like_etcd(body, lone_pair) -> None:
     difference = next(lone_pair.step_differences([put(body)]), "")
     assert not difference, difference
-    # Whatever was taken is shown alike.
+    # Whatever was accepted must be listed identically.
     assert not next(lone_pair.step_differences(["GET /v2/members"]), "")
 
 
-# -- clusters of three ----------------------------------------------------------------
+# -- three-member clusters -------------------------------------------------------------
 
 
 def sides(clusters: list[list[Server]], *, leader: bool) -> tuple[MemberSide, ...]:
-    """The leader of each, or a follower."""
+    """Return the leader, or a follower, of each cluster."""
     made = []
     for servers, make in zip(clusters, (Make.ETCD, SUBJECT), strict=True):
         leads = servers[0].leader_name()
@@ -212,11 +212,11 @@ def sides(clusters: list[list[Server]], *, leader: bool) -> tuple[MemberSide, ..
         common = {server.cluster_id(): "<cluster>"}
         for member in json.loads(server.ask("/v2/members")[2])["members"]:
             if not member["name"]:
-                continue  # one that is gone, but this server does not know it yet
+                continue  # removed, but this server has not applied that yet
             name = "leader" if member["name"] == leads else "follower"
             common[member["id"]] = f"<{name}>"
             common[member["name"]] = f"<{name}>"
-            # /v2/machines has them in their order, whoever's they are.
+            # /v2/machines sorts the URLs, regardless of which member has them.
             common.update(dict.fromkeys(member["peerURLs"], "<peer URL>"))
             common.update(dict.fromkeys(member["clientURLs"], "<client URL>"))
         made.append(MemberSide(server.port, common))
@@ -226,7 +226,7 @@ def sides(clusters: list[list[Server]], *, leader: bool) -> tuple[MemberSide, ..
 
 @pytest.fixture(scope="module")
 def open_clusters(make_clusters) -> list[list[Server]]:
-    """Clusters that allow membership changes without a check of connections."""
+    """Clusters with the strict reconfiguration check disabled."""
     return make_clusters(**{"strict-reconfig-check": False, "join-as-voter": True})
 
 
@@ -250,12 +250,16 @@ fresh_numbers = itertools.count(1)
 
 
 def fresh_url() -> str:
-    """A URL that no member has, and where no process answers; ids follow from URLs."""
+    """Return an unused peer URL, which gives a new member a distinct ID."""
     return f"{NOWHERE[0]}?{next(fresh_numbers)}"
 
 
 def life(first: int) -> list[Json | str]:
-    """A member comes, moves and goes; ``first``: how many came before, and one."""
+    """
+    Return steps that add, update and remove a member.
+
+    ``first`` is one more than the number of members added earlier.
+    """
     new, other = f"/v2/members/<new-{first}>", f"/v2/members/<new-{first + 1}>"
     url, moved, second = fresh_url(), fresh_url(), fresh_url()
     return [
@@ -270,7 +274,8 @@ def life(first: int) -> list[Json | str]:
         "GET /v2/keys/",
         "GET /v2/members",
         put(urls(moved), target=new),
-        post(urls(url, fresh_url())),  # free again, and alone it would have an old id
+        # the URL is free again, but alone it would repeat an ID
+        post(urls(url, fresh_url())),
         put(urls(moved, fresh_url()), target=other),
         put(urls(second), target=other),
         "GET /v2/members",
@@ -291,7 +296,7 @@ def life(first: int) -> list[Json | str]:
 
 
 def unhurried(steps: list[Json | str]) -> list[Json | str]:
-    """With a pause behind each change: etcd forgets one that comes too early."""
+    """Add a pause after each change, because etcd drops one that follows too soon."""
     slow: list[Json | str] = []
     for step in steps:
         slow.append(step)
@@ -301,7 +306,7 @@ def unhurried(steps: list[Json | str]) -> list[Json | str]:
 
 
 @pytest.mark.parametrize("who", ["leaders", "followers"])
-def test_a_member_comes_moves_and_goes(who, request) -> None:
+def test_member_add_update_and_remove_match_etcd(who, request) -> None:
     pair = request.getfixturevalue(who)
     first = len(pair.oracle.added) + 1
     steps = life(first)
@@ -312,13 +317,13 @@ def test_a_member_comes_moves_and_goes(who, request) -> None:
 
 
 @pytest.mark.parametrize("who", ["leaders", "followers"])
-def test_ids_are_never_used_again(who, request) -> None:
+def test_member_ids_are_never_reused(who, request) -> None:
     pair = request.getfixturevalue(who)
     url = fresh_url()
     for side in pair.sides:
         known = len(side.added)
         while True:
-            # All within one second, when ids of the same URLs are the same.
+            # Run within one second, during which the same URLs give the same ID.
             time.sleep(1.02 - time.time() % 1)
             second = int(time.time())
             added = side.add(url)
@@ -326,7 +331,7 @@ def test_ids_are_never_used_again(who, request) -> None:
             again = side.step(post(urls(url))).text
             if int(time.time()) == second:
                 break
-            if "201 Created" in again:  # on a machine that was too busy for that
+            if "201 Created" in again:  # the machine was too slow for that
                 side.step(f"DELETE /v2/members/{side.added[-1]}")
             del side.added[known:]
         assert "500 Internal Server Error" in again
@@ -347,9 +352,9 @@ changes = st.lists(
 
 def steps_of(drawn: list[tuple[str, int]], before: int) -> list[Json | str]:
     """
-    The drawn steps as requests; in the end all added members are removed.
+    Convert generated steps to requests, and remove all added members at the end.
 
-    :param before: members that were added before.
+    :param before: the number of members added earlier.
     """
     steps: list[Json | str] = []
     there: dict[int, str] = {}
@@ -357,7 +362,7 @@ def steps_of(drawn: list[tuple[str, int]], before: int) -> list[Json | str]:
     for what, which in drawn:
         target = f"/v2/members/<new-{before + 1 + which % max(1, added - before)}>"
         taken = [*there.values()][which % len(there)] if there else ""
-        # Two that never start leave a majority to the three that did.
+        # With at most two unstarted members, the three running ones keep a quorum.
         if what == "add" and len(there) < 2:
             added += 1
             there[added] = fresh_url()
@@ -393,7 +398,7 @@ def steps_of(drawn: list[tuple[str, int]], before: int) -> list[Json | str]:
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(drawn=changes)
-def test_random_changes_are_answered_as_etcd_answers_them(drawn, leaders) -> None:
+def test_random_membership_changes_match_etcd(drawn, leaders) -> None:
     assert len(leaders.oracle.added) == len(leaders.subject.added)
     steps = steps_of(drawn, len(leaders.oracle.added))
     leaders.align()
@@ -403,11 +408,11 @@ def test_random_changes_are_answered_as_etcd_answers_them(drawn, leaders) -> Non
     assert not difference, difference
 
 
-# -- refused because too few would be left ---------------------------------------------
+# -- changes rejected to protect the quorum --------------------------------------------
 
 
-def test_a_change_that_would_lose_the_quorum_is_refused(make_clusters) -> None:
-    """M08"""
+def test_change_that_would_lose_the_quorum_is_rejected(make_clusters) -> None:
+    """Covers fault M08 of docs/design/faults.rst."""
     clusters = make_clusters(**{"join-as-voter": True, "election-timeout": 500})
     pair = Pair(*sides(clusters, leader=True))
     ids: list[dict[str, str]] = []
@@ -417,7 +422,7 @@ def test_a_change_that_would_lose_the_quorum_is_refused(make_clusters) -> None:
         ids.append({each["name"]: each["id"] for each in listed})
         ids[-1]["dead"], ids[-1]["alive"] = (ids[-1][each.name] for each in others)
         others[0].kill()
-    time.sleep(1.2)  # until the leader has noticed
+    time.sleep(1.2)  # wait for the leader to notice
 
     steps: list[tuple[Json | str, int]] = [
         ("GET /v2/keys/", 200),

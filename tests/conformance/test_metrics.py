@@ -1,4 +1,4 @@
-"""``/metrics`` beside etcd's: names, types, labels, bounds, and what rises by what."""
+"""Compares ``/metrics`` with etcd: names, types, labels, buckets and increments."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _TYPE = re.compile(r"# TYPE (\S+) (\S+)")
 _SAMPLE = re.compile(r"([a-z_]+)(?:\{(.*)\})? (\S+)")
 _LABEL = re.compile(r'(\w+)="([^"]*)"')
 _PARTS = ("_bucket", "_sum", "_count")
-# What the same requests must make rise alike.
+# Counters that the same requests must increase by the same amount.
 RISING = (
     "etcd_http_received_total",
     "etcd_http_failed_total",
@@ -39,12 +39,12 @@ RISING = (
 @attrs.frozen
 class Page:
     """
-    A member's page of metrics.
+    The parsed ``/metrics`` response of a member.
 
-    :ivar types: of each metric.
-    :ivar labels: the names of each one's labels, without a bucket's.
-    :ivar bounds: of each histogram.
-    :ivar samples: the value of each name with its labels.
+    :ivar types: the type of each metric.
+    :ivar labels: the label names of each metric, excluding the bucket label.
+    :ivar bounds: the bucket bounds of each histogram.
+    :ivar samples: the value for each metric name and set of labels.
     """
 
     types: dict[str, str]
@@ -89,7 +89,9 @@ def page_of(port: int) -> Page:
 
 
 def assert_alike(oracle: Page, subject: Page, prefix: str) -> set[str]:
-    """Every metric of the subject's is one of etcd's, too; returns their names."""
+    """
+    Assert that etcd also has each of the subject's metrics, and return their names.
+    """
     ours = {name for name in subject.types if name.startswith(prefix)}
     for name in ours:
         assert oracle.types.get(name) == subject.types[name], name
@@ -98,7 +100,7 @@ def assert_alike(oracle: Page, subject: Page, prefix: str) -> set[str]:
     return ours
 
 
-def test_every_metric_has_etcds_type_labels_and_bounds(pair) -> None:
+def test_metric_types_labels_and_buckets_match_etcd(pair) -> None:
     every = row(
         "one of each",
         "PUT $/a value=1",
@@ -119,14 +121,14 @@ def test_every_metric_has_etcds_type_labels_and_bounds(pair) -> None:
     assert_alike(oracle, subject, "process_")
     assert_alike(oracle, subject, "os_")
     if SUBJECT is Make.KVD:
-        # Those of a member among others are compared below.
+        # Metrics that exist only in a multi-member cluster are compared below.
         expected = {each.name for each in (*ETCD, *PROCESS)}
         missing = expected - subject.types.keys()
         assert all(name.startswith("etcd_network_") for name in missing)
     assert len(ours) > 20
 
 
-def test_what_a_member_says_of_itself_is_equal(pair) -> None:
+def test_member_status_metrics_match_etcd(pair) -> None:
     oracle, subject = (page_of(side.port) for side in pair.sides)
     for name in (
         "etcd_server_id",
@@ -172,7 +174,7 @@ ROWS = [*COUNTED, *WATCHED]
 
 
 @pytest.mark.parametrize("counted", ROWS, ids=names(ROWS))
-def test_counters_rise_by_the_same_requests(pair, counted) -> None:
+def test_counters_increase_as_in_etcd(pair, counted) -> None:
     prefix = f"/v2/keys{pair.fresh_prefix()}"
     base = pair.align()
     before = [page_of(side.port) for side in pair.sides]
@@ -195,7 +197,7 @@ def test_counters_rise_by_the_same_requests(pair, counted) -> None:
         pair.close()
 
 
-def test_watchers_are_those_that_wait(pair) -> None:
+def test_watcher_gauge_counts_pending_watches(pair) -> None:
     prefix = f"/v2/keys{pair.fresh_prefix()}"
     watchers = "etcd_debugging_store_watchers"
     try:
@@ -208,7 +210,7 @@ def test_watchers_are_those_that_wait(pair) -> None:
         pair.close()
 
 
-def test_variables_have_etcds_names_and_the_same_status(pair) -> None:
+def test_debug_vars_match_etcd(pair) -> None:
     documents = [json.loads(side.ask("GET", "/debug/vars").body) for side in pair.sides]
     assert list(documents[0]) == list(documents[1])
     if SUBJECT is Make.KVD:
@@ -219,7 +221,7 @@ def test_variables_have_etcds_names_and_the_same_status(pair) -> None:
     statuses = [document["raft.status"] for document in documents]
     assert list(statuses[0]) == list(statuses[1])
     for status in statuses:
-        # Etcd writes down its reads and kvd does not, so positions are not the same.
+        # etcd appends reads to its Raft log and kvd does not, so the indexes differ.
         position = status.pop("commit")
         assert status.pop("applied") == position
         (progress,) = status["progress"].values()
@@ -247,7 +249,7 @@ PORT_ROWS = [
 ]
 
 
-def test_the_port_of_listen_metrics_urls_answers_as_etcds(oracle, tmp_path) -> None:
+def test_metrics_port_responses_match_etcd(oracle, tmp_path) -> None:
     ports = free_ports(2)
     servers = [
         lone_member(
@@ -275,7 +277,7 @@ def test_the_port_of_listen_metrics_urls_answers_as_etcds(oracle, tmp_path) -> N
         kill_all(servers)
 
 
-def test_metrics_of_peers(make_clusters) -> None:
+def test_peer_metrics_match_etcd(make_clusters) -> None:
     pages = []
     for servers in make_clusters(**STEADY):
         leader_name = servers[0].leader_name()
@@ -308,7 +310,7 @@ def test_metrics_of_peers(make_clusters) -> None:
 
 
 def _wait_for(server, name: str, label: str, count: int) -> None:
-    """Until so many others are told of."""
+    """Wait until the metric has samples for ``count`` peers."""
 
     def told() -> bool:
         found = page_of(server.port).values(name)

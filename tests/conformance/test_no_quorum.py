@@ -1,4 +1,4 @@
-"""Three members, and what the last one answers when two are gone."""
+"""Compares three-member clusters with etcd, including after the loss of quorum."""
 
 from __future__ import annotations
 
@@ -44,8 +44,8 @@ BLOCKED = (
     "GET /v2/keys/no?quorum=true",
 )
 
-# Whether there is such a member cannot be known without a quorum. etcd waits for its
-# next leader; kvd says at once that nothing was done.
+# Without a quorum, a member cannot know whether this ID exists. etcd waits for a
+# leader, whereas kvd immediately responds that the request had no effect.
 NEW_URL = b'{"peerURLs":["http://127.0.0.1:9"]}'
 CHANGES = (
     Json("POST", "/v2/members", NEW_URL),
@@ -61,13 +61,13 @@ def clusters(make_clusters) -> list[list[Server]]:
 
 @pytest.fixture(scope="module")
 def failing(make_clusters) -> list[list[Server]]:
-    """Clusters that lose members, and notice it soon."""
+    """Clusters with a short election timeout, for tests that kill members."""
     options = {"heartbeat-interval": 100, "election-timeout": ELECTION_MS}
     return make_clusters(**options)
 
 
 def _names(servers: list[Server]) -> dict[str, str]:
-    """Names that each cluster has for its own, and a word for both."""
+    """Map cluster-specific strings, such as IDs and URLs, to shared placeholders."""
     names = {servers[0].cluster_id(): "<cluster>"}
     for member in json.loads(servers[0].ask("/v2/members")[2])["members"]:
         names[member["id"]] = f"<id of {member['name']}>"
@@ -76,12 +76,12 @@ def _names(servers: list[Server]) -> dict[str, str]:
     return names
 
 
-def test_a_cluster_of_three_begins_at_index_seven(clusters) -> None:
+def test_three_member_cluster_starts_at_index_seven(clusters) -> None:
     for servers in clusters:
         assert [server.etcd_index() for server in servers] == [7, 7, 7]
 
 
-def test_ids_are_made_of_peer_urls_and_token(clusters) -> None:
+def test_ids_are_derived_from_peer_urls_and_token(clusters) -> None:
     for servers in clusters:
         members = json.loads(servers[0].ask("/v2/members")[2])["members"]
         for member in members:
@@ -94,7 +94,7 @@ def test_ids_are_made_of_peer_urls_and_token(clusters) -> None:
         assert servers[0].cluster_id() == f"{int(expected, 16):x}"
 
 
-def test_every_member_tells_the_same_members_leader_and_machines(clusters) -> None:
+def test_all_members_report_the_same_members_leader_and_machines(clusters) -> None:
     for servers in clusters:
         for path in ("/v2/members", "/v2/members/leader", "/v2/machines"):
             bodies = {server.ask(path)[2] for server in servers}
@@ -102,7 +102,7 @@ def test_every_member_tells_the_same_members_leader_and_machines(clusters) -> No
         assert bodies == {", ".join(sorted(each.url for each in servers)).encode()}
 
 
-def test_only_the_leader_has_statistics_of_followers(clusters) -> None:
+def test_only_the_leader_reports_follower_statistics(clusters) -> None:
     shapes = []
     for servers in clusters:
         leader = servers[0].leader_name()
@@ -115,7 +115,7 @@ def test_only_the_leader_has_statistics_of_followers(clusters) -> None:
     assert shapes[1][0] == 403
 
 
-# Asked of a follower: each counter of the store rises, the odd ones among them.
+# Requests to a follower that increase every store counter, including unusual ones.
 AT_A_FOLLOWER = (
     ("PUT", "/v2/keys/s", "value=1"),
     ("PUT", "/v2/keys/s/x", "value=1"),
@@ -137,7 +137,7 @@ AT_A_FOLLOWER = (
 )
 
 
-def test_writes_count_on_every_member_and_gets_where_they_are_served(clusters) -> None:
+def test_writes_are_counted_on_all_members_and_gets_only_locally(clusters) -> None:
     rises = []
     for servers in clusters:
         leader = servers[0].leader_name()
@@ -167,7 +167,7 @@ def test_writes_count_on_every_member_and_gets_where_they_are_served(clusters) -
     assert all(value for name, value in asked_rise.items() if name != "watchers")
 
 
-def test_watchers_are_counted_where_they_wait(clusters) -> None:
+def test_watchers_are_counted_on_their_own_member(clusters) -> None:
     for servers in clusters:
         asked, *others = servers
         side = Side(asked.port)
@@ -179,7 +179,7 @@ def test_watchers_are_counted_where_they_wait(clusters) -> None:
         until(lambda: _counted(asked)["watchers"] == before[0])
 
 
-def test_leader_and_followers_tell_the_same_of_themselves(clusters) -> None:
+def test_self_stats_of_leader_and_followers_match_etcd(clusters) -> None:
     told = []
     for servers in clusters:
         names = _names(servers)
@@ -224,7 +224,7 @@ def _shape(told: dict) -> object:
     )
 
 
-def test_the_last_of_three_answers_as_etcd_does(failing) -> None:
+def test_member_without_quorum_responds_like_etcd(failing) -> None:
     last = []
     for servers in failing:
         leader = servers[0].leader_name()
@@ -235,12 +235,12 @@ def test_the_last_of_three_answers_as_etcd_does(failing) -> None:
         for at, server in enumerate(servers):
             if at != survivor:
                 server.kill()
-    time.sleep(3 * ELECTION_MS / 1000)  # until check-quorum has made it step down
+    time.sleep(3 * ELECTION_MS / 1000)  # wait for check-quorum to make it step down
 
     def side(which: int) -> Side:
         return Side(failing[which][last[which]].port, names[which])
 
-    # Every blocked request waits by itself, so all wait at the same time.
+    # Send the blocking requests concurrently, so that their timeouts overlap.
     with concurrent.futures.ThreadPoolExecutor(20) as pool:
         waiting = [
             [pool.submit(_timed, side(which), step) for which in (0, 1)]
@@ -269,7 +269,9 @@ def test_the_last_of_three_answers_as_etcd_does(failing) -> None:
 
 
 def _check_statistics_without_a_leader(server: Server) -> None:
-    """Etcd goes on to say that it leads; kvd says what is (differences)."""
+    """
+    Without a quorum, etcd still claims to lead, whereas kvd reports its real state.
+    """
     about = json.loads(server.ask("/v2/stats/self")[2])
     if server.make is Make.KVD:
         assert about["state"] == "StateFollower"
@@ -292,10 +294,7 @@ def _timed(side: Side, step: Step) -> tuple[str, float]:
 
 
 def _anonymous(text: str) -> str:
-    """
-    Members of a listing in the order of their names, not of their ids; and ill health
-    without its reason, which etcd 3.4 does not give.
-    """
+    """Sort listed members by name, and drop the health reason, which etcd 3.4 lacks."""
     reason = ',"reason":"RAFT NO LEADER"'
     if reason in text:
         return text.replace(reason, "").replace("Length: 45", "Length: 19")
@@ -306,8 +305,8 @@ def _anonymous(text: str) -> str:
     return head + str(sorted(listed["members"], key=lambda each: each["name"]))
 
 
-def test_the_cluster_comes_back_with_its_second_member(failing) -> None:
-    # Runs after the one above: brings one of the two killed members back.
+def test_cluster_recovers_when_a_second_member_returns(failing) -> None:
+    # This depends on the previous test, and restarts one of the two killed members.
     answers = []
     for servers in failing:
         down = next(each for each in servers if not each.running)

@@ -1,8 +1,9 @@
 """
-Options that cannot be: what etcd says of them, kvd says too, and ends with its status.
+Checks that invalid options give the same message and exit status as in etcd.
 
-etcd prints its usage around it, kvd adds the value and where it stands; a row names what
-both must say. etcd is a process of its own for each row, kvd's command line is read here.
+etcd also prints its usage, and kvd adds the value and its source. Each row therefore
+names the text that both must print. etcd runs as a subprocess for each row, and kvd's
+command line is parsed in-process.
 """
 
 from __future__ import annotations
@@ -28,11 +29,11 @@ ANY_PORT = "http://127.0.0.1:0"
 @attrs.frozen
 class Wrong:
     """
-    A command line, and what is said of it.
+    An invalid command line, and the expected error.
 
-    :ivar said: words of both, whatever their case.
-    :ivar file: content of ``options.yml``, which is given as the file when there is any.
-    :ivar meant: why kvd ends or speaks otherwise on purpose.
+    :ivar said: text that both must print, compared case-insensitively.
+    :ivar file: the content of ``options.yml``, passed as the config file if not empty.
+    :ivar meant: why kvd's message or exit status deliberately differs.
     """
 
     name: str
@@ -49,7 +50,7 @@ def flags(name: str, *arguments: str, status: int, said: str | tuple[str, ...]):
 
 
 def value(option: str, text: str) -> Wrong:
-    """A text that the option's kind cannot read."""
+    """Return a case with a value that the option's type cannot parse."""
     return flags(
         f"{option} {text}",
         f"--{option}={text}",
@@ -268,7 +269,7 @@ ROWS = [
 
 @pytest.mark.usefixtures("oracle")
 @pytest.mark.parametrize("wrong", ROWS, ids=lambda wrong: wrong.name)
-def test_a_wrong_option_is_told_as_etcd_tells_it(
+def test_invalid_option_is_reported_as_in_etcd(
     wrong, tmp_path, monkeypatch, capsys, clean_environment
 ):
     monkeypatch.chdir(tmp_path)
@@ -308,7 +309,7 @@ def clean_environment(monkeypatch):
 
 
 def flags_of_etcd() -> dict[str, str]:
-    """Each flag of ``etcd --help`` with the default that is shown there."""
+    """Return each flag in ``etcd --help``, with its documented default."""
     text = subprocess.run(
         ["etcd", "--help"],
         capture_output=True,
@@ -321,7 +322,7 @@ def flags_of_etcd() -> dict[str, str]:
 
 
 @pytest.mark.usefixtures("oracle")
-def test_every_flag_of_etcd_is_known_and_a_default_that_differs_is_said():
+def test_every_etcd_flag_is_known_and_differing_defaults_are_documented():
     found = flags_of_etcd()
     assert len(found) > 75
     unknown = [
@@ -334,7 +335,7 @@ def test_every_flag_of_etcd_is_known_and_a_default_that_differs_is_said():
         name
         for name, default in found.items()
         if name in BY_NAME
-        and not BY_NAME[name].default  # it follows from the name
+        and not BY_NAME[name].default  # unless derived from the name
         and BY_NAME[name].default_text != default
         and "tcd" not in BY_NAME[name].difference
     ]

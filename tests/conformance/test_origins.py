@@ -1,4 +1,4 @@
-"""``cors`` with a list of origins, and ``host-whitelist``."""
+"""Compares the ``cors`` and ``host-whitelist`` options with etcd."""
 
 from __future__ import annotations
 
@@ -132,7 +132,7 @@ BY_DEFAULT = row(
 )
 
 
-def test_by_default(lone_servers):
+def test_default_cors_behavior_compared_with_etcd(lone_servers):
     pair = Pair(*(Side(server.port) for server in lone_servers(cors="")))
     check(pair, BY_DEFAULT)
     pair.close()
@@ -147,18 +147,18 @@ def guarded(lone_servers):
 
 
 @pytest.mark.parametrize("row", CORS, ids=names(CORS))
-def test_origins(guarded, row):
+def test_cors_origin_list_matches_etcd(guarded, row):
     check(guarded, row)
 
 
 @pytest.mark.parametrize("row", ALLOWED, ids=names(ALLOWED))
-def test_hosts_that_are_answered(guarded, row):
+def test_whitelisted_hosts_are_served(guarded, row):
     check(guarded, row)
 
 
 @pytest.mark.parametrize("row", MISDIRECTED, ids=names(MISDIRECTED))
-def test_hosts_that_are_misdirected(guarded, row):
-    """All but the text is the same: status, headers and their order."""
+def test_other_hosts_get_misdirected_request(guarded, row):
+    """The status, the headers and their order match etcd. Only the body differs."""
     check(guarded, row)
     heads = [
         side.step(row.steps[0]).text.partition("Content-Length: ")[0]

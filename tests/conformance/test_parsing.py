@@ -1,4 +1,4 @@
-"""Routes and methods; where parameters come from; which mistake is told first."""
+"""Compares v2 routing, parameter parsing and the order of errors with etcd."""
 
 from __future__ import annotations
 
@@ -233,7 +233,7 @@ SOURCES = [
     ),
 ]
 
-# One bad value for each field, in the order in which they are looked at.
+# One invalid value for each field, in the order in which they are validated.
 MISTAKES = (
     "prevIndex=x",
     "waitIndex=x",
@@ -252,7 +252,9 @@ MISTAKES = (
 
 
 def one_by_one(name: str, values: tuple[str, ...]) -> Row:
-    """The same field with each value, on a method where it means little."""
+    """
+    Return a row that tries each value of a field, on a method that mostly ignores it.
+    """
     return row(
         f"values that {name} takes and refuses",
         *(f"DELETE $/no?{name}={value}" for value in values),
@@ -298,7 +300,7 @@ NUMBERS = (
     "x",
     "%D9%A1",
 )
-LATE = {"waitIndex", "stream"}  # have no meaning on DELETE at all
+LATE = {"waitIndex", "stream"}  # DELETE ignores these
 
 VALIDATION = [
     *(
@@ -468,5 +470,5 @@ ROWS = [*ROUTES, *SOURCES, *VALIDATION, *DISPATCH]
 
 
 @pytest.mark.parametrize("row", ROWS, ids=names(ROWS))
-def test_as_etcd(row, agree) -> None:
+def test_request_parsing_matches_etcd(row, agree) -> None:
     agree(row)

@@ -1,4 +1,4 @@
-"""A proxy before a member, a proxy that only reads, and one that finds no member."""
+"""Compares kvd's proxy with etcd's: normal, read-only, and without any member."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.servers import Make, Server, kill_all, lone_member, proxy_before, sta
 
 pytestmark = pytest.mark.oracle
 
-# Long, because a lone member says a peer URL that leads nowhere.
+# Refresh rarely, because the single member advertises an unreachable peer URL.
 OPTIONS = {"proxy-refresh-interval": 3_600_000, "cors": "*"}
 FORM = b"Content-Type: application/x-www-form-urlencoded\r\n"
 CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
@@ -25,7 +25,9 @@ LOCAL = "/v2/config/local/proxy"
 
 
 class ProxySide(Side):
-    """One proxy; that etcd's says who may ask twice over is forgiven."""
+    """
+    A proxy under comparison. Ignores the CORS headers that etcd's proxy duplicates.
+    """
 
     def _seen(self, answer: Answer, now: float, *, sorted_nodes: bool):
         once = tuple(dict.fromkeys(answer.headers))
@@ -36,7 +38,7 @@ class ProxySide(Side):
 
 @attrs.frozen
 class Stand:
-    """A member of one make, and proxies of the same."""
+    """An etcd or kvd member, with proxies of the same implementation."""
 
     member: Server
     forwarding: Server
@@ -61,7 +63,7 @@ def stand(make: Make, folder) -> Stand:
 
 @pytest.fixture(scope="module")
 def stands(oracle, tmp_path_factory) -> Iterator[list[Stand]]:
-    """Etcd's first, then kvd's."""
+    """The etcd setup and the kvd setup, in that order."""
     made = [
         stand(make, tmp_path_factory.mktemp(role))
         for role, make in (("oracle", Make.ETCD), ("subject", SUBJECT))
@@ -241,28 +243,29 @@ NOBODY = (
 
 
 @pytest.mark.parametrize("row", FORWARDED, ids=names(FORWARDED))
-def test_as_etcds_proxy(row, forwarding) -> None:
+def test_proxy_matches_etcd(row, forwarding) -> None:
     check(forwarding, row)
 
 
 @pytest.mark.parametrize("row", READ, ids=names(READ))
-def test_as_etcds_proxy_that_only_reads(row, reading) -> None:
-    # It cannot bring two stores to the same index, so they are at the same already.
+def test_read_only_proxy_matches_etcd(row, reading) -> None:
+    # A read-only proxy cannot align the stores, so they must already be at the same
+    # index.
     assert not list(reading.step_differences(row.steps, "/v2/keys/t"))
     reading.close()
 
 
-def test_as_etcds_proxy_that_knows_no_member(alone) -> None:
+def test_proxy_without_known_members_matches_etcd(alone) -> None:
     assert not list(alone.step_differences(NOBODY))
 
 
-def test_as_etcds_proxy_whose_member_is_gone(stands) -> None:
-    # Runs last: the member is killed.
+def test_proxy_with_a_dead_member_matches_etcd(stands) -> None:
+    # This test must run last, because it kills the member.
     for each in stands:
         each.member.kill()
     pair = Pair(*(each.side(each.forwarding) for each in stands))
     try:
-        # Nobody is asked any more for the five seconds after the first.
+        # After the first failure, the endpoint is skipped for five seconds.
         steps = ("PUT /v2/keys/a value=1", "PUT /v2/keys/a value=1", "GET /v2/keys/a")
         assert not list(pair.step_differences((*steps, f"GET {LOCAL}")))
         status, _, body = stands[1].forwarding.ask("/v2/keys/a")

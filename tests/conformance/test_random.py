@@ -1,8 +1,8 @@
 """
-Random sequences over a few keys, compared step by step.
+Compares random sequences of v2 requests with etcd, step by step.
 
-``KVD_CONFORMANCE_EXAMPLES`` says how many (30); hypothesis shrinks what differs to
-the shortest sequence, which can be pasted into a table as it is printed.
+``KVD_CONFORMANCE_EXAMPLES`` sets the number of sequences (default 30). Hypothesis
+shrinks a failure to the shortest sequence, which can be pasted into a table.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.oracle, pytest.mark.slow]
 EXAMPLES = int(os.environ.get("KVD_CONFORMANCE_EXAMPLES", "30"))
 STEPS_MAX = 25
 
-# Files and directories of the same names, so that they get into each other's way.
+# Keys and directories share names, so that they conflict.
 paths = st.sampled_from(
     ["", "/a", "/a/", "/a/b", "/a/b/c", "/a/_h", "/a/_h/x", "/ab", "/_h", "/_h/a", "/d"]
 )
@@ -30,7 +30,7 @@ times = st.sampled_from(["", "100", "1000"])
 
 
 def optional(*pieces: tuple[str, st.SearchStrategy[str]]) -> st.SearchStrategy[str]:
-    """Any of the fields, each at most once, in any order, as a form."""
+    """Generate a form from any subset of the fields, in any order."""
     drawn = [
         st.one_of(st.none(), values.map(f"{name}={{}}".format))
         for name, values in pieces
@@ -96,7 +96,7 @@ steps = st.lists(
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(steps=steps)
-def test_random_sequences_are_answered_as_etcd_answers_them(steps, pair) -> None:
+def test_random_v2_requests_match_etcd(steps, pair) -> None:
     end = ("GET $?recursive=true&sorted=true", "GET $?recursive=true")
     sequence = Row("a random sequence", (*steps, *end), listens=True)
     difference = pair.difference(sequence)

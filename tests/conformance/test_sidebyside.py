@@ -1,4 +1,6 @@
-"""The comparison itself: what it forgives, and that it forgives nothing else."""
+"""
+Tests which differences the conformance comparison tolerates, and which it reports.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +32,7 @@ def seen(body: bytes, now: float = 0.0, **changes) -> NormalAnswer:
     return normal_answer(answer._replace(**changes), now, sorted_nodes=True)
 
 
-def test_equal_answers_do_not_differ() -> None:
+def test_equal_responses_have_no_difference() -> None:
     assert differs(seen(b"x"), seen(b"x")) == ""
 
 
@@ -48,7 +50,7 @@ def test_equal_answers_do_not_differ() -> None:
         {"chunks": (b"x\n",)},
     ],
 )
-def test_any_other_status_header_framing_or_body_differs(changes) -> None:
+def test_different_status_header_framing_or_body_is_reported(changes) -> None:
     assert differs(seen(b"x"), seen(b"x", **changes)) != ""
 
 
@@ -66,7 +68,7 @@ def test_the_length_may_differ_only_where_a_time_is_shown() -> None:
     assert differs(answer("1", timed), answer("2", timed)) == ""
 
 
-def test_ends_are_compared_from_the_time_of_the_request() -> None:
+def test_expirations_are_compared_relative_to_the_request_time() -> None:
     first = seen(b'"expiration":"1970-01-01T00:01:40.25Z","ttl":100', now=0.0)
     later = seen(b'"expiration":"1970-01-01T00:02:40Z","ttl":100', now=60.0)
     assert first.numbers == (100.25, 100.0)
@@ -84,12 +86,12 @@ def test_ends_are_compared_from_the_time_of_the_request() -> None:
         b'"expiration":"1970-01-01T00:01:40Z"',
     ],
 )
-def test_other_ends_differ(body) -> None:
+def test_different_expirations_are_reported(body) -> None:
     first = seen(b'"expiration":"1970-01-01T00:01:40Z","ttl":100')
     assert differs(first, seen(body)) != ""
 
 
-def test_ends_of_other_centuries_are_understood() -> None:
+def test_expirations_in_other_centuries_are_parsed() -> None:
     body = b'"expiration":"1734-03-01T12:00:00Z"'
     assert normal_body(body, 0.0)[1] == (-7442280000.0,)
     assert normal_body(b'"expiration":"2262-04-11T23:47:16Z"', 0.0)[1] == (
@@ -97,16 +99,16 @@ def test_ends_of_other_centuries_are_understood() -> None:
     )
 
 
-def test_a_zero_ttl_shown_is_not_taken_for_a_ttl() -> None:
+def test_explicit_zero_ttl_is_not_normalized_away() -> None:
     assert normal_body(b'"ttl":0', 0.0) == ('"ttl":0', ())
 
 
-def test_text_in_a_value_is_no_time() -> None:
+def test_timestamp_inside_a_value_is_not_normalized() -> None:
     body = b'{"value":"\\"ttl\\":5,\\"expiration\\":\\"1970-01-01T00:00:00Z\\""}'
     assert normal_body(body, 0.0) == (body.decode(), ())
 
 
-def test_an_unsorted_listing_has_no_order_and_a_sorted_one_has() -> None:
+def test_node_order_matters_only_in_a_sorted_listing() -> None:
     other = LISTING.replace(b"/b", b"/c").replace(b"/a", b"/b").replace(b"/c", b"/a")
     assert other != LISTING
     loose = [normal_body(each, 0.0, sorted_nodes=False) for each in (LISTING, other)]
@@ -122,13 +124,13 @@ def test_an_unsorted_listing_keeps_the_order_of_its_fields() -> None:
     assert loose[0] != loose[1]
 
 
-def test_a_step_is_placed_under_its_prefix_at_its_index() -> None:
+def test_step_placeholders_are_replaced_by_prefix_and_index() -> None:
     step = placed("PUT $/a?prevIndex=@-1&waitIndex=@2 value=@@3", "/v2/keys/t", 10)
     assert step == f"PUT /v2/keys/t/a?prevIndex=9&waitIndex=12 value={13:020}"
 
 
 class Hurried(Side):
-    """A server whose key has ended when it is asked for, if that was half a second late."""
+    """A fake server whose key has expired if it is read half a second late."""
 
     def __init__(self, pauses: list[float]) -> None:
         super().__init__(port=0)
@@ -155,7 +157,7 @@ class Hurried(Side):
 @pytest.mark.parametrize(
     ("ttl", "difference", "attempts"), [(1, "", 2), (1000, "gone", 1)]
 )
-def test_what_was_typed_too_slowly_for_a_time_to_live_is_typed_again(
+def test_row_is_retried_if_it_ran_too_slowly_for_its_ttl(
     ttl, difference, attempts
 ) -> None:
     oracle, subject = Hurried([0.0, 0.0]), Hurried([0.0, 0.6])

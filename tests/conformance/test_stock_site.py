@@ -1,9 +1,8 @@
 """
-The v2 and gateway cases against the Klein application under a stock ``Site``.
+Runs the v2 and gateway cases against the Klein application in a stock ``Site``.
 
-On this entrance ``/v2/keys`` and the gateway go through their Klein routes instead of
-the fast path. To keep the run short, the cases alternate between plain HTTP and TLS
-with a client certificate.
+Here ``/v2/keys`` and the gateway use their Klein routes instead of the fast path. To
+keep the run short, the cases alternate between plain HTTP and mutual TLS.
 """
 
 from __future__ import annotations
@@ -33,8 +32,8 @@ from tests.servers import Make, Server, free_ports, kill_all, lone_member, start
 
 pytestmark = pytest.mark.oracle
 
-# Raw steps test the HTTP parser, which is Twisted's here. An embedded member does not
-# control the log level. The others take seconds.
+# Skip raw steps, which would test Twisted's HTTP parser, and log level changes, which
+# an embedded member does not support. The other skipped steps are slow.
 SKIPPED_STEP = re.compile(r"Raw\(|.*/config/local/log|until |pause |\d+ x ")
 V2_ROWS = [
     row

@@ -1,4 +1,4 @@
-"""Output and exit status of etcdctl and kvctl, against kvd and against etcd."""
+"""Compares the member and health commands of etcdctl and kvctl on both servers."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ from tests.servers import Server
 pytestmark = pytest.mark.oracle
 
 ELECTION_MS = 500
-NEW = "http://127.0.0.1:9"  # nobody is there, and nobody is to answer
+NEW = "http://127.0.0.1:9"  # nothing listens here
 _ID = re.compile(r"(?<![0-9a-f])[0-9a-f]{12,16}(?![0-9a-f])")
-# etcdctl asks the endpoints in an order of chance.
+# etcdctl tries the endpoints in random order.
 _NUMBER = re.compile(r"(?:; )?error #\d+: ")
 
 
 class Operator:
     """
-    An operator, who types commands for one of the clusters.
+    Runs commands against one of the clusters, and normalizes their output.
 
-    :ivar words: names that this cluster has for its own, and a word for both.
+    :ivar words: maps cluster-specific strings to shared placeholders.
     """
 
     def __init__(self, servers: list[Server]) -> None:
         self.endpoints = ",".join(server.url for server in servers)
         leads = servers[0].leader_name()
         self.servers = sorted(servers, key=lambda each: each.name != leads)
-        # What is wrong with a URL is told in other words, on purpose.
+        # The messages for invalid URLs deliberately differ.
         self.words: dict[str, str] = {
             "URL scheme must be http, https, unix, or unixs": "<no URL>",
             'parse "127.0.0.1:1": first path segment in URL cannot contain colon': (
@@ -67,7 +67,7 @@ class Operator:
             self.ids[f"{word} url"] = member["peerURLs"][0]
 
     def type(self, command: str, program: Program) -> tuple[int, list[str]]:
-        """Exit status and lines; what is ordered by chance is put in order."""
+        """Run a command, and return its exit status and its lines in a stable order."""
         words = command.format(**self.ids).split()
         done = program([*PATIENTLY, "--endpoints", self.endpoints, *words], b"", {})
         said = f"{done.out}--- stderr\n{done.err}"
@@ -79,17 +79,17 @@ class Operator:
         for own, word in self.words.items():
             said = said.replace(own, word)
         said = _NUMBER.sub("\nerror: ", said)
-        # Go names the system's call, and kvctl the URL.
+        # Go names the system call here, and kvctl names the URL.
         said = re.sub(r"dial tcp \S+ connect: |<client URL of \w+>: (?=conn)", "", said)
-        assert not _ID.search(said), said  # an id that nobody has
-        # On a busy machine another one leads by now; it is one of them, though.
+        assert not _ID.search(said), said  # no unknown member ID remains
+        # Leadership may move on a busy machine, so check only that there is one leader.
         said, leaders = re.subn("isLeader=true", "isLeader=false", said)
         said += f"\n{leaders} of them lead"
         return done.status, sorted(map(_in_order, said.splitlines()))
 
 
 def _in_order(line: str) -> str:
-    """The founders in the environment of a new member come in the order of their ids."""
+    """Sort the members in a printed initial cluster, which servers order by ID."""
     name, _, value = line.partition("ETCD_INITIAL_CLUSTER=")
     return line if not value else f"{name}{sorted(value.strip(chr(34)).split(','))}"
 
@@ -166,7 +166,9 @@ def operators(make_clusters) -> list[Operator]:
 
 
 def compare(operators: list[Operator], commands: list[tuple[str, int]]) -> None:
-    """Each program does all of it at each cluster; etcdctl at etcd's is the first."""
+    """
+    Run the commands with each tool on each cluster. etcdctl on etcd is the reference.
+    """
     expected: dict[str, tuple[int, list[str]]] = {}
     for name, program in PROGRAMS.items():
         for place, (command, status) in enumerate(commands):
@@ -176,19 +178,20 @@ def compare(operators: list[Operator], commands: list[tuple[str, int]]) -> None:
                 assert said == told, (name, command)
                 assert said[0] == status, (name, command)
             if command.startswith("member") and status == 0:
-                time.sleep(0.1)  # etcd forgets a change that comes too early
+                time.sleep(0.1)  # etcd drops a change that follows too soon
 
 
-def test_commands_about_members_and_health_print_the_same(operators) -> None:
+def test_member_and_health_commands_print_the_same_as_etcdctl(operators) -> None:
     compare(operators, HEALTHY)
     for commands, place in ((DEGRADED, 2), (UNAVAILABLE, 0), (NOBODY, 1)):
         for operator in operators:
             operator.servers[place].kill()
         if commands is UNAVAILABLE:
-            time.sleep(3 * ELECTION_MS / 1000)  # until the last one misses its leader
+            # wait for the last member to lose its leader
+            time.sleep(3 * ELECTION_MS / 1000)
         compare(operators, commands)
         if commands is UNAVAILABLE:
-            # They refuse it in other words: etcd lets the client wait.
+            # The errors differ, because etcd makes the client wait.
             add = f"--timeout 2s --total-timeout 5s member add new {NEW}"
             for program in PROGRAMS.values():
                 refusals = [operator.type(add, program) for operator in operators]

@@ -1,4 +1,4 @@
-"""Users and roles of the v3 API beside a real etcd's: one life of a cluster, call by call."""
+"""Compares v3 users and roles with a real etcd, in one long sequence of calls."""
 
 import pytest
 
@@ -16,7 +16,7 @@ ALARM, DEFRAGMENT, HASH = (
 ADD_MEMBER = "/etcdserverpb.Cluster/MemberAdd"
 READ, WRITE, READWRITE = 0, 1, 2
 
-# What kvd does on purpose as newer releases do.
+# Cases in which kvd deliberately follows newer etcd releases.
 LAX = "etcd 3.4 asks for no user, or for no rights"
 STATUS = "etcd 3.4 has another status for it"
 USELESS = "etcd 3.4 takes permissions for no key"
@@ -143,7 +143,7 @@ FOREIGN_LEASE = [
     ("bob", REVOKE, {"ID": 7}),
     ("bob", PUT, {"key": b"/w/1", "lease": 7}),
     ("root", PUT, {"key": b"/x", "lease": 7}),
-    # Ann owns lease 7, so kvd would still let her use it; etcd has no owners.
+    # Ann owns lease 7, so kvd would still let her use it. etcd has no lease owners.
     ("root", GRANT, {"ID": 8, "TTL": 600}),
     ("root", PUT, {"key": b"/y", "lease": 8}),
     ("ann", PUT, {"key": b"/w/2", "lease": 8}),
@@ -176,7 +176,7 @@ USELESS_PERMISSIONS = [(b"/a", b"/0"), (b"/a", b"/a"), (b"", b"/a")]
 
 
 def walk(pair, rows):
-    """Make the calls of a table; those with a reason are answered otherwise."""
+    """Make the calls of a table. Those with a stated reason are expected to differ."""
     for path, fields, *meant in rows:
         full = path if path.startswith("/") else f"/etcdserverpb.Auth/{path}"
         if meant:
@@ -191,7 +191,7 @@ def become(pair, user):
         side.become(user)
 
 
-def test_users_and_roles_are_those_of_etcd(lone_servers):
+def test_v3_users_and_roles_match_etcd(lone_servers):
     pair = CallPair(*(server.port for server in lone_servers()))
     walk(pair, BEFORE)
     walk(pair, NOBODY)
@@ -207,7 +207,7 @@ def test_users_and_roles_are_those_of_etcd(lone_servers):
     pair.close()
 
 
-def test_permissions_for_no_key_are_refused(lone_servers):
+def test_permission_for_an_empty_key_range_is_rejected(lone_servers):
     pair = CallPair(*(server.port for server in lone_servers()))
     pair.agree("/etcdserverpb.Auth/RoleAdd", name="web")
     for key, end in USELESS_PERMISSIONS:

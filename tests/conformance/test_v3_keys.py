@@ -1,4 +1,4 @@
-"""Ranges, puts, deletions, transactions and compactions of v3, beside etcd's."""
+"""Compares v3 ranges, puts, deletes, transactions and compactions with etcd."""
 
 from __future__ import annotations
 
@@ -32,7 +32,11 @@ pytestmark = pytest.mark.oracle
 
 
 def some(_at):
-    """Keys whose five orders all differ; ``c`` was created twice."""
+    """
+    Return puts of keys that sort differently by each of the five sort targets.
+
+    The key ``c`` is created twice.
+    """
     return [
         put("c", "old"),
         put("a", "9"),
@@ -47,12 +51,16 @@ def some(_at):
 
 
 def row(name, steps, meant=""):
-    """A row; ``steps`` is a list, or takes the revision at which the row begins."""
+    """
+    Build a row. ``steps`` is a list, or a function of the row's starting revision.
+    """
     return Row(name, steps if callable(steps) else lambda _at: steps, meant)
 
 
 def after_some(name, steps, meant=""):
-    """A row with the keys above; they end at the base plus 9."""
+    """
+    Build a row that first writes the sample keys, ending at the base revision + 9.
+    """
     return row(
         name,
         lambda at: some(at) + (steps(at) if callable(steps) else steps),
@@ -485,5 +493,5 @@ ROWS = {
         for each in rows
     ],
 )
-def test_keys(row, v3_agree):
+def test_v3_key_operations_match_etcd(row, v3_agree):
     v3_agree(row)

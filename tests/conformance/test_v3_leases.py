@@ -1,4 +1,4 @@
-"""The Lease service beside a real etcd's, call by call."""
+"""Compares the Lease service with a real etcd, call by call."""
 
 import os
 import time
@@ -24,7 +24,7 @@ PUT, RANGE, DELETE = (
 )
 MOST = 2**63 - 1
 
-# Each table begins with no lease and no key; a row is a method and its request.
+# Each table starts without leases or keys. A row is a method and its request.
 TABLES = {
     "grant": [
         (GRANT, {"ID": 7, "TTL": 60}),
@@ -103,20 +103,20 @@ def pair(lone_servers):
 def clean(pair):
     """Remove all leases and keys afterwards."""
     yield
-    for side in pair.sides:  # a short one may have ended at one of them
+    for side in pair.sides:  # a short lease may have expired on only one server
         for lease_id in (7, 8, 9, 10, 11, 12, -7, -9, -(2**63), MOST):
             side.call(REVOKE, ID=lease_id)
     pair.agree(DELETE, key=b"\0", range_end=b"\0")
 
 
 @pytest.mark.parametrize("name", TABLES)
-def test_answers_are_those_of_etcd(pair, name):
+def test_lease_responses_match_etcd(pair, name):
     for path, fields in TABLES[name]:
         pair.agree(path, **fields)
 
 
 def steps():
-    """Any call about three leases and three keys."""
+    """Generate an arbitrary call that involves three leases and three keys."""
     lease_ids = st.sampled_from([7, 8, -9, 0])
     keys = st.sampled_from([b"a", b"b", b"c"])
     either = st.booleans()
@@ -150,7 +150,7 @@ def steps():
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(st.lists(steps(), max_size=20))
-def test_random_sequences(pair, calls):
+def test_random_lease_requests_match_etcd(pair, calls):
     for path, fields in calls:
         pair.agree(path, **fields)
     for lease_id in (7, 8, -9):
@@ -158,7 +158,7 @@ def test_random_sequences(pair, calls):
     pair.agree(DELETE, key=b"\0", range_end=b"\0")
 
 
-def test_keep_alives_and_the_end_of_their_stream(pair):
+def test_keep_alive_stream_matches_etcd(pair):
     pair.agree(GRANT, ID=7, TTL=60)
     pair.agree(GRANT, ID=8, TTL=30)
     answers = pair.streams_agree(ALIVE, [{"ID": each} for each in (7, 8, 9, 0, 7)])
@@ -166,10 +166,10 @@ def test_keep_alives_and_the_end_of_their_stream(pair):
     assert pair.streams_agree(ALIVE, []) == ["OK"]
 
 
-def test_a_lease_ends_with_its_keys(pair):
+def test_lease_expiry_deletes_its_keys(pair):
     pair.agree(GRANT, ID=7, TTL=5)
     pair.agree(PUT, key=b"a", lease=7)
-    for _ in range(16):  # for longer than it would live
+    for _ in range(16):  # longer than its TTL
         time.sleep(0.4)
         pair.streams_agree(ALIVE, [{"ID": 7}])
     assert "kvs" in pair.agree(RANGE, key=b"a")
@@ -179,7 +179,7 @@ def test_a_lease_ends_with_its_keys(pair):
     pair.streams_agree(ALIVE, [{"ID": 7}])
 
 
-def test_they_are_counted_as_etcd_counts_them(lone_servers):
+def test_lease_metrics_match_etcd(lone_servers):
     servers = lone_servers()
     for server in servers:
         side = CallSide(server.port)
@@ -196,7 +196,7 @@ def test_they_are_counted_as_etcd_counts_them(lone_servers):
 
 
 def lease_counts(server):
-    """Leases that were granted, revoked, renewed, and that expired."""
+    """Return the numbers of granted, revoked, renewed and expired leases."""
     page = page_of(server.port)
     return [
         page.values(f"etcd_debugging_{name}_total")[()]
@@ -209,7 +209,7 @@ def lease_counts(server):
     ]
 
 
-def test_an_id_of_the_servers_choice_is_positive(pair):
+def test_server_assigned_lease_id_is_positive(pair):
     for side in pair.sides:
         text = side.call(GRANT, TTL=60)
         (line,) = [each for each in text.splitlines() if each.startswith("ID")]

@@ -1,7 +1,7 @@
 """
-Random sequences of v3 requests, compared step by step, and all that is kept by its HashKV.
+Compares random sequences of v3 requests, and the final HashKV, with etcd.
 
-``KVD_CONFORMANCE_EXAMPLES`` says how many; hypothesis shrinks what differs.
+``KVD_CONFORMANCE_EXAMPLES`` sets the number of sequences. Hypothesis shrinks failures.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ EXAMPLES = int(os.environ.get("KVD_CONFORMANCE_EXAMPLES", "30"))
 
 KEYS = [b"a", b"a\0", b"ab", b"b", b"b\xff", b"c", b"d", b"da", b"e", b"f", b"\xff\xff"]
 keys = st.sampled_from(KEYS)
-# Most requests should be good ones, those in transactions above all.
+# Most requests should be valid, especially inside transactions.
 some_keys = st.integers(0, 40).flatmap(lambda n: keys if n else st.just(b""))
 ends = st.sampled_from([b"", b"", b"\0", b"a", b"b", b"b\0", b"c", b"\xff"])
 values = st.sampled_from([b"", b"1", b"2", b"\xff\0", b"long" * 50])
 true = st.booleans()
-# Behind the revision at which the sequence begins; most are 0, the newest.
+# Offsets from the sequence's starting revision. Most are 0, meaning the latest.
 revisions = st.integers(0, 4).flatmap(
     lambda n: st.just(None) if n else st.integers(-1, 12)
 )
@@ -39,7 +39,9 @@ def at(base, revision):
 
 
 class Later:
-    """A message of whose fields some are revisions behind the beginning."""
+    """
+    A message template whose revision fields are relative to the starting revision.
+    """
 
     def __init__(self, kind, fields, revisions=()):
         self.kind = kind
@@ -99,7 +101,7 @@ ordered = messages(
     limit=st.sampled_from([0, 0, 1, 2]),
     keys_only=true,
     sort_order=st.integers(0, 2),
-    sort_target=st.just(0),  # the only one without equals, whose order etcd leaves open
+    sort_target=st.just(0),  # only keys have no ties, whose order etcd leaves undefined
 )
 puts = messages(
     pb.PutRequest,
@@ -129,7 +131,7 @@ compares = st.one_of(
 )  # fmt: skip
 
 
-# etcd does not find every key that a transaction both puts and deletes (test_v3_keys.py).
+# etcd misses some keys that a transaction both puts and deletes (see test_v3_keys.py).
 txn_puts = messages(
     pb.PutRequest, key=st.sampled_from(KEYS[:8]), value=values, prev_kv=true
 )
@@ -180,9 +182,7 @@ steps = st.lists(
 
 
 def the_end(pair):
-    """
-    All events, everything that is left, and the checksums of all revisions that can be read.
-    """
+    """Return steps that read all events, all keys, and the hash of every revision."""
     yield pb.PutRequest(key=b"end")
     yield HearsUntil(b"end")
     yield pb.RangeRequest(**EVERYTHING)
@@ -198,13 +198,13 @@ def the_end(pair):
     suppress_health_check=list(HealthCheck),
 )
 @given(steps=steps)
-def test_random_sequences_are_answered_as_etcd_answers_them(steps, v3_pair) -> None:
+def test_random_v3_requests_match_etcd(steps, v3_pair) -> None:
     base = v3_pair.begin()
     watch = pb.WatchRequest(create_request=pb.WatchCreateRequest(**EVERYTHING))
     sequence = [
         Opened((watch,)),
         Hears(1),
-        pb.PutRequest(key=b"0"),  # a store without a key has another HashKV
+        pb.PutRequest(key=b"0"),  # HashKV differs for an empty store
         *(step.made(base) for step in steps),
     ]
     steps = chain(sequence, the_end(v3_pair))

@@ -1,4 +1,4 @@
-"""A snapshot of kvd's store is one of etcd's: its tools check it, and a real etcd goes on from it."""
+"""Checks that kvd and a real etcd can restore each other's snapshots."""
 
 import os
 import re
@@ -32,7 +32,7 @@ def etcdctl(server, *arguments):
 
 
 def fill(side):
-    """Keys with a past, of which a part was compacted."""
+    """Write keys with several revisions, and compact part of their history."""
     side.call(GRANT, ID=7, TTL=600)
     for round_ in range(3):
         for number in range(300):
@@ -49,7 +49,7 @@ def fill(side):
     side.call(f"{AUTH}RoleGrantPermission", name="web", perm=permission)
 
 
-def test_kvd_goes_on_from_a_snapshot_of_a_real_etcd(lone_servers, tmp_path):
+def test_kvd_restores_an_etcd_snapshot(lone_servers, tmp_path):
     oracle, _ = lone_servers()
     options = {"force-new-cluster": True, "bump-revision": 0}
     restored = lone_member(Make.KVD, tmp_path, **options)
@@ -91,7 +91,7 @@ def test_kvd_goes_on_from_a_snapshot_of_a_real_etcd(lone_servers, tmp_path):
 
 
 def compare_accounts(before, after):
-    """Leases, users and roles; the password is the same."""
+    """Assert that the leases, users, roles and password survived the restore."""
     assert "leased" in after.call(LEFT, ID=7, keys=True)
     for method, request in (
         ("UserList", {}),
@@ -106,7 +106,7 @@ def compare_accounts(before, after):
     assert "revision" in after.call(PUT, key=b"new")
 
 
-def test_a_real_etcd_goes_on_from_a_snapshot(lone_servers, tmp_path):
+def test_etcd_restores_a_kvd_snapshot(lone_servers, tmp_path):
     _, subject = lone_servers()
     restored = lone_member(Make.ETCD, tmp_path)
     before, after = CallSide(subject.port), CallSide(restored.port)

@@ -1,4 +1,4 @@
-"""Watches of v3, beside etcd's."""
+"""Compares v3 watches with etcd."""
 
 from __future__ import annotations
 
@@ -26,11 +26,13 @@ def cancel(watch_id):
 
 PROGRESS = Opened((pb.WatchRequest(progress_request=pb.WatchProgressRequest()),))
 ONE = Hears(1)
-NOTHING = Hears(0)  # for a moment; at the end of a row, too, nothing may be left
+NOTHING = Hears(0)  # expect no response for a moment
 
 
 def row(name, steps, meant=""):
-    """A row; ``steps`` is a list, or takes the revision at which the row begins."""
+    """
+    Build a row. ``steps`` is a list, or a function of the row's starting revision.
+    """
     return Row(name, steps if callable(steps) else lambda _at: steps, meant)
 
 
@@ -268,5 +270,5 @@ ROWS = [
 
 
 @pytest.mark.parametrize("row", ROWS, ids=[each.name for each in ROWS])
-def test_watch(row, v3_agree):
+def test_v3_watches_match_etcd(row, v3_agree):
     v3_agree(row)

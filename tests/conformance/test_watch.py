@@ -1,4 +1,4 @@
-"""Watches: the events that each gets, live and out of the history."""
+"""Compares v2 watch events with etcd, both live and from the history."""
 
 from __future__ import annotations
 
@@ -546,10 +546,10 @@ ROWS = [*LIVE, *HIDDEN, *ANCESTORS, *STREAMS, *HISTORY]
 
 
 @pytest.mark.parametrize("row", ROWS, ids=names(ROWS))
-def test_as_etcd(row, agree) -> None:
+def test_v2_watches_match_etcd(row, agree) -> None:
     agree(row)
 
 
 @pytest.mark.parametrize("row", ROWS, ids=names(ROWS))
-def test_as_etcd_at_a_follower(row, followers_agree) -> None:
+def test_v2_watches_on_a_follower_match_etcd(row, followers_agree) -> None:
     followers_agree(row)

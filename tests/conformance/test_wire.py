@@ -1,4 +1,4 @@
-"""The client port's HTTP/1.1, byte by byte: framing, paths, refusals, CORS."""
+"""Compares raw HTTP/1.1 behavior with etcd: framing, paths, errors and CORS."""
 
 from __future__ import annotations
 
@@ -320,7 +320,7 @@ REFUSALS = [
     ),
     row(
         "a header block above 1 MiB is 431",
-        # Beside the limit Go allows 4096 bytes.
+        # Go allows 4096 bytes more than its header limit.
         Raw(get(b"/version", HOST + b"A: " + b"x" * ((1 << 20) + 5000) + END)),
     ),
     row(
@@ -577,5 +577,5 @@ ROWS = [*CONNECTIONS, *PATHS, *REFUSALS, *BODIES, *CORS]
 
 
 @pytest.mark.parametrize("row", ROWS, ids=names(ROWS))
-def test_as_etcd(row, agree) -> None:
+def test_raw_http_responses_match_etcd(row, agree) -> None:
     agree(row)

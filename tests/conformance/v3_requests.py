@@ -1,10 +1,10 @@
-"""Requests of the v3 API in a few characters."""
+"""Short helper functions that build v3 API requests."""
 
 from __future__ import annotations
 
 from kvd.store.mvcc import messages as pb
 
-# Of sorts and of comparisons, whose numbers are not the same.
+# These names serve as both sort targets and compare targets, whose enum values differ.
 KEY, VERSION, CREATE, MOD, VALUE, LEASE = [
     "KEY",
     "VERSION",
@@ -64,7 +64,7 @@ _OPERATIONS = {
 
 
 def operation(request):
-    """A request as an operation of a transaction."""
+    """Wrap a request as a transaction operation."""
     if isinstance(request, pb.RequestOp):
         return request
     return pb.RequestOp(**{_OPERATIONS[type(request)]: request})

@@ -1,8 +1,8 @@
 """
-The same v3 requests to etcd and to kvd by gRPC, and the differences of their answers.
+Sends the same v3 gRPC requests to etcd and kvd, and reports the differences.
 
-Before a row both stores are emptied and brought to the same revision, so that answers can be
-compared field by field. Only the Raft term may differ.
+Before each row, both stores are emptied and brought to the same revision, so responses
+can be compared field by field. Only the Raft term may differ.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _PATHS: Final = {
 
 @attrs.frozen
 class Opened:
-    """A step that sends requests on a watch call, which it opens if there is none."""
+    """A step that sends requests on a watch stream, opening the stream if necessary."""
 
     requests: tuple[Any, ...]
     call: str = "w"
@@ -39,7 +39,9 @@ class Opened:
 
 @attrs.frozen
 class Hears:
-    """A step that waits for so many responses on a watch call; 0: for a moment, for none."""
+    """
+    A step that expects a number of watch responses. 0 expects a moment of silence.
+    """
 
     responses: int
     call: str = "w"
@@ -47,23 +49,23 @@ class Hears:
 
 @attrs.frozen
 class HearsUntil:
-    """A step that waits for an event of a key; responses may have any number of events."""
+    """A step that waits for an event on a key, however the events are batched."""
 
     key: bytes
     call: str = "w"
 
 
 Step = Any
-"""A request of one of the unary methods, or one of the three above."""
+"""A unary request, or one of the three watch steps above."""
 
 
 @attrs.frozen
 class Row:
     """
-    One behaviour.
+    One conformance case for the v3 API.
 
-    :ivar steps: for the revision that the store is at when the row begins.
-    :ivar meant: why kvd answers otherwise on purpose; empty where it does not.
+    :ivar steps: a function of the store's revision at the start of the row.
+    :ivar meant: why kvd deliberately differs from etcd here, or an empty string.
     """
 
     name: str
@@ -72,7 +74,7 @@ class Row:
 
 
 class Watching:
-    """One call of Watch; a thread takes its responses."""
+    """A Watch stream, with a thread that collects its responses."""
 
     def __init__(self, channel: grpc.Channel) -> None:
         method = pb.METHODS["/etcdserverpb.Watch/Watch"]
@@ -97,7 +99,7 @@ class Watching:
         self._requests.put(request)
 
     def next(self, seconds: float = ANSWER_SECONDS) -> str:
-        """The next response, or that there is none."""
+        """Return the next response as text, or a note that none arrived."""
         try:
             response = self._responses.get(timeout=seconds)
         except queue.Empty:
@@ -105,7 +107,9 @@ class Watching:
         return said(response)
 
     def until(self, key: bytes) -> str:
-        """All events up to that of a key, or up to what is no event."""
+        """
+        Return all events up to one for ``key``, or up to a response without events.
+        """
         events: list[str] = []
         while True:
             try:
@@ -124,7 +128,7 @@ class Watching:
 
 
 class V3Side:
-    """One of the two servers."""
+    """One of the two servers under comparison."""
 
     def __init__(self, port: int) -> None:
         self.port = port
@@ -144,11 +148,15 @@ class V3Side:
         self._watching: dict[str, Watching] = {}
 
     def ask(self, request: Any) -> Any:
-        """:raises grpc.RpcError: the call is refused."""
+        """
+        Send a unary request, and return the response.
+
+        :raises grpc.RpcError: the call was rejected.
+        """
         return self._methods[type(request)](request, timeout=PATIENCE_SECONDS)
 
     def step(self, step: Step) -> str:
-        """Carry out a step; returns what the server said, as text."""
+        """Run a step, and return the server's response as text."""
         if isinstance(step, Opened):
             for request in step.requests:
                 self._call(step.call).send(request)
@@ -171,11 +179,11 @@ class V3Side:
         return self._watching[name]
 
     def left(self) -> list[str]:
-        """Responses that the watch calls have still to give."""
+        """Return the responses that are still pending on the watch streams."""
         return [call.next(QUIET_SECONDS) for call in self._watching.values()]
 
     def end_row(self) -> None:
-        """Close the watch calls."""
+        """Close the watch streams."""
         for call in self._watching.values():
             call.close()
         self._watching.clear()
@@ -186,13 +194,13 @@ class V3Side:
 
 
 def said(response: Any) -> str:
-    """A response as text, without what may differ."""
+    """Format a response as text, omitting the fields that may differ."""
     if isinstance(response, grpc.RpcError):
         return f"refused: {response.code()} {response.details()}"
     if response.HasField("header"):
         response.header.raft_term = 0
     if isinstance(response, pb.HashKVResponse):
-        response.hash_revision = 0  # of releases from 3.6 on
+        response.hash_revision = 0  # added in etcd 3.6
     return f"{type(response).__name__}\n{response}"
 
 
@@ -200,7 +208,7 @@ EVERYTHING: Final = {"key": b"\0", "range_end": b"\0"}
 
 
 class V3Pair:
-    """Two servers; etcd's is the first."""
+    """The etcd server and the kvd server, in that order."""
 
     def __init__(self, ports: Iterable[int]) -> None:
         self.sides = [V3Side(port) for port in ports]
@@ -211,9 +219,9 @@ class V3Pair:
 
     def begin(self) -> int:
         """
-        Empty both stores, and bring them to the same revision; returns it.
+        Empty both stores, bring them to the same revision, and return that revision.
 
-        Their past is compacted, so that nothing of it shows in checksums.
+        Their history is compacted, so that it does not affect the hashes.
         """
         revisions = [
             side.ask(pb.DeleteRangeRequest(**EVERYTHING)).header.revision
@@ -228,9 +236,9 @@ class V3Pair:
 
     def difference(self, steps: Iterable[Step], *, listens: bool = True) -> str:
         """
-        Carry out steps on both; returns the first difference, or nothing.
+        Run steps on both servers, and return the first difference or an empty string.
 
-        :param listens: whether nothing more may come on the watch calls, for a moment.
+        :param listens: True to also check that no further watch responses arrive.
         """
         try:
             for number, step in enumerate(steps, start=1):

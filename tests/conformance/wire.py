@@ -1,4 +1,4 @@
-"""A plain HTTP/1.1 client, which shows answers exactly as they came over the wire."""
+"""A minimal HTTP/1.1 client that returns responses exactly as they were received."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ PROBE = b"GET /probe HTTP/1.1\r\nHost: probe\r\n\r\n"
 
 class Answer(NamedTuple):
     """
-    One answer.
+    An HTTP response as it was received.
 
-    :ivar status: the whole first line.
-    :ivar headers: in wire order, as spelt.
-    :ivar framing: how the end of the body was told: length, chunked, close or none.
-    :ivar chunks: the body's pieces (one, unless it was chunked).
-    :ivar complete: False when the connection ended, or nothing came, before its end.
+    :ivar status: the complete status line.
+    :ivar headers: the headers, in their original order and spelling.
+    :ivar framing: how the body was delimited: length, chunked, close or none.
+    :ivar chunks: the chunks of the body. An unchunked body is a single chunk.
+    :ivar complete: False if the connection closed or timed out before the body ended.
     """
 
     status: str
@@ -36,7 +36,7 @@ class Answer(NamedTuple):
         return b"".join(self.chunks)
 
     def header(self, name: str) -> str | None:
-        """The first value of a header, spelt exactly so."""
+        """Return the first value of a header, matching its name case-sensitively."""
         for key, value in self.headers:
             if key == name:
                 return value
@@ -44,11 +44,11 @@ class Answer(NamedTuple):
 
 
 class Closed(Exception):
-    """The server ended the connection where an answer was expected."""
+    """The server closed the connection while a response was expected."""
 
 
 class Silent(Exception):
-    """No answer came in time."""
+    """No response arrived before the timeout."""
 
 
 class TlsPort(int):
@@ -58,7 +58,7 @@ class TlsPort(int):
 
 
 class Connection:
-    """A blocking connection; every read waits ``timeout_seconds`` at most."""
+    """A blocking HTTP connection. Each read times out after ``timeout_seconds``."""
 
     def __init__(self, port: int, timeout_seconds: float = 10.0) -> None:
         self._socket = socket.create_connection((HOST, int(port)), timeout_seconds)
@@ -75,10 +75,10 @@ class Connection:
         try:
             self._socket.sendall(data)
         except (BrokenPipeError, ConnectionResetError):
-            return  # what was answered before is still to be read
+            return  # earlier responses can still be read
 
     def finish_sending(self) -> None:
-        """Close the sending half: no more requests come."""
+        """Half-close the connection, signaling that no more requests follow."""
         self._socket.shutdown(socket.SHUT_WR)
 
     def _more(self) -> None:
@@ -105,7 +105,7 @@ class Connection:
         return data
 
     def read_head(self, timeout_seconds: float | None = None) -> Answer:
-        """Status line and headers; the body is left to come."""
+        """Read the status line and headers, but not the body."""
         self._socket.settimeout(timeout_seconds or self._timeout_seconds)
         status = self._line().decode("latin-1")
         headers: list[tuple[str, str]] = []
@@ -115,7 +115,9 @@ class Connection:
         return Answer(status, tuple(headers), "none", (), complete=False)
 
     def read_chunk(self, timeout_seconds: float | None = None) -> bytes:
-        """The next piece of a chunked body, empty at its end; may be tried again."""
+        """
+        Read the next chunk, which is empty at the end. May be retried after a timeout.
+        """
         self._socket.settimeout(timeout_seconds or self._timeout_seconds)
         while True:
             line, found, rest = self._held.partition(b"\r\n")
@@ -125,11 +127,11 @@ class Connection:
             self._more()
 
     def read_answer(self, *, head: bool = False) -> Answer:
-        """A whole response (``head``: to a HEAD request, so without a body)."""
+        """Read a complete response. Set ``head`` for the response to a HEAD request."""
         return self.read_body(self.read_head(), head=head)
 
     def read_body(self, answer: Answer, *, head: bool = False) -> Answer:
-        """The rest of a response whose head was read."""
+        """Read the body of a response whose headers have been read."""
         if head or answer.code < 200 or answer.code in {204, 304}:
             return answer._replace(complete=True)
         names = {name.lower(): value for name, value in answer.headers}
@@ -168,7 +170,7 @@ class Connection:
         )
 
     def still_open(self) -> bool:
-        """True if another request on this connection is answered."""
+        """Return True if the server responds to another request on this connection."""
         self.send(PROBE)
         try:
             self.read_answer()

@@ -1,8 +1,8 @@
 """
-Machines with systemd, three at one switch: each is a few namespaces over one root of Debian's.
+Three networked systemd containers, built from namespaces over one Debian root.
 
-What a machine writes stays in a folder of its own, and nothing of it is left when it is switched
-off, but for that folder.
+Each machine writes to its own overlay directory, which is all that remains after it is
+shut down.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from pathlib import Path
 from tests.integration.lan import HOSTS, Lan
 from tests.patience import until
 
-# Arguments: the root, the machine's folder and its name. systemd needs a group of processes that
-# is its own, and devices, of which these are enough.
+# The arguments are the root, the machine's directory and its name. systemd needs its
+# own cgroup and a minimal set of devices.
 _BOOT = r"""
 set -e
 lower=$1 folder=$2 name=$3 root=$2/root
@@ -46,10 +46,10 @@ exec env -i container=lxc PATH=/usr/sbin:/usr/bin:/sbin:/bin /lib/systemd/system
 
 class Machines:
     """
-    Machines 1, 2 and 3, called kvd1, kvd2 and kvd3.
+    Machines 1, 2 and 3, with the host names kvd1, kvd2 and kvd3.
 
-    :param root: what all of them have installed.
-    :param folder: gets a folder for each, with what it writes.
+    :param root: the root file system that they share.
+    :param folder: the parent of each machine's overlay directory.
     """
 
     def __init__(self, root: Path, folder: Path) -> None:
@@ -59,7 +59,7 @@ class Machines:
         self._machines: dict[int, subprocess.Popen[bytes]] = {}
 
     def up(self) -> None:
-        """Switch them on; return once their systemd answers."""
+        """Boot the machines, and wait until systemd responds on each."""
         self._lan.up()
         for number in HOSTS:
             group = self._group(number)
@@ -78,14 +78,14 @@ class Machines:
             until(lambda number=number: self._answers(number), lambda: f"kvd{number}")
 
     def enter(self, number: int) -> list[str]:
-        """The beginning of a command line that runs in a machine."""
+        """Return the command prefix that runs a command inside a machine."""
         process_id = self._machines[number].pid
         children = Path(f"/proc/{process_id}/task/{process_id}/children").read_text()
         kinds = ("mount", "uts", "ipc", "net", "pid", "cgroup")
         return ["nsenter", f"--target={children.strip()}", *(f"--{x}" for x in kinds)]
 
     def down(self) -> None:
-        """Switch them off, whatever has come of them."""
+        """Shut the machines down, whatever state they are in."""
         for number, machine in self._machines.items():
             machine.kill()
             machine.wait()
@@ -98,13 +98,13 @@ class Machines:
         return said.strip() in {b"running", b"degraded"}
 
     def _group(self, number: int) -> Path:
-        """The group of a machine's processes, in the kernel's second version of these."""
+        """Return the path of a machine's cgroup (version 2)."""
         mounts = map(str.split, Path("/proc/mounts").read_text().splitlines())
         folder = next(where for _, where, kind, *_ in mounts if kind == "cgroup2")
         return Path(folder, self._lan.host(number))
 
     def _is_gone(self, number: int) -> bool:
-        """Remove the group of a machine; false while one of its processes is left."""
+        """Remove a machine's cgroup. Return False while it still has processes."""
         try:
             for folder, _, _ in os.walk(self._group(number), topdown=False):
                 os.rmdir(folder)

@@ -1,8 +1,9 @@
 """
-README and Install, typed as they stand on an empty Debian.
+Runs the README and the installation guide verbatim on a minimal Debian.
 
-``make fresh`` runs this as root. It makes the smallest root of each release with
-``debootstrap``, takes minutes, the usual ports (2379, 12379 ...) and the network.
+``make fresh`` runs this as root. It builds a root file system for each release with
+``debootstrap``. It takes minutes, and needs the network and the default ports (2379,
+12379 and so on).
 """
 
 from __future__ import annotations
@@ -27,25 +28,24 @@ from tests.integration.writers import Writer, fill, held
 from tests.patience import until
 from tests.servers import Make, Server, ServerLocation, missing_tools
 
-# What README asks for, and etcd's own client, which it tries kvd with.
-# Machines have systemd.
+# The README's prerequisites, etcdctl for its examples, and systemd for the machines.
 PACKAGES = "python3-venv,make,git,curl,etcd-client,ca-certificates,systemd-sysv,dbus"
-# How this machine reaches package servers goes along.
+# Pass on the variables that this machine needs to reach package servers.
 PASSED = {
     *("PIP_CERT", "PIP_INDEX_URL", "SSL_CERT_FILE"),
     *("HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"),
 }
 AUTHORITIES = "etc/ssl/certs/ca-certificates.crt"
 AS_KVD = "setpriv --reuid kvd --regid kvd --clear-groups env"
-INSTALL_SECONDS = 3600  # for packages on a slow line, and a compiler that has to share
+INSTALL_SECONDS = 3600  # allows for a slow network and a busy CPU
 
 
 class Newcomer(Reader):
     """
-    Follows pages in a root where nothing is installed, on the ports that are shown.
+    Follows the documentation in a clean root file system, on the documented ports.
 
-    :param enter: how a command line begins that runs there.
-    :param home: the home of its user, with a clone of the project.
+    :param enter: the command prefix that runs a command in that root.
+    :param home: the user's home directory, which contains a clone of the project.
     """
 
     def __init__(self, root: Path, enter: list[str], home: str, logs: Path) -> None:
@@ -89,7 +89,7 @@ def run(*command: object) -> None:
 
 @pytest.fixture(scope="module", params=["bookworm", "trixie"])
 def root(request, tmp_path_factory) -> Iterator[Path]:
-    """Debian's smallest root with a clone of the project for root and for a user."""
+    """A minimal Debian root, with clones of the project for root and for a user."""
     if os.geteuid() != 0 or missing_tools("debootstrap"):
         pytest.skip("needs root and debootstrap")
     made = tmp_path_factory.mktemp(request.param)
@@ -97,9 +97,9 @@ def root(request, tmp_path_factory) -> Iterator[Path]:
         "debootstrap", "--variant=minbase", f"--include={PACKAGES}", request.param, made
     )
     shutil.copy(f"/{AUTHORITIES}", made / AUTHORITIES)
-    # Debian's installer writes it, debootstrap does not.
+    # Debian's installer creates /etc/hosts, but debootstrap does not.
     (made / "etc/hosts").write_text("127.0.0.1 localhost\n", encoding="utf-8")
-    made.chmod(0o755)  # others than root live there, too
+    made.chmod(0o755)  # non-root users need access too
     run("chroot", made, "useradd", "--create-home", "--shell", "/bin/bash", "reader")
     for home in ("root", "home/reader"):
         run("git", "clone", "-q", ROOT, made / home / "kvd")
@@ -141,18 +141,18 @@ def machines(root, tmp_path):
         made.down()
 
 
-def test_a_user_follows_the_readme(newcomer):
+def test_readme_works_for_a_regular_user(newcomer):
     newcomer("reader").follow(steps("README.rst"))
 
 
-def test_root_installs_a_member(newcomer, root):
+def test_install_guide_works_as_root(newcomer, root):
     reader = newcomer("root")
     reader.follow(steps("docs/install.rst"))
-    # What the unit starts, on a machine that is alone.
+    # Run the systemd unit's command on a single machine.
     configuration = root / "etc/kvd/kvd.yml"
     text = configuration.read_text(encoding="utf-8")
     text = text.replace(",kvd2=http://kvd2:2380,kvd3=http://kvd3:2380", "")
-    # Its network is this machine's, which has nothing to offer to others.
+    # The chroot shares the host's network, so do not listen on public addresses.
     text = text.replace("//0.0.0.0:", "//127.0.0.1:")
     configuration.write_text(text, encoding="utf-8")
     run("chroot", root, "install", "-d", "-o", "kvd", "-m", "700", "/var/lib/kvd")
@@ -168,8 +168,8 @@ def test_root_installs_a_member(newcomer, root):
         assert (root / left).exists(), left
 
 
-def test_a_cluster_survives_its_worst_day(newcomer, machines, root):
-    """The page for emergencies, on machines with the package that the test before has made."""
+def test_disaster_recovery_guide_works(newcomer, machines, root):
+    """Follows the recovery guide, with the package that the previous test built."""
     one, two, three = (newcomer("root", machines.enter(each)) for each in (1, 2, 3))
     (package,) = (root / "root/kvd/dist").glob("kvd_*.deb")
     for number, each in enumerate((one, two, three), 1):
@@ -226,8 +226,8 @@ def test_a_cluster_survives_its_worst_day(newcomer, machines, root):
     one.type([Line("kvctl get /day", "worst\n")])
 
 
-def test_an_older_package_brings_back_what_ran_before(newcomer, machines):
-    """And an upgrade of a member that runs starts it again."""
+def test_package_downgrade_restores_the_previous_version(newcomer, machines):
+    """Also checks that an upgrade restarts a running member."""
     newer = (
         "dpkg-deb -R dist/kvd_*.deb newer && sed -i 's/^Version: /&9./' newer/DEBIAN/control"
         " && echo '# changed' >> newer/opt/kvd/lib/python3*/site-packages/attr/__init__.py"
@@ -255,8 +255,10 @@ def test_an_older_package_brings_back_what_ran_before(newcomer, machines):
     )
 
 
-def test_the_image_is_made_of_steps_that_work(newcomer, root):
-    """The steps of the Dockerfile, typed, since no container can be built everywhere."""
+def test_dockerfile_steps_work(newcomer, root):
+    """
+    Runs the Dockerfile's steps directly, since containers cannot be built everywhere.
+    """
     if "trixie" not in str(root):
         pytest.skip("the image is made of Debian 13")
     text = (ROOT / "deploy" / "Dockerfile").read_text(encoding="utf-8")
@@ -271,7 +273,7 @@ def test_the_image_is_made_of_steps_that_work(newcomer, root):
             reader.type([Line(f"cp -r {step}")])
         elif word == "RUN":
             reader.type([Line(step, "...\n")])
-    # Its network is this machine's here, too.
+    # This chroot also shares the host's network.
     variables = " ".join(re.findall(r"\bKVD_\w+=\S+", text)).replace(
         "//0.0.0.0:", "//127.0.0.1:"
     )
@@ -282,8 +284,10 @@ def test_the_image_is_made_of_steps_that_work(newcomer, root):
     assert reader.stop() == [0]
 
 
-def test_the_files_of_a_release_are_installed(newcomer, root):
-    """Those that ``make release`` left in dist: by pip with native code, from the source, and the package."""
+def test_release_artifacts_can_be_installed(newcomer, root):
+    """
+    Installs the native wheel, source archive and Debian package of ``make release``.
+    """
     made = [each.parent for each in (ROOT / "dist").glob("*/SHA256SUMS")]
     if not made:
         pytest.skip("there is no release in dist: make release")
@@ -309,11 +313,11 @@ def test_the_files_of_a_release_are_installed(newcomer, root):
     reader.type([Line("apt-get purge -y kvd", "...\n")])
 
 
-def test_a_live_etcd_is_moved_to_kvd_and_back(newcomer, root):
-    """The page, with etcd 3.5 and 100,000 keys."""
+def test_live_etcd_is_migrated_to_kvd_and_back(newcomer, root):
+    """Follows the migration guide with etcd 3.5 and 100,000 keys."""
     if "trixie" not in str(root):
         pytest.skip("Debian 13 has etcd 3.5")
-    # The steps of the image have removed the lists of packages.
+    # The Dockerfile's steps removed the apt package lists.
     install = "apt-get update && apt-get install -y etcd-server"
     newcomer("root").type([Line(install, "...\n")])
     reader = newcomer("reader")
@@ -324,7 +328,7 @@ def test_a_live_etcd_is_moved_to_kvd_and_back(newcomer, root):
 
 
 def follow_moves(reader: Newcomer, number: int) -> None:
-    """Type the steps of a migration there and back, with so many keys and some programs."""
+    """Migrate to kvd and back, with ``number`` keys and some active clients."""
     old, new = (
         Server(Make.ETCD, ServerLocation(reader.folder, port, 0), {})
         for port in (2379, 12379)
@@ -352,7 +356,9 @@ def follow_moves(reader: Newcomer, number: int) -> None:
 
 
 def moved(reader: Newcomer, command: str, source: Server) -> str:
-    """Type a move, and stop the programs that write when it says so; what it has said."""
+    """
+    Run a migration command, stop the writers when prompted, and return its output.
+    """
     writers = [Writer([source]) for _ in range(4)]
     before = len(reader.terminal.log.read_bytes())
 
