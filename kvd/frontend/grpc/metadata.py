@@ -27,21 +27,21 @@ OK_TRAILERS: Final = HeaderFrame(field(STATUS, b"0"), ends_stream=True)
 """The trailers of a successful call."""
 
 
-def error_fields(refusal: Rejection) -> list[Field]:
+def error_fields(rejection: Rejection) -> list[Field]:
     """Return the ``grpc-status`` and ``grpc-message`` fields for an error."""
-    text = _ESCAPED.sub(lambda byte: b"%%%02X" % byte[0][0], refusal.text.encode())
-    return [(STATUS, b"%d" % refusal.status), (b"grpc-message", text)]
+    text = _ESCAPED.sub(lambda byte: b"%%%02X" % byte[0][0], rejection.text.encode())
+    return [(STATUS, b"%d" % rejection.status), (b"grpc-message", text)]
 
 
-def error_trailers(refusal: Rejection) -> HeaderFrame:
+def error_trailers(rejection: Rejection) -> HeaderFrame:
     """Encode the error trailers of a call whose response headers were already sent."""
-    fields = [field(name, value) for name, value in error_fields(refusal)]
+    fields = [field(name, value) for name, value in error_fields(rejection)]
     return HeaderFrame(b"".join(fields), ends_stream=True)
 
 
-def trailers_only_error(refusal: Rejection) -> HeaderFrame:
+def trailers_only_error(rejection: Rejection) -> HeaderFrame:
     """Encode a Trailers-Only response, which consists of just an error status."""
-    fields = [_TYPE_FIELD, *error_fields(refusal)]
+    fields = [_TYPE_FIELD, *error_fields(rejection)]
     return HeaderFrame(block(200, fields), ends_stream=True)
 
 

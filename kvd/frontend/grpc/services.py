@@ -119,8 +119,8 @@ class Services:
 class _RejectingReceiver(StreamReceiver):
     """Rejects a gRPC call because of its request headers."""
 
-    def __init__(self, refusal: Rejection) -> None:
-        self._head = trailers_only_error(refusal)
+    def __init__(self, rejection: Rejection) -> None:
+        self._head = trailers_only_error(rejection)
 
     def opened(self, stream: Stream) -> None:
         """See ``StreamReceiver``."""

@@ -232,9 +232,9 @@ class StreamingCall(StreamReceiver):
         path = self._method.counts.method.path
         self._abort(translate_failure(failure, f"handling {path}"))
 
-    def _abort(self, refusal: Rejection) -> None:
+    def _abort(self, rejection: Rejection) -> None:
         self._stop()
-        self.end(refusal)
+        self.end(rejection)
 
     def _stop(self) -> None:
         requests, self._requests = self._requests, None
@@ -267,22 +267,22 @@ class StreamingCall(StreamReceiver):
             layer.send_chunks(stream, response.chunks, size)
         self._method.counts.sent_bytes += size
 
-    def end(self, refusal: Rejection | None = None) -> None:
+    def end(self, rejection: Rejection | None = None) -> None:
         """See ``ResponseOutlet``."""
         if self._has_ended:
             return
         self._has_ended = True
-        if refusal is None:
+        if rejection is None:
             self._method.counts.succeeded += 1
         else:
-            self._method.counts.count_failed(refusal.status)
+            self._method.counts.count_failed(rejection.status)
         self._requests = None
         self._method.deadlines.remove(self)
         stream = self._stream
-        if not self._headers_sent and refusal is not None:
-            stream.layer.send_headers(stream, trailers_only_error(refusal))
+        if not self._headers_sent and rejection is not None:
+            stream.layer.send_headers(stream, trailers_only_error(rejection))
             return
         if not self._headers_sent:
             stream.layer.send_headers(stream, RESPONSE_HEADERS, more=True)
-        trailers = OK_TRAILERS if refusal is None else error_trailers(refusal)
+        trailers = OK_TRAILERS if rejection is None else error_trailers(rejection)
         stream.layer.end(stream, trailers.encode_for(stream.id))

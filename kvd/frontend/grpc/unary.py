@@ -92,8 +92,8 @@ class UnaryMethod(StreamReceiver):
             self.counts.received += 1
             self.counts.received_bytes += len(body)
             response = self._handler(cast(Caller, stream.head.context), request)
-        except RequestRejected as refused:
-            self.reject(stream, refused.refusal)
+        except RequestRejected as rejected:
+            self.reject(stream, rejected.refusal)
             return
         except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
             self.fail(stream, Failure())
@@ -129,10 +129,10 @@ class UnaryMethod(StreamReceiver):
         layer.send_chunks(stream, response.chunks, response.size, more=True)
         layer.end(stream, OK_TRAILERS.encode_for(stream.id))
 
-    def reject(self, stream: Stream, refusal: Rejection) -> None:
+    def reject(self, stream: Stream, rejection: Rejection) -> None:
         """End a call with an error, before any response has been sent."""
-        self.counts.count_failed(refusal.status)
-        stream.layer.send_headers(stream, trailers_only_error(refusal))
+        self.counts.count_failed(rejection.status)
+        stream.layer.send_headers(stream, trailers_only_error(rejection))
 
     def fail(self, stream: Stream, failure: Failure) -> None:
         """End a call whose handler failed, with the corresponding gRPC status."""
@@ -155,8 +155,8 @@ class _MultiFrameRequest(StreamReceiver):
         try:
             if self._body is None:
                 self._body = reader.next()
-        except RequestRejected as refused:
-            self._method.reject(stream, refused.refusal)
+        except RequestRejected as rejected:
+            self._method.reject(stream, rejected.refusal)
             return
         if self._body is not None and reader.unread:
             self._method.reject(stream, TRUNCATED_MESSAGE)
@@ -239,10 +239,10 @@ class _PendingCall(StreamReceiver):
         """See ``Expiring``."""
         self._abort(rpc_errors.DEADLINE_EXCEEDED)
 
-    def _abort(self, refusal: Rejection) -> None:
+    def _abort(self, rejection: Rejection) -> None:
         response = self._response
         self._end()
-        self._method.reject(self._stream, refusal)
+        self._method.reject(self._stream, rejection)
         if response is not None:
             response.cancel()
 

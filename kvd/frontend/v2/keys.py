@@ -51,11 +51,13 @@ class _KeysRequest(ValueClass):
 
     __slots__ = ("method", "path", "params", "started_at")
 
-    def __init__(self, method: str, path: str, params: KeyParams, began: float) -> None:
+    def __init__(
+        self, method: str, path: str, params: KeyParams, started_at: float
+    ) -> None:
         self.method: Final = method
         self.path: Final = path
         self.params: Final = params
-        self.started_at: Final = began
+        self.started_at: Final = started_at
 
 
 class Keys:
@@ -103,7 +105,7 @@ class Keys:
         if len(request.body) > LONG_BYTES:
             reading = read_long_form(self._slices, request)
             return reading.addCallback(lambda read: as_chainable(self.handle(read)))
-        began = self._seconds()
+        started_at = self._seconds()
         try:
             params = read_params(request)
             path = request.path[len(PREFIX) :].removesuffix("/") or "/"
@@ -116,8 +118,8 @@ class Keys:
         self._store.stats.count_get(ok=auth.written)
         if method == "GET" and not (auth.enabled or params.quorum or params.wait):
             self._received["GET"] += 1  # fast path for a plain read
-            return self._read("GET", path, params, began)
-        parsed = _KeysRequest(method, path, params, began)
+            return self._read("GET", path, params, started_at)
+        parsed = _KeysRequest(method, path, params, started_at)
         if params.quorum and method == "GET":
             return self._quorum_get(request, parsed)
         if auth.enabled:
@@ -162,10 +164,10 @@ class Keys:
         principal = self._authorization.authenticate(request)
         if not isinstance(principal, Deferred):
             return self._authorize(principal, request, parsed)
-        answer: Deferred[AnyResponse] = principal.addCallback(
+        response: Deferred[AnyResponse] = principal.addCallback(
             self._authorize, request, parsed
         )
-        return answer.addErrback(self._on_failure, parsed.method)
+        return response.addErrback(self._on_failure, parsed.method)
 
     def _authorize(
         self, principal: Principal | None, request: Request, parsed: _KeysRequest
@@ -207,7 +209,7 @@ class Keys:
         return as_chainable(self._write(request, parsed, principal))
 
     def _read(
-        self, method: str, path: str, params: KeyParams, began: float
+        self, method: str, path: str, params: KeyParams, started_at: float
     ) -> AnyResponse | Deferred[AnyResponse]:
         try:
             event = self._store.get(
@@ -215,14 +217,14 @@ class Keys:
             )
         except RequestError as error:
             return self._error_response(method, error)
-        answer = self._responses.event(
+        response = self._responses.event(
             200,
             self._raft_headers(event.etcd_index),
             event,
             bodiless=method == "HEAD",
         )
-        self._taken_seconds[method].observe(self._seconds() - began)
-        return answer
+        self._taken_seconds[method].observe(self._seconds() - started_at)
+        return response
 
     def _quorum_get(
         self, request: Request, parsed: _KeysRequest
@@ -239,8 +241,10 @@ class Keys:
                 return self._authenticate(request, parsed)
             return self._execute(request, parsed, None)
 
-        answer: Deferred[AnyResponse] = self._member.read_index().addCallback(confirmed)
-        return answer.addErrback(self._on_failure, "QGET")
+        response: Deferred[AnyResponse] = self._member.read_index().addCallback(
+            confirmed
+        )
+        return response.addErrback(self._on_failure, "QGET")
 
     def _watch(
         self, path: str, params: KeyParams
@@ -371,18 +375,18 @@ class _PendingWrite:
     def applied(self, applied: AppliedResult) -> None:
         """See ``ProposalListener``."""
         try:
-            answer = self._keys.applied(applied, self._parsed)
+            response = self._keys.applied(applied, self._parsed)
         except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
             _log.failure(
                 "internal error while handling a {method} request",
                 method=self._parsed.method,
             )
-            answer = INTERNAL_ERROR
+            response = INTERNAL_ERROR
         # Test for the common case first, because testing for a Deferred is slow.
-        if isinstance(answer, Response) or not isinstance(answer, Deferred):
-            self.response.deliver(answer)
+        if isinstance(response, Response) or not isinstance(response, Deferred):
+            self.response.deliver(response)
         else:
-            answer.addCallbacks(self.response.deliver, self._on_render_failed)
+            response.addCallbacks(self.response.deliver, self._on_render_failed)
 
     def _on_render_failed(self, failure: Failure) -> None:
         _log.failure(

@@ -287,22 +287,22 @@ class AuditedCall(Caller):
         self.audit_record = None
         self._record_error(translate_error(error) or rpc_errors.INTERNAL_ERROR)
 
-    def record_denied(self, request: pb.Message, refusal: Rejection) -> None:
+    def record_denied(self, request: pb.Message, rejection: Rejection) -> None:
         """Record a stream request that was denied."""
         self.request_fields = _format_request_fields(request)
-        self._record_error(refusal)
+        self._record_error(rejection)
 
-    def _record_error(self, refusal: Rejection) -> None:
-        if refusal.status in _DENIED_STATUSES or refusal in _AUTHENTICATION_ERRORS:
+    def _record_error(self, rejection: Rejection) -> None:
+        if rejection.status in _DENIED_STATUSES or rejection in _AUTHENTICATION_ERRORS:
             result: AuditResult = "refused"
         elif not self.may_write:
             return
         else:
             result = (
-                "unknown" if refusal.status in _INDETERMINATE_STATUSES else "failed"
+                "unknown" if rejection.status in _INDETERMINATE_STATUSES else "failed"
             )
         self._write(
-            f'{self.request_fields},"status":"{Status(refusal.status).name}"', result
+            f'{self.request_fields},"status":"{Status(rejection.status).name}"', result
         )
 
     def _write(self, fields: str, result: AuditResult) -> None:

@@ -66,9 +66,9 @@ class Auth:
             principal = await self._check_password(caller, request)
             try:
                 token = await self._tokens.issue(principal)
-            except RequestRejected as refused:
+            except RequestRejected as rejected:
                 if (
-                    refused.refusal != rpc_errors.AUTH_OLD_REVISION
+                    rejected.refusal != rpc_errors.AUTH_OLD_REVISION
                     or attempt == _TOKEN_ATTEMPTS_MAX
                 ):
                     raise

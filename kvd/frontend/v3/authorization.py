@@ -114,9 +114,9 @@ class Authorization:
 
         :raises RequestRejected: permission is denied.
         """
-        refusal = self.denial_for(caller, request)
-        if refusal is not None:
-            raise RequestRejected(refusal)
+        rejection = self.denial_for(caller, request)
+        if rejection is not None:
+            raise RequestRejected(rejection)
 
     def denial_for(self, caller: Caller, request: Message) -> Rejection | None:
         """Return the error that denies a request, or None if it is permitted."""
@@ -246,16 +246,16 @@ class _AuthorizedStream:
         if self._caller.principal is None:
             identified = self._authorization.with_principal(self._caller)
             self._caller.principal = identified.principal
-        refusal = self._authorization.denial_for(self._caller, request)
+        rejection = self._authorization.denial_for(self._caller, request)
         notes = self._caller.audit_record
-        if refusal is not None and notes is not None:
-            notes.record_denied(request, refusal)
+        if rejection is not None and notes is not None:
+            notes.record_denied(request, rejection)
         # A denied watcher is canceled individually, and the rest of its stream
         # continues.
-        if refusal is None or isinstance(request, WatchRequest):
+        if rejection is None or isinstance(request, WatchRequest):
             return self._stream.received(request)
         self.stop()
-        self._outlet.end(refusal)
+        self._outlet.end(rejection)
         return None
 
     def half_closed(self) -> None:

@@ -167,9 +167,9 @@ class _RequireLeaderStream:
     def send(self, response: Encoded) -> None:
         self._outlet.send(response)
 
-    def end(self, refusal: Rejection | None = None) -> None:
+    def end(self, rejection: Rejection | None = None) -> None:
         if self._running.pop(self, self) is None:
-            self._outlet.end(refusal)
+            self._outlet.end(rejection)
 
     # -- RequestStream --------------------------------------------------------------
 

@@ -180,7 +180,7 @@ class ResponseOutlet(Protocol):
     def send(self, response: Encoded) -> None:
         """Queue a response after the previous ones, even if the outlet is blocked."""
 
-    def end(self, refusal: Rejection | None = None) -> None:
+    def end(self, rejection: Rejection | None = None) -> None:
         """
         End the call after all queued responses, with status OK or the given error.
         """

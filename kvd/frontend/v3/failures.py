@@ -72,10 +72,10 @@ def translate_failure(failure: Failure, activity: str) -> Rejection:
 
     :param activity: completes the log message "internal error while ...".
     """
-    refusal = translate_error(failure.value)
-    if refusal is None:
+    rejection = translate_error(failure.value)
+    if rejection is None:
         _log.failure("internal error while {doing}", failure, doing=activity)
-    return refusal or rpc_errors.INTERNAL_ERROR
+    return rejection or rpc_errors.INTERNAL_ERROR
 
 
 def raise_as_rpc_error(failure: Failure) -> Failure:
@@ -85,7 +85,7 @@ def raise_as_rpc_error(failure: Failure) -> Failure:
 
     Failures that indicate a bug pass through unchanged.
     """
-    refusal = translate_error(failure.value)
-    if refusal is None:
+    rejection = translate_error(failure.value)
+    if rejection is None:
         return failure
-    raise RequestRejected(refusal) from failure.value
+    raise RequestRejected(rejection) from failure.value

@@ -44,25 +44,27 @@ _HTTP_STATUSES: Final = {
 }
 
 
-def error_response(refusal: Rejection) -> Response:
+def error_response(rejection: Rejection) -> Response:
     """Build the HTTP response for a failed call. Clients use all three JSON fields."""
-    text = quoted(refusal.text)
-    document = f'{{"error":{text},"message":{text},"code":{refusal.status:d}}}'
-    return Response(_HTTP_STATUSES[Status(refusal.status)], JSON, encode(document))
+    text = quoted(rejection.text)
+    document = f'{{"error":{text},"message":{text},"code":{rejection.status:d}}}'
+    return Response(_HTTP_STATUSES[Status(rejection.status)], JSON, encode(document))
 
 
-def stream_error(refusal: Rejection) -> bytes:
+def stream_error(rejection: Rejection) -> bytes:
     """Build the final line of a failed stream, without a trailing newline."""
-    status = _HTTP_STATUSES[Status(refusal.status)]
+    status = _HTTP_STATUSES[Status(rejection.status)]
     return encode(
-        f'{{"error":{{"grpc_code":{refusal.status:d},"http_code":{status},'
-        f'"message":{quoted(refusal.text)},"http_status":"{REASONS[status]}"}}}}'
+        f'{{"error":{{"grpc_code":{rejection.status:d},"http_code":{status},'
+        f'"message":{quoted(rejection.text)},"http_status":"{REASONS[status]}"}}}}'
     )
 
 
-def stream_error_response(refusal: Rejection) -> Response:
+def stream_error_response(rejection: Rejection) -> Response:
     """Build the HTTP response for a stream that failed before it sent anything."""
-    return Response(_HTTP_STATUSES[Status(refusal.status)], JSON, stream_error(refusal))
+    return Response(
+        _HTTP_STATUSES[Status(rejection.status)], JSON, stream_error(rejection)
+    )
 
 
 def translate_gateway_failure(failure: Failure, path: str) -> Rejection:
@@ -72,10 +74,10 @@ def translate_gateway_failure(failure: Failure, path: str) -> Rejection:
     error = failure.value
     if isinstance(error, DeferredTimeoutError):
         return DEADLINE_EXCEEDED
-    refusal = translate_error(error)
-    if refusal is None:
+    rejection = translate_error(error)
+    if rejection is None:
         _log.failure(
             "internal error while handling a request for {path}", failure, path=path
         )
         return _INTERNAL
-    return refusal
+    return rejection

@@ -140,9 +140,9 @@ class GatewayStream:
 
     def _on_failure(self, failure: Failure) -> None:
         if not self._is_closed:
-            refusal = translate_gateway_failure(failure, self._method.path)
+            rejection = translate_gateway_failure(failure, self._method.path)
             self._stop_service()
-            self.end(refusal)
+            self.end(rejection)
 
     # -- ResponseOutlet -----------------------------------------------------------------
 
@@ -160,20 +160,20 @@ class GatewayStream:
         self._write()
         self._was_blocked |= self.blocked
 
-    def end(self, refusal: Rejection | None = None) -> None:
+    def end(self, rejection: Rejection | None = None) -> None:
         """See ``ResponseOutlet.end``."""
         if self._last is not None or self._is_closed:
             return
         self._requests = None
-        self._last = b"" if refusal is None else stream_error(refusal)
+        self._last = b"" if rejection is None else stream_error(rejection)
         if self.http_response.called:
             self._write()
             return
         self._release()
         self.http_response.callback(
             Response(200, self._headers, b"")
-            if refusal is None
-            else stream_error_response(refusal)
+            if rejection is None
+            else stream_error_response(rejection)
         )
 
     # -- Stream -------------------------------------------------------------------------

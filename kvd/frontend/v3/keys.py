@@ -607,8 +607,8 @@ def _encode_known_fields(request: pb.Message) -> bytes:
 
 
 def _as_rpc_error(error: KvdError) -> KvdError:
-    refusal = translate_error(error)
-    return error if refusal is None else RequestRejected(refusal)
+    rejection = translate_error(error)
+    return error if rejection is None else RequestRejected(rejection)
 
 
 def _raise_timeout(_: object, _seconds: float) -> NoReturn:

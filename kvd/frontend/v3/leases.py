@@ -179,7 +179,7 @@ class Leases:
     def lease_keep_alive(self, _: Caller, outlet: ResponseOutlet) -> RequestStream:
         return KeepAliveStream(self, outlet, self._clock)
 
-    def keep_alive_failed(self, refusal: Rejection) -> None:
+    def keep_alive_failed(self, rejection: Rejection) -> None:
         """Count a failed keep-alive stream, and log repeated failures."""
         self._failed_keep_alives += 1
         now = self._clock.seconds()
@@ -188,7 +188,7 @@ class Leases:
                 "{count} lease keep-alives failed, most recently with: {error}; leases "
                 "may expire unless this member can reach a leader that has a quorum",
                 count=self._failed_keep_alives,
-                error=refusal.text,
+                error=rejection.text,
             )
             self._failed_keep_alives = 0
             self._next_warning = now + WARNING_SECONDS
@@ -203,12 +203,12 @@ class _KeepAlive:
     :ivar sent_at: the moment from which on it counts.
     """
 
-    def __init__(self, lease_id: int, *, revision: int, began: float) -> None:
+    def __init__(self, lease_id: int, *, revision: int, started_at: float) -> None:
         self.lease_id: Final = lease_id
         self.revision: Final = revision
-        self.started_at: Final = began
+        self.started_at: Final = started_at
         self.ttl: int | None = None
-        self.sent_at = began
+        self.sent_at = started_at
 
 
 class KeepAliveStream:
@@ -237,7 +237,7 @@ class KeepAliveStream:
         pending = _KeepAlive(
             request.ID,
             revision=self._service.machine.revision,
-            began=self._clock.seconds(),
+            started_at=self._clock.seconds(),
         )
         self._pending.append(pending)
         self._request_renewal(pending)
@@ -288,11 +288,11 @@ class KeepAliveStream:
         if not self._has_ended:
             self._end(translate_failure(failure, "keeping a lease alive"))
 
-    def _end(self, refusal: Rejection | None = None) -> None:
+    def _end(self, rejection: Rejection | None = None) -> None:
         self.stop()
-        if refusal is not None:
-            self._service.keep_alive_failed(refusal)
-        self._outlet.end(refusal)
+        if rejection is not None:
+            self._service.keep_alive_failed(rejection)
+        self._outlet.end(rejection)
 
     def _flush_responses(self) -> None:
         """
@@ -311,7 +311,7 @@ class KeepAliveStream:
                 ttl -= max(0, ceil(now - first.sent_at - self._service.grace_seconds))
                 if ttl <= 0:
                     pending[0] = again = _KeepAlive(
-                        first.lease_id, revision=first.revision, began=now
+                        first.lease_id, revision=first.revision, started_at=now
                     )
                     self._request_renewal(again)
                     return

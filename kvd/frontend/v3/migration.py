@@ -29,9 +29,9 @@ class Migration:
         :raises Refused: the request is invalid or exceeds the quota.
         """
         kvs = request.kvs[: KEYS_MAX + 1]
-        refusal = check_import(kvs)
-        if refusal is not None:
-            raise RequestRejected(refusal)
+        rejection = check_import(kvs)
+        if rejection is not None:
+            raise RequestRejected(rejection)
         cost = plain_puts_cost([(kv.key, kv.value, kv.lease) for kv in kvs])
         self._quota.check(cost)
         self._quota.reserve(cost)

@@ -61,8 +61,8 @@ class ServiceClient:
         events = WatchEvents(self._clock)
         try:
             events.begin(rpc.open(caller, events), request)
-        except RequestRejected as refused:
-            raise _with_unknown_status(refused.refusal) from refused
+        except RequestRejected as rejected:
+            raise _with_unknown_status(rejected.refusal) from rejected
         return events
 
     async def _call(
@@ -71,8 +71,8 @@ class ServiceClient:
         rpc = self._rpcs[f"/etcdserverpb.{method}"]
         try:
             response = await rpc.invoke(caller, request)
-        except RequestRejected as refused:
-            raise _with_unknown_status(refused.refusal) from refused
+        except RequestRejected as rejected:
+            raise _with_unknown_status(rejected.refusal) from rejected
         return kind.FromString(join_chunks(response))
 
 
@@ -135,10 +135,10 @@ class WatchEvents:
             self._refusal = Rejection(Status.UNKNOWN, message.cancel_reason)
         self._wake()
 
-    def end(self, refusal: Rejection | None = None) -> None:
+    def end(self, rejection: Rejection | None = None) -> None:
         """See ``ResponseOutlet.end``."""
         self._requests = None
-        self._refusal = refusal or STOPPED
+        self._refusal = rejection or STOPPED
         self._wake()
 
     def _wake(self) -> None:
@@ -153,5 +153,5 @@ def _fire(waiting: Deferred[None]) -> None:
         waiting.callback(None)
 
 
-def _with_unknown_status(refusal: Rejection) -> RequestRejected:
-    return RequestRejected(Rejection(Status.UNKNOWN, refusal.text))
+def _with_unknown_status(rejection: Rejection) -> RequestRejected:
+    return RequestRejected(Rejection(Status.UNKNOWN, rejection.text))

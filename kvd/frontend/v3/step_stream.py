@@ -74,10 +74,10 @@ class StepStream:
         if self._preparing is not None:
             self._preparing.cancel()
 
-    def end(self, refusal: Rejection | None = None) -> None:
+    def end(self, rejection: Rejection | None = None) -> None:
         """End the call, even if not all responses have been sent."""
         self.stop()
-        self._outlet.end(refusal)
+        self._outlet.end(rejection)
 
     def _start_steps(self, steps: Iterator[None]) -> None:
         self._steps = steps

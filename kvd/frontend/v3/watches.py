@@ -372,9 +372,9 @@ class WatchCall:
         """
         Return why a watcher cannot be created, or reserve capacity and return ``""``.
         """
-        refusal = self.service.authorization.check_permission(self.caller, request)
-        if refusal is not None:
-            return _format_go_error(refusal)
+        rejection = self.service.authorization.check_permission(self.caller, request)
+        if rejection is not None:
+            return _format_go_error(rejection)
         start, end = within
         if end is not None and end <= start:
             return rpc_errors.WATCH_EMPTY_RANGE
@@ -543,15 +543,15 @@ class _OpenWatcher:
         # against the client's limit.
         key, end = self.within
         request = WatchCreateRequest(key=key, range_end=end or FROM_KEY)
-        refusal = service.authorization.recheck_denial(call.caller, request)
-        if refusal is None:
+        rejection = service.authorization.recheck_denial(call.caller, request)
+        if rejection is None:
             return False
         self.end()
         call.send(
             WatchResponse(
                 watch_id=self.watch_id,
                 canceled=True,
-                cancel_reason=_format_go_error(refusal),
+                cancel_reason=_format_go_error(rejection),
             )
         )
         return True
@@ -688,11 +688,11 @@ def _filter_changes(
     return wanted if len(wanted) < len(changes) else changes
 
 
-def _format_go_error(refusal: Rejection) -> str:
+def _format_go_error(rejection: Rejection) -> str:
     """Format an error as Go's gRPC library does, because clients match on that text."""
-    words = Status(refusal.status).name.split("_")
+    words = Status(rejection.status).name.split("_")
     code = "".join([word.capitalize() for word in words])
-    return f"rpc error: code = {code} desc = {refusal.text}"
+    return f"rpc error: code = {code} desc = {rejection.text}"
 
 
 def _interval_size(within: Interval) -> int:
