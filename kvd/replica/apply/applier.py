@@ -1,4 +1,4 @@
-"""Applies committed entries, in order, to the state machines they are for."""
+"""Applies committed Raft entries, in order, to the state machines they address."""
 
 from __future__ import annotations
 
@@ -27,10 +27,11 @@ _UNKNOWN_MACHINE = 300
 
 class ApplyResult(ValueClass):
     """
-    The result of an applied entry.
+    The result of applying one Raft entry.
 
-    :ivar request: id of the request; None for no-ops, changes and unreadable entries.
-    :ivar value: the machine's answer; a refusal is a value, too.
+    :ivar request: the request ID, or None for no-ops, membership changes and entries
+        that cannot be decoded.
+    :ivar value: the state machine's result. Errors are returned here, not raised.
     """
 
     __slots__ = ("request", "value")
@@ -42,22 +43,27 @@ class ApplyResult(ValueClass):
 
 class Applier:
     """
-    Applies each position of the log once, in order, on every member alike.
+    Applies each Raft entry exactly once, in order, and identically on every member.
 
-    Whatever it raises means that this member's state can no longer be trusted, or that
-    it takes a newer release to go on: the driver stops the member.
+    Any exception means that this member's state can no longer be trusted, or that a
+    newer kvd release is required. The driver then stops the member.
 
-    Machines take part from their feature level on. The feature level of the cluster
-    alone decides what is applied, not what this release could apply.
+    A state machine is active once the cluster has reached its feature level. Only the
+    cluster's feature level decides what is applied, even if this release supports more.
 
-    :ivar applied_index: the last position that is part of the machines' state.
-    :ivar checksums: the checksums of that state, which the members exchange.
+    :ivar applied_index: the index of the last entry that the state machines reflect.
+    :ivar checksums: the state checksums that the members exchange to detect corruption.
     """
 
     def __init__(
         self, machines: Sequence[StateMachine], cluster: ClusterMachine
     ) -> None:
-        """:param machines: all machines in the order of their sections, ``cluster`` or not."""
+        """
+        Create an applier that has not applied any entry.
+
+        :param machines: all state machines, in the order of their snapshot sections.
+            Including ``cluster`` is optional.
+        """
         self.applied_index = 0
         self.checksums = checksums.ChecksumReports()
         self._cluster = cluster
@@ -76,11 +82,12 @@ class Applier:
             if is_feature_level_aware(machine)
         }
         self._feature_level = 0
-        self._machines: dict[str, StateMachine] = {}  # those of the feature level
+        # The state machines that are active at the current feature level.
+        self._machines: dict[str, StateMachine] = {}
         self._sync_feature_level()
 
     def apply(self, entry: Entry) -> ApplyResult:
-        """Apply a NORMAL entry or a NOOP."""
+        """Apply a ``NORMAL`` or ``NOOP`` Raft entry and return its result."""
         index, _, kind, data = entry
         self._check_next_index(index)
         invariant(
@@ -94,7 +101,9 @@ class Applier:
         return outcome
 
     def apply_change(self, entry: Entry, change: ConfigChange) -> ApplyResult:
-        """Apply a membership change; the answer is a MemberRecord or a RejectedChange."""
+        """
+        Apply a membership change, and return the member's record or the rejection.
+        """
         self._check_next_index(entry.index)
         invariant(
             entry.kind == EntryKind.CHANGE,
@@ -107,9 +116,10 @@ class Applier:
 
     def is_supported(self, name: str, body: bytes) -> bool:
         """
-        True if a request may be put into the log at the cluster's feature level.
+        Return whether the cluster's feature level allows proposing this request.
 
-        A request to an unknown machine may, too: it is refused when it is applied.
+        Requests for an unknown state machine are allowed, and fail when they are
+        applied.
         """
         if name not in self._machines:
             return name not in self._all_machines
@@ -119,9 +129,7 @@ class Applier:
         )
 
     def _sync_feature_level(self) -> None:
-        """
-        Adjust the machines to the cluster's feature level, which may have changed.
-        """
+        """Activate the state machines and features of the cluster's feature level."""
         level = self._cluster.feature_level
         if level != self._feature_level:
             self._feature_level = level
@@ -183,9 +191,11 @@ class Applier:
 
     def publish(self) -> bool:
         """
-        Send events to the watchers of all machines; after a batch, never amid it.
+        Deliver pending events to the watchers of all state machines.
 
-        :returns: whether more watchers wait for the next call.
+        Call this between batches of entries, never in the middle of one.
+
+        :returns: whether some watchers have to wait for the next call.
         """
         is_publishing = False
         for machine in self._machines.values():
@@ -193,7 +203,10 @@ class Applier:
         return is_publishing
 
     def due(self, time_ns: int) -> list[tuple[str, bytes]]:
-        """The requests that a leader should propose now: machine names and bodies."""
+        """
+        Return the timed requests, such as key expirations, that the leader should
+        propose now, as pairs of state machine name and body.
+        """
         return [
             (name, body)
             for name, machine in self._machines.items()
@@ -201,21 +214,20 @@ class Applier:
         ]
 
     def snapshot(self) -> Iterator[bytes]:
-        """
-        Capture the state at this moment; encoded lazily, in chunks of at most 64 KiB.
-        """
+        """Capture the current state, and encode it lazily in chunks of up to 64 KiB."""
         sections = [machine.snapshot() for machine in self._machines.values()]
         return encode_sections(applied_index=self.applied_index, sections=sections)
 
     def restoring(self, chunks: Iterable[bytes]) -> RestoreSteps:
         """
-        Read a snapshot that is to replace the state of all machines, and the applied
-        index.
+        Read a snapshot incrementally, and return a function that installs it.
 
-        Entries must not be applied meanwhile.
+        Installing replaces the state of all state machines and the applied index. No
+        entries may be applied in the meantime.
 
-        :raises StorageError: damaged, or not of these machines; all state is as before.
-        :raises UpgradeRequired: it takes a newer release to read it.
+        :raises StorageError: the snapshot is corrupt or has the wrong sections. The
+            current state is unchanged.
+        :raises UpgradeRequired: the snapshot can only be read by a newer kvd release.
         """
         reader = SectionReader(chunks)
         missing = set(self._all_machines)

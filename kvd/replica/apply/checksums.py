@@ -1,14 +1,15 @@
 """
-Collects the checksums of the members' states, which they exchange through the log.
+Collects the state checksums that members exchange through the Raft log.
 
-A question is an entry; each member applies it at the same place, and answers, in an entry
-of its own, with the checksum of what its machines hold there. Numbers big-endian::
+A corruption check starts with a request entry. Every member applies it at the same
+index, computes the checksum of its state at that index, and proposes a report entry.
+Integers are big-endian, and field sizes are in bytes::
 
-    version:1 kind:1                           1: the question
-    version:1 kind:1 question:8 checksum:16    2: an answer, to the question at that index
+    version:1 kind:1                                kind 1: check request
+    version:1 kind:1 request_index:8 checksum:16    kind 2: checksum report
 
-None of it is part of any state. It belongs to the first feature level; another version,
-or another kind of checksum, needs a level of its own, from which on it is used.
+These entries do not change any state machine. This format belongs to the first feature
+level. A new version or checksum algorithm would need a new feature level.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from kvd.store.state_machine import (
 
 NAME: Final = "checksums"
 CHECKSUM_BYTES: Final = 16
-# The version of these messages, and of the way in which the checksum is computed.
+# The version of the entry format and of the checksum algorithm.
 _VERSION: Final = 1
 _KIND_REQUEST, _KIND_REPORT = 1, 2
 _REPORT = struct.Struct(f">BBQ{CHECKSUM_BYTES}s")
@@ -37,22 +38,24 @@ CHECK_REQUEST: Final = bytes((_VERSION, _KIND_REQUEST))
 
 def encode_checksum_report(request_index: int, checksum: bytes) -> bytes:
     """
-    Encode a member's checksum as the answer to a question.
+    Encode the entry body in which a member reports its state checksum.
 
-    :param request_index: log index of the question.
+    :param request_index: the Raft index of the check request.
     """
     return _REPORT.pack(_VERSION, _KIND_REPORT, request_index, checksum)
 
 
 class ChecksumReports:
     """
-    The newest question in the log, and the members' answers to it.
+    The latest corruption check in the Raft log, and the checksums reported for it.
 
-    :ivar ignore_through: questions up to this index were asked before this process started.
-    :ivar request_index: log index of the newest question; 0: there was none.
-    :ivar checking: the computation of our own checksum, until the node takes it.
-    :ivar by_member: checksums by member id.
-    :ivar mismatch_seen: true if our state was found wrong at the question before.
+    :ivar ignore_through: check requests up to this index predate this process.
+    :ivar request_index: the Raft index of the latest check request, or 0.
+    :ivar checking: the pending computation of this member's checksum, until the node
+        takes it over.
+    :ivar by_member: the reported checksums, by member ID.
+    :ivar mismatch_seen: whether this member disagreed with the majority in the previous
+        check.
     """
 
     def __init__(self) -> None:
@@ -60,7 +63,7 @@ class ChecksumReports:
         self.reset()
 
     def reset(self) -> None:
-        """Forget question and answers, because a snapshot has replaced the state."""
+        """Discard the current check, because a snapshot has replaced the state."""
         self.request_index = 0
         self.checking: ChecksumSteps | None = None
         self.by_member: dict[int, bytes] = {}
@@ -75,9 +78,9 @@ class ChecksumReports:
         machines: Iterable[StateMachine],
     ) -> None:
         """
-        Take in a question or an answer; one of another version is ignored.
+        Record a check request or a checksum report, ignoring unknown versions.
 
-        :param member_id: the member that has proposed the entry.
+        :param member_id: the member that proposed the entry.
         """
         if body == CHECK_REQUEST:
             if index > self.ignore_through:
@@ -95,7 +98,7 @@ class ChecksumReports:
 
 
 def _checksum_machines(machines: Iterable[StateMachine]) -> ChecksumSteps:
-    """Compute the checksum of all machines as they are at this moment."""
+    """Capture all state machines now, and compute their checksum incrementally."""
     parts = {
         machine.name: (
             machine.checking()
@@ -116,7 +119,7 @@ def _combine_checksums(parts: dict[str, ChecksumSteps]) -> ChecksumSteps:
 
 
 def _checksum_section(section: Section) -> ChecksumSteps:
-    """Compute the checksum of a machine whose snapshot is the same bytes on every member."""
+    """Hash a snapshot section, which must be byte-identical on every member."""
     total = hashlib.sha256()
     for chunk in section.chunks:
         total.update(chunk)

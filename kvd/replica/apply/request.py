@@ -1,12 +1,13 @@
 """
-The envelope around a request to any state machine, as it stands in an entry's data.
+The envelope that wraps a state machine request in a Raft entry.
 
-Numbers big-endian (``docs/design/request-format.rst``)::
+Integers are big-endian, and field sizes are in bytes
+(``docs/design/request-format.rst``)::
 
     version:1 member_id:8 sequence:8 time_ns:8 name_bytes:1  name body
 
-A membership change has its request id in front of its context, so that its answer finds
-the waiting request, too::
+The context of a membership change is prefixed with a request ID, so that its result can
+also be matched to the waiting client::
 
     member_id:8 sequence:8  the cluster machine's record
 """
@@ -29,7 +30,7 @@ _ID: Final = struct.Struct(">QQ")
 
 
 class RequestId(ValueClass):
-    """The id of a request: member and sequence number; never used twice."""
+    """A unique request ID: the proposing member's ID and a sequence number."""
 
     __slots__ = ("member_id", "sequence")
 
@@ -39,15 +40,15 @@ class RequestId(ValueClass):
 
 
 NO_REQUEST: Final = RequestId(0, 0)
-"""The id in a change that founds a cluster: no client waits for its answer."""
+"""The request ID of bootstrap membership changes, for which no client waits."""
 
 
 class Request(ValueClass):
     """
-    A request to a state machine.
+    A request to a state machine, as stored in a Raft entry.
 
-    :ivar machine: the state machine's registered name, at most 255 ASCII letters.
-    :ivar time_ns: the proposer's clock, ns since the epoch.
+    :ivar machine: the state machine's registered name, at most 255 ASCII characters.
+    :ivar time_ns: the proposer's wall clock time, in nanoseconds since the epoch.
     """
 
     __slots__ = ("machine", "request_id", "time_ns", "body")
@@ -76,9 +77,9 @@ def encode_request(request: Request) -> bytes:
 
 def decode_request(data: bytes) -> Request:
     """
-    Decode a request.
+    Decode the request envelope in a Raft entry's data.
 
-    :raises RequestError: these bytes are no envelope of this version.
+    :raises RequestError: the envelope is malformed or has an unknown version.
     """
     try:
         version, member_id, sequence, time_ns, size = _HEADER.unpack_from(data)
@@ -95,9 +96,9 @@ def decode_request(data: bytes) -> Request:
 
 def peek_request_id(data: bytes) -> RequestId:
     """
-    Read the id alone, without decoding the rest.
+    Read the request ID from an envelope without decoding the rest.
 
-    :raises RequestError: these bytes are no envelope of this version.
+    :raises RequestError: the envelope is malformed or has an unknown version.
     """
     try:
         version, member_id, sequence, _, _ = _HEADER.unpack_from(data)
@@ -131,13 +132,13 @@ def select_requests(
 
 
 def tag_change(change: ConfigChange, request_id: RequestId) -> ConfigChange:
-    """Put a request id in front of a change's context, for the log."""
+    """Prefix the context of a membership change with a request ID."""
     tag = _ID.pack(request_id.member_id, request_id.sequence)
     return attrs.evolve(change, context=tag + change.context)
 
 
 def untag_change(change: ConfigChange) -> tuple[RequestId, ConfigChange]:
-    """Take the request id off again; returns it and the change without it."""
+    """Split a tagged membership change into its request ID and the original change."""
     invariant(len(change.context) >= _ID.size, "membership change has no request ID")
     request_id = RequestId(*_ID.unpack_from(change.context))
     return request_id, attrs.evolve(change, context=change.context[_ID.size :])

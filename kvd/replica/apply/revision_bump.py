@@ -23,10 +23,10 @@ _BODY: Final = struct.Struct(">QQ")
 
 def encode_bump(*, minimum: int, increment: int) -> bytes:
     """
-    Encode a bump.
+    Encode the body of a revision bump entry.
 
-    :param minimum: the new revision of a store that is below it.
-    :param increment: added to the revision of any other store; at least 1.
+    :param minimum: the new revision of a store whose revision is below this value.
+    :param increment: the amount added to the revision of any other store; at least 1.
     """
     return _BODY.pack(minimum, increment)
 

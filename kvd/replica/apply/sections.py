@@ -1,8 +1,8 @@
 """
-A snapshot as a stream of frames: named, versioned sections of opaque bytes.
+Encodes snapshot content as a stream of frames, one section per state machine.
 
-Each frame carries a CRC-32 that goes on from the frame before it, so that a frame
-that is damaged, missing, repeated or out of place is found where it is read
+Each frame's CRC-32 continues from the previous frame's, so the reader detects a
+corrupt, missing, repeated or reordered frame immediately. Field sizes are in bytes
 (``docs/design/snapshots.rst``)::
 
     frame   kind:1 payload_bytes:4 payload crc:4
@@ -36,14 +36,14 @@ _FINISH = struct.Struct(">I")
 _HEAD_KIND, _BEGIN_KIND, _DATA_KIND, _END_KIND, _FINISH_KIND = 1, 2, 3, 4, 5
 _OVERHEAD = _FRAME.size + _CRC.size
 PAYLOAD_MAX = 64 << 10
-# A frame is handed out whole, and no chunk is longer than 64 KiB.
+# Each frame is yielded as one chunk, which must fit in 64 KiB with its overhead.
 DATA_MAX = PAYLOAD_MAX - _OVERHEAD
 
 
 def encode_sections(
     *, applied_index: int, sections: Iterable[Section]
 ) -> Iterator[bytes]:
-    """Encode sections as frames, one for each chunk; lazy as the chunks are."""
+    """Encode snapshot sections lazily, yielding one frame at a time."""
     crc = 0
 
     def frame(kind: int, payload: bytes) -> bytes:
@@ -67,7 +67,7 @@ def encode_sections(
 
 
 class StoredSection(NamedTuple):
-    """A section being read; its chunks must be taken before the next one is."""
+    """A snapshot section whose chunks must be consumed before the next section."""
 
     name: str
     version: int
@@ -76,9 +76,10 @@ class StoredSection(NamedTuple):
 
 class SectionReader:
     """
-    Reads what :func:`encode_sections` wrote, out of chunks with arbitrary borders.
+    Decodes the output of :func:`encode_sections` from arbitrarily split chunks.
 
-    Everything handed out has been checked; whatever is wrong is a StorageError.
+    Data is returned only after its CRC was verified. Invalid input raises
+    ``StorageError``.
     """
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
@@ -92,7 +93,7 @@ class SectionReader:
             raise StorageError("the snapshot has an unknown format or version")
 
     def sections(self) -> Iterator[StoredSection]:
-        """Yield the sections in the order in which they were written, once."""
+        """Yield the snapshot's sections in stored order. Can be iterated only once."""
         count = 0
         while True:
             kind, payload = self._read_frame()

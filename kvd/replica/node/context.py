@@ -1,4 +1,4 @@
-"""The context that the parts of a node share."""
+"""The dependencies that the components of a node share."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ from kvd.store.membership.machine import ClusterMachine
 @attrs.frozen(kw_only=True)
 class NodeContext:
     """
-    The Raft core, the state machines, the disk, the connections and the clocks of a node.
+    A node's Raft core, state machines, storage, peer transport and clocks.
 
-    :ivar applier: has all state machines; ``cluster`` is the one that knows the members.
+    :ivar applier: applies entries to all state machines.
+    :ivar cluster: the state machine that holds the cluster membership.
     """
 
     settings: NodeSettings

@@ -1,6 +1,4 @@
-"""
-Compares checksums of the members' states from time to time, to find one that is wrong.
-"""
+"""Detects corrupt members by periodically comparing state checksums."""
 
 from __future__ import annotations
 
@@ -20,30 +18,27 @@ from kvd.store.state_machine import ChecksumSteps
 
 _log: Final = Logger(__name__)
 STEP_PAUSE_SECONDS: Final = 0.005
-"""Pause between two steps of a checksum, which so takes a small part of a processor."""
+"""The pause between two steps of a checksum computation, which limits its CPU use."""
 
 REPORT_TIMEOUT_SECONDS: Final = 60.0
-"""Time after the last answer at which a comparison ends without the missing ones."""
+"""How long to wait for another checksum report before finishing the check."""
 
 
 class CorruptionCheck:
     """
-    Requests checksums as the leader, answers as every member, and compares the answers.
+    Detects state corruption by comparing this member's checksum with its peers'.
 
-    ::
+    The leader proposes a check request periodically. Every member computes the checksum
+    of its state at that Raft index, and reports it through the log. A member whose
+    checksum differs from that of a majority of voters requests a second check, and
+    stops if it differs again. A single peer's report therefore never stops a member.
 
-        leader: question -> log -> each member: checksum of its state there -> log
-        ours is not that of a majority of the voters: ask once more
-        nor is it then: stop
-
-    No member is stopped by what a single one says: it takes more than half of all voters
-    that agree with each other, and not with us, twice.
-
-    :param submit: puts a request into the log, as ``Node``.
-    :param on_corrupt: called if this member's state is wrong.
-    :param on_failure: called if no checksum can be made of the state.
-    :ivar index: log index of the state that was compared last; 0: none yet.
-    :ivar differing: true for each other member whose last checksum was not ours.
+    :param submit: proposes a request without waiting for its result.
+    :param on_corrupt: called with the reason when this member's state is corrupt.
+    :param on_failure: called if the checksum computation raises an exception.
+    :ivar index: the Raft index of the last comparison, or 0 before the first.
+    :ivar differing: for each peer, whether its last checksum differed from this
+        member's.
     """
 
     def __init__(
@@ -56,7 +51,7 @@ class CorruptionCheck:
     ) -> None:
         self._raft = context.raft
         self._checksums = context.applier.checksums
-        # Questions that the log holds already were judged before this start.
+        # Checks that are already in the Raft log were evaluated before this restart.
         self._checksums.ignore_through = self._raft.status().last_index
         self._clock = context.clock
         self._seconds = context.settings.state_check_seconds
@@ -76,10 +71,7 @@ class CorruptionCheck:
         self.differing: dict[int, bool] = {}
 
     def tick(self) -> None:
-        """
-        Called once a tick: begin a comparison if it is time, and read the answers in
-        the log.
-        """
+        """Request a corruption check if one is due, and evaluate new reports."""
         checksums, now = self._checksums, self._clock.seconds()
         if checksums.request_index != self._request_index:
             self._start_check(now)
@@ -91,21 +83,19 @@ class CorruptionCheck:
         due = self._seconds and now >= self._requested_at + self._seconds
         if due and self._raft.role is Role.LEADER:
             self._requested_at = now
-            if self._raft.status().progress:  # else there is no other member
+            if self._raft.status().progress:  # Empty in a single-member cluster.
                 self._submit(NAME, CHECK_REQUEST)
 
     def stop(self) -> None:
-        """Stop working on a checksum."""
+        """Cancel the checksum computation, if one is running."""
         if self._step_call is not None:
             self._step_call.cancel()
             self._step_call = None
 
-    # -- our own checksum -------------------------------------------------------------
+    # -- Computing this member's checksum ----------------------------------------------
 
     def _start_check(self, now: float) -> None:
-        """
-        Begin with a new question, or forget one that a leader's snapshot has voided.
-        """
+        """Start on a new check request, or reset after a snapshot was installed."""
         checksums = self._checksums
         self.stop()
         self._requested_at, self._request_index = now, checksums.request_index
@@ -133,10 +123,10 @@ class CorruptionCheck:
         else:
             self._schedule_step(checking)
 
-    # -- the result -------------------------------------------------------------------
+    # -- Comparing the checksums -------------------------------------------------------
 
     def _compare_checksums(self) -> None:
-        """Compare our own checksum with the answers so far."""
+        """Compare this member's checksum with the checksums reported so far."""
         reports = self._checksums.by_member
         self.index = self._request_index
         for member_id, checksum in reports.items():
@@ -189,7 +179,7 @@ class CorruptionCheck:
         self._logged |= differing
 
     def _finish_check(self) -> None:
-        """End the comparison; members that have not answered by now count as absent."""
+        """Finish the check without the members that have not reported a checksum."""
         reports = self._checksums.by_member.values()
         if not self._finished and not self._majority and len(set(reports)) > 1:
             _log.error(

@@ -1,4 +1,4 @@
-"""The room on a member's disk, and how much of it each kind of proposal leaves free."""
+"""Rejects proposals when disk space is low, depending on the type of proposal."""
 
 from __future__ import annotations
 
@@ -20,29 +20,32 @@ from kvd.store.v2.commands import Op, decode_command
 
 _log: Final = Logger(__name__)
 MEMBERSHIP: Final = "membership"
-"""Stands in for a state machine's name where the proposal is a membership change."""
+"""Used in place of a state machine name when the proposal is a membership change."""
 
 _ENTRY_BYTES: Final = 200
-"""Approximate size on the disk of a proposal without its body."""
+"""The approximate WAL overhead of a proposal, in addition to its body."""
 
 
 class RequiredSpace(Enum):
-    """The free space that a proposal needs; a value divides the reserve on the disk."""
+    """The free disk space that a proposal needs, as a divisor of the disk reserve."""
 
     FLOOR = 1
-    """All of ``disk-reserve-bytes``: needed to add data."""
+    """All of ``disk-reserve-bytes``. Required for proposals that add data."""
 
     HALF = 2
-    """Half of the floor, 32 MiB at most: needed to make room, or to keep clients served."""
+    """
+    Half of the reserve, at most 32 MiB. Required for proposals that free space or keep
+    existing clients working.
+    """
 
     QUARTER = 4
     """
-    A quarter of the floor, 16 MiB at most: needed for requests that operators make room with, and
-    that clients cannot repeat without end.
+    A quarter of the reserve, at most 16 MiB. Required for proposals that help operators
+    recover, and that clients cannot repeat indefinitely.
     """
 
     NOTHING = 0
-    """No free space: members publish their own records, once in a start or an election."""
+    """No free space is required. Members propose these once per start or election."""
 
 
 _FLOOR, _HALF, _QUARTER = RequiredSpace.FLOOR, RequiredSpace.HALF, RequiredSpace.QUARTER
@@ -52,7 +55,8 @@ REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
     ("cluster", "publish"): _NOTHING,
     ("cluster", "version"): _NOTHING,
     ("cluster", "level"): _NOTHING,
-    (MEMBERSHIP, ""): _QUARTER,  # a new member with a larger disk is a way out
+    # Operators may need to add a member with a larger disk.
+    (MEMBERSHIP, ""): _QUARTER,
     (CHECKSUMS, ""): _HALF,
     ("v2", "SET"): _FLOOR,
     ("v2", "CREATE"): _FLOOR,
@@ -60,7 +64,7 @@ REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
     ("v2", "UPDATE"): _FLOOR,
     ("v2", "COMPARE_AND_SWAP"): _FLOOR,
     ("v2", "IMPORT"): _FLOOR,
-    ("v2", "refresh"): _HALF,  # keeps the lock of a living client
+    ("v2", "refresh"): _HALF,  # Lets a running client keep its lock.
     ("v2", "DELETE"): _HALF,
     ("v2", "COMPARE_AND_DELETE"): _HALF,
     ("v2", "SYNC"): _HALF,
@@ -78,7 +82,8 @@ REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
     ("v3", "lease_grant"): _FLOOR,
     ("v3", "lease_revoke"): _HALF,
     ("v3", "lease_checkpoint"): _FLOOR,
-    ("v3", "lease_checkpoint cleared"): _QUARTER,  # or a lease cannot be kept alive
+    # Lease keep-alives depend on clearing the checkpoint.
+    ("v3", "lease_checkpoint cleared"): _QUARTER,
     ("v3", "alarm"): _HALF,
     ("v3", "auth_enable"): _HALF,
     ("v3", "auth_disable"): _HALF,
@@ -93,14 +98,17 @@ REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
     ("v3", "role_revoke_permission"): _HALF,
     ("v3", "issue_token"): _HALF,
 }
-"""The free space that each kind of proposal needs, by state machine; others add data."""
+"""
+The free disk space required for each state machine and proposal type. Unlisted
+proposals require the whole reserve.
+"""
 
 
 def _proposal_kind(machine: str, body: bytes) -> str:
     """
-    Find the kind of a proposal, as :data:`REQUIRED_SPACE_BY_PROPOSAL` names it if it is known there.
+    Return a proposal's type, as named in :data:`REQUIRED_SPACE_BY_PROPOSAL`.
 
-    :raises RequestError: and DecodeError: the body cannot be read.
+    :raises RequestError: the body cannot be decoded (``DecodeError`` for v3).
     """
     if machine == "cluster":
         return str(next(iter(load(body)), ""))
@@ -127,7 +135,7 @@ def _proposal_kind(machine: str, body: bytes) -> str:
 
 
 def required_space(machine: str, body: bytes) -> RequiredSpace:
-    """Find the free space without which a proposal to a state machine is refused."""
+    """Return the free disk space below which this proposal is rejected."""
     try:
         return REQUIRED_SPACE_BY_PROPOSAL.get(
             (machine, _proposal_kind(machine, body)), RequiredSpace.FLOOR
@@ -138,12 +146,14 @@ def required_space(machine: str, body: bytes) -> RequiredSpace:
 
 class DiskSpaceGuard:
     """
-    Keeps proposals from filling a member's disk.
+    Rejects proposals that would fill the member's disk.
 
-    Free space is measured now and then, and what was proposed since is subtracted.
+    Free space is measured periodically. Between measurements, the size of each proposal
+    is subtracted from it.
 
-    :ivar free_bytes: free space at the last check; None before the first one.
-    :ivar is_low: true if less than ``disk-reserve-bytes`` was free at the last check.
+    :ivar free_bytes: the last measured free space, or None before the first
+        measurement.
+    :ivar is_low: whether the last measurement was below ``disk-reserve-bytes``.
     """
 
     def __init__(self, floor_bytes: int) -> None:
@@ -153,7 +163,7 @@ class DiskSpaceGuard:
         self.is_low = False
 
     def record_free_space(self, free_bytes: int) -> None:
-        """Note how much is free."""
+        """Record a free space measurement, and log when it crosses the reserve."""
         is_low = free_bytes < self._floor_bytes
         if is_low and not self.is_low:
             _log.error(
@@ -172,10 +182,11 @@ class DiskSpaceGuard:
 
     def has_space_for_snapshot(self, size: int) -> bool:
         """
-        True if there is room for a snapshot of ``size`` bytes.
+        Return whether the disk has space for a snapshot of ``size`` bytes.
 
-        It must leave ``disk-reserve-bytes`` free. Where less is free already, a snapshot may
-        use most of the reserve, which the log that it replaces would fill otherwise.
+        A snapshot must normally leave ``disk-reserve-bytes`` free. If space is already
+        below that, it may use most of the reserve, which the growing WAL would
+        otherwise fill.
         """
         least = self._floor_bytes
         if self.is_low:
@@ -184,16 +195,18 @@ class DiskSpaceGuard:
 
     def reserve(self, machine: str, body: bytes) -> None:
         """
-        Subtract the size of a proposal from the free space.
+        Subtract the size of a proposal from the estimated free disk space.
 
-        :raises Unavailable: there is no room for it.
+        :raises Unavailable: too little space is free for this type of proposal.
         """
         if self._remaining_bytes < self._floor_bytes:
             self._check_space(machine, body)
         self._remaining_bytes -= len(body) + _ENTRY_BYTES
 
     def try_reserve_entry(self, kind: EntryKind, data: bytes) -> bool:
-        """Like :meth:`reserve`, for an encoded log entry; false if there is no room for it."""
+        """
+        Reserve disk space for an encoded entry; return False if too little is free.
+        """
         if self._remaining_bytes < self._floor_bytes:
             try:
                 if kind is EntryKind.CHANGE:

@@ -1,19 +1,21 @@
 """
-Drives the Raft core: saves, sends and applies what it asks for, in the right order.
+Runs the Raft Ready loop, which persists, sends and applies in a safe order.
 
 ::
 
-    step/tick/propose -> wake -> turn:
-        outbox -> core        (one batch)
-        reads  -> core        (one round)
-        core.ready():
-            messages  -> transport          at once, whatever the disk does
-            persist   -> transport.flush, persistence.save_for;
-                         then: persist.after -> transport, persisted
-            restore   -> machines           from the snapshot that was just made durable
-            committed -> applier            then: applied -> answers -> watchers;
-                                            the core hands out again what takes too long
-            reads     -> released when applied
+    step/tick/propose -> wake -> one iteration:
+
+        outbox -> Raft core   (one batch of proposals)
+        reads  -> Raft core   (one ReadIndex round)
+        raft.ready():
+            messages  -> transport    immediately, without waiting for the disk
+            persist   -> WAL          then persist.after -> transport
+            restore   -> applier      from the snapshot that just became durable
+            committed -> applier      then results -> clients, events -> watchers
+            reads     -> clients      once the read index is applied
+
+Committed entries that do not fit in an iteration's time budget are returned again by
+the next ``Ready``. See ``docs/design/node.rst``.
 """
 
 from __future__ import annotations
@@ -66,29 +68,29 @@ from kvd.store.state_machine import IncrementalApply, RestoreSteps
 _log: Final = Logger(__name__)
 READY_ROUNDS_MAX: Final = 8
 APPLY_SECONDS: Final = 0.01
-"""Maximum time for applying entries in one turn; the next one goes on with them."""
+"""The time budget for applying entries in one reactor iteration."""
 
 READS_SECONDS: Final = 0.005
-"""Maximum time for answering linearizable reads in one turn; the next one goes on with them."""
+"""The time budget for serving linearizable reads in one reactor iteration."""
 
 WATCHERS_FIRST_SECONDS: Final = 1.0
-"""Longest time for which committed entries wait until all watchers have their events."""
+"""The longest time that applying entries is held back for watchers to catch up."""
 
 UNPUBLISHED_ENTRIES_MAX: Final = 500
-"""Maximum number of applied entries, about, whose events some watchers still lack."""
+"""The approximate number of entries by which apply may run ahead of watchers."""
 
 UNPUBLISHED_BYTES_MAX: Final = 8 << 20
-"""Maximum size of the applied entries whose events some watchers still lack."""
+"""The total size of the entries by which apply may run ahead of watchers."""
 
 COMPACTED_BYTES_MAX: Final = 16 << 20
-"""Maximum size of the entries that are freed in one turn; a large store's log has gigabytes."""
+"""The size limit for log entries freed per iteration; a log can hold gigabytes."""
 
 RESTORE_CHUNK_BYTES: Final = 1 << 20
 
 
 @attrs.frozen
 class DriverCallbacks:
-    """Callbacks of the driver: a fatal error, a new configuration, a new leader, a shorter log."""
+    """Callbacks for fatal errors, membership and leader changes, and log compaction."""
 
     fatal: Callable[[BaseException], None]
     membership_changed: Callable[[], None]
@@ -98,11 +100,11 @@ class DriverCallbacks:
 
 class Driver:
     """
-    Runs the core in turns of the event loop; everything that touches it goes through
-    :meth:`run_guarded`.
+    Runs the Raft core's Ready loop on the reactor and performs its I/O.
 
-    An exception out of the core, a machine or the disk may have left state half
-    changed: the driver stops for good and calls ``callbacks.fatal``.
+    Every call that changes the Raft core goes through :meth:`run_guarded`. An exception
+    from the core, a state machine or the disk may leave the state inconsistent, so the
+    driver then stops permanently and calls ``callbacks.fatal``.
     """
 
     def __init__(
@@ -128,39 +130,47 @@ class Driver:
         self.leader_contact: Final = LeaderContact(context, reads, self.wake)
         self._snapshots = snapshots
         self._callbacks = callbacks
-        self._is_woken = False  # a turn follows when the present source has been read
-        self._iteration_call: IDelayedCall | None = None  # a turn for work that is left
+        # Whether an iteration will run once the pending input has been read.
+        self._is_woken = False
+        # The iteration that is scheduled for leftover work.
+        self._iteration_call: IDelayedCall | None = None
         self._saving: Persist | None = None
         self._save_finished: Deferred[None] | None = (
-            None  # when :meth:`stop` waits for it
+            None  # Set while :meth:`stop` waits for a WAL write.
         )
         self._saving_since = 0.0
         self._restoring: Deferred[None] | None = None
-        self._compact_to = 0  # log index up to which entries are yet to be freed
+        # The Raft index up to which in-memory entries still have to be freed.
+        self._compact_to = 0
         self._leader = 0
-        self._apply_until = 0.0  # when this turn stops applying entries
-        # The entry that is being applied, when it takes several turns.
+        # The time at which this iteration stops applying entries.
+        self._apply_until = 0.0
+        # The entry in progress, if applying it takes several iterations.
         self._unfinished: ApplyResult | None = None
         self._is_publishing = False
-        self._published_index = 0  # watchers have all events up to this log index
-        self._applied_all_at = 0.0  # when all committed entries were applied last
-        # Answers to changes that took a vote away; see acknowledge_removals.
+        # Watchers have received all events up to this Raft index.
+        self._published_index = 0
+        # The last time at which every committed entry had been applied.
+        self._applied_all_at = 0.0
+        # Withheld results of changes that removed a voter; see acknowledge_removals.
         self._unestablished: list[tuple[RequestId, AppliedResult]] = []
-        self.saves = 0  # number of completed saves
+        self.saves = 0  # The number of completed WAL writes.
         self.last_save_seconds = 0.0
         self.applied_term = 0
         self.stopped = False
 
-    # -- entry points ---------------------------------------------------------------
+    # -- Entry points ------------------------------------------------------------------
 
     def wake(self) -> None:
-        """Schedule a turn after the present reading; several calls cause one turn."""
+        """
+        Schedule one Ready loop iteration for when the pending input has been read.
+        """
         if not self._is_woken and self._iteration_call is None and not self.stopped:
             self._is_woken = True
             self._after_reading.call(self._on_wake)
 
     def run_guarded(self, work: Callable[[], None]) -> None:
-        """Run a function that touches the core; an exception is fatal."""
+        """Run a function that uses the Raft core, treating any exception as fatal."""
         if self.stopped:
             return
         try:
@@ -169,14 +179,14 @@ class Driver:
             self.fail(error)
 
     def fail(self, error: BaseException) -> None:
-        """Stop for good, because a promise can no longer be kept."""
+        """Log a fatal error and stop the driver permanently."""
         if not self.stopped:
             self.stopped = True
             if isinstance(
                 error,
                 StorageError | StateDiverged | DataLost | EntriesLost | UpgradeRequired,
             ):
-                # The program is not at fault, so that a traceback would not help.
+                # These errors are not bugs in kvd, so a traceback would not help.
                 _log.critical("fatal error: {error}", error=error)
             else:
                 _log.failure(
@@ -187,7 +197,7 @@ class Driver:
             self._callbacks.fatal(error)
 
     def stop(self) -> Deferred[None]:
-        """Begin nothing new; fires when no save or restore is under way."""
+        """Stop the driver. Fires once no WAL write or snapshot restore is in flight."""
         self.stopped = True
         if self._iteration_call is not None:
             self._iteration_call.cancel()
@@ -199,24 +209,24 @@ class Driver:
 
     @property
     def is_restoring(self) -> bool:
-        """True while a leader's snapshot replaces the state."""
+        """Whether the state machines are being restored from a leader's snapshot."""
         return self._restoring is not None
 
     @property
     def saving_seconds(self) -> float:
-        """Seconds that the present save has taken so far; 0 if there is none."""
+        """The duration so far of the WAL write in flight, or 0 if there is none."""
         if self._saving is None:
             return 0.0
         return self._clock.seconds() - self._saving_since
 
-    # -- a turn ---------------------------------------------------------------------
+    # -- The Ready loop ----------------------------------------------------------------
 
     def _on_wake(self) -> None:
         self._is_woken = False
         self.run_guarded(self._run_iteration)
 
     def _schedule_iteration(self) -> None:
-        """Schedule a turn for the reactor's next iteration, so that other work comes first."""
+        """Continue in the next reactor iteration, so that other work can run first."""
         if self._iteration_call is None and not self.stopped:
             self._iteration_call = self._clock.callLater(
                 0, self._run_scheduled_iteration
@@ -235,7 +245,8 @@ class Driver:
         self._run_ready_loop(may_propose)
         if self.raft.leader != self._leader and not self.stopped:
             self._leader = self.raft.leader
-            # Requests that waited for a leader go before the callback.
+            # Propose the requests that were waiting for a leader before notifying
+            # anyone.
             self._run_ready_loop(may_propose)
             self._callbacks.leader_changed(self._leader)
         if self.raft.applied_index == self.raft.commit:
@@ -282,14 +293,16 @@ class Driver:
 
     def _handle_ready(self, ready: Ready) -> None:
         for notice in ready.notices:
-            if notice.kind != "leader_changed":  # the node says it, once a turn
+            # The node logs leader changes itself, once per iteration.
+            if notice.kind != "leader_changed":
                 self._log_notice(notice)
         if ready.messages:
             self._send(ready.messages)
         if ready.persist is not None:
             if ready.messages:
-                # Followers have the longer way to their disks. And each write to a socket releases
-                # the interpreter's lock, which a worker that was woken before would take.
+                # Send before starting the local WAL write, because the followers'
+                # writes take longer to complete. Each socket write also releases the
+                # GIL, which the disk thread would take if it were woken first.
                 self._transport.flush()
             self._save(ready.persist)
         if ready.restore is not None:
@@ -334,10 +347,10 @@ class Driver:
         self._run_iteration()
 
     def on_failure(self, failure: Failure) -> None:
-        """The errback form of :meth:`fail`."""
+        """Stop the driver with a fatal ``Failure``; usable as an errback."""
         self.fail(failure.value or KvdError("unknown failure"))
 
-    # -- applying -------------------------------------------------------------------
+    # -- Applying entries --------------------------------------------------------------
 
     def _apply(self, committed: tuple[Entry, ...]) -> None:
         invariant(
@@ -345,7 +358,8 @@ class Driver:
             "cannot apply entries while a snapshot is being restored",
         )
         if self._is_publishing and self._is_ahead_of_watchers():
-            self.raft.applied(self.raft.applied_index)  # the core keeps the entries
+            # The Raft core will return these entries again.
+            self.raft.applied(self.raft.applied_index)
             return
         results: list[tuple[RequestId, AppliedResult]] = []
         membership_changed = False
@@ -354,8 +368,8 @@ class Driver:
             if entry.kind is EntryKind.CHANGE:
                 before = self.raft.configuration.voters
                 result = self._apply_change(entry)
-                # A member that lost its vote may be switched off as soon as this is
-                # answered.
+                # The operator may shut down a removed voter as soon as the change is
+                # acknowledged, so the result has to wait until that is safe.
                 waits = not before <= self.raft.configuration.voters
                 (self._unestablished if waits else results).append(result)
                 membership_changed = True
@@ -374,7 +388,7 @@ class Driver:
             last = entry
             if self._clock.seconds() >= self._apply_until:
                 break
-        # The core hands out again what is left.
+        # The Raft core returns the unapplied entries again in the next Ready.
         if last is None:
             self.raft.applied(self.raft.applied_index)
             return
@@ -385,11 +399,12 @@ class Driver:
         resolve = self._proposals.resolve
         for request_id, applied in results:
             resolve(request_id, applied)
-        if not self._is_publishing:  # else this turn has given watchers their time
+        # Otherwise, watchers have already had their share of this iteration.
+        if not self._is_publishing:
             self._notify_watchers()
 
     def _apply_entry(self, entry: Entry) -> ApplyResult | None:
-        """Apply an entry, or go on with it; None: it takes longer than this turn."""
+        """Apply or resume an entry; return None if the time budget runs out first."""
         outcome, self._unfinished = self._unfinished, None
         if outcome is None:
             outcome = self._applier.apply(entry)
@@ -406,7 +421,7 @@ class Driver:
             return ApplyResult(outcome.request, done.value)
 
     def _notify_watchers(self) -> None:
-        """Send watchers their events; those for whom time is short get them next turn."""
+        """Deliver one batch of watch events, and schedule the rest for later."""
         try:
             self._is_publishing = self._applier.publish()
         except WatchersFailed:
@@ -415,7 +430,7 @@ class Driver:
                 "canceled",
                 level=LogLevel.error,
             )
-            self._is_publishing = True  # other watchers still wait
+            self._is_publishing = True  # Other watchers may still have pending events.
         if self._is_publishing:
             self._schedule_iteration()
         else:
@@ -423,12 +438,12 @@ class Driver:
 
     def _is_ahead_of_watchers(self) -> bool:
         """
-        True if watchers must get their events before more entries are applied.
+        Return whether apply must pause until watchers have received their events.
 
-        So none of them misses an event after a burst of writes. But where thousands watch
-        keys that are written all the time, all clients would wait for them. After a while
-        writes therefore go on, and watchers that fall too far behind lose events
-        (``ALL_PENDING_MAX`` of the store).
+        Pausing ensures that no watcher misses an event after a burst of writes. With
+        thousands of watchers on frequently written keys, however, it would stall all
+        clients. After ``WATCHERS_FIRST_SECONDS``, apply may therefore run ahead by a
+        bounded amount, and the store closes watches that fall too far behind.
         """
         raft, published = self.raft, self._published_index
         return (
@@ -449,10 +464,10 @@ class Driver:
 
     def acknowledge_removals(self, established: int) -> None:
         """
-        Answer the requests that removed a voter, once that member may be switched off.
+        Acknowledge voter removals once the removed member can safely shut down.
 
-        :param established: log index up to which a majority knows that removals are
-            committed, and can do without the votes of the removed.
+        :param established: the Raft index up to which a majority knows that removals
+            are committed, and no longer needs the removed members' votes.
         """
         results, self._unestablished = self._unestablished, []
         for request_id, applied in results:
@@ -461,7 +476,7 @@ class Driver:
             else:
                 self._unestablished.append((request_id, applied))
 
-    # -- snapshots ------------------------------------------------------------------
+    # -- Snapshots ---------------------------------------------------------------------
 
     def _maybe_snapshot(self) -> None:
         if (
@@ -475,8 +490,7 @@ class Driver:
 
     def snapshot_made(self, meta: SnapshotMeta, before: SnapshotMeta | None) -> None:
         """
-        Let the core and the log forget entries that our own snapshot, now durable,
-        covers.
+        Compact the Raft log and the WAL after a local snapshot has become durable.
         """
         self.run_guarded(partial(self._compact_after_snapshot, meta, before))
 
@@ -486,19 +500,20 @@ class Driver:
         self.raft.snapshot_made(meta)
         first = meta.index
         members = self.raft.configuration
-        if len(members.voters) + len(members.learners) > 1:  # some may be slow
+        # Keep some entries for lagging followers.
+        if len(members.voters) + len(members.learners) > 1:
             size_limit_index = self.raft.log.tail(
                 meta.index, self._snapshots.catchup_bytes
             )
             first = max(meta.index - self._catchup_entries, size_limit_index)
         self._compact_to = first
         self._compact_batch()
-        # The log on disk reaches back to the snapshot before, in case the newest is damaged.
+        # Keep the WAL back to the previous snapshot, in case the newest one is corrupt.
         if before is not None:
             self._persistence.compact(before.index).addErrback(self.on_failure)
 
     def _compact_batch(self) -> None:
-        """Free some entries in memory; the next turns, a tick apart at most, free the others."""
+        """Free one batch of in-memory log entries. Later iterations free the rest."""
         log, last = self.raft.log, self._compact_to
         before = log.offset
         if before < last:
@@ -516,7 +531,7 @@ class Driver:
             "started a snapshot restore while another was in progress",
         )
         self._snapshots.installed(meta)
-        self._unfinished = None  # the snapshot replaces what the entry has changed
+        self._unfinished = None  # The snapshot supersedes a partly applied entry.
         self._restoring = Deferred.fromCoroutine(self._restore(meta))
         self._restoring.addErrback(self.on_failure)
 
@@ -532,7 +547,9 @@ class Driver:
         self._run_iteration()
 
     async def load(self, meta: SnapshotMeta) -> None:
-        """Fill the machines from the newest durable snapshot, which must be ``meta``."""
+        """
+        Load the newest durable snapshot, which must match ``meta``, into the store.
+        """
         reader = await self._persistence.open_snapshot()
         try:
             invariant(
@@ -554,8 +571,9 @@ class Driver:
 
     async def _restore_incrementally(self, restoring: RestoreSteps) -> bool:
         """
-        Restore the machines, one step in a turn of the reactor, so that other work goes on;
-        false if the driver stops before the end.
+        Restore the state machines, one step per reactor iteration.
+
+        :returns: False if the driver stopped before the restore was complete.
         """
         while not self.stopped:
             try:
@@ -575,8 +593,6 @@ class Driver:
 
 
 def _drain_chunks(chunks: deque[bytes]) -> Iterator[bytes]:
-    """
-    Yield each chunk and free it once it is read: the machines have its content by then.
-    """
+    """Yield and remove each chunk, so that its memory is freed once it is restored."""
     while chunks:
         yield chunks.popleft()

@@ -1,4 +1,4 @@
-"""Requests that other members forward to this one; each is taken once."""
+"""Deduplicates and admits the proposals that followers forward to the leader."""
 
 from __future__ import annotations
 
@@ -28,15 +28,14 @@ SEEN_MAX = 65_536
 
 class ForwardedRequests:
     """
-    Remembers the ids of the last ``SEEN_MAX`` forwarded requests, to drop repeated
-    ones.
+    Drops duplicate forwarded requests by remembering the last ``SEEN_MAX`` IDs.
 
-    A network that delivers twice must not make one request take effect twice, nor one
-    that was refused take effect after all.
+    A message that is delivered twice must not execute a request twice, or execute one
+    that was rejected the first time.
 
-    :param disk_space: the free space on this member's disk.
-    :param hold: keeps requests until there is a leader.
-    :param send: sends messages, as ``Transport.send``.
+    :param disk_space: tracks the free space on this member's disk.
+    :param hold: queues requests until they can be passed to a leader.
+    :param send: sends Raft messages to peers.
     """
 
     def __init__(
@@ -58,14 +57,15 @@ class ForwardedRequests:
         self, message: Propose, *, is_transferring: bool, in_doubt: bool = False
     ) -> Propose | None:
         """
-        The part of a forwarded message that the core is to see now, None if nothing.
+        Return the forwarded proposals that Raft should receive now, or None.
 
-        While leadership is handed over, requests are held. Those for which the disk has no
-        room are dropped without an answer, since this leader is about to hand over. A
-        membership change is refused with an answer, so that its client may try again.
+        During a leadership transfer, requests are held for the next leader. Requests
+        for which the disk has no space are dropped silently, since this leader is about
+        to step down. In both cases, a membership change is rejected explicitly, so that
+        its client can retry.
 
         :param in_doubt: this member may have been deposed during a pause. Ordinary
-            requests are held then too.
+            requests are then held too.
         """
         kept, rejected = [], []
         for kind, data in self._unseen_proposals(message):
@@ -94,9 +94,9 @@ class ForwardedRequests:
 
     def _unseen_proposals(self, message: Propose) -> list[tuple[EntryKind, bytes]]:
         """
-        The requests of a message that were not seen before.
+        Return the message's proposals that are not duplicates.
 
-        :raises PeerError: a request without an id.
+        :raises PeerError: a proposal has no valid request ID.
         """
         seen = self._seen
         fresh = []
@@ -106,7 +106,7 @@ class ForwardedRequests:
                     request_id = untag_change(decode_change(data))[0]
                 else:
                     request_id = peek_request_id(data)
-                    # A member's checksum is taken from that member alone.
+                    # A member may report only its own state checksum.
                     if (
                         request_id.member_id != message.sender
                         and decode_request(data).machine == checksums.NAME

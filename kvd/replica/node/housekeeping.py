@@ -1,4 +1,4 @@
-"""Periodic work of a member: expiry of keys, its own record, free space on the disk."""
+"""Periodic tasks: key expiry, publishing the member's record, and disk checks."""
 
 from __future__ import annotations
 
@@ -25,20 +25,20 @@ SEAL_SECONDS: Final = 0.2
 """The interval at which the tail of the WAL is sealed if there were saves."""
 
 TRANSFER_PAUSE_ELECTIONS = 10
-"""Election timeouts between two attempts of a leader to hand over because of its disk."""
+"""The pause between leadership transfers due to disk problems, in election timeouts."""
 
 
 class Housekeeping:
     """
-    Does the periodic work of a member; time enters the log here, and only from the
-    leader.
+    Runs a member's periodic tasks, such as key expiry and disk checks.
 
-    :param propose: puts a request into the log, as
-        :meth:`kvd.replica.node.node.Node.propose`.
-    :param submit: does so without waiting for an answer.
-    :param saving_seconds: returns for how long a save has been under way, 0 if none is.
-    :param yield_leadership: called when we lead with a disk that has too little room, or is
-        stuck in a save; returns whether another member can write.
+    Only the leader proposes time-based entries.
+
+    :param propose: proposes a request, like :meth:`kvd.replica.node.node.Node.propose`.
+    :param submit: proposes a request without waiting for its result.
+    :param saving_seconds: returns the duration of the WAL write in flight, or 0.
+    :param yield_leadership: called if the leader's disk is nearly full or stuck.
+        Returns whether another member can take over.
     :param published: called once, when this member's own record has been applied.
     """
 
@@ -75,7 +75,7 @@ class Housekeeping:
         return self._context.raft.role is Role.LEADER
 
     def start(self) -> None:
-        """Begin the periodic work; the disk is checked at once."""
+        """Start the periodic tasks, with an immediate check of the free disk space."""
         self._running = True
         self._timers.every(self._settings.expiry_seconds, self._propose_expirations)
         self._timers.every(
@@ -90,21 +90,22 @@ class Housekeeping:
         self._timers.stop()
 
     def leader_changed(self) -> None:
-        """Decide the cluster's version as a new leader, if it is undecided."""
+        """
+        Propose the cluster version if this member is now the leader and none is set.
+        """
         if self._is_leader() and not self._cluster.version:
             self._submit("cluster", encode_version(self._settings.cluster_version))
 
     def tick(self) -> None:
         """
-        Called once a tick: as the leader, raise the feature level when all members can
-        apply more.
+        On the leader, raise the feature level once all members support a higher one.
         """
         if self._raising or not self._is_leader():
             return
         cluster = self._cluster
         level = cluster.supported_feature_level
-        # Until this member has published itself anew, its record may say the level of a
-        # newer release that it ran before.
+        # After a downgrade, this member's record shows the newer release's feature
+        # level until the member has published itself again.
         if cluster.feature_level < level <= cluster.feature_level_max:
             self._raising = True
             self._propose("cluster", encode_level(level)).addCallbacks(
@@ -158,10 +159,11 @@ class Housekeeping:
     @property
     def can_write(self) -> bool:
         """
-        True if the disk has room and works; the leader chooses its successor by it.
+        Whether the disk is responsive and has free space, as reported to the leader.
 
-        A new leader must meet more than one that just stays (see :meth:`_detect_stuck_save`), so
-        that it does not hand over soon after.
+        The leader chooses its successor by this flag. The condition is stricter than
+        the one for staying the leader, so that a new leader does not step down again
+        soon.
         """
         return (
             not self._disk_space.is_low
@@ -170,12 +172,11 @@ class Housekeeping:
 
     def _check_leadership(self) -> None:
         """
-        Hand leadership over while our disk is full or stuck, if another member's is
-        not.
+        Transfer leadership if the local disk is full or stuck and a peer's is not.
 
-        Where all are as full, leadership would go round and round, and each change
-        writes to all of them. And a member that has room may be unable to lead for
-        another reason, and we are elected again: it is given a while each time.
+        If all disks were full, leadership would otherwise rotate endlessly, with a WAL
+        write on every member for each new term. Attempts are spaced out in case the
+        successor cannot lead for another reason, and this member is re-elected.
         """
         self._detect_stuck_save()
         if not self._is_leader() or not (self._disk_space.is_low or self._is_stuck):
@@ -196,11 +197,10 @@ class Housekeeping:
 
     def _detect_stuck_save(self) -> None:
         """
-        Find out if the disk is stuck in a save, and log it.
+        Log an error when a WAL write has taken longer than the request timeout.
 
-        It counts as stuck, not as slow, once a save takes longer than any client waits.
-        Nothing is applied here meanwhile: our clients wait in vain, and the log in memory
-        grows.
+        Nothing is applied while the write is stuck, so local clients time out and the
+        in-memory log grows.
         """
         seconds = self._saving_seconds()
         was_stuck = self._is_stuck

@@ -1,6 +1,4 @@
-"""
-The interfaces that a member needs for disk and network, and the answers that it gives.
-"""
+"""The node's storage and transport interfaces, and the result types it returns."""
 
 from __future__ import annotations
 
@@ -22,7 +20,9 @@ from kvd.store.state_machine import RestoreSteps
 
 class EntryApplier(Protocol):
     """
-    Applies committed entries to the state machines; see :class:`kvd.replica.apply.applier.Applier`.
+    Applies committed Raft entries to the state machines.
+
+    See :class:`kvd.replica.apply.applier.Applier`.
     """
 
     checksums: ChecksumReports
@@ -38,46 +38,48 @@ class EntryApplier(Protocol):
 
 class SnapshotWriter(Protocol):
     """
-    Writes a snapshot to the disk, under a temporary name.
+    Writes a snapshot to a temporary file, which ``commit`` makes durable.
 
-    :raises InsufficientDiskSpace: out of ``write`` and ``commit``: what was written is removed, and
-        nothing else is to be asked of this writer.
+    If ``write`` or ``commit`` fails for lack of disk space, the partial file has been
+    deleted and the writer must not be used again.
     """
 
     def write(self, chunk: bytes) -> Deferred[None]:
-        """Append; fires when the next chunk may come (bounded by one chunk queued)."""
+        """
+        Append a chunk. The caller must wait for the result before writing the next.
+        """
 
     def commit(self) -> Deferred[None]:
-        """Checksum, sync, rename, sync the folder; fires when it is durable."""
+        """Write the checksum, fsync and rename the file. Fires once it is durable."""
 
     def abort(self) -> Deferred[None]:
-        """Remove what was written; never fails."""
+        """Delete the partial snapshot file. Never fails."""
 
 
 class SnapshotReader(Protocol):
     """
-    Reads a durable snapshot.
+    Reads a durable snapshot sequentially.
 
-    The last piece of one that does not agree with its checksum is never handed out; so nobody may
-    build on the content before its end.
+    The checksum is verified before the last chunk is returned, so callers must not rely
+    on the content until they have read all of it.
     """
 
     meta: SnapshotMeta
-    size: int  # bytes of content
+    size: int  # The size of the content in bytes.
 
     def read(self, size: int) -> Deferred[bytes]:
-        """Read at most ``size`` bytes (up to 1 MiB), empty at the end."""
+        """Read up to ``size`` bytes (at most 1 MiB). Fires with ``b""`` at the end."""
 
     def close(self) -> None: ...
 
 
 class Persistence(Protocol):
     """
-    The durable storage of a member: log, hard state and snapshots.
+    A member's durable storage for Raft entries, hard state and snapshots.
 
-    Every Deferred fires in a later turn than the one that made it, in order. A failure
-    is a :class:`kvd.errors.StorageError` and final: nothing later succeeds. The only
-    exception is a snapshot for which there is no room.
+    Deferreds fire in call order, and always in a later reactor iteration. After a
+    :class:`kvd.errors.StorageError`, all later calls fail too. The only recoverable
+    error is a lack of disk space for a snapshot.
     """
 
     def save_with_callback(
@@ -88,12 +90,14 @@ class Persistence(Protocol):
         snapshot: SnapshotMeta | None,
     ) -> None:
         """
-        Make durable: first a received snapshot (already written by
-        :meth:`receive_snapshot`) becomes the newest, then entries (which replace any
-        with the same or a higher index), then the hard state; one sync for all.
+        Write Raft state to the WAL with a single fsync.
 
-        :param saved: called when it is durable, or with the failure. A Deferred would take a
-            twentieth of the instructions of a write that is alone.
+        First, ``snapshot`` (already written by :meth:`receive_snapshot`) becomes the
+        newest snapshot. Then ``entries`` replace any entries with the same or a higher
+        index. Finally, the hard state is stored.
+
+        :param saved: called with None once the data is durable, or with a Failure. A
+            Deferred would add 5 % to the CPU instructions of an unbatched write.
         """
 
     def seal_tail(self) -> Deferred[None]:
@@ -103,17 +107,20 @@ class Persistence(Protocol):
         """
 
     def create_snapshot(self, meta: SnapshotMeta) -> SnapshotWriter:
-        """Begin a snapshot of this member's own making; commit makes it the newest."""
+        """Start writing a local snapshot, which becomes the newest when committed."""
 
     def receive_snapshot(self, meta: SnapshotMeta, size: int) -> SnapshotWriter:
         """
-        Begin to write a leader's snapshot; it becomes the newest when a save names it.
+        Start writing a snapshot from the leader.
 
-        :param size: bytes of content; nothing is written unless there is room for all.
+        The snapshot becomes the newest when it is passed to :meth:`save_with_callback`.
+
+        :param size: the content size in bytes. Nothing is written unless all of it
+            fits.
         """
 
     def discard_received_snapshot(self, meta: SnapshotMeta) -> Deferred[None]:
-        """Remove a leader's snapshot that no save is going to name; never fails."""
+        """Delete a received snapshot that will not be installed. Never fails."""
 
     def open_snapshot(self) -> Deferred[SnapshotReader]:
         """
@@ -121,71 +128,74 @@ class Persistence(Protocol):
         """
 
     def compact(self, index: int) -> Deferred[None]:
-        """
-        Give up entries up to ``index``, which are not needed any more; whole segments
-        may go.
-        """
+        """Allow the WAL segments with entries up to ``index`` to be deleted."""
 
     def quarantine(self, why: str) -> Deferred[None]:
-        """
-        Mark the data as unusable: no later start takes it until an operator allows it.
-        """
+        """Mark the data directory as unusable until an operator removes the mark."""
 
     def free_bytes(self) -> Deferred[int]:
-        """Bytes free for us on the fuller of the log's and the data's file systems."""
+        """
+        Return the free bytes on the WAL's or the data's file system, whichever is less.
+        """
 
 
 class Transport(Protocol):
     """
-    Sends messages to other members: best effort, bounded, never raises, never blocks.
+    Sends Raft messages to peers. Delivery is best effort, and sending never blocks.
     """
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Queue for the members named in ``to``; what does not fit is dropped."""
+        """
+        Queue messages for their recipients, dropping those that exceed the queue limit.
+        """
 
     def flush(self) -> None:
-        """Write what is queued now, and not only at the end of this turn."""
+        """
+        Write the queued messages now instead of at the end of the reactor iteration.
+        """
 
     def call_member(self, member_id: int, kind: bytes, body: bytes) -> Deferred[bytes]:
         """
-        Ask another member something; fires with its answer. Both have at most 60,000 bytes.
+        Send an RPC to a peer, and fire with the response body.
 
-        :raises PeerError: no connection, or it ended; too many questions wait; or the
-            member does not answer such ones, or not now.
+        The request and the response are limited to 60,000 bytes each.
+
+        :raises PeerError: there is no connection, it was lost, too many RPCs are in
+            flight, or the peer declined the RPC.
         """
 
     def set_peers(self, peer_urls: dict[int, tuple[str, ...]]) -> None:
-        """Set the other members and their URLs; connections to any others end."""
+        """Set the peers and their URLs, and disconnect from all other members."""
 
     def connected(self) -> frozenset[int]:
-        """Ids of the members with a working connection at the moment."""
+        """Return the IDs of the peers that are currently connected."""
 
 
 class TransportEvents(Protocol):
-    """
-    Messages and events that a transport reports to the member; the node implements it.
-    """
+    """The callbacks through which the peer transport notifies the node."""
 
     def received(self, message: Message) -> None: ...
 
     def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
-        """Answer a question of another member; a failure is told to it."""
+        """Handle an RPC from a peer. A failure is sent back as an error response."""
 
     def unreachable(self, member_id: int) -> None:
-        """Messages to this member were dropped, or its connection was lost."""
+        """Report that messages to a peer were dropped or its connection was lost."""
 
     def snapshot_sent(self, member_id: int, *, ok: bool) -> None:
-        """The stream of an InstallSnapshot ended."""
+        """Report whether sending a snapshot to a peer succeeded."""
 
     def removed(self, member_id: int, reason: str) -> None:
-        """Another member of our cluster says that we were removed from it."""
+        """Report a peer's claim that this member was removed from the cluster."""
 
     def bootstrapped(self, reason: str) -> None:
-        """A member says that we took part before, with another data folder."""
+        """
+        Report a peer's claim that this member once had a different data directory.
+        """
 
 
 class AppliedResult(ValueClass):
-    """The answer to a request: its place in history, and the state machine's result."""
+    """The result of an applied proposal, with the Raft index and term of its entry."""
 
     __slots__ = ("index", "term", "value")
 
@@ -198,9 +208,9 @@ class AppliedResult(ValueClass):
 @attrs.frozen
 class MemberStatus:
     """
-    A copy of the member's state for readers.
+    A point-in-time copy of a member's Raft, readiness and connection status.
 
-    :ivar leader_since: clock time at which the present leader was first seen.
+    :ivar leader_since: the reactor time at which the current leader was first seen.
     """
 
     raft: RaftStatus
@@ -213,13 +223,19 @@ class MemberStatus:
 
 
 class ProposalListener(Protocol):
-    """Waits for a proposed request; one of both is called, once, in a later turn."""
+    """
+    Receives the outcome of a proposal.
+
+    Exactly one of the two methods is called, once, in a later reactor iteration.
+    """
 
     def applied(self, applied: AppliedResult) -> None:
-        """Take the answer. Must not raise: others wait for theirs."""
+        """Receive the proposal's result. Must not raise, or other results are lost."""
 
     def failed(self, error: KvdError) -> None:
-        """Take the reason why there is none; see ``Node.propose``. Must not raise."""
+        """
+        Receive the error for a failed proposal (see ``Node.propose``). Must not raise.
+        """
 
 
 ApplyObserver: TypeAlias = Callable[[object], None]

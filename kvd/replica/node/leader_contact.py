@@ -13,7 +13,9 @@ from kvd.replica.node.context import NodeContext
 from kvd.replica.node.linearizable_reads import LinearizableReads
 
 PAUSE_SECONDS_MAX: Final = 1.0
-"""Longest pause that may be ignored; peers drop a connection after 1.5 s of silence."""
+"""
+The longest process pause that is ignored. Peers disconnect after 1.5 s of silence.
+"""
 
 
 class LeaderContact:
@@ -52,9 +54,10 @@ class LeaderContact:
 
     def check(self, *, now: float) -> bool:
         """
-        True if the contact is trusted; otherwise make sure that a probe is in flight.
+        Return whether proposals can be sent to the leader, and probe it if not.
 
-        Must be called at least once a tick, because a longer gap counts as a pause.
+        Must be called at least once per tick, because a longer gap counts as a process
+        pause.
         """
         if (
             now - self._checked_at > self._pause_seconds

@@ -1,4 +1,4 @@
-"""Requests that the leader, or any member, answers itself, without a log entry."""
+"""RPCs to the leader or another member that need no Raft log entry."""
 
 from __future__ import annotations
 
@@ -16,15 +16,17 @@ from kvd.replica.node.context import NodeContext
 _log: Final = Logger(__name__)
 
 PENDING_MAX: Final = 256
-"""Maximum number of requests that wait for an answer; each has up to 60,000 bytes."""
+"""The maximum number of pending leader RPCs, each of up to 60,000 bytes."""
 
 
 class _PendingRequest:
     """
-    A request without an answer.
+    An RPC to the leader that has not received a response yet.
 
-    :ivar started_at: clock time at which the request came; ``last_attempt_at``: that of the last attempt.
-    :ivar attempt: the attempt under way; None if the last one failed or no leader is known.
+    :ivar started_at: the reactor time at which the request was made.
+    :ivar last_attempt_at: the reactor time at which it was last sent.
+    :ivar attempt: the attempt in flight, or None if the last one failed or no leader is
+        known.
     """
 
     __slots__ = ("answer", "last_attempt_at", "attempt", "started_at", "body", "kind")
@@ -40,15 +42,16 @@ class _PendingRequest:
 
 class LeaderRequests:
     """
-    Takes requests to the leader, which may be this member, and answers those of others.
+    Sends RPCs to the current leader with retries, and dispatches incoming RPCs.
 
-    ::
+    The leader may be this member. ::
 
-        waits for a leader -- one is known --> asked -- answered --> done
-               ^                                 |
-               +-- the leader changed, or this attempt failed a while ago
+        waiting for a leader -- leader known --> sent -- response --> done
+               ^                                  |
+               +-- leader changed, or failed -----+
 
-    After a failed attempt there is a pause, unless the leader changes before.
+    A failed attempt is retried after half an election timeout, or as soon as the leader
+    changes.
     """
 
     def __init__(self, context: NodeContext) -> None:
@@ -58,14 +61,14 @@ class LeaderRequests:
         self._now = context.clock.seconds
         self._retry_seconds = context.settings.election_seconds / 2
         self._handlers: dict[str, Callable[[bytes], Deferred[bytes]]] = {}
-        self._any_role: set[str] = set()  # kinds that any member answers
-        self._pending: dict[_PendingRequest, None] = {}  # oldest first
+        self._any_role: set[str] = set()  # RPC kinds that followers serve too.
+        self._pending: dict[_PendingRequest, None] = {}  # An ordered set, oldest first.
         self._stopped = False
 
     def __len__(self) -> int:
         return len(self._pending)
 
-    # -- answering ------------------------------------------------------------------
+    # -- Serving RPCs ------------------------------------------------------------------
 
     def register(
         self,
@@ -75,9 +78,9 @@ class LeaderRequests:
         any_role: bool = False,
     ) -> None:
         """
-        Register the function for a kind; see ``Node.register_leader_rpc``.
+        Register the handler for one kind of RPC; see ``Node.register_leader_rpc``.
 
-        :param any_role: true if the function answers also while this member does not lead.
+        :param any_role: serve the RPC even while this member is not the leader.
         """
         self._handlers[kind] = handler
         if any_role:
@@ -85,9 +88,9 @@ class LeaderRequests:
 
     def answer(self, kind: str, body: bytes) -> Deferred[bytes]:
         """
-        Answer a request of another member, or of our own.
+        Dispatch an RPC from a peer or from this member to its handler.
 
-        :raises PeerError: this member does not lead, or does not know such requests.
+        :raises PeerError: this member is not the leader, or does not know the RPC kind.
         """
         handler = self._handlers.get(kind)
         may_serve = kind in self._any_role or self._raft.leader == self._member_id
@@ -97,10 +100,10 @@ class LeaderRequests:
             return fail(PeerError("this member does not support the requested RPC"))
         return maybeDeferred(handler, body).addErrback(_log_internal_error)
 
-    # -- asking ---------------------------------------------------------------------
+    # -- Sending RPCs ------------------------------------------------------------------
 
     def call_leader(self, kind: str, body: bytes) -> Deferred[bytes]:
-        """See ``Node.call_leader``."""
+        """Send an RPC to the leader, with retries; see ``Node.call_leader``."""
         if self._stopped:
             return fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
         if len(self._pending) >= PENDING_MAX:
@@ -114,7 +117,7 @@ class LeaderRequests:
         return result
 
     def leader_changed(self) -> None:
-        """Ask the new leader for everything that the old one has not answered."""
+        """Resend all pending RPCs to the new leader."""
         for pending in list(self._pending):
             self._cancel_attempt(pending)
             self._send_attempt(pending)
@@ -123,10 +126,10 @@ class LeaderRequests:
         self, *, before: float, reason: Callable[[float], UnavailableReason]
     ) -> None:
         """
-        Repeat requests whose attempt failed a while ago, and fail those that time out.
+        Retry failed RPCs whose delay has passed, and fail those that timed out.
 
-        :param before: fail requests that came before this time.
-        :param reason: returns why a request that came at the given time has timed out.
+        :param before: requests made before this time have timed out.
+        :param reason: returns the timeout reason for a request made at the given time.
         """
         retry_before = self._now() - self._retry_seconds
         for pending in list(self._pending):
@@ -136,7 +139,7 @@ class LeaderRequests:
                 self._send_attempt(pending)
 
     def stop(self) -> None:
-        """Fail everything that waits, because the member stops."""
+        """Fail all pending RPCs because the member is stopping."""
         self._stopped = True
         for pending in list(self._pending):
             self._fail_request(pending, UnavailableReason.STOPPED)
@@ -173,7 +176,7 @@ class LeaderRequests:
             pending.attempt = None
 
     def _cancel_attempt(self, pending: _PendingRequest) -> None:
-        """Note that the attempt under way does not count any more, and cancel it."""
+        """Cancel a request's attempt in flight, and ignore any result that it has."""
         attempt, pending.attempt = pending.attempt, None
         if attempt is not None:
             attempt.cancel()
@@ -181,7 +184,7 @@ class LeaderRequests:
     def _fail_request(
         self, pending: _PendingRequest, reason: UnavailableReason
     ) -> None:
-        """Fail a request, unless it was given up when another one failed."""
+        """Fail a request, unless another request's errback has already canceled it."""
         if pending in self._pending:
             self._remove_request(pending)
             pending.answer.errback(Unavailable(reason, may_take_effect=True))
@@ -192,7 +195,7 @@ class LeaderRequests:
 
 
 def _log_internal_error(failure: Failure) -> Failure:
-    """Log a failure that is a fault of ours, where it happened."""
+    """Log an unexpected exception from an RPC handler, and pass the failure on."""
     if not isinstance(failure.value, KvdError | CancelledError):
         _log.failure("internal error while handling an RPC from a peer", failure)
     return failure

@@ -1,4 +1,4 @@
-"""Hands leadership to another member (thesis 3.10)."""
+"""Transfers leadership to another member (Raft thesis 3.10)."""
 
 from __future__ import annotations
 
@@ -14,12 +14,11 @@ from kvd.replica.node.driver import Driver
 
 def choose_successor(status: RaftStatus, *, writable: bool = False) -> int:
     """
-    The connected voter that is best fit to lead after us, 0 if there is none.
+    Return the most up-to-date active voter other than the leader, or 0.
 
-    A member whose disk has no room, or that must be sent a snapshot first, is the last
-    choice.
+    Members that are low on disk space or need a snapshot are chosen last.
 
-    :param writable: never choose such a member.
+    :param writable: return 0 instead of choosing such a member.
     """
     candidates = [
         (
@@ -45,12 +44,13 @@ def run_leadership_transfer(
     callbacks: list[Callable[[int], None]],
 ) -> Deferred[bool]:
     """
-    Hand over leadership; fires with true if another member leads in time.
+    Transfer leadership. Fires with True if another member takes over in time.
 
-    A leader that is being removed steps down by itself, once it may; it does not learn which
-    member leads then.
+    A leader that is being removed steps down on its own once that is safe. This counts
+    as success, although the member does not learn who the new leader is.
 
-    :param callbacks: each is called with each new leader.
+    :param callbacks: the node's leader change callbacks, to which one is added for the
+        duration of the transfer.
     """
     raft = driver.raft
     is_leaving = raft.is_leaving

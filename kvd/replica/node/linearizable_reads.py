@@ -1,4 +1,4 @@
-"""Linearizable reads without a log entry (thesis 6.4)."""
+"""Linearizable reads using ReadIndex, without a log entry (Raft thesis 6.4)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class _PendingRead(NamedTuple):
 
 
 class _ReadIndexRound(NamedTuple):
-    """Reads that share one context, requested at ``requested_at``."""
+    """The reads that share one ReadIndex request, and the time at which it was sent."""
 
     waiters: list[_PendingRead]
     requested_at: float
@@ -26,15 +26,15 @@ class _ReadIndexRound(NamedTuple):
 
 class LinearizableReads:
     """
-    The linearizable reads that wait for a quorum's confirmation, and then until this member
-    has applied the confirmed index.
+    Holds linearizable reads until their read index is confirmed and applied.
 
-    Reads that arrive in one turn share a context. A context is used once: a retry, and
-    a read whose round was dropped, takes a new one, so that a late confirmation of an
-    old round never answers for a newer read.
+    Reads that arrive in the same reactor iteration share one ReadIndex context. Each
+    context is used only once, and a retry gets a new one. A delayed confirmation
+    therefore never releases a newer read.
 
-    :param start_round: the core's ``read_index``; False when it knows no leader.
-    :ivar expired: number of reads that timed out.
+    :param read_index: the Raft core's ``read_index``, which returns False if no leader
+        is known.
+    :ivar expired: the number of reads that timed out.
     """
 
     def __init__(self, read_index: Callable[[int], bool], *, pending_max: int) -> None:
@@ -45,8 +45,8 @@ class LinearizableReads:
         self.expired = 0
         self._queued: list[_PendingRead] = []
         self._rounds: dict[int, _ReadIndexRound] = {}
-        # Confirmed waiters with their read index: those that wait for it to be applied,
-        # and those that do not.
+        # Confirmed reads with their read index. Those in _confirmed wait until the
+        # index is applied; those in _releasable do not.
         self._confirmed: deque[tuple[int, _PendingRead]] = deque()
         self._releasable: deque[tuple[int, _PendingRead]] = deque()
 
@@ -63,13 +63,13 @@ class LinearizableReads:
 
     def wait(self, *, now: float, needs_apply: bool = True) -> Deferred[int]:
         """
-        Queue a read; fires with the applied index once it may be answered.
+        Queue a linearizable read. Fires with the applied index once it can be served.
 
         :param needs_apply: if false, fire with the read index as soon as a quorum has
             confirmed it, however far this member is from applying it. The member makes
             only a few such requests, so they are exempt from the limit: reads that wait
             for a slow apply must not block lease renewals.
-        :raises Unavailable: too many wait already.
+        :raises Unavailable: too many reads are already pending.
         """
         if needs_apply and self._count >= self._pending_max:
             raise Unavailable(
@@ -81,7 +81,7 @@ class LinearizableReads:
         return result
 
     def start_round(self, *, now: float) -> None:
-        """Start a round for all reads that have arrived, if the core can."""
+        """Request one read index for all queued reads, provided there is a leader."""
         if not self._queued:
             return
         self._context += 1
@@ -90,10 +90,7 @@ class LinearizableReads:
             self._rounds[self._context] = _ReadIndexRound(waiters, now)
 
     def confirm(self, context: int, index: int) -> None:
-        """
-        Take a quorum's confirmation: its reads are answered as soon as ``index`` is
-        applied.
-        """
+        """Record a confirmed read index. Its reads are released once it is applied."""
         found = self._rounds.pop(context, None)
         if found is not None:
             for waiter in found.waiters:
@@ -101,22 +98,22 @@ class LinearizableReads:
                 queue.append((index, waiter))
 
     def drop(self, context: int) -> None:
-        """Move the reads of a round that will never be confirmed to a new one."""
+        """Requeue the reads of a ReadIndex round that will never be confirmed."""
         found = self._rounds.pop(context, None)
         if found is not None:
             self._queued.extend(found.waiters)
 
     def retry(self, *, requested_before: float) -> None:
-        """Repeat the rounds that began before ``requested_before`` and have no answer."""
+        """Requeue the unconfirmed rounds that were sent before ``requested_before``."""
         for context, lost in list(self._rounds.items()):
             if lost.requested_at <= requested_before:
                 self.drop(context)
 
     def release(self, applied_index: int, *, has_time: Callable[[], bool]) -> bool:
         """
-        Answer the confirmed reads whose index has been applied, while there is time.
+        Release confirmed reads whose index is applied, while ``has_time`` allows.
 
-        :returns: whether some of them are left for the next turn.
+        :returns: whether releasable reads remain for the next reactor iteration.
         """
         while self._releasable:
             index, waiter = self._releasable.popleft()
@@ -135,7 +132,9 @@ class LinearizableReads:
     def expire(
         self, *, before: float, reason: Callable[[float], UnavailableReason]
     ) -> None:
-        """Fail every read that began before ``before``, and forget the cancelled ones."""
+        """
+        Time out the reads that started before ``before``, and drop canceled reads.
+        """
         late: list[_PendingRead] = []
 
         def filter_unexpired(waiters: list[_PendingRead]) -> list[_PendingRead]:
@@ -169,5 +168,5 @@ class LinearizableReads:
                 )
 
     def stop(self) -> None:
-        """Fail all reads, because the member stops."""
+        """Fail all pending reads because the member is stopping."""
         self.expire(before=float("inf"), reason=lambda _: UnavailableReason.STOPPED)

@@ -1,7 +1,4 @@
-"""
-Follows membership changes: connects to new members, and ends this one when it was
-removed.
-"""
+"""Connects to added members, and stops this member once it has been removed."""
 
 from __future__ import annotations
 
@@ -19,26 +16,25 @@ from kvd.store.membership.members import MemberRecord
 
 _log: Final = Logger(__name__)
 LEADERLESS_TICKS = 100
-"""Ticks without a leader before the log says that a majority is missing."""
+"""The number of ticks without a leader before a missing quorum is logged."""
 
 REPEAT_TICKS = 600
-"""Ticks between two such log lines."""
+"""The number of ticks between repeated warnings about a missing quorum."""
 
 REPORTS_BEFORE_LOG = 5
-"""Reports of one member that we were removed before the log says so."""
+"""How often a peer must claim that this member was removed before that is logged."""
 
 
 class MembershipTracker:
     """
-    Applies the cluster's list of members to the transport and to this member.
+    Keeps the transport's peers in sync with the membership, and handles removal.
 
-    :param remotes: the other members, for a member that joins: used until its own log names
-        it.
-    :param departing: returns members whose removal is committed and not applied here yet.
-        They are not connected meanwhile: their messages may be of another history, see
-        ``force-new-cluster``.
-    :param removed: called once, when this member has been removed and its vote is not needed
-        any more (``docs/design/raft.rst``, *When a removed member may leave*).
+    :param remotes: the peers of a joining member, used until its own Raft log lists it.
+    :param departing: returns the members whose removal is committed but not applied
+        here yet. They are not connected, because ``force-new-cluster`` may have left
+        them with a diverging history.
+    :param removed: called once, when this member has been removed and its vote is no
+        longer needed (``docs/design/raft.rst``, *When a removed member may leave*).
     """
 
     def __init__(
@@ -68,10 +64,10 @@ class MembershipTracker:
 
     def sync_members(self) -> None:
         """
-        Take over the present list of members.
+        Update the transport's peers from the current member list.
 
-        A removed member stays a peer until a majority knows of its removal: it may still
-        lead and wait for our answers, or has yet to learn of its removal.
+        A removed member stays a peer until a majority knows of its removal, because it
+        may still be the leader or may not have learned of the removal yet.
         """
         members = self._cluster.members()
         me = self._member_id
@@ -98,10 +94,7 @@ class MembershipTracker:
             self._start_leaving()
 
     def tick(self) -> None:
-        """
-        Called once a tick: disconnect removed members, and stop if we are removed and
-        not needed.
-        """
+        """Once a removal is established, disconnect that peer or stop this member."""
         if self._removed_peers and self._raft.is_established:
             self._removed_peers = {}
             self._transport.set_peers(self._peers)
@@ -116,10 +109,7 @@ class MembershipTracker:
             self._log_missing_majority()
 
     def _log_missing_majority(self) -> None:
-        """
-        Log which members are missing for a majority; while one is in touch it will
-        elect a leader.
-        """
+        """Log the unreachable voters if too few are connected to form a quorum."""
         voters = self._raft.configuration.voters
         missing = voters - self._transport.connected() - {self._member_id}
         needed = majority(len(voters))
@@ -152,13 +142,13 @@ class MembershipTracker:
 
     def removal_reported(self, member_id: int, reason: str) -> None:
         """
-        Handle another member's report that the cluster has removed this one.
+        Handle a peer's report that this member was removed from the cluster.
 
-        If our own log says so as well, this member stops. Otherwise its log may lag, or
-        the other member was started with ``force-new-cluster`` while the cluster goes
-        on without it: one report must not stop a member of a majority. So this member
-        stops only when the voters that have not reported its removal, itself included,
-        are no majority.
+        If the local Raft log confirms the removal, this member stops. Otherwise, either
+        the log is behind, or the peer was started with ``force-new-cluster`` while the
+        cluster keeps running without it. One report must not stop a healthy member, so
+        it stops only when the voters that have not reported the removal, including
+        itself, cannot form a quorum.
         """
         reporters = self._reporters
         reporters[member_id] += 1
@@ -173,11 +163,12 @@ class MembershipTracker:
 
     def _newest_voters(self) -> frozenset[int]:
         """
-        The members that may vote, as far as this one knows; none if it knows no member.
+        Return the latest known set of voters, or an empty set if none are known.
 
-        It counts itself, since it may have been promoted without having heard of it. A log that
-        does not name it yet has the voters of an earlier time: what it was told when it joined
-        is newer, and the learners of that list may vote by now.
+        This member is included, because it may have been promoted without knowing it.
+        If its Raft log does not list it yet, the member list that it received when
+        joining is newer and is used instead. Learners in that list count too, since
+        they may have been promoted.
         """
         known = self._raft.configuration.voters
         if self._remotes and not self._was_member:

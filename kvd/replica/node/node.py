@@ -1,6 +1,4 @@
-"""
-The node: a member of a cluster, made of the Raft core, the state machines and the disk.
-"""
+"""The node, which combines Raft, the state machines and storage into a member."""
 
 from __future__ import annotations
 
@@ -80,17 +78,19 @@ _log: Final = Logger(__name__)
 
 class Node:
     """
-    Takes the requests of clients; provides ``TransportEvents`` to the transport.
+    The API through which frontends propose writes and perform linearizable reads.
 
-    :ivar traffic: counts of the Raft messages exchanged with other members.
-    :ivar driver: runs the Raft core; metrics read how it is, as of the other parts:
-        ``proposals``, ``reads``, ``snapshots``, ``disk_space`` on the disk, ``timeout_reasons`` and
-        ``comparison`` of the members' states.
-    :param sequence_start: first number of this start's request ids, random out of 2^63, so
-        that no two starts share an id.
-    :param remotes: see :class:`MembershipTracker`, as for ``departing``.
-    :param snapshot: the newest durable snapshot, from which :meth:`start` fills the machines.
-    :param on_fatal: called once, when a promise can no longer be kept; exit status 1.
+    The node also implements ``TransportEvents``. Metrics are read from its public
+    components, such as ``driver``, ``proposals``, ``reads``, ``snapshots`` and
+    ``disk_space``.
+
+    :ivar traffic: statistics on the Raft messages exchanged with peers.
+    :param sequence_start: the first sequence number for request IDs. It is random in a
+        range of 2^63, so that IDs do not repeat across restarts.
+    :param remotes: see :class:`MembershipTracker`.
+    :param departing: see :class:`MembershipTracker`.
+    :param snapshot: the newest durable snapshot, which :meth:`start` loads.
+    :param on_fatal: called once after a fatal error. The process exits with status 1.
     :param on_removed: called once, when the cluster has removed this member.
     """
 
@@ -122,7 +122,7 @@ class Node:
         self._leader_callbacks: list[Callable[[int], None]] = []
         self._compaction_callbacks: list[Callable[[], None]] = []
         self._stopping = False
-        self._transfers = 0  # in progress
+        self._transfers = 0  # Leadership transfers in progress.
         self._bootstrap_reported_since: float | None = None
         self._ticks: Timers | None = None
         self.timeout_reasons = TimeoutReasons(context)
@@ -146,7 +146,7 @@ class Node:
         self._make_periodic_tasks(context)
 
     def _make_driver(self, context: NodeContext, snapshot: SnapshotMeta | None) -> None:
-        """Make what runs the Raft core."""
+        """Create the driver and the read and snapshot components that it uses."""
         self.reads = LinearizableReads(
             self._raft.read_index, pending_max=self._settings.proposals_pending_max
         )
@@ -172,7 +172,7 @@ class Node:
         )
 
     def _make_peer_handlers(self, context: NodeContext) -> None:
-        """Make what answers requests of other members."""
+        """Create the components that handle forwarded proposals and RPCs from peers."""
         clock = self._clock
         self._forwarded = ForwardedRequests(
             disk_space=self.disk_space,
@@ -182,7 +182,7 @@ class Node:
         self._leader_requests = LeaderRequests(context)
 
     def _make_periodic_tasks(self, context: NodeContext) -> None:
-        """Make what has work to do from time to time."""
+        """Create the components that do periodic background work."""
         self._promotion = LearnerPromoter(context, self.reconfigure)
         self._housekeeping = Housekeeping(
             context,
@@ -207,10 +207,12 @@ class Node:
             on_failure=self._on_failure,
         )
 
-    # -- life -----------------------------------------------------------------------
+    # -- Lifecycle ---------------------------------------------------------------------
 
     def start(self) -> Deferred[None]:
-        """Fill the machines from the snapshot; fires when the member takes part."""
+        """
+        Load the newest snapshot and start the Raft ticks. Fires once both are done.
+        """
         return Deferred.fromCoroutine(self._start())
 
     async def _start(self) -> None:
@@ -220,7 +222,7 @@ class Node:
             return
         self._membership.sync_members()
         self._ticks = Timers(self._clock, self._on_failure)
-        # A lone voter becomes the leader with its first tick, so that tick comes at once.
+        # A sole voter elects itself on its first tick, so tick immediately.
         is_alone = self._raft.configuration.voters == {self.member_id}
         self._ticks.every(self._settings.tick_seconds, self._tick, now=is_alone)
         self._housekeeping.start()
@@ -228,17 +230,17 @@ class Node:
 
     def stop(self) -> Deferred[list[None]]:
         """
-        Fail all waiting requests; fires when no disk work is under way any more.
+        Fail all pending requests. Fires once no disk I/O is in flight.
 
-        A snapshot that is being written is finished first, unless the member has failed
-        or was removed.
+        A snapshot in progress is completed first, unless the member has failed or was
+        removed.
         """
         finish = not self._stopping
         self._halt()
         return gatherResults([self.driver.stop(), self.snapshots.stop(finish=finish)])
 
     def when_ready(self) -> Deferred[None]:
-        """Fires when clients may be served; see :class:`Readiness`."""
+        """Return a Deferred that fires when the member is ready to serve clients."""
         return self._readiness.wait()
 
     def _halt(self) -> None:
@@ -256,7 +258,9 @@ class Node:
         self.driver.failed(failure)
 
     def _on_corrupt_state(self, why: str) -> None:
-        """Stop serving, even if the disk cannot be marked: this state is wrong."""
+        """
+        Quarantine the corrupt data, and stop even if the quarantine cannot be written.
+        """
         reason = f"{why} (docs/recovery.rst, Inconsistent data)"
         noted = self._persistence.quarantine(reason)
         noted.addBoth(lambda _: self.driver.fail(StateDiverged(why)))
@@ -271,21 +275,21 @@ class Node:
         self._halt()
         self._on_fatal(error)
 
-    # -- requests -------------------------------------------------------------------
+    # -- Client requests ---------------------------------------------------------------
 
     @property
     def is_leader(self) -> bool:
-        """True while the member takes itself for the leader; it may be deposed already."""
+        """Whether this member believes it is the leader. It may already be deposed."""
         return self._raft.role is Role.LEADER
 
     @property
     def leader_id(self) -> int:
-        """ID of the member that this one takes for the leader; 0 if there is none."""
+        """The ID of the leader as known to this member, or 0 if there is none."""
         return self._raft.leader
 
     @property
     def term(self) -> int:
-        """The Raft term that the member is in; never goes back."""
+        """The member's current Raft term, which never decreases."""
         return self._raft.term
 
     @property
@@ -310,13 +314,14 @@ class Node:
         self, machine: str, body: bytes, observer: ApplyObserver | None = None
     ) -> Deferred[AppliedResult]:
         """
-        Put a request into the replicated log; fires once *this* member has applied it.
+        Propose a request to Raft. Fires once *this* member has applied it.
 
         :param machine: the state machine's registered name.
-        :param body: at most ``request_bytes_max`` bytes.
-        :raises RequestError: too large. Unavailable: no answer within
-            ``request_timeout_seconds`` (may still take effect), stopping, no space, or
-            other members of too old a release.
+        :param body: the encoded request, at most ``request_bytes_max`` bytes.
+        :raises RequestError: the request is too large.
+        :raises Unavailable: the request timed out (and may still take effect), the
+            member is stopping, disk space is low, or the cluster's feature level is too
+            low.
         """
         request_id = self.proposals.next_id()
         try:
@@ -337,11 +342,13 @@ class Node:
         observer: ApplyObserver | None = None,
     ) -> int:
         """
-        Propose as :meth:`propose`, for the busiest requests: a Deferred costs ten times
-        as much as a listener.
+        Propose a request like :meth:`propose`, but report the result to a listener.
 
-        :returns: a number for :meth:`forget`.
-        :raises RequestError: and Unavailable, when it is refused at once.
+        This is for hot paths, since a Deferred costs ten times as much as a listener.
+
+        :returns: a handle for :meth:`forget`.
+        :raises RequestError: the request is too large.
+        :raises Unavailable: the request was rejected before it was proposed.
         """
         self._admit_proposal(machine, body)
         request_id = self.proposals.next_id()
@@ -356,7 +363,9 @@ class Node:
         self.proposals.forget(proposal)
 
     def _admit_proposal(self, machine: str, body: bytes) -> None:
-        """Refuse a request that cannot go into the log now; see :meth:`propose`."""
+        """
+        Raise if a request cannot be proposed now, or else reserve disk space for it.
+        """
         reason = None
         if self._stopping or self._membership.is_leaving:
             reason = UnavailableReason.STOPPED
@@ -381,7 +390,9 @@ class Node:
         self.driver.wake()
 
     def _submit(self, machine: str, body: bytes) -> None:
-        """Propose without waiting; nothing happens if the disk has no room for it."""
+        """
+        Propose a request without waiting for it. Drop it if disk space is too low.
+        """
         if not self._stopping:
             with suppress(Unavailable):
                 self.disk_space.reserve(machine, body)
@@ -389,13 +400,13 @@ class Node:
 
     def submit_as_leader(self, machine: str, bodies: Sequence[bytes]) -> bool:
         """
-        Put requests into the log without waiting for their results, unless another member
-        leads.
+        Propose requests without waiting for results, only if this member is the leader.
 
-        They are never forwarded: what a deposed leader decides by its own clock must not
-        reach the log of the next.
+        The requests are never forwarded, because decisions that a deposed leader made
+        by its own clock must not reach its successor's log.
 
-        :returns: whether they are in this leader's log. They may still be lost.
+        :returns: whether the requests were appended to the leader's log. They may still
+            be lost before they are committed.
         """
         if self._stopping or not self.is_leader:
             return False
@@ -464,8 +475,10 @@ class Node:
         self, change: ConfigChange, observer: ApplyObserver | None = None
     ) -> Deferred[AppliedResult]:
         """
-        Propose a membership change, as :meth:`propose`; refused with
-        ``ReconfigurationRejected`` while another is in flight.
+        Propose a membership change. Fires once this member has applied it.
+
+        :raises ReconfigurationRefused: Raft rejected the change, for example because
+            another one is in flight.
         """
         now = self._clock.seconds()
         if self._stopping:
@@ -500,8 +513,10 @@ class Node:
 
     def transfer_leadership(self, target: int) -> Deferred[bool]:
         """
-        Hand leadership to ``target``; fires with true if another member leads within
-        one election timeout.
+        Transfer leadership to ``target``.
+
+        Fires with True if another member becomes the leader within one election
+        timeout.
         """
         if not self.is_leader or self._stopping:
             return succeed(False)
@@ -520,21 +535,21 @@ class Node:
 
     @property
     def is_transferring_leadership(self) -> bool:
-        """True from :meth:`transfer_leadership` until it has a result."""
+        """Whether a call to :meth:`transfer_leadership` is still in progress."""
         return self._transfers > 0
 
     def call_leader(self, kind: str, body: bytes) -> Deferred[bytes]:
         """
-        Have the leader answer a request that needs no log entry; fires with its answer.
+        Send an RPC that needs no log entry to the leader, and fire with the response.
 
-        Waits for a leader, and asks the next one if this one is lost, so that a request may
-        be carried out more than once.
+        The call waits for a leader and is retried if the leader changes, so the RPC
+        must be idempotent.
 
-        :param kind: name under which all members have registered a function with
+        :param kind: the name under which every member has registered a handler with
             :meth:`register_leader_rpc`.
         :param body: at most 60,000 bytes.
-        :raises Unavailable: no answer within ``request_timeout_seconds``; stopping, or too
-            many requests.
+        :raises Unavailable: there was no response within ``request_timeout_seconds``,
+            the member is stopping, or too many RPCs are pending.
         """
         return self._leader_requests.call_member(kind, body)
 
@@ -542,40 +557,43 @@ class Node:
         self, kind: str, handler: Callable[[bytes], Deferred[bytes]]
     ) -> None:
         """
-        Register the function that answers :meth:`call_leader` while this member leads.
+        Register the handler that serves :meth:`call_leader` while this member leads.
 
-        It must come to an end in bounded time. If it fails with ``PeerError`` or
-        ``Unavailable``, the request is tried again, perhaps at another leader.
+        The handler must complete in bounded time. If it fails with ``PeerError`` or
+        ``Unavailable``, the caller retries, possibly at another leader.
         """
         self._leader_requests.register(kind, handler)
 
     def call_peer(self, member_id: int, kind: str, body: bytes) -> Deferred[bytes]:
         """
-        Ask one other member something; fires with its answer.
+        Send an RPC to one peer, and fire with the response.
 
-        Unlike :meth:`call_leader` it tries once, and a member that hangs answers when its
-        connection is given up: the caller sets the time, and asks such a member no more.
+        Unlike :meth:`call_leader`, this has no retries and no timeout. If the peer
+        hangs, the call fails only when its connection is dropped. Callers must set
+        their own deadline and stop calling such a peer.
 
-        :param kind: name under which that member has registered a function with
+        :param kind: the name under which the peer has registered a handler with
             :meth:`register_peer_rpc`.
-        :param body: at most 60,000 bytes, as the answer.
-        :raises PeerError: no connection, or it ended; too many questions wait; or the
-            member does not know such questions.
+        :param body: at most 60,000 bytes. The response has the same limit.
+        :raises PeerError: there is no connection, it was lost, too many RPCs are in
+            flight, or the peer does not know the RPC kind.
         """
         return self._transport.call_member(member_id, kind.encode(), body)
 
     def register_peer_rpc(
         self, kind: str, handler: Callable[[bytes], Deferred[bytes]]
     ) -> None:
-        """Register the function that answers :meth:`call_peer`, whoever leads."""
+        """Register the handler that serves :meth:`call_peer` in any Raft role."""
         self._leader_requests.register(kind, handler, any_role=True)
 
     def successor(self) -> int:
-        """The voter best fit to lead after us, 0 if none is connected."""
+        """
+        Return the best voter to transfer leadership to, or 0 if none is connected.
+        """
         return choose_successor(self._raft.status())
 
     def status(self) -> MemberStatus:
-        """See ``MemberStatus``."""
+        """Return the member's current Raft, readiness and connection status."""
         return MemberStatus(
             raft=self._raft.status(),
             leader=self._raft.leader,
@@ -587,11 +605,13 @@ class Node:
         )
 
     def on_leader_changed(self, callback: Callable[[int], None]) -> None:
-        """Register a callback for the new leader's id (0: none) at each change."""
+        """
+        Register a callback that receives the leader's ID, or 0, whenever it changes.
+        """
         self._leader_callbacks.append(callback)
 
     def on_log_compacted(self, callback: Callable[[], None]) -> None:
-        """Register a callback for each time that a snapshot has freed entries of the log."""
+        """Register a callback that runs whenever Raft log entries have been freed."""
         self._compaction_callbacks.append(callback)
 
     def _snapshot_made(self, meta: SnapshotMeta, before: SnapshotMeta | None) -> None:
@@ -604,7 +624,9 @@ class Node:
     # -- TransportEvents ------------------------------------------------------------
 
     def received(self, message: Message) -> None:
-        """Handle a message of another member; dropped until our machines are filled."""
+        """
+        Handle a Raft message from a peer. Drop it if the node has not started yet.
+        """
         if self._ticks is None:
             return
         now = self._clock.seconds()
@@ -627,14 +649,14 @@ class Node:
         if type(message) is InstallSnapshot and self._raft.incoming != message.meta:
             self._persistence.discard_received_snapshot(
                 message.meta
-            )  # it came too late
+            )  # Raft ignored the snapshot as obsolete.
         self.driver.wake()
 
     def _on_change_rejected(self, message: ChangeRejected) -> None:
         """
-        Fail a membership change that we forwarded and the leader refused.
+        Fail a forwarded membership change that the leader has rejected.
 
-        :raises PeerError: it is none of ours.
+        :raises PeerError: the rejected change cannot be decoded.
         """
         try:
             request_id, _ = untag_change(decode_change(message.change))
@@ -647,11 +669,11 @@ class Node:
         self.proposals.reject(request_id, rejection)
 
     def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
-        """Answer another member's question, to the leader or to any member."""
+        """Dispatch an RPC from a peer to its registered handler."""
         return self._leader_requests.answer(kind.decode("ascii", "replace"), body)
 
     def unreachable(self, member_id: int) -> None:
-        """Report lost messages to the core."""
+        """Notify the Raft core that messages to a peer were lost."""
         self.traffic.failed(member_id)
         if member_id == self._raft.leader:
             self.driver.leader_contact.mark_unreachable()
@@ -659,23 +681,25 @@ class Node:
         self.driver.wake()
 
     def snapshot_sent(self, member_id: int, *, ok: bool) -> None:
-        """Report the end of a sent snapshot to the core."""
+        """Notify the Raft core whether sending a snapshot to a peer succeeded."""
         self.driver.run_guarded(partial(self._raft.report_snapshot, member_id, ok))
         self.driver.wake()
 
     def removed(self, member_id: int, reason: str) -> None:
-        """Handle another member's report that the cluster has removed us."""
+        """Handle a peer's report that this member was removed from the cluster."""
         self._membership.removal_reported(member_id, reason)
 
     def bootstrapped(self, reason: str) -> None:
         """
-        Handle the report that we took part before, with another data folder.
+        Handle a peer's report that this member once had a different data directory.
 
-        No member that knows of the other folder will talk to us: we have joined a second
-        time, through members that did not know of the first. But if the log names our
-        folder, or a majority has elected us with it, the member that reports this is only
-        behind. What we published may also come into force in a moment: once we have received
-        anything, the reports have to go on for an election timeout.
+        Normally this means that the member lost its data and joined again through peers
+        that did not know its first directory ID. The other peers will never accept it,
+        so it stops. The reporting peer is merely out of date if the Raft log records
+        this directory ID, or if this member was elected leader.
+
+        The ID that this member published may be about to be applied. A member with log
+        entries therefore stops only if the reports continue for an election timeout.
         """
         if self._raft.applied_index < self._raft.commit:
             return
@@ -693,7 +717,7 @@ class Node:
         if has_lasted or not self._raft.status().last_index:
             self.driver.fail(DataLost(f"{reason}{MISSING_DATA_ADVICE}"))
 
-    # -- callbacks of the driver ----------------------------------------------------
+    # -- Driver callbacks --------------------------------------------------------------
 
     def _leader_changed(self, leader: int) -> None:
         if leader:
@@ -711,14 +735,14 @@ class Node:
         self._leader_requests.leader_changed()
 
     def _stop_as_removed(self, reason: str) -> None:
-        """
-        Stop as a removed member, after answering the requests that removed voters.
-        """
+        """Acknowledge pending voter removals, then shut down this removed member."""
         self.driver.acknowledge_removals(self._raft.applied_index)
         self._on_removed(reason)
 
     def _yield_leadership(self) -> bool:
-        """Hand leadership to a member that can write; false if none is known."""
+        """
+        Transfer leadership to a member with a writable disk; return False if none has.
+        """
         if self._raft.is_transferring or self._raft.is_leaving:
             return True
         target = choose_successor(self._raft.status(), writable=True)
@@ -726,7 +750,7 @@ class Node:
             self.transfer_leadership(target)
         return target != 0
 
-    # -- time -----------------------------------------------------------------------
+    # -- Ticks -------------------------------------------------------------------------
 
     def _tick(self) -> None:
         now = self._clock.seconds()

@@ -1,4 +1,4 @@
-"""Promotes learners to voters once they have caught up; done by the leader."""
+"""Lets the leader promote learners to voters once they have caught up."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ _log: Final = Logger(__name__)
 
 class LearnerPromoter:
     """
-    Promotes one learner at a time; a refused promotion is tried again after a while.
+    Promotes learners to voters, one at a time, once they have caught up.
 
-    A majority may have to wait for a voter that lacks half of the log. So a new member is a
-    learner first, and no majority needs it until it has caught up. Members that are to stay
-    learners, or may not vote yet (``ClusterMachine.can_vote``), are left alone.
+    A voter that lacks much of the log could stall commits, so a new member starts as a
+    learner. Permanent learners, and learners that may not vote yet
+    (``ClusterMachine.can_vote``), are not promoted.
 
-    After a refused attempt there is a pause of an election timeout: as a rule another membership
-    change was under way.
+    A rejected promotion is retried after an election timeout. The usual cause is
+    another membership change in flight.
     """
 
     def __init__(
@@ -41,17 +41,15 @@ class LearnerPromoter:
         self._pause_seconds = context.settings.election_seconds
         self._in_flight = False
         self._not_before = 0.0
-        # Learners that may vote, each with the commit index at which that was first seen.
+        # The eligible learners, each with the commit index at which it became eligible.
         self._published: dict[int, int] = {}
 
     def tick(self) -> None:
-        """
-        Called once a tick, on every member; only a leader finds a learner to promote.
-        """
+        """Propose the promotion of a caught-up learner. Has no effect on followers."""
         if self._in_flight or self._clock.seconds() < self._not_before:
             return
-        # A learner may have lost its disk before it published itself: only an acknowledgement
-        # of an entry from then on says what it has since.
+        # A learner may have lost its disk before it published its member record, so
+        # only its acknowledgments of later entries prove what it has stored.
         before, commit = self._published, self._raft.commit
         self._published = {
             record.member_id: before.get(record.member_id, commit)

@@ -1,6 +1,4 @@
-"""
-Requests on their way through the log, and the callers that wait for their answers.
-"""
+"""Tracks pending proposals and the callers that are waiting for their results."""
 
 from __future__ import annotations
 
@@ -23,7 +21,7 @@ OBSERVERS_MAX: Final = 50_000
 
 
 class Waiter(ValueClass):
-    """A caller that waits for an answer since the clock time ``started_at``."""
+    """A listener for a proposal's result, and the time at which it started waiting."""
 
     __slots__ = ("listener", "started_at")
 
@@ -33,7 +31,7 @@ class Waiter(ValueClass):
 
 
 class _DeferredListener:
-    """Listens on behalf of a Deferred."""
+    """A ``ProposalListener`` that fires a Deferred."""
 
     __slots__ = ("result",)
 
@@ -41,28 +39,29 @@ class _DeferredListener:
         self.result: Final = result
 
     def applied(self, applied: AppliedResult) -> None:
-        """See ``ProposalListener``."""
+        """Fire the Deferred with the proposal's result."""
         self.result.callback(applied)
 
     def failed(self, error: KvdError) -> None:
-        """See ``ProposalListener``."""
+        """Fail the Deferred with the proposal's error."""
         self.result.errback(error)
 
 
 class ProposalTracker:
     """
-    The outbox of encoded requests, and the waiters of all unanswered ones.
+    Holds the outbox of requests not yet proposed, and the callers awaiting results.
 
-    A request leaves the outbox once, when the core has taken it; from then on it may
-    take effect, and nothing here ever proposes it again. It also leaves it after the
-    time-out of all requests, with or without a waiter here.
+    A request leaves the outbox when the Raft core accepts it. From then on it may take
+    effect, so it is never proposed again. A request that is still in the outbox at the
+    request timeout is dropped, whether or not a caller is waiting for it.
 
-    :param pending_max: maximum number of waiters; further requests are refused at once.
-    :param bytes_max: maximum size of the outbox, where requests gather while there is no
-        leader; an empty one takes a request of any size.
-    :param sequence_start: differs between two starts of a member, so that an entry of
-        an earlier life never answers a request of this one.
-    :ivar expired: number of requests that timed out.
+    :param pending_max: the maximum number of waiting callers. Further requests are
+        rejected immediately.
+    :param bytes_max: the size limit of the outbox, where requests accumulate while
+        there is no leader. An empty outbox accepts a request of any size.
+    :param sequence_start: must differ across restarts, so that an entry from before a
+        restart is never matched to a new request.
+    :ivar expired: the number of requests that timed out.
     """
 
     def __init__(
@@ -74,7 +73,7 @@ class ProposalTracker:
         self._waiters: dict[int, Waiter] = {}
         self._observers: dict[int, ApplyObserver] = {}
         self._bytes_max = bytes_max
-        # Sequence number -> time at which the request came, and its data; oldest first.
+        # Maps a sequence number to the request's arrival time and data, oldest first.
         self._outbox: dict[int, tuple[float, bytes]] = {}
         self._outbox_bytes = 0
         self.expired = 0
@@ -84,7 +83,7 @@ class ProposalTracker:
 
     @property
     def outbox(self) -> tuple[int, int]:
-        """Requests that the core has not taken, and their bytes."""
+        """The number and total size of the requests that have not been proposed yet."""
         return len(self._outbox), self._outbox_bytes
 
     @property
@@ -92,21 +91,21 @@ class ProposalTracker:
         return bool(self._outbox)
 
     def next_id(self) -> RequestId:
-        """Make an id that no other request of this cluster has."""
+        """Return a request ID that is unique in the cluster."""
         self._sequence += 1
         return RequestId(self._member_id, self._sequence)
 
     def put(self, request_id: RequestId, data: bytes, *, now: float) -> None:
-        """Put a request into the outbox."""
+        """Queue an encoded request until the Raft core can accept it."""
         self._outbox[request_id.sequence] = now, data
         self._outbox_bytes += len(data)
 
     def has_capacity(self, size: int) -> bool:
-        """True if the outbox takes ``size`` more bytes."""
+        """Return whether a request of ``size`` bytes fits in the outbox."""
         return not self._outbox or self._outbox_bytes + size <= self._bytes_max
 
     def _remove_from_outbox(self, sequence: int) -> bool:
-        """Remove a request; false if it was not there."""
+        """Remove a request from the outbox, and return whether it was there."""
         found = self._outbox.pop(sequence, None)
         if found is None:
             return False
@@ -115,11 +114,11 @@ class ProposalTracker:
 
     def hold(self, message: Propose, *, now: float) -> None:
         """
-        Put forwarded requests into our own outbox, while this leader hands over.
+        Queue forwarded requests in the local outbox during a leadership transfer.
 
-        The core has not taken them, so that the next leader gets them once. Membership
-        changes are not kept, since their clients may try again; nor are requests for which
-        there is no room.
+        The Raft core has not seen them, so the next leader receives each exactly once.
+        Membership changes are not queued, since their clients can retry. Requests that
+        do not fit in the outbox are dropped.
         """
         for kind, data in message.proposals:
             if kind is EntryKind.NORMAL and self.has_capacity(len(data)):
@@ -127,9 +126,9 @@ class ProposalTracker:
 
     def wait(self, request_id: RequestId, *, now: float) -> Deferred[AppliedResult]:
         """
-        Register a waiter; fires when the request has been applied here.
+        Return a Deferred that fires when this member has applied the request.
 
-        :raises Unavailable: too many wait already.
+        :raises Unavailable: too many proposals are already pending.
         """
         sequence = request_id.sequence
         result: Deferred[AppliedResult] = Deferred(lambda _: self.forget(sequence))
@@ -140,9 +139,9 @@ class ProposalTracker:
         self, request_id: RequestId, listener: ProposalListener, *, now: float
     ) -> None:
         """
-        Register a waiter; it is told when the request has been applied here.
+        Register a listener to be notified when this member has applied the request.
 
-        :raises Unavailable: too many wait already.
+        :raises Unavailable: too many proposals are already pending.
         """
         if len(self._waiters) >= self._pending_max:
             raise Unavailable(
@@ -151,18 +150,21 @@ class ProposalTracker:
         self._waiters[request_id.sequence] = Waiter(listener, now)
 
     def observe(self, request_id: RequestId, observer: ApplyObserver) -> None:
-        """Register an observer, which outlives the waiter of its request."""
+        """
+        Register a result observer, which is called even after a timeout or
+        cancellation.
+        """
         observers = self._observers
         if len(observers) >= OBSERVERS_MAX:
             del observers[next(iter(observers))]
         observers[request_id.sequence] = observer
 
     def forget(self, sequence: int) -> None:
-        """Forget a waiter, if it is still there."""
+        """Stop waiting for a proposal's result. The proposal may still take effect."""
         self._waiters.pop(sequence, None)
 
     def peek_batch(self) -> list[bytes]:
-        """The oldest requests of the outbox that one message takes, up to 1 MiB but at least one."""
+        """Return the oldest queued requests, up to 1 MiB in total but at least one."""
         batch: list[bytes] = []
         size = 0
         for _, data in self._outbox.values():
@@ -173,7 +175,7 @@ class ProposalTracker:
         return batch
 
     def drop_batch(self, count: int) -> None:
-        """Remove the oldest ``count`` requests, which the core has taken."""
+        """Remove the oldest ``count`` requests, which the Raft core has accepted."""
         outbox = self._outbox
         if count == len(outbox):
             outbox.clear()
@@ -183,7 +185,9 @@ class ProposalTracker:
             self._remove_from_outbox(sequence)
 
     def resolve(self, request_id: RequestId, applied: AppliedResult) -> None:
-        """Answer the waiter, if the request was ours and was not cancelled."""
+        """
+        Deliver the result of an applied request to its local caller, if there is one.
+        """
         if request_id.member_id == self._member_id:
             if self._observers:
                 observer = self._observers.pop(request_id.sequence, None)
@@ -194,9 +198,7 @@ class ProposalTracker:
                 waiter.listener.applied(applied)
 
     def reject(self, request_id: RequestId, error: KvdError) -> None:
-        """
-        Fail the waiter of a request that was not taken and never was in the outbox.
-        """
+        """Fail the caller of a membership change that Raft has rejected."""
         if request_id.member_id == self._member_id:
             self._observers.pop(request_id.sequence, None)
             waiter = self._waiters.pop(request_id.sequence, None)
@@ -207,14 +209,14 @@ class ProposalTracker:
         self, *, before: float, reason: Callable[[float], UnavailableReason]
     ) -> None:
         """
-        Fail every request that began before ``before``; it may still take effect unless it
-        never left the outbox.
+        Time out every request that started before ``before``.
 
-        Forwarded and cancelled requests have no waiter here.
-        They leave the outbox all the same: a leader may come after hours, and carry them
-        out over what was written since.
+        A request may still take effect unless it never left the outbox. Forwarded and
+        canceled requests have no waiting caller, but are dropped from the outbox too.
+        Otherwise, a leader elected hours later could apply them over newer writes.
 
-        :param reason: returns why a request that began at the given time has timed out.
+        :param reason: returns the timeout reason for a request started at the given
+            time.
         """
         late = []
         for sequence, waiter in self._waiters.items():
@@ -236,12 +238,12 @@ class ProposalTracker:
             self._withdraw(sequence)
 
     def _withdraw(self, sequence: int) -> bool:
-        """Remove a request before it is sent; false if it has left the outbox."""
+        """Withdraw a queued request; return False if it has already been proposed."""
         if not self._remove_from_outbox(sequence):
             return False
         self._observers.pop(sequence, None)
         return True
 
     def stop(self) -> None:
-        """Fail all waiting requests, because the member stops."""
+        """Fail all pending proposals because the member is stopping."""
         self.expire(before=inf, reason=lambda _: UnavailableReason.STOPPED)

@@ -10,7 +10,9 @@ from kvd.raft.messages import AppendEntries, AppendResponse, Entry, Message
 
 
 class AppendRate:
-    """Appends and bytes a second over the last 200 appends, as etcd counts them."""
+    """
+    The message and byte rates of the last 200 AppendEntries, as etcd reports them.
+    """
 
     WINDOW = 200
     STALE_SECONDS = 1.0
@@ -24,7 +26,9 @@ class AppendRate:
         self._window.append((now, size))
 
     def rates(self, *, now: float) -> tuple[float, float]:
-        """Messages a second and bytes a second; 0 when the newest is over 1 s old."""
+        """
+        Return messages and bytes per second, or zeros after 1 s without a message.
+        """
         window = self._window
         if not window or now - window[-1][0] > self.STALE_SECONDS:
             return 0.0, 0.0
@@ -35,7 +39,7 @@ class AppendRate:
 
 
 class LatencyStats:
-    """Running minimum, maximum, mean and deviation, in milliseconds."""
+    """A follower's minimum, maximum, mean and standard deviation of latency, in ms."""
 
     def __init__(self) -> None:
         self.success = 0
@@ -71,10 +75,10 @@ class LatencyStats:
 
 class RaftTraffic:
     """
-    Append messages in both directions, and how long followers take to answer them.
+    Tracks the rates of AppendEntries messages and the latency of each follower.
 
-    Latency is taken from one append at a time for each follower: the first that is
-    sent after the last measured one was answered.
+    Latency is sampled from one message at a time per follower. The next sample starts
+    when the previous one has been acknowledged.
     """
 
     def __init__(self) -> None:
@@ -84,7 +88,7 @@ class RaftTraffic:
         self._measured: dict[int, tuple[int, float]] = {}
 
     def sent(self, messages: Sequence[Message], *, now: float) -> None:
-        """Count messages that leave."""
+        """Record outgoing AppendEntries messages, and start latency samples."""
         for message in messages:
             if type(message) is AppendEntries:
                 entries = message.entries
@@ -93,7 +97,7 @@ class RaftTraffic:
                     self._measured[message.to] = (entries[-1].index, now)
 
     def received(self, message: Message, *, now: float) -> None:
-        """Count a message that came."""
+        """Record an incoming AppendEntries, or complete a follower's latency sample."""
         if type(message) is AppendEntries:
             self.received_appends.add(now=now, size=_total_data_bytes(message.entries))
         elif type(message) is AppendResponse:
@@ -108,12 +112,12 @@ class RaftTraffic:
                     )
 
     def failed(self, member_id: int) -> None:
-        """Count lost messages to a member."""
+        """Record that messages to a follower were lost."""
         self._measured.pop(member_id, None)
         self._latency(member_id).fail += 1
 
     def retain_members(self, member_ids: frozenset[int]) -> None:
-        """Forget members that are gone."""
+        """Discard the statistics of members that have left the cluster."""
         for gone in [m for m in self.followers if m not in member_ids]:
             del self.followers[gone]
             self._measured.pop(gone, None)

@@ -1,4 +1,4 @@
-"""Decides when a member begins to answer clients."""
+"""Decides when a starting member is ready to serve clients."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ from kvd.store.membership.machine import ClusterMachine
 
 class Readiness:
     """
-    A member is ready when there is a leader, its own record is published, the cluster's
-    version is decided, and its feature level is what its members can apply.
+    Tracks whether a starting member is ready to serve clients.
 
-    Before that the etcd index still moves by itself, and a client that counts on it
-    would see the difference; and requests would be refused that are taken a moment later.
+    A member is ready once it has published its record through a leader, the cluster
+    version is set, and the feature level is the highest that all members support. Until
+    then, internal writes still advance the etcd index, which clients could notice, and
+    requests might be rejected that would succeed a moment later.
     """
 
     def __init__(self, cluster: ClusterMachine) -> None:
@@ -23,7 +24,7 @@ class Readiness:
         self.reached = False
 
     def wait(self) -> Deferred[None]:
-        """Fires when the member is ready, at once if it is already."""
+        """Return a Deferred that fires as soon as the member is ready."""
         if self.reached:
             return succeed(None)
         ready: Deferred[None] = Deferred()
@@ -31,12 +32,12 @@ class Readiness:
         return ready
 
     def published(self) -> None:
-        """Note that our own record has been applied."""
+        """Record that this member's name and URLs have been applied."""
         self._is_published = True
         self.tick()
 
     def tick(self) -> None:
-        """Called once a tick: check the conditions."""
+        """Check the readiness conditions, and notify the waiters if they now hold."""
         cluster = self._cluster
         if (
             self._is_published

@@ -1,4 +1,4 @@
-"""The settings of a node."""
+"""Timeouts, limits and snapshot thresholds of a node."""
 
 from __future__ import annotations
 
@@ -7,35 +7,36 @@ from typing import Final
 import attrs
 
 RESERVE_BYTES: Final = 64 << 20
-"""Maximum part of ``disk-reserve-bytes`` that is kept for the requests that are most needed."""
+"""The cap on the part of ``disk-reserve-bytes`` that is kept for essential requests."""
 
 
 def required_free_bytes(floor_bytes: int, divisor: int) -> int:
-    """Compute the free space that requests need which may use the reserve on the disk."""
+    """Return the free space required by a request that may use the disk reserve."""
     return min(floor_bytes, RESERVE_BYTES) // divisor
 
 
 @attrs.frozen(kw_only=True)
 class NodeSettings:
     """
-    The settings of a node.
+    The identity, timeouts, limits and snapshot thresholds of a node.
 
-    :ivar directory_id: id of the data folder, which the member publishes; 0: none.
-    :ivar tick_seconds: length of one Raft tick, the heartbeat interval.
-    :ivar request_timeout_seconds: time limit of requests; etcd's is 5 s and two election
+    :ivar directory_id: the data directory ID that the member publishes, or 0.
+    :ivar tick_seconds: the length of a Raft tick, which is the heartbeat interval.
+    :ivar request_timeout_seconds: the request timeout. etcd uses 5 s plus two election
         timeouts.
-    :ivar snapshot_count: number of applied entries between two snapshots.
-    :ivar snapshot_log_bytes: size of the applied entries between two snapshots, unless the
-        data are much larger.
-    :ivar snapshot_write_bytes: size up to which chunks of a snapshot are joined for one write, if
-        they are made quickly; 0: they are joined only to keep up with the log.
-    :ivar catchup_entries: number of entries before a snapshot that stay in memory for slow
-        followers; ``catchup_bytes``: their size, unless the data are much larger.
-    :ivar proposals_pending_max: maximum number of requests that wait for their answer.
-    :ivar outbox_bytes_max: maximum size of the requests that no leader has taken yet.
-    :ivar promote_learners: true if a leader makes voters of learners that have caught up.
-    :ivar state_check_seconds: time between two comparisons of the members' states, 0: never.
-    :ivar disk_floor_bytes: free space on the disk below which new data are refused.
+    :ivar snapshot_count: the number of applied entries that triggers a snapshot.
+    :ivar snapshot_log_bytes: the size of applied entries that triggers a snapshot. A
+        large store raises this threshold.
+    :ivar snapshot_write_bytes: the target size of one snapshot write. With 0, chunks
+        are combined only as needed to keep up with the log.
+    :ivar catchup_entries: the number of entries before a snapshot that stay in memory
+        for lagging followers.
+    :ivar catchup_bytes: the size limit of those entries. A large store raises it.
+    :ivar proposals_pending_max: the maximum number of requests awaiting a result.
+    :ivar outbox_bytes_max: the size limit of the requests that are not yet proposed.
+    :ivar promote_learners: whether the leader promotes learners that have caught up.
+    :ivar state_check_seconds: the interval between corruption checks; 0 disables them.
+    :ivar disk_floor_bytes: the free disk space below which new data is rejected.
     """
 
     member_id: int
@@ -63,5 +64,5 @@ class NodeSettings:
 
     @property
     def election_seconds(self) -> float:
-        """The shortest election timeout."""
+        """The minimum election timeout, in seconds."""
         return self.tick_seconds * self.election_ticks

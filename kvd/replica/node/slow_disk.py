@@ -15,16 +15,19 @@ from kvd.replica.node.raft_traffic import RaftTraffic
 _log: Final = Logger(__name__)
 
 SLOW_ELECTIONS: Final = 0.2
-"""Shortest save that can count as slow, in election timeouts."""
+"""The shortest WAL write that can count as slow, in election timeouts."""
 
 SLOWDOWN_FACTOR: Final = 4
-"""Ratio of a slow save to the time in which a fast follower acknowledges an append."""
+"""How many times longer than a follower's append latency a slow WAL write takes."""
 
 EVIDENCE_ELECTIONS: Final = 3
-"""Total time of consecutive slow saves before a transfer, in election timeouts."""
+"""
+The total time of consecutive slow WAL writes that triggers a leadership transfer, in
+election timeouts.
+"""
 
 COOLDOWN_ELECTIONS: Final = 60
-"""Minimum time between two transfers by this member, in election timeouts."""
+"""The minimum time between leadership transfers, in election timeouts."""
 
 
 class SlowDiskDetector:
@@ -55,12 +58,14 @@ class SlowDiskDetector:
         self._driver = driver
         self._traffic = traffic
         self._transfer = transfer
-        self._saves = 0  # the driver's count at the last tick
+        self._saves = 0  # The driver's count of WAL writes at the last tick.
         self._evidence_seconds = 0.0
         self._next_transfer = 0.0
 
     def tick(self) -> None:
-        """Examine the last save. A slow save spans several ticks, so none is missed."""
+        """
+        Check the last WAL write. A slow one spans several ticks, so none is missed.
+        """
         saves = self._driver.saves - self._saves
         if not saves:
             return

@@ -1,4 +1,4 @@
-"""Makes a member's own snapshots, in small slices beside its other work."""
+"""Decides when to take a snapshot, and writes it without blocking the reactor."""
 
 from __future__ import annotations
 
@@ -18,47 +18,48 @@ from kvd.replica.node.context import NodeContext
 from kvd.replica.node.interfaces import SnapshotWriter
 
 _log: Final = Logger(__name__)
-SAVE_SECONDS = exponential_bounds(0.001, 14)  # etcd's bounds
+SAVE_SECONDS = exponential_bounds(0.001, 14)  # The same buckets as in etcd.
 NO_SPACE_RETRY_SECONDS = 60.0
 BATCH_SECONDS_MAX = 0.01
 SHORT_BATCH_SECONDS: Final = 0.001
-"""Time after which a piece of a snapshot takes no further chunk, unless the log is ahead of it."""
+"""The encoding time after which a batch is written, unless the log grows faster."""
 AMPLIFICATION_MAX: Final = 4
 """Maximum size of a snapshot that ``snapshot_count`` triggers, per byte of log."""
 SMALL_SNAPSHOT_BYTES: Final = 256 << 10
 """The part of a snapshot's size that does not count toward ``AMPLIFICATION_MAX``."""
 IDLE_SECONDS: Final = 10.0
 IDLE_BYTES: Final = 1 << 20
-"""Maximum growth of the log in ``IDLE_SECONDS`` at which a member has time for a snapshot."""
-# A member that is stopped finishes the snapshot that it is writing: the next start would
-# replay all those entries and begin the same snapshot anew. Supervisors kill after ten
-# seconds or more.
+"""A member counts as idle if its log grows by at most this in ``IDLE_SECONDS``."""
+# How long a stopping member may spend finishing a snapshot. Without it, the next start
+# would replay the same entries and repeat the snapshot. Process supervisors usually
+# wait at least ten seconds before they kill.
 FINISH_SECONDS = 5.0
 
 
 class Snapshotter:
     """
-    Makes one snapshot at a time: captured in one step, then a piece a turn to the disk.
+    Takes snapshots, capturing the state at once and writing it in small batches.
 
-    The machines promise that a chunk costs about a millisecond and shows the state of
-    the moment of capture; the writer fires in a later turn, so that requests are
-    served between two pieces.
+    Encoding a chunk takes about 1 ms, and reflects the state at the time of capture.
+    One batch is written per reactor iteration, so requests are served in between.
 
-    A snapshot is due after ``snapshot_count`` entries, or after entries of
-    ``snapshot_log_bytes``, or of half a snapshot if that is more; while hardly anything is
-    written, after a quarter of that: to read an entry again at a start takes several times as
-    long as its keys in a snapshot. The last ``catchup_bytes`` of the entries before it, or an
-    eighth of a snapshot if that is more, stay in memory for members that lag.
+    A snapshot is due when the entries since the previous one meet any of these
+    conditions:
 
-    Unlike etcd's, a snapshot holds the whole store. ``snapshot_count`` therefore
-    triggers one only once the log has a quarter of the previous snapshot's size.
+    * Their number exceeds ``snapshot_count``, and their size is about a quarter of the
+      previous snapshot's. Unlike in etcd, a snapshot holds the whole store.
+    * Their size exceeds both ``snapshot_log_bytes`` and half of the previous snapshot.
+    * Their size exceeds a quarter of that limit, and the member is nearly idle. Loading
+      a snapshot is several times faster than replaying entries.
 
-    :param has_space: returns true if so many bytes may be written; without room a snapshot
-        waits. One that finds the disk full is given up, and tried again a minute later.
-    :param on_saved: called with each durable snapshot, and with the one before it.
-    :ivar save_seconds: durations of completed snapshots, from capture to durable.
-    :ivar is_out_of_space: true if a snapshot is due for which there is no room on the disk.
-    :ivar newest_since: clock time at which the newest came, None if before this start.
+    :param has_space: returns whether the given number of bytes may be written. If not,
+        the snapshot is postponed. If the disk fills up during a snapshot, it is retried
+        a minute later.
+    :param on_saved: called with each durable snapshot and its predecessor.
+    :ivar save_seconds: the durations of snapshots, from capture until durable.
+    :ivar is_out_of_space: whether a due snapshot is waiting for disk space.
+    :ivar newest_since: the reactor time of the newest snapshot, or None if it predates
+        this process.
     """
 
     def __init__(
@@ -72,7 +73,8 @@ class Snapshotter:
     ) -> None:
         self._raft = context.raft
         self._settings = context.settings
-        # Each turn asks for these, and native code looks up the settings' attributes by name.
+        # Cached because every iteration reads them, and the compiled code would look
+        # them up on the settings object by name.
         self._entries_max: Final[int] = context.settings.snapshot_count
         self._log_bytes_max: Final[int] = context.settings.snapshot_log_bytes
         self._persistence = context.persistence
@@ -82,10 +84,10 @@ class Snapshotter:
         self._failed = failed
         self._running: Deferred[None] | None = None
         self._aborted = False
-        self._deadline: IDelayedCall | None = None  # once the member stops
+        self._deadline: IDelayedCall | None = None  # Set once the member is stopping.
         self.is_out_of_space = False
         self._not_before = 0.0
-        # Start of the calm period: the newest snapshot's index, the log's size since, the time.
+        # The snapshot index, log size and time at the start of the idle period.
         self._idle_since = 0, 0, 0.0
         self.newest = newest
         self.newest_bytes = 0
@@ -94,11 +96,13 @@ class Snapshotter:
 
     @property
     def catchup_bytes(self) -> int:
-        """Size of the log entries before the newest snapshot that stay in memory."""
+        """
+        The size limit of the entries kept in memory after a snapshot, for followers.
+        """
         return max(self._settings.catchup_bytes, self.newest_bytes // 8)
 
     def is_due(self) -> bool:
-        """True if enough was applied since the newest snapshot, and none is being written."""
+        """Return whether a new snapshot should be started now."""
         since = self.newest.index if self.newest is not None else 0
         if self._running is not None:
             return False
@@ -119,9 +123,10 @@ class Snapshotter:
 
     def _is_idle(self, since: int, size: int) -> bool:
         """
-        True if hardly anything was written for some seconds.
+        Return whether the Raft log has barely grown for ``IDLE_SECONDS``.
 
-        :param since: index of the newest snapshot; ``size``: of the entries after it.
+        :param since: the index of the newest snapshot.
+        :param size: the size of the entries applied after that index.
         """
         now = self._clock.seconds()
         index, before, at = self._idle_since
@@ -140,28 +145,27 @@ class Snapshotter:
             )
 
     def start_snapshot(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
-        """Write a captured snapshot; ``chunks`` stays true to the moment of capture."""
+        """Start writing a snapshot whose captured state ``chunks`` encodes lazily."""
         self._aborted = False
         self._running = Deferred.fromCoroutine(self._write(meta, chunks))
         self._running.addErrback(self._failed)
 
     def installed(self, meta: SnapshotMeta) -> None:
-        """
-        Note that a leader's snapshot has replaced ours; one being written is stale.
-        """
+        """Record a snapshot from the leader, and abort any local one in progress."""
         self._aborted = True
         self.newest = meta
         self.newest_since = self._clock.seconds()
 
     def is_stale(self) -> bool:
-        """True if the snapshot being written is not wanted any more."""
+        """Return whether the snapshot in progress has been aborted."""
         return self._aborted
 
     def stop(self, *, finish: bool) -> Deferred[None]:
         """
-        Fires when nothing is being written any more.
+        Stop taking snapshots. Fires once no snapshot is being written.
 
-        :param finish: complete what is being written, within ``FINISH_SECONDS``.
+        :param finish: allow up to ``FINISH_SECONDS`` to complete a snapshot in
+            progress.
         """
         if self._running is None:
             return succeed(None)
@@ -188,10 +192,11 @@ class Snapshotter:
 
     def _next_batch(self, chunks: Iterator[bytes], min_bytes: int) -> bytes:
         """
-        Join chunks: one or more, up to ``min_bytes`` bytes if the time of a turn allows it.
+        Encode the next snapshot write, of at least ``min_bytes`` if time allows.
 
-        To hand a piece to the worker takes longer than to make a chunk of v3's records, so that
-        chunks are also joined up to ``snapshot_write_bytes``, within ``SHORT_BATCH_SECONDS``.
+        Passing a write to the disk thread costs more than encoding a chunk of v3
+        records. Chunks are therefore also combined up to ``snapshot_write_bytes``, for
+        at most ``SHORT_BATCH_SECONDS``.
         """
         batch = []
         size = 0
@@ -206,7 +211,8 @@ class Snapshotter:
             is_enough = size >= min_bytes and (
                 size >= usual or seconds >= SHORT_BATCH_SECONDS
             )
-            if is_enough and self._deadline is None:  # no client waits at the end
+            # During shutdown no clients are waiting, so batches can be larger.
+            if is_enough and self._deadline is None:
                 break
         return b"".join(batch)
 
@@ -216,9 +222,9 @@ class Snapshotter:
         writer: SnapshotWriter = self._persistence.create_snapshot(meta)
         size, applied_bytes = 0, self._raft.applied_bytes
         try:
-            # Entries applied meanwhile stay in memory until the snapshot is done. So it is
-            # written as fast as they come: large writes make long turns, and one small
-            # chunk in each of them would take too long.
+            # Entries applied during the snapshot stay in memory until it completes, so
+            # the snapshot must keep pace with the log. Large writes make reactor
+            # iterations long, and one small chunk per iteration would be too slow.
             while batch := self._next_batch(chunks, applied_bytes(meta.index) - size):
                 if self.is_stale():
                     await writer.abort()

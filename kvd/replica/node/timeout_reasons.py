@@ -11,10 +11,10 @@ from kvd.replica.node.context import NodeContext
 
 class TimeoutReasons:
     """
-    Remembers for how long each member has been connected and the leader has led.
+    Tracks leader changes and peer connections to explain request timeouts.
 
-    :ivar leader_since: clock time at which the last leader was first seen.
-    :ivar leaders_seen: number of times that a leader was seen; the same one may count again.
+    :ivar leader_since: the reactor time at which the latest leader was first seen.
+    :ivar leaders_seen: the number of leader changes, including re-elections.
     """
 
     def __init__(self, context: NodeContext) -> None:
@@ -28,12 +28,12 @@ class TimeoutReasons:
         self.leaders_seen = 0
 
     def leader_seen(self, *, now: float) -> None:
-        """Note a new leader."""
+        """Record the time of a leader change."""
         self.leader_since = now
         self.leaders_seen += 1
 
     def observe(self, connected: Collection[int], *, now: float) -> None:
-        """Called once a tick with the connected members."""
+        """Record which peers are connected. Called on every tick."""
         self.is_stale(now=now)
         self._observed_at = now
         before = self._connected_since
@@ -43,11 +43,11 @@ class TimeoutReasons:
 
     def is_stale(self, *, now: float) -> bool:
         """
-        True if a request that is read now may be older than any client waits.
+        Return whether requests read now may already have timed out at their clients.
 
-        That is so for a moment after the process stood still for that long (SIGSTOP, a
-        suspended machine): requests have waited in its sockets, and their clients know by now, or
-        assume, that the outcome is unknown.
+        This holds for one election timeout after the process was paused (by SIGSTOP or
+        a suspended machine) for longer than the request timeout. Such requests have
+        been waiting in the sockets, and applying them could overwrite newer writes.
         """
         if now - self._observed_at > self._request_seconds:
             self._stale_until = now + self._election_seconds
@@ -55,7 +55,7 @@ class TimeoutReasons:
 
     def reason_for(self, started_at: float) -> UnavailableReason:
         """
-        Find the reason, one of etcd's three, for a request that began at ``started_at``.
+        Choose among etcd's three timeout errors for a request made at ``started_at``.
         """
         me, leader = self._raft.member_id, self._raft.leader
         lost = self.leader_since - 2 * self._election_seconds
