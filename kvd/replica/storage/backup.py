@@ -1,10 +1,10 @@
 """
-Makes a backup of a member's data, with which another member can begin.
+Writes a backup of a member's data, from which a new cluster can be started.
 
 ::
 
-    <backup-dir>.unfinished     while it is written; locked, so that two do not meet
-    <backup-dir>                whole, synced, read back and compared
+    <backup-dir>.unfinished     in progress; locked against concurrent backups
+    <backup-dir>                complete, fsynced and verified
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from kvd.replica.storage.wal import Wal
 
 UNFINISHED: Final = ".unfinished"
 SAVE_BYTES: Final = 1 << 20
-_PROGRESS_CHUNKS: Final = 32  # pieces of 1 MiB between two lines of progress
+_PROGRESS_CHUNKS: Final = 32  # The number of 1 MiB chunks between progress messages.
 
 ContentsReader: TypeAlias = Callable[
     [Disk, StorageSettings], Generator[str, None, DataDirContents]
@@ -47,11 +47,12 @@ ContentsReader: TypeAlias = Callable[
 @attrs.frozen
 class BackupSummary:
     """
-    The content of a finished backup.
+    A summary of a completed backup.
 
-    :ivar member: the identity of the member; ``identity``: that of the backup.
+    :ivar member: the identity of the source member.
+    :ivar identity: the new identity of the backup.
     :ivar checksum: see :class:`kvd.replica.storage.contents.BackupChecksum`.
-    :ivar notes: remarks for the operator on the member's folder.
+    :ivar notes: warnings for the operator about the source data directory.
     """
 
     member: Identity
@@ -77,16 +78,16 @@ def back_up(
     read: ContentsReader | None = None,
 ) -> Generator[str, None, BackupSummary]:
     """
-    Copy the newest good snapshot of a member and the log after it, under a new
-    identity; yields lines of progress. The member may be at work.
+    Copy a member's newest valid snapshot and later entries under a new identity.
 
-    After a failure no file of the backup is left. If the process or the machine stops
-    meanwhile, folders with unfinished names stay, and the next backup clears them.
+    Yields progress messages. The member may be running. A failed backup leaves no files
+    behind. After a crash, ``.unfinished`` directories remain, and the next backup
+    clears them.
 
-    :param random_bytes: returns the given number of bytes, which no client can guess.
+    :param random_bytes: returns the given number of unpredictable bytes.
     :param read: reads the member's data in place of :func:`read_contents`.
-    :raises StorageError: a damaged member, or a folder that is not free or not
-        writable; says which file and offset.
+    :raises StorageError: the source is corrupt, or the target is not empty or not
+        writable.
     """
     target = _BackupTarget(disk, backup, random_bytes)
     target.check_empty()
@@ -128,10 +129,11 @@ def create_data_dir_from_snapshot(
     random_bytes: Callable[[int], bytes],
 ) -> None:
     """
-    Make a data folder of a snapshot alone; it starts as a backup does.
+    Create a data directory that holds only a snapshot, marked as a backup.
 
     :param chunks: the snapshot's content.
-    :raises StorageError: the folder is not free or not writable; nothing is left there.
+    :raises StorageError: the directory is not empty or not writable. No files are left
+        behind.
     """
     target = _BackupTarget(disk, settings, random_bytes)
     target.check_empty()
@@ -140,7 +142,7 @@ def create_data_dir_from_snapshot(
 
 
 class _BackupTarget:
-    """The folders of the backup, under unfinished names until the end."""
+    """Writes a backup to ``.unfinished`` directories, and renames them on success."""
 
     def __init__(
         self,
@@ -152,8 +154,8 @@ class _BackupTarget:
         self._random_bytes = random_bytes
         self._directories = [settings.data_dir]
         if settings.wal_dir:
-            # The log's folder is renamed first: the data folder, with the identity, completes the
-            # backup.
+            # The WAL directory is renamed first, because renaming the data directory,
+            # which holds the identity file, marks the backup as complete.
             self._directories.insert(0, settings.wal_dir)
         self._settings = attrs.evolve(
             settings,
@@ -165,9 +167,9 @@ class _BackupTarget:
 
     def check_empty(self) -> None:
         """
-        Check that the backup's folders are free.
+        Check that the target directories are empty or do not exist.
 
-        :raises StorageError: something is in a folder where the backup would be.
+        :raises StorageError: a target directory contains files.
         """
         for directory in self._directories:
             try:
@@ -182,10 +184,11 @@ class _BackupTarget:
     @contextmanager
     def staging(self) -> Iterator[None]:
         """
-        Make the unfinished folders, lock them, and give them their names at the end; after a
-        failure they are gone.
+        Create and lock the staging directories, and rename them on success.
 
-        :raises StorageError: another backup is being written there, or they are not writable.
+        On failure, the directories are deleted.
+
+        :raises StorageError: another backup is using them, or they are not writable.
         """
         try:
             try:
@@ -202,14 +205,14 @@ class _BackupTarget:
     def write(
         self, contents: DataDirContents, identity: Identity
     ) -> Generator[str, None, None]:
-        """Write snapshot and log, and the identity last."""
+        """Write the snapshot, the WAL and finally the identity file of the backup."""
         checksum = BackupChecksum(contents)
         yield from self._write_snapshot(contents, identity, checksum)
         self._write_log(
             identity,
             (contents.snapshot or NO_SNAPSHOT).meta,
             contents.entries,
-            # All of it counts as committed: see Contents.entries.
+            # All entries count as committed; see DataDirContents.entries.
             HardState(contents.last_term, vote=NOBODY, commit=contents.last_index),
         )
         self._data.write_identity(identity, backup_of=contents.identity)
@@ -218,7 +221,7 @@ class _BackupTarget:
     def write_snapshot(
         self, meta: SnapshotMeta, chunks: Iterable[bytes], identity: Identity
     ) -> None:
-        """Write a snapshot and an empty log, and the identity last."""
+        """Write a snapshot, an empty WAL and finally the identity file."""
         directory = SnapshotDirectory(self._disk, self._data.snap_dir, keep=0)
         draft = directory.draft(meta, identity, own=True)
         for chunk in chunks:
@@ -237,10 +240,10 @@ class _BackupTarget:
         end: HardState,
     ) -> None:
         """
-        Write the log after a snapshot.
+        Write a new WAL with the entries that follow the snapshot.
 
-        :param end: the hard state after the last entry. The backup is a cluster of its own,
-            in which there was no vote; nor is a wrong term of the member taken over.
+        :param end: the final hard state. The backup is a new cluster, so it inherits
+            neither the member's vote nor its current term, which could be wrong.
         """
         directory = self._data.wal_dir
         wal = Wal(self._disk, directory, identity, self._settings, self._random_bytes)
@@ -279,7 +282,7 @@ class _BackupTarget:
 
     def verify(self, pause: Callable[[float], None]) -> Generator[str, None, str]:
         """
-        Read the backup back; returns its checksum, which must be that of the member's data.
+        Read the backup, check that it matches the source, and return its checksum.
         """
         written = yield from read_contents(self._disk, self._settings, pause=pause)
         try:
@@ -298,7 +301,7 @@ class _BackupTarget:
         return self._checksum
 
     def _publish(self) -> None:
-        """Give the folders their names, durably."""
+        """Durably rename the staging directories to their final names."""
         done = []
         try:
             for directory in self._directories:
@@ -312,9 +315,9 @@ class _BackupTarget:
         self._data.release()
 
     def _discard(self) -> None:
-        """Remove all files of the backup, as far as the disk still lets us."""
+        """Delete the files of a failed backup, ignoring I/O errors."""
         data = self._data
-        if data.locked:  # else another backup may be writing there
+        if data.locked:  # Without the lock, the files may belong to another backup.
             with suppress(OSError):
                 self._remove_leftovers()
                 for directory in self._directories:
@@ -336,7 +339,7 @@ class _BackupTarget:
 
 
 def _batch_entries(entries: Sequence[Entry]) -> Iterator[tuple[Entry, ...]]:
-    """Group entries into records of about a MiB."""
+    """Group entries into batches of about 1 MiB, one for each WAL record."""
     batch: list[Entry] = []
     size = 0
     for entry in entries:

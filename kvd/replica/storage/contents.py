@@ -1,4 +1,4 @@
-"""Reads a member's snapshot and log without its lock and without changing a byte."""
+"""Reads a member's snapshot and WAL without locking or modifying its files."""
 
 from __future__ import annotations
 
@@ -33,12 +33,11 @@ _ENTRY_HEADER = Struct("<QQBQ")  # index, term, kind, length of the data
 @attrs.frozen
 class DataDirContents:
     """
-    A snapshot and the whole log after it; :meth:`close` when done with them.
+    A snapshot and all entries after it. Call :meth:`close` to release the files.
 
-    :ivar snapshot: the snapshot, whose content :meth:`snapshot_chunks` reads.
-    :ivar entries: all entries after the snapshot, committed or not. A commit index reaches
-        the disk only with the next save, so that the disk does not tell which entries were
-        acknowledged last.
+    :ivar snapshot: the snapshot file, whose content :meth:`snapshot_chunks` reads.
+    :ivar entries: all entries after the snapshot, committed or not. The commit index on
+        disk lags by one WAL write, so it may not cover the last acknowledged entries.
     """
 
     identity: Identity
@@ -63,9 +62,9 @@ class DataDirContents:
 
     def snapshot_chunks(self) -> Generator[bytes, None, None]:
         """
-        Yield the snapshot's content.
+        Yield the snapshot's content in chunks of up to 1 MiB.
 
-        :raises StorageError: it cannot be read.
+        :raises StorageError: the snapshot file cannot be read.
         """
         file = self.snapshot
         if file is None:
@@ -79,8 +78,10 @@ class DataDirContents:
 
 class BackupChecksum:
     """
-    SHA-256 over a snapshot and the entries after it, without any identity: equal for a
-    member, its backup, and what is restored from that.
+    A SHA-256 hash of a snapshot and the entries after it.
+
+    It excludes the member and cluster IDs, so a member, its backup and a restored copy
+    have the same checksum.
     """
 
     def __init__(self, contents: DataDirContents) -> None:
@@ -92,11 +93,13 @@ class BackupChecksum:
         )
 
     def add(self, chunk: bytes) -> None:
-        """Add the next piece of the snapshot's content."""
+        """Hash the next chunk of the snapshot's content."""
         self._total.update(chunk)
 
     def finish(self) -> str:
-        """The checksum in hexadecimal, once every piece was added."""
+        """
+        Hash the entries and return the hex digest. Call after the last snapshot chunk.
+        """
         for index, term, kind, data in self._contents.entries:
             self._total.update(_ENTRY_HEADER.pack(index, term, kind, len(data)))
             self._total.update(data)
@@ -107,13 +110,13 @@ def read_contents(
     disk: Disk, settings: StorageSettings, *, pause: Callable[[float], None]
 ) -> Generator[str, None, DataDirContents]:
     """
-    Read a member's folders while it may be at work; yields lines of progress.
+    Read the data of a member that may be running, yielding progress messages.
 
-    An error that only comes of a change by the running member is gone at the next
-    attempt. One that comes twice in the same way, or at the last attempt, is raised.
+    Concurrent changes by the member can cause transient errors, so the read is retried.
+    An error is raised if it occurs twice in a row or on the last attempt.
 
-    :param pause: waits for the given number of seconds, between two attempts.
-    :raises StorageError: as :func:`kvd.replica.storage.recovery.recover` does.
+    :param pause: sleeps for the given number of seconds between attempts.
+    :raises StorageError: as for :func:`kvd.replica.storage.recovery.recover`.
     """
     before = ""
     attempts = 0

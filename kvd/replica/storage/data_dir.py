@@ -1,17 +1,17 @@
 """
-The data folders of a member: their files, their lock and the member's identity.
+The layout, lock and identity file of a member's data directory.
 
 ::
 
-    <data-dir>/lock                                   held while the member runs
-    <data-dir>/member/identity                        ids of member and cluster, as text
-    <data-dir>/member/folder                          the id of this data folder
-    <data-dir>/member/discovery                       where it registered for discovery, or that it was forced
-    <data-dir>/member/quarantine                      why the data must not be used
-    <data-dir>/member/snap/<index>-<term>.snap        snapshots
-    <data-dir>/member/wal/<sequence>-<index>.wal      the log, or in wal-dir
+    <data-dir>/lock                                 held while the member runs
+    <data-dir>/member/identity                      member ID and cluster ID, as text
+    <data-dir>/member/folder                        the data directory ID
+    <data-dir>/member/discovery                     discovery or force-new-cluster mark
+    <data-dir>/member/quarantine                    why the data must not be used
+    <data-dir>/member/snap/<index>-<term>.snap      snapshots
+    <data-dir>/member/wal/<sequence>-<index>.wal    WAL segments, unless wal-dir is set
 
-Files whose names end in ``.tmp`` are unfinished, and ignored.
+Files whose names end in ``.tmp`` are incomplete and are ignored.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _BACKUP = b"backup of "
 
 @attrs.frozen
 class Identity:
-    """The member and cluster ids to which the files belong."""
+    """The member ID and cluster ID that a data directory belongs to."""
 
     member_id: int
     cluster_id: int
@@ -48,17 +48,17 @@ class Identity:
 @attrs.frozen(kw_only=True)
 class StorageSettings:
     """
-    The settings of the storage: folders, sizes, and how many files are kept.
+    The directories, file sizes and retention limits of a member's storage.
 
-    :ivar wal_dir: absolute; empty for a place inside ``data_dir``.
-    :ivar segment_bytes: a segment of the log is ended once it is this long.
-    :ivar ahead_bytes: space that is allocated at a time ahead of the last record; 0: none.
-    :ivar snapshots_keep: number of newest snapshots that are kept, fewer if they are
-        large; 0: no limit on the number.
-    :ivar wals_keep: segments kept although no longer needed, if there are not more
-        than this in all; 0: all.
-    :ivar floor_bytes: free space below which only files that are needed are kept; a snapshot
-        leaves a quarter of it free, so that the log can go on.
+    :ivar wal_dir: an absolute path, or empty to keep the WAL inside ``data_dir``.
+    :ivar segment_bytes: the size at which a new WAL segment is started.
+    :ivar ahead_bytes: how much WAL space to preallocate at a time; 0 disables it.
+    :ivar snapshots_keep: the number of snapshots to keep, or 0 for no limit. Fewer are
+        kept if they are large.
+    :ivar wals_keep: the number of WAL segments above which unneeded ones are deleted,
+        or 0 to keep all.
+    :ivar floor_bytes: the free space below which only needed files are kept. A snapshot
+        leaves a quarter of it free for the WAL.
     """
 
     data_dir: str
@@ -71,7 +71,7 @@ class StorageSettings:
 
 
 def storage_error_from(error: OSError, path: str = "") -> StorageError:
-    """Convert an error of the operating system to one of ours."""
+    """Convert an ``OSError`` to a ``StorageError`` that names the affected path."""
     where = str(error.filename or path)
     why = error.strerror or str(error) or "failed"
     if isinstance(error, PermissionError):
@@ -81,10 +81,10 @@ def storage_error_from(error: OSError, path: str = "") -> StorageError:
 
 class DataDir:
     """
-    The locked data folders of a member; blocking, for the worker.
+    A member's data directory and its locks. Methods block, so use the disk thread.
 
-    :ivar backup_of: the member whose files these were, if a backup of them lies here;
-        known once the identity was read.
+    :ivar backup_of: the source member if this directory is a backup. Set when the
+        identity file is read.
     """
 
     def __init__(self, disk: Disk, settings: StorageSettings) -> None:
@@ -103,15 +103,14 @@ class DataDir:
 
     @property
     def locked(self) -> bool:
-        """True if all folders are locked."""
+        """Whether this process holds the locks on the data and WAL directories."""
         return len(self._locks) == 1 + self._has_separate_wal_dir
 
     def open(self) -> Identity | None:
         """
-        Create missing folders, lock them, and read the identity; None if they are
-        fresh.
+        Create and lock the directories, and return the identity, or None if new.
 
-        :raises StorageError: another process has it, or it is not kvd's.
+        :raises StorageError: another process holds the lock, or the data is not kvd's.
         """
         disk = self._disk
         reject_etcd_files(disk, self.data_dir, self.wal_dir)
@@ -122,7 +121,7 @@ class DataDir:
             self._locks.append(take_lock(disk, self.wal_dir))
         for directory in (self.member_dir, self.snap_dir):
             disk.make_directory(directory)
-        # A start that was killed may have made these folders without syncing their names.
+        # A killed process may have created these directories without an fsync.
         disk.sync_directory(self.data_dir)
         if disk.exists(self.identity_path):
             return self._read_identity()
@@ -130,9 +129,10 @@ class DataDir:
 
     def peek_identity(self) -> Identity:
         """
-        Read the identity without the lock and without creating anything.
+        Read the identity file without taking the lock or creating anything.
 
-        :raises StorageError: there is none, or it is not kvd's, of a newer format, or damaged.
+        :raises StorageError: the file is missing, corrupt, not kvd's, or of a newer
+            format.
         """
         try:
             reject_etcd_files(self._disk, self.data_dir, self.wal_dir)
@@ -148,15 +148,18 @@ class DataDir:
         self, identity: Identity, *, backup_of: Identity | None = None
     ) -> None:
         """
-        Write the identity, as the last step of making a member: from now on its log
-        must be there.
+        Write the identity file, which is the last step in creating a member.
+
+        Once this file exists, a missing WAL is treated as data loss.
         """
         exists = self._disk.exists(self.identity_path)
         invariant(not exists, "the data directory is already initialized")
         self._write_identity_file(identity, backup_of)
 
     def claim(self, identity: Identity) -> None:
-        """Turn a backup into a member's own data from now on."""
+        """
+        Remove the backup marker from the identity file, so that a member can use it.
+        """
         self._write_identity_file(identity, None)
 
     def _write_identity_file(
@@ -168,10 +171,13 @@ class DataDir:
         self.backup_of = backup_of
 
     def read_directory_identity(self) -> DirectoryIdentity | None:
-        """Read the id of this folder, and of the founders'; None if it has none yet."""
+        """
+        Read the directory ID and the initial members, or None if there is no ID yet.
+        """
         if not self._disk.exists(self.directory_id_path):
             return None
-        # A name that is seen here may not be durable yet, and others will know the id.
+        # The file may be visible but not yet durable, and peers are about to rely on
+        # the ID.
         self._disk.sync_directory(self.member_dir)
         try:
             return decode_directory_identity(
@@ -182,7 +188,7 @@ class DataDir:
 
     def write_directory_identity(self, directory_identity: DirectoryIdentity) -> None:
         """
-        Write the id of this folder: once alone, and again when the founders are known.
+        Atomically store the directory ID and, if they are known, the initial members.
         """
         replace_file(
             self._disk,
@@ -191,18 +197,18 @@ class DataDir:
         )
 
     def write_registration(self, location: str) -> None:
-        """Note where a new member is about to register for discovery."""
+        """Record the discovery location at which a new member is about to register."""
         replace_file(self._disk, self.discovery_path, encode_registration(location))
 
     def has_registration(self, location: str) -> bool:
-        """True if ``location`` is where this member registered last, or was about to."""
+        """Return whether this member has recorded a registration at ``location``."""
         if not self._disk.exists(self.discovery_path):
             return False
         expected = encode_registration(location)
         return self._disk.read(self.discovery_path, 0, len(expected) + 1) == expected
 
     def quarantine(self, why: str) -> None:
-        """Mark the data, so that no later start and no backup uses it."""
+        """Mark the data as unsafe, so that startup and backups refuse to use it."""
         replace_file(self._disk, self.quarantine_path, f"{why}\n".encode())
 
     def _check_quarantine(self) -> None:
@@ -216,7 +222,7 @@ class DataDir:
             )
 
     def release(self) -> None:
-        """Release the locks."""
+        """Release the locks on the data and WAL directories."""
         while self._locks:
             self._locks.pop().release()
 
@@ -231,7 +237,7 @@ class DataDir:
 
 
 def replace_file(disk: Disk, path: str, data: bytes) -> None:
-    """Write a file in one step: after a failure there is what was there before."""
+    """Replace a file atomically and durably, using a temporary file and a rename."""
     temporary = path + TEMPORARY
     if disk.exists(temporary):
         disk.remove(temporary)
@@ -246,7 +252,7 @@ def replace_file(disk: Disk, path: str, data: bytes) -> None:
 
 
 def remove_files(disk: Disk, directory: str, suffixes: tuple[str, ...]) -> None:
-    """Remove the files of a folder whose names end so."""
+    """Delete the files in a directory whose names have one of the given suffixes."""
     for name in disk.list(directory):
         if name.endswith(suffixes):
             disk.remove(f"{directory}/{name}")
@@ -254,9 +260,9 @@ def remove_files(disk: Disk, directory: str, suffixes: tuple[str, ...]) -> None:
 
 def take_lock(disk: Disk, directory: str) -> Lock:
     """
-    Lock a folder against every other kvd.
+    Lock a directory against use by other kvd processes.
 
-    :raises StorageError: another one uses it.
+    :raises StorageError: another process holds the lock.
     """
     path = f"{directory}/lock"
     try:
@@ -271,12 +277,14 @@ def take_lock(disk: Disk, directory: str) -> Lock:
 
 
 def encode_registration(location: str) -> bytes:
-    """Encode the place of a registration as text; it is compared, never taken apart."""
+    """
+    Encode the content of the ``discovery`` file, which is compared but never parsed.
+    """
     return f"kvd {FORMAT_VERSION}\nregistered {location}\n".encode()
 
 
 def encode_identity(identity: Identity, backup_of: Identity | None = None) -> bytes:
-    """Encode an identity as text, so that an operator can read it."""
+    """Encode the identity file as text that an operator can read."""
     lines = (
         f"kvd {FORMAT_VERSION}\n"
         f"member {identity.member_id:x}\n"
@@ -289,9 +297,9 @@ def encode_identity(identity: Identity, backup_of: Identity | None = None) -> by
 
 def decode_identity(data: bytes) -> tuple[Identity, Identity | None]:
     """
-    Decode what :func:`encode_identity` was given.
+    Decode an identity file into the member's identity and its backup source, if any.
 
-    :raises ValueError: for anything else, with what is wrong.
+    :raises ValueError: the file is corrupt, not kvd's, or of an unsupported version.
     """
     lines = data.split(b"\n")
     name, _, version = lines[0].partition(b" ")

@@ -1,7 +1,7 @@
 """
-The file ``identity``: the id of a data folder, and the ids of all founders' folders.
+Encodes the file that holds the data directory ID and the initial members' IDs.
 
-::
+The file is ``member/folder``, and is text so that an operator can read it::
 
     kvd 1
     folder 5c0f9d7a1b2e3d4f
@@ -10,8 +10,8 @@ The file ``identity``: the id of a data folder, and the ids of all founders' fol
     level 4
     crc32 f04681c1
 
-Text, so that an operator can read it. ``level`` is the feature level with which the
-cluster was founded; it is left out if it is the first.
+Each ``founder`` line has the member ID and directory ID of an initial member. ``level``
+is the feature level at bootstrap, and is omitted for the first level.
 """
 
 from __future__ import annotations
@@ -30,11 +30,12 @@ DIRECTORY_IDENTITY_BYTES_MAX = 1 << 20
 @attrs.frozen
 class DirectoryIdentity:
     """
-    The random id that identifies a data folder, with those of the founders.
+    The random ID of a data directory, and the cluster's initial members.
 
-    :ivar directory_id: a random number, never 0.
-    :ivar founders: all founding members, known once all of them were running at one time;
-        empty for a member that joins.
+    The initial members are known once all of them have been running at the same time. A
+    member that joined later has none.
+
+    :ivar directory_id: a random, nonzero number by which peers recognize the directory.
     """
 
     directory_id: int
@@ -42,7 +43,7 @@ class DirectoryIdentity:
 
 
 def encode_directory_identity(identity: DirectoryIdentity) -> bytes:
-    """Encode the content of the file."""
+    """Encode a directory identity as text with a CRC line."""
     founders = identity.founders
     lines = f"kvd {FORMAT_VERSION}\nfolder {identity.directory_id:x}\n" + "".join(
         f"founder {member_id:x} {folder_id:x}\n"
@@ -55,9 +56,9 @@ def encode_directory_identity(identity: DirectoryIdentity) -> bytes:
 
 def decode_directory_identity(data: bytes) -> DirectoryIdentity:
     """
-    Decode what :func:`encode_directory_identity` was given.
+    Decode the output of :func:`encode_directory_identity`.
 
-    :raises ValueError: for anything else.
+    :raises ValueError: the data is corrupt.
     """
     problem = "the file with the data directory's ID is corrupt"
     folder_id, level, folder_ids = 0, FIRST, {}

@@ -1,7 +1,7 @@
 """
-The interface of a disk, and the real one, the only code that opens files.
+The file system interface used by storage, and its real implementation.
 
-All calls block and run on the worker's thread. A failure is an ``OSError``.
+All calls block, so they run on the disk thread. Failures raise ``OSError``.
 """
 
 from __future__ import annotations
@@ -16,34 +16,33 @@ from typing import Final, Protocol
 
 
 class AppendFile(Protocol):
-    """A file open for appending, and nothing else."""
+    """A file that is open for appending only."""
 
     def append(self, data: bytes) -> None:
-        """
-        Write all data (short writes and EINTR are continued) behind what was appended
-        before; the first behind what the file had when it was opened.
-        """
+        """Append all of ``data``, continuing after short writes and ``EINTR``."""
 
     def allocate(self, size: int) -> bool:
         """
-        Make the file longer by ``size`` bytes of zeros, into which is appended from now
-        on; durable with the next sync. After a power cut there are zeros, or what was
-        appended, or the file is shorter. False if the file system cannot, has no room,
-        or is not known to sync what is appended there: then the file is as long as
-        before.
+        Preallocate ``size`` bytes of zeros for later appends to overwrite.
+
+        The space becomes durable with the next fsync. After a power failure, it holds
+        zeros or the appended data, or the file is shorter.
+
+        :returns: False, leaving the file unchanged, if the disk is full or the file
+            system is not known to preallocate safely.
         """
 
     def trim(self) -> None:
-        """Cut the file behind what was appended, and sync it."""
+        """Truncate the unused preallocated space, and fsync the file."""
 
     def sync(self) -> None:
-        """Call fdatasync: appended data survives a power cut."""
+        """Call ``fdatasync``, so that the appended data survives a power failure."""
 
     def close(self) -> None: ...
 
 
 class OpenFile(Protocol):
-    """A file held open for reading: it can be read when its name is gone, too."""
+    """A file open for reading, which stays readable if it is renamed or deleted."""
 
     def size(self) -> int: ...
 
@@ -60,7 +59,7 @@ class Lock(Protocol):
 
 
 class ReadableDisk(Protocol):
-    """The part of a disk that readers need."""
+    """The read-only subset of the :class:`Disk` interface."""
 
     def size(self, path: str) -> int: ...
 
@@ -71,10 +70,12 @@ class ReadableDisk(Protocol):
 
 
 class Disk(ReadableDisk, Protocol):
-    """A disk; paths are absolute strings, folders are not followed by a slash."""
+    """File system operations. Paths are absolute and have no trailing slash."""
 
     def create(self, path: str) -> AppendFile:
-        """Create a new file; FileExistsError if there is one."""
+        """
+        Create a file for appending. Raises ``FileExistsError`` if it already exists.
+        """
 
     def append_to(self, path: str) -> AppendFile:
         """Open an existing file, positioned at its end."""
@@ -86,20 +87,21 @@ class Disk(ReadableDisk, Protocol):
         """
 
     def truncate(self, path: str, size: int) -> None:
-        """Cut to ``size`` bytes and sync the file."""
+        """Truncate a file to ``size`` bytes and fsync it."""
 
     def drop_cache(self, path: str) -> None:
         """
-        Sync a file, and drop what memory holds of it, so that the disk itself is read.
+        Fsync a file and evict it from the page cache, so that reads hit the disk.
 
-        After a failed sync memory still shows what never arrived, to a new process, too,
-        and the next sync says that all is well.
+        After a failed fsync, the page cache still shows the unwritten data, even to a
+        new process, and the next fsync reports success ("fsyncgate").
         """
 
     def rename(self, old: str, new: str) -> None:
         """
-        Replace ``new`` if it exists; durable only after ``sync_directory``. A folder
-        replaces an empty one only.
+        Rename ``old`` to ``new``, replacing an existing file or empty directory.
+
+        The rename is durable only after ``sync_directory``.
         """
 
     def remove(self, path: str) -> None: ...
@@ -107,22 +109,21 @@ class Disk(ReadableDisk, Protocol):
     def exists(self, path: str) -> bool: ...
 
     def list(self, directory: str) -> list[str]:
-        """The names in a folder, sorted."""
+        """Return the sorted names of the files in a directory."""
 
     def make_directory(self, path: str, mode: int = 0o700) -> None:
         """
-        Create a folder with its parents, each synced, and then its name; no error if it
-        exists.
+        Durably create a directory and its missing parents, unless it already exists.
         """
 
     def remove_directory(self, path: str) -> None:
-        """Remove an empty folder."""
+        """Remove an empty directory."""
 
     def sync_directory(self, path: str) -> None: ...
 
     def lock(self, path: str) -> Lock:
         """
-        Take an exclusive lock, held until released; BlockingIOError if it is taken.
+        Take an exclusive file lock. Raises ``BlockingIOError`` if it is already held.
         """
 
     def free_bytes(self, directory: str) -> int: ...
@@ -130,15 +131,15 @@ class Disk(ReadableDisk, Protocol):
 
 DISK_FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
-_ZEROS_MAX: Final = 1 << 20  # written at one time
+_ZEROS_MAX: Final = 1 << 20  # The maximum size of one write of zeros.
 
-# Errors of posix_fallocate that mean: there is no room, or the file system cannot do it.
+# Errors of posix_fallocate that mean the disk is full or preallocation is unsupported.
 _NOT_ALLOCATED: Final = frozenset(
     {
         errno.ENOSPC,
         errno.EDQUOT,
         errno.EFBIG,
-        errno.EBADF,  # see _fallocate
+        errno.EBADF,  # Raised instead of glibc's emulation; see _fallocate.
         errno.EOPNOTSUPP,
         errno.ENOSYS,
         errno.EINVAL,
@@ -148,7 +149,7 @@ _NOT_ALLOCATED: Final = frozenset(
 
 
 class _AddPathToErrors:
-    """Adds the path of a file to the errors of what is done with it."""
+    """A context manager that sets the file name on any ``OSError`` raised inside it."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -162,10 +163,10 @@ class _AddPathToErrors:
 
 class _RealFile:
     """
-    Provides :class:`AppendFile` and :class:`OpenFile`.
+    Implements :class:`AppendFile` and :class:`OpenFile` with a file descriptor.
 
-    The descriptor's own offset is where the next bytes go: with ``O_APPEND`` they would
-    go behind what is allocated.
+    Appends use the descriptor's offset, because ``O_APPEND`` would write after the
+    preallocated space.
     """
 
     def __init__(self, descriptor: int, path: str, sysfs_dir: str) -> None:
@@ -174,19 +175,20 @@ class _RealFile:
         self._sysfs_dir = sysfs_dir
 
     def append(self, data: bytes) -> None:
-        # A signal does not interrupt os.write (PEP 475); a short write is continued.
+        # Python retries os.write after a signal (PEP 475), but not after a short write.
         try:
             written = os.write(self._descriptor, data)
             if written != len(data):
                 rest = memoryview(data)[written:]
                 while rest:
-                    # Not within the slice: native code would evaluate that twice.
+                    # Keep this call out of the slice below, which compiled code
+                    # evaluates twice.
                     written = os.write(self._descriptor, rest)
                     rest = rest[written:]
         except OSError:
             with (
                 self._add_path_to_errors
-            ):  # only here: each write to the log would pay for it
+            ):  # Entered only on errors, to keep WAL writes fast.
                 raise
 
     def allocate(self, size: int) -> bool:
@@ -201,7 +203,8 @@ class _RealFile:
             except OSError as error:
                 if error.errno not in _NOT_ALLOCATED:
                     raise
-                # A full disk may have allocated a part: give it back to other files.
+                # A full disk may have allocated part of the space. Release it for other
+                # files.
                 os.ftruncate(self._descriptor, end)
                 return False
         return True
@@ -232,13 +235,15 @@ class _RealFile:
 
 
 class _RealLock:
-    """Provides :class:`Lock`; the kernel lets go when the process ends, too."""
+    """
+    Implements :class:`Lock` with ``flock``, which is also released on process exit.
+    """
 
     def __init__(self) -> None:
         self._descriptors: list[int] = []
 
     def take(self, path: str, flags: int) -> int:
-        """Lock a file or folder until :meth:`release`; returns its descriptor."""
+        """Lock a file or directory until :meth:`release`, and return its descriptor."""
         descriptor = os.open(path, flags | os.O_CLOEXEC, 0o600)
         self._descriptors.append(descriptor)
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -251,9 +256,9 @@ class _RealLock:
 
 class RealDisk:
     """
-    Provides :class:`Disk` on the operating system's files.
+    Implements :class:`Disk` with operating system calls.
 
-    :param sysfs_dir: the folder in which Linux describes its devices and file systems.
+    :param sysfs_dir: the mount point of Linux's sysfs, used to identify file systems.
     """
 
     def __init__(self, sysfs_dir: str = "/sys") -> None:
@@ -305,7 +310,7 @@ class RealDisk:
         os.unlink(path)
 
     def exists(self, path: str) -> bool:
-        # os.path.exists is also false where only the permission to look is missing.
+        # os.path.exists would also return False for a permission error.
         try:
             os.stat(path)
         except FileNotFoundError:
@@ -322,7 +327,8 @@ class RealDisk:
             path = os.path.dirname(path)
         for directory in reversed(missing):
             os.mkdir(directory, mode)
-            # Without a journal the name alone would be durable, and lead to nothing.
+            # Without a journal, the parent's entry could be durable before the
+            # directory is.
             self.sync_directory(directory)
             self.sync_directory(os.path.dirname(directory))
 
@@ -336,13 +342,14 @@ class RealDisk:
     def lock(self, path: str) -> Lock:
         lock = _RealLock()
         try:
-            # Lock the folder, too: an operator may take the lock file for stale and remove it.
+            # Lock the directory too, in case an operator deletes the lock file as
+            # stale.
             try:
                 lock.take(os.path.dirname(path), os.O_RDONLY | os.O_DIRECTORY)
             except BlockingIOError:
                 raise
             except OSError:
-                pass  # a network file system, as a rule: it locks files alone
+                pass  # Network file systems usually cannot lock directories.
             descriptor = lock.take(path, os.O_RDWR | os.O_CREAT)
             os.ftruncate(descriptor, 0)
             os.write(descriptor, b"%d\n" % os.getpid())
@@ -365,7 +372,7 @@ class RealDisk:
 
 @contextmanager
 def _open_descriptor(path: str, flags: int) -> Iterator[int]:
-    """Open a file or a folder for one use; an error of that names it."""
+    """Open a file or directory temporarily, adding its path to any ``OSError``."""
     descriptor = os.open(path, flags | os.O_CLOEXEC)
     try:
         with _AddPathToErrors(path):
@@ -378,12 +385,12 @@ def _choose_allocator(
     sysfs_dir: str, device: int
 ) -> Callable[[int, int, int], None] | None:
     """
-    Find a way to allocate space such that fdatasync keeps what is written into it later.
+    Choose a preallocation method that is crash-safe on this device's file system.
 
-    On XFS, and on ext4 with a journal, space may just be reserved. On ext4 without a journal
-    fdatasync of many kernels (6.1.176 is one) leaves out the inode, which after a power cut
-    still says that nothing was written there: so zeros are written first. None for other
-    file systems, of which this is not known.
+    On XFS and on ext4 with a journal, ``posix_fallocate`` is enough. On ext4 without a
+    journal, ``fdatasync`` in many kernels (such as 6.1.176) skips the inode, so the
+    space still reads as unwritten after a power failure. Zeros are therefore written
+    there first. Returns None for other file systems, whose behavior is unknown.
     """
     number = f"{os.major(device)}:{os.minor(device)}"
     name = os.path.basename(os.path.realpath(f"{sysfs_dir}/dev/block/{number}"))
@@ -395,7 +402,9 @@ def _choose_allocator(
 
 
 def _write_zeros(descriptor: int, offset: int, size: int) -> None:
-    """Write zeros, and make them durable with the inode, which no later sync needs then."""
+    """
+    Preallocate by writing zeros, and fsync the inode so that later syncs need not.
+    """
     end = offset + size
     while offset < end:
         offset += os.pwrite(descriptor, bytes(min(end - offset, _ZEROS_MAX)), offset)
@@ -404,10 +413,11 @@ def _write_zeros(descriptor: int, offset: int, size: int) -> None:
 
 def _fallocate(descriptor: int, offset: int, size: int) -> None:
     """
-    Call posix_fallocate, but not glibc's imitation of it.
+    Call ``posix_fallocate`` with glibc's fallback emulation disabled.
 
-    Where a file system cannot allocate, glibc writes into each block instead, which is
-    slow, and may leave anything there after a power cut. It refuses to with ``O_APPEND``.
+    If a file system cannot preallocate, glibc writes to each block instead. That is
+    slow, and can expose stale data after a power failure. Setting ``O_APPEND`` makes
+    the emulation fail.
     """
     flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
     fcntl.fcntl(descriptor, fcntl.F_SETFL, flags | os.O_APPEND)

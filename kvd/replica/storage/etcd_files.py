@@ -1,6 +1,5 @@
 """
-Recognises etcd's own data folders, so that an operator who migrates gets an
-explanation.
+Detects etcd data directories, to give migrating operators a clear error.
 
 ::
 
@@ -17,23 +16,24 @@ from kvd.errors import StorageError
 from kvd.replica.storage.disk import Disk
 
 _WAL_SUFFIX: Final = ".wal"
-# Each log file of etcd begins with a length of 8 bytes and a record of type 4, a checksum.
+# An etcd WAL file starts with an 8-byte length and a checksum record (type 4).
 _RECORD_AT: Final = 8
 _CHECKSUM: Final = b"\x08\x04"
 
 
 def reject_etcd_files(disk: Disk, data_dir: str, wal_dir: str = "") -> None:
     """
-    Refuse folders with etcd's files, before anything is created beside them.
+    Reject a data directory that contains etcd's files, before kvd creates any.
 
-    :param wal_dir: folder of the log, if it is not inside ``data_dir``.
-    :raises StorageError: there are files of etcd.
+    :param wal_dir: the WAL directory, if it is not inside ``data_dir``.
+    :raises StorageError: etcd's files were found.
     """
     member = f"{data_dir}/member"
     if not disk.exists(f"{member}/identity") and disk.exists(f"{member}/snap/db"):
         raise _etcd_data_error(f"{member}/snap/db")
     for directory in (f"{member}/wal", wal_dir):
-        with suppress(FileNotFoundError):  # a running member removes old segments
+        # A running member may delete old segments concurrently.
+        with suppress(FileNotFoundError):
             for name in disk.list(directory) if directory else ():
                 if name.endswith(_WAL_SUFFIX):
                     path = f"{directory}/{name}"

@@ -10,16 +10,15 @@ from kvd.replica.storage.snapshots import durable_snapshot_names
 
 class LiveView:
     """
-    A view of one moment; provides :class:`kvd.replica.storage.disk.ReadableDisk`, without
-    the member's lock.
+    A point-in-time, read-only view of a member's files, taken without its lock.
 
-    Files are held open, so that it does not matter when the member renames or removes
-    one, and a file ends where it ended when it was first held, however it grows. The
-    snapshots are listed before the log: then the log goes back to the newest of them,
-    unless the member made two more in between.
+    Files are kept open, so the member may rename or delete them, and each is read only
+    up to its size when it was opened. Snapshots are listed before the WAL. The WAL
+    therefore reaches back to the newest listed snapshot, unless the member took two
+    more in between.
 
-    :ivar snapshots: names of durable snapshots, newest first.
-    :ivar log: names in the log's folder.
+    :ivar snapshots: the file names of the durable snapshots, newest first.
+    :ivar log: the file names in the WAL directory.
     """
 
     def __init__(self, disk: Disk, data: DataDir) -> None:
@@ -31,10 +30,10 @@ class LiveView:
 
     def open_files(self) -> None:
         """
-        List the files, and hold those that are needed if the newest snapshot is good.
+        List the files, and open the newest snapshot and the WAL segments after it.
 
-        :raises StorageError: a file is missing, perhaps removed meanwhile, or is no regular
-            file.
+        :raises StorageError: a file is not a regular file, or has been deleted
+            meanwhile.
         """
         data = self._data
         self.snapshots = durable_snapshot_names(self._list(data.snap_dir))
@@ -50,8 +49,10 @@ class LiveView:
 
     def has_next_segment(self, path: str) -> bool:
         """
-        True if the log's next segment, which a seal promises, was there, or is by now: the
-        member may have sealed the last one since it was held.
+        Return whether the WAL segment that follows a seal record exists.
+
+        The directory is listed again, because the member may have sealed its last
+        segment after this view was taken.
         """
         directory, _, name = path.rpartition("/")
         if name + TEMPORARY in self.log:
@@ -67,7 +68,7 @@ class LiveView:
         return file.read(offset, min(size, end - offset))
 
     def close(self) -> None:
-        """Release all held files."""
+        """Close all files that this view has opened."""
         while self._open_files:
             _, (file, _) = self._open_files.popitem()
             file.close()
@@ -90,7 +91,7 @@ class LiveView:
 
 
 def _snapshot_index(name: str) -> int:
-    """The index that a snapshot's name says; 0 for another name, and none is lower."""
+    """Parse the Raft index from a snapshot's file name, or return 0 if it has none."""
     try:
         return int(name[:16], 16)
     except ValueError:

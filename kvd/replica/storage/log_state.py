@@ -1,4 +1,4 @@
-"""The state at the end of a log, against which each save is checked."""
+"""Checks each WAL record against Raft's safety invariants."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from kvd.replica.storage.records import SaveRecord, SnapshotMark
 
 class LogState:
     """
-    The hard state and last entry of a log; checks saves alike when writing and when
-    reading back.
+    The hard state and last entry of a WAL, used to validate writes and replay alike.
 
-    :ivar last_index: index of the newest entry, or of the snapshot that reset the log.
-    :ivar base_index: index of the newest snapshot that reset the log, 0 if none did.
-    :ivar mark_index: index of the newest snapshot that the log names, 0 if it names none.
+    :ivar last_index: the index of the last entry, or of the snapshot that reset the
+        log.
+    :ivar base_index: the index of the newest snapshot that reset the log, or 0.
+    :ivar mark_index: the index of the newest snapshot that the WAL refers to, or 0.
     """
 
     def __init__(
@@ -28,12 +28,12 @@ class LogState:
 
     def advance(self, save: SaveRecord, *, is_complete: bool = True) -> None:
         """
-        Check a save and take it in.
+        Validate a save record and update the log state with it.
 
-        :param is_complete: false if earlier saves were unreadable, so that the hard
+        :param is_complete: false if earlier records were unreadable, so that the hard
             state and the last entry need not agree yet.
-        :raises InvariantViolated: it takes back a promise: a term, a vote, an entry
-            that is committed, or leaves a gap.
+        :raises InvariantViolated: the record reverts a term, a vote or a committed
+            entry, or leaves a gap in the log.
         """
         if save.mark is not None:
             self._advance_mark(save.mark)
@@ -68,8 +68,8 @@ class LogState:
             self.base_index = mark.index
             self.last_index = mark.index
             self.last_term = mark.term
-            # A newer term in which we have not voted: a vote is durable before it
-            # is given.
+            # This member cannot have voted in the newer term, because a vote is
+            # persisted before it is sent.
             newer = mark.term > state.term
             self.hard_state = HardState(
                 term=mark.term if newer else state.term,

@@ -1,4 +1,4 @@
-"""Opens a member's storage: recovers what is on the disk, or begins anew."""
+"""Opens a member's storage, recovering any existing data."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ __all__ = [
 
 @attrs.frozen
 class OpenedStorage:
-    """An open storage, and what recovery found."""
+    """An open ``Storage`` together with the Raft state recovered from it."""
 
     persistence: Storage
     recovered: RecoveredState
@@ -44,13 +44,14 @@ def open_storage(
     progress: Callable[[str], None],
 ) -> Deferred[OpenedStorage]:
     """
-    Lock the data folder and recover; everything blocking runs on the worker.
+    Lock the data directory and recover its contents on the disk thread.
 
-    If that fails the lock is released and the worker stopped.
+    On failure, the lock is released and the worker is stopped.
 
-    :param random_bytes: returns the given number of bytes, which no client can guess.
-    :param progress: called in the reactor's thread, a line for each 32 MiB read.
-    :raises StorageError: the member must not start; says which file and offset.
+    :param random_bytes: returns the given number of unpredictable bytes.
+    :param progress: called on the reactor thread with a message for every 32 MiB read.
+    :raises StorageError: the member must not start. The error names the file and
+        offset.
     """
     data = DataDir(disk, settings)
     steps = recover(disk, data, settings, random_bytes)

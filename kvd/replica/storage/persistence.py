@@ -1,4 +1,4 @@
-"""The storage of a member, whose calls run as jobs on the worker."""
+"""The asynchronous storage API, which runs blocking I/O on the disk thread."""
 
 from __future__ import annotations
 
@@ -47,12 +47,13 @@ T = TypeVar("T")
 
 class Storage:
     """
-    Provides :class:`kvd.replica.node.interfaces.Persistence`.
+    Implements :class:`kvd.replica.node.interfaces.Persistence` on a worker thread.
 
-    Long work is many jobs, so that a save waits for one of them at most. After the
-    first failure every call fails: what the disk holds is known again after a restart.
+    Long operations are split into small jobs, so a WAL write waits for at most one of
+    them. After the first failure all calls fail, because the state of the disk is
+    unknown until a restart.
 
-    :ivar is_out_of_space: true if there was no room for the last snapshot.
+    :ivar is_out_of_space: whether the last snapshot failed for lack of disk space.
     """
 
     def __init__(
@@ -87,7 +88,7 @@ class Storage:
         entries: Sequence[Entry],
         snapshot: SnapshotMeta | None,
     ) -> Deferred[None]:
-        """Save as :meth:`save_with_callback`; fires when it is durable."""
+        """Write Raft state to the WAL. Fires once the data is durable."""
         return self.run(self._save, hard_state, tuple(entries), snapshot)
 
     def save_with_callback(
@@ -103,7 +104,7 @@ class Storage:
 
     def seal_tail(self) -> Deferred[None]:
         wal = self._open_wal()
-        # A busy worker is left to its saves; the caller tries again soon.
+        # Do not delay WAL writes on a busy worker. The caller retries soon.
         if wal.is_tail_sealed or self.load.jobs:
             return succeed(None)
         return self.run(wal.seal_tail)
@@ -129,68 +130,76 @@ class Storage:
     def free_bytes(self) -> Deferred[int]:
         return self.run(self._free_bytes)
 
-    # -- identity and folder ----------------------------------------------------
+    # -- Member and directory identity -------------------------------------------------
 
     def initialize(self, identity: Identity) -> Deferred[None]:
-        """Make a fresh data folder this member's own; before the first save."""
+        """
+        Create the WAL and identity file of a new member. Call before the first save.
+        """
         return self.run(self._initialize, identity)
 
     def directory_identity(self) -> Deferred[DirectoryIdentity]:
-        """Read the id of the data folder; a folder without one gets it now."""
+        """Read the data directory's ID, generating one if it has none."""
         return self.run(self._directory_identity)
 
     def reset_directory_identity(self) -> Deferred[DirectoryIdentity]:
         """
-        Give the data folder a new id, and forget the founders: it may be a copy of another
-        folder, or begins a new cluster.
+        Generate a new directory ID and discard the recorded initial members.
+
+        This is needed when the directory may be a copy, or is used to start a new
+        cluster.
         """
         return self.run(self._reset_directory_identity)
 
     def save_initial_members(self, founders: InitialMembers) -> Deferred[None]:
-        """Store who the founding members are, before the others count on this one."""
+        """
+        Durably record the cluster's initial members, before peers rely on this one.
+        """
         return self.run(self._save_initial_members, founders)
 
     def register(self, location: str) -> Deferred[None]:
-        """Write down that a fresh member is about to register at this place."""
+        """Record that a new member is about to register with a discovery service."""
         return self.run(self._data.write_registration, location)
 
     def has_registered(self, location: str) -> Deferred[bool]:
-        """True if this member registered there in an attempt that was cut short."""
+        """Return whether an interrupted earlier start registered at this location."""
         return self.run(self._data.has_registration, location)
 
     def claim(self) -> Deferred[None]:
-        """Turn a backup into this member's own data from now on."""
+        """Remove the backup marker, so that this member can use the data as its own."""
         return self.run(lambda: self._data.claim(self._open_wal().identity))
 
     def close(self) -> Deferred[None]:
-        """Release the data folder and stop the worker; never fails."""
+        """Close the WAL, unlock the data directory and stop the worker. Never fails."""
         return Deferred.fromCoroutine(self._close())
 
     @property
     def log(self) -> Wal | None:
-        """The log with its counts; None while there is none."""
+        """
+        The WAL, exposed for its metrics, or None before the member is initialized.
+        """
         return self._wal
 
-    # -- for the writers and readers of snapshots ----------------------------------
+    # -- Helpers for snapshot writers and readers --------------------------------------
 
     def run(self, job: Callable[..., T], *args: object) -> Deferred[T]:
-        """Run a job on the worker; after a failure all later ones fail."""
+        """Run a job on the disk thread. Once a job has failed, all later jobs fail."""
         return self._call(partial(self._run_guarded, job, args))
 
     def _call(self, job: Callable[[], T]) -> Deferred[T]:
         return self._worker.call(self._track_load(job))
 
     def _track_load(self, job: Callable[[], T]) -> Callable[[], T]:
-        """Count a job as given now, and as under way while it runs."""
+        """Count a job as submitted, and wrap it to record its running time."""
         self.load.submitted += 1
         return partial(self.load.run_timed, job)
 
     def draft(self, meta: SnapshotMeta, *, own: bool) -> SnapshotDraft:
-        """Begin a snapshot file; on the worker."""
+        """Create the draft of a new snapshot file. Runs on the disk thread."""
         return self._snapshots.draft(meta, self._open_wal().identity, own=own)
 
     def publish(self, draft: SnapshotDraft) -> None:
-        """Give a finished snapshot its name; on the worker."""
+        """Rename a completed snapshot to its final name. Runs on the disk thread."""
         if draft.own:
             invariant(
                 draft.meta.index <= self._open_wal().state.last_index,
@@ -200,17 +209,18 @@ class Storage:
         self.is_out_of_space = False
 
     def mark(self, meta: SnapshotMeta) -> None:
-        """Record a durable snapshot in the log; on the worker."""
+        """Record a durable snapshot in the WAL. Runs on the disk thread."""
         wal = self._open_wal()
         mark = SnapshotMark(meta.index, meta.term, resets=False)
-        # Restating these makes the records that the snapshot covers unnecessary.
+        # Repeating the hard state and next index makes the earlier WAL records
+        # unnecessary.
         wal.save(SaveRecord(wal.state.hard_state, (), mark, wal.state.last_index + 1))
 
     def check_free_space(self, size: int) -> None:
         """
-        Check for room before ``size`` bytes of a snapshot are written; on the worker.
+        Raise if writing ``size`` more snapshot bytes would leave too little space.
 
-        :raises InsufficientDiskSpace: they would not leave enough free.
+        Runs on the disk thread.
         """
         free = self._disk.free_bytes(self._data.snap_dir)
         least = required_free_bytes(self._settings.floor_bytes, 4)
@@ -228,16 +238,16 @@ class Storage:
         self._snapshots.unpin(file)
 
     def run_always(self, job: Callable[[], None]) -> Deferred[None]:
-        """Run a job even after a failure; fires with None whatever happens."""
+        """Run a cleanup job even after a storage failure, and ignore its I/O errors."""
         done = self._call(job)
         done.addErrback(_ignore_cleanup_failure)
         return done
 
     def read(self, file: SnapshotFile, offset: int, size: int) -> bytes:
-        """Read a piece of a snapshot's content; on the worker."""
+        """Read a chunk of a snapshot's content. Runs on the disk thread."""
         return read_snapshot_chunk(self._disk, file, offset, size)
 
-    # -- jobs -------------------------------------------------------------------
+    # -- Jobs that run on the disk thread ----------------------------------------------
 
     def _run_guarded(self, job: Callable[..., T], args: tuple[object, ...]) -> T:
         if self._failure:
@@ -309,7 +319,7 @@ class Storage:
         self._open_wal().release(index)
 
     def _free_bytes(self) -> int:
-        """Measure free space; if it is low, first remove one file that is not needed."""
+        """Return the free disk space. If it is low, first delete one unneeded file."""
         free = self._measure_free_space()
         if free < self._settings.floor_bytes and (
             self._snapshots.purge(is_low=True)
@@ -332,13 +342,14 @@ class Storage:
 
     def _close_files(self) -> None:
         if not self._failure and self._wal is not None:
-            # What was promised is durable already: a failure here breaks no promise.
+            # All acknowledged writes are already durable, so a failure here loses
+            # nothing.
             with suppress(OSError, KvdError):
                 self._wal.close()
         self._failure = "closed"
         self._data.release()
 
-    # -- chains of jobs ------------------------------------------------------------
+    # -- Operations that consist of several jobs ---------------------------------------
 
     async def _compact(self, index: int) -> None:
         await self.run(self._release, index)
@@ -360,18 +371,18 @@ class Storage:
 
 
 def _ignore_cleanup_failure(failure: Failure) -> None:
-    """Ignore a failure to remove leftovers: the next start removes them."""
+    """Ignore a failure to delete temporary files, since the next start deletes them."""
     failure.trap(OSError, KvdError)  # type: ignore[no-untyped-call]  # Twisted's
 
 
 class SnapshotFileWriter:
     """
-    Writes a snapshot; provides :class:`kvd.replica.node.interfaces.SnapshotWriter`.
+    Implements :class:`kvd.replica.node.interfaces.SnapshotWriter`.
 
-    A snapshot that finds no room is removed before any other job runs, since a save that
-    finds none stops the member.
+    A snapshot that runs out of disk space is deleted before any other job runs, because
+    a WAL write on a full disk would stop the member.
 
-    :param size: size of the content, 0 if it is not known.
+    :param size: the size of the content, or 0 if it is unknown.
     """
 
     def __init__(
@@ -408,9 +419,9 @@ class SnapshotFileWriter:
     @contextmanager
     def _discard_if_no_space(self, size: int) -> Iterator[None]:
         """
-        Discard the snapshot if ``size`` bytes have no room, or the disk turns out to be full.
+        Delete the partial snapshot if ``size`` bytes do not fit or the disk fills up.
 
-        :raises InsufficientDiskSpace: it was discarded.
+        The lack of space is then raised as a recoverable storage error.
         """
         try:
             self._storage.check_free_space(size)
@@ -449,7 +460,7 @@ class SnapshotFileWriter:
 
 
 class SnapshotFileReader:
-    """Reads a snapshot; provides :class:`kvd.replica.node.interfaces.SnapshotReader`."""
+    """Implements :class:`kvd.replica.node.interfaces.SnapshotReader`."""
 
     def __init__(self, storage: Storage, file: SnapshotFile) -> None:
         self._storage = storage

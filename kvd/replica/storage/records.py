@@ -1,9 +1,8 @@
 """
-Encodes and decodes the bytes of a log segment: its header, its records, and their
-saves.
+Encodes and decodes WAL segment headers, record headers and save records.
 
-All numbers are little-endian and unsigned. ``docs/design/disk-format.rst`` is the
-specification; the layouts are repeated here beside the code.
+All integers are unsigned and little-endian. ``docs/design/disk-format.rst`` specifies
+the format.
 """
 
 from __future__ import annotations
@@ -20,21 +19,23 @@ from kvd.base.value_class import ValueClass
 from kvd.errors import InvariantViolated, KvdError, invariant
 from kvd.raft.messages import Entry, EntryKind, HardState, new_entry
 
-FORMAT_VERSION: Final = 1  # of all files but segments
+FORMAT_VERSION: Final = 1  # The version of all files except WAL segments.
 SEGMENT_VERSION: Final = 2
 SEGMENT_MAGIC: Final = b"\x89kvdlog\n"
 
-# magic 8, version 4, member 8, cluster 8, sequence 8, first index 8, last term 8,
-# hard state (term, vote, commit) 24, previous 4; random 4, but not in version 1; then
-# the CRC of all that, 4
+# Segment header fields, with sizes in bytes: magic 8, version 4, member 8, cluster 8,
+# sequence 8, first index 8, last term 8, hard state (term, vote, commit) 24, previous
+# CRC 4. These are followed by 4 random bytes (except in version 1) and the header's CRC
+# 4.
 _SEGMENT: Final = Struct("<8sIQQQQQQQQI")
 _VERSION: Final = Struct("<8sI")
 _CRC: Final = Struct("<I")
 RANDOM_BYTES: Final = 4
 SEGMENT_HEADER_BYTES: Final = _SEGMENT.size + RANDOM_BYTES + _CRC.size
 
-# salt 4, position 8, length of the body 4, type 1, zeros 3, previous 4, CRC of the
-# body 4; then the CRC of all that, 4, which is what the next record calls "previous"
+# Record header fields, with sizes in bytes: salt 4, position 8, body length 4, type 1,
+# zeros 3, previous CRC 4, body CRC 4. These are followed by the header's CRC 4, which
+# the next record stores as its previous CRC.
 _RECORD: Final = Struct("<IQIB3sII")
 _ZEROS: Final = bytes(3)
 RECORD_HEADER_BYTES: Final = _RECORD.size + _CRC.size
@@ -55,21 +56,22 @@ _KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
 class CorruptBytes(KvdError):
-    """Damaged bytes; the caller, which knows the file, adds the place."""
+    """Stored data cannot be decoded. The caller adds the file name and offset."""
 
 
 class RecordType(IntEnum):
-    """The type of a record's body."""
+    """The type of a WAL record."""
 
     SAVE = 1
-    SEAL = 2  # the segment ends here, the next one exists
+    SEAL = 2  # Ends the segment, and guarantees that the next segment exists.
 
 
 class SnapshotMark(NamedTuple):
     """
-    The record of a durable snapshot.
+    A reference in the WAL to a durable snapshot.
 
-    :ivar resets: true if it came from a leader, so that the log before it is void.
+    :ivar resets: whether the snapshot came from the leader, which makes all earlier
+        entries obsolete.
     """
 
     index: int  # type: ignore[assignment]  # hides tuple.index, unused
@@ -79,10 +81,10 @@ class SnapshotMark(NamedTuple):
 
 class SaveRecord(ValueClass):
     """
-    The content of one call of ``save``: a mark, then entries, then a hard state.
+    The content of one WAL write: a snapshot mark, entries and hard state, in order.
 
-    :ivar next_index: the index after the end of the log, in a save without entries;
-        0 if it is not stated.
+    :ivar next_index: the index after the last log entry, in a record without entries,
+        or 0 if it is not stated.
     """
 
     __slots__ = ("hard_state", "entries", "mark", "next_index")
@@ -106,14 +108,15 @@ EMPTY_SAVE: Final = SaveRecord(None, (), None)
 @attrs.frozen
 class SegmentHeader:
     """
-    The header of a segment, enough to read it without the segments before it.
+    The header of a WAL segment, which makes it readable without earlier segments.
 
-    :ivar first_index: index of the segment's first entry, unless that replaces earlier ones.
-    :ivar last_term: term of the entry before ``first_index``.
-    :ivar hard_state: the hard state when the segment began.
-    :ivar previous: CRC of the record that ends the segment before, 0 in the first.
-    :ivar random: random bytes, so that no client knows the CRC of this header, which salts the
-        records; empty in a segment of version 1.
+    :ivar first_index: the index of the segment's first entry, unless that entry
+        replaces earlier ones.
+    :ivar last_term: the term of the entry before ``first_index``.
+    :ivar hard_state: the hard state at the start of the segment.
+    :ivar previous: the CRC of the previous segment's last record, or 0 in the first.
+    :ivar random: random bytes that keep clients from predicting the header's CRC, which
+        salts the records. Empty in version 1.
     """
 
     member_id: int
@@ -127,12 +130,12 @@ class SegmentHeader:
 
     @property
     def size(self) -> int:
-        """Size on the disk in bytes: the first record begins behind it."""
+        """The header's encoded size, which is also the offset of the first record."""
         return _SEGMENT.size + len(self.random) + _CRC.size
 
 
 class RecordHeader(NamedTuple):
-    """A record's header that agrees with its own CRC."""
+    """A WAL record header whose CRC has been verified."""
 
     position: int
     length: int
@@ -143,7 +146,9 @@ class RecordHeader(NamedTuple):
 
 
 def encode_segment_header(header: SegmentHeader) -> tuple[bytes, int]:
-    """Encode a header; gives also its CRC, which salts the records of the segment."""
+    """
+    Return an encoded segment header and its CRC, which salts the segment's records.
+    """
     state = header.hard_state
     header_bytes = _SEGMENT.pack(
         SEGMENT_MAGIC,
@@ -169,10 +174,10 @@ def encode_segment_header(header: SegmentHeader) -> tuple[bytes, int]:
 
 def decode_segment_header(data: bytes) -> tuple[SegmentHeader, int]:
     """
-    Decode a header and its CRC.
+    Decode a WAL segment header, and return it with its CRC.
 
-    :param data: the first :data:`SEGMENT_HEADER_BYTES` of the file, or all of it.
-    :raises CorruptBytes: another kind of file, a newer format, or damage.
+    :param data: the first :data:`SEGMENT_HEADER_BYTES` of the file, or the whole file.
+    :raises CorruptBytes: the header is corrupt, of a newer format, or not a WAL header.
     """
     version = check_magic(data, SEGMENT_MAGIC, "a WAL segment", newest=SEGMENT_VERSION)
     crc_at = _SEGMENT.size + (RANDOM_BYTES if version > 1 else 0)
@@ -184,7 +189,7 @@ def decode_segment_header(data: bytes) -> tuple[SegmentHeader, int]:
     *place, term, vote, commit, previous = _SEGMENT.unpack_from(data)[2:]
     hard_state = HardState(term, vote, commit)
     random = data[_SEGMENT.size : crc_at]
-    # The fields stand in the order of the bytes.
+    # SegmentHeader declares its fields in the same order as they are stored.
     return SegmentHeader(*(*place, hard_state, previous, random)), crc
 
 
@@ -192,9 +197,9 @@ def check_magic(
     data: bytes, magic: bytes, what: str, *, newest: int = FORMAT_VERSION
 ) -> int:
     """
-    Check the magic bytes and the format's version.
+    Check a file's magic bytes, and return its format version.
 
-    :raises CorruptBytes: another kind of file, or a version above ``newest``.
+    :raises CorruptBytes: the magic is wrong, or the version is above ``newest``.
     """
     if len(data) < _VERSION.size:
         raise CorruptBytes(f"the file is too short to be {what}")
@@ -212,7 +217,7 @@ def check_magic(
 def encode_record(
     *, salt: int, position: int, type_: RecordType, previous: int, body: bytes
 ) -> tuple[bytes, int]:
-    """Encode a record; gives also its CRC, which the next one names."""
+    """Return an encoded WAL record and its CRC, to which the next record is chained."""
     invariant(len(body) <= BODY_BYTES_MAX, "a WAL record must be smaller than 4 GiB")
     header_bytes = _RECORD.pack(
         salt, position, len(body), type_, _ZEROS, previous, crc32(body)
@@ -222,9 +227,7 @@ def encode_record(
 
 
 def decode_record_header(data: bytes, salt: int) -> RecordHeader | None:
-    """
-    Decode a record's header; None if these bytes are no header of a segment with this salt.
-    """
+    """Decode a WAL record header, or return None if its CRC or salt is wrong."""
     if len(data) != RECORD_HEADER_BYTES:
         return None
     crc = crc32(data[: _RECORD.size])
@@ -257,7 +260,7 @@ def find_salt(data: bytes) -> int:
 
 
 def salt_bytes(salt: int) -> bytes:
-    """The bytes with which every record of the segment begins."""
+    """Encode the salt, with which every record in a WAL segment starts."""
     return _CRC.pack(salt)
 
 
@@ -279,7 +282,8 @@ def encode_save(save: SaveRecord) -> bytes:
     parts.append(_ENTRIES.pack(expected, len(entries)))
     pack, datas = _ENTRY.pack, []
     for index, term, kind, data in entries:
-        if index != expected:  # written out: this is the hot path
+        # Checked inline because calling invariant() is too slow on this hot path.
+        if index != expected:
             raise InvariantViolated(
                 "the Raft entries to save do not have consecutive indexes"
             )
@@ -291,9 +295,9 @@ def encode_save(save: SaveRecord) -> bytes:
 
 def decode_save(body: bytes) -> SaveRecord:
     """
-    Decode what :func:`encode_save` was given.
+    Decode the body of a save record.
 
-    :raises CorruptBytes: for anything else.
+    :raises CorruptBytes: the body is malformed.
     """
     try:
         return _decode_save(body)

@@ -1,7 +1,4 @@
-"""
-Recovers a member's state at the start: the newest undamaged snapshot, then the log
-after it.
-"""
+"""Recovers a member's state at startup from its newest valid snapshot and the WAL."""
 
 from __future__ import annotations
 
@@ -46,12 +43,12 @@ _NO_HARD_STATE = HardState()
 @attrs.frozen
 class RecoveredState:
     """
-    The state that was on the disk.
+    The Raft state and member identity that were recovered from disk.
 
-    :ivar identity: None in a fresh data folder; all the rest is empty then.
-    :ivar backup_of: the member whose data it is a backup of, None if it is no backup.
+    :ivar identity: None for a new data directory, whose other fields are empty too.
+    :ivar backup_of: the source member if the directory is a backup, otherwise None.
     :ivar entries: the entries after the snapshot.
-    :ivar notes: remarks for the operator, one line each.
+    :ivar notes: one-line warnings for the operator.
     """
 
     identity: Identity | None
@@ -64,7 +61,7 @@ class RecoveredState:
 
 @attrs.frozen
 class RecoveryResult:
-    """The open parts with which the storage goes on after recovery."""
+    """The recovered state, with the open snapshot directory and WAL."""
 
     recovered: RecoveredState
     snapshots: SnapshotDirectory
@@ -78,26 +75,28 @@ def recover(
     random_bytes: Callable[[int], bytes],
 ) -> Generator[str, None, RecoveryResult]:
     """
-    Recover everything at the start, as jobs for the worker; yields lines of progress.
+    Recover the data directory in steps, yielding progress messages.
 
-    :raises StorageError: damage that a power cut cannot have made, files of another
-        member or a newer kvd, a disk that does not answer, or a lock that is taken.
+    :raises StorageError: the data has corruption that a power failure cannot explain,
+        belongs to another member or a newer kvd, cannot be read, or is locked.
     """
     identity = data.open()
     snapshots = SnapshotDirectory(disk, data.snap_dir, keep=settings.snapshots_keep)
     if identity is None:
         _check_fresh(disk, data, snapshots)
         return RecoveryResult(RecoveredState(None), snapshots, None)
-    # Remove the snapshot files that an earlier run has not finished.
+    # Delete incomplete snapshot files from the previous run.
     remove_files(disk, data.snap_dir, (TEMPORARY, RECEIVED_SUFFIX))
-    # A name that is seen here may not be durable yet, and all below rests on it.
+    # Files from a killed process may be visible but not durable, and recovery depends
+    # on them.
     for directory in (data.member_dir, data.snap_dir, data.wal_dir):
         disk.sync_directory(directory)
     names = disk.list(data.wal_dir)
     segments = list_segments(data.wal_dir, names)
     if not segments:
         raise CorruptionError("the WAL is missing", path=data.wal_dir)
-    # The last process may have ended because a sync failed, and left its data in memory only.
+    # If the previous process exited after a failed fsync, its data may be only in the
+    # page cache.
     disk.drop_cache(segments[-1].path)
     notes: list[str] = []
     yield from snapshots.find_newest(identity, notes)
@@ -113,8 +112,8 @@ def recover(
     )
     yield from replay.run()
     mark = reconcile(newest, replay, data.snap_dir, notes)
-    # Damaged snapshots are renamed only now that the member can start without them: one that
-    # cannot be read today may be readable tomorrow.
+    # Rename corrupt snapshots only once recovery has succeeded without them. A snapshot
+    # that is needed keeps its name, because a later attempt to read it may succeed.
     snapshots.rename_corrupt_files()
     remove_files(disk, data.wal_dir, (TEMPORARY,))
     if replay.torn_at >= 0:
@@ -124,7 +123,8 @@ def recover(
         )
     wal = Wal(disk, data.wal_dir, identity, settings, random_bytes)
     wal.resume(replay)
-    # Proof for the next start that everything up to here was read and is durable.
+    # This record proves to the next start that all earlier records were intact and
+    # durable.
     wal.save(EMPTY_SAVE if mark is None else SaveRecord(None, (), mark))
     wal.seal_tail()
     recovered = RecoveredState(
@@ -140,9 +140,10 @@ def recover(
 
 def _check_fresh(disk: Disk, data: DataDir, snapshots: SnapshotDirectory) -> None:
     """
-    Remove what a start that was cut short has left in a folder without an identity.
+    Clean up after an interrupted first start, in a directory without an identity.
 
-    Nothing is removed before it is certain that there are no other files.
+    If the directory holds a snapshot or WAL records, raise an error without deleting
+    anything.
     """
     first_segment = segment_name(0, 1)
     for name in snapshots.names():
@@ -168,10 +169,11 @@ def reconcile(
     newest: SnapshotFile, replay: WalReplay, snap_dir: str, notes: list[str]
 ) -> SnapshotMark | None:
     """
-    Check that snapshot and log fit together; returns a mark if the log must begin anew.
+    Check that the snapshot matches the WAL. Return a mark if the log must be reset.
 
-    A leader's snapshot may be newer than the log, if the power failed before the save that
-    names it. One of our own never is: its entries were durable before it was made.
+    A snapshot from the leader may be ahead of the WAL, if the power failed before its
+    mark was saved. A local snapshot never is, because its entries were durable before
+    it was taken.
     """
     state, meta = replay.state, newest.meta
     if state.base_index > meta.index:

@@ -1,4 +1,4 @@
-"""Reads the log after a snapshot."""
+"""Replays the WAL to recover the hard state and the entries after a snapshot."""
 
 from __future__ import annotations
 
@@ -16,29 +16,28 @@ from kvd.replica.storage.tail import Position
 
 PROGRESS_BYTES = 32 << 20
 UNREADABLE: Final = -2
-"""Stands for the term of an entry that was in a corrupt record."""
+"""A placeholder for the term of an entry that was in a corrupt WAL record."""
 
 
 class WalReplay:
     """
-    The log after a snapshot, read from its segments.
+    Reads the hard state and the entries after a snapshot from the WAL segments.
 
     A corrupt record might have held a hard state, and entries that extend or replace
     the log. It is skipped only if later records prove that neither is needed
     (``docs/design/disk-format.rst``, Corrupt records that are not needed).
 
     :param tail_seal: the WAL was durable up to this position, and must reach it.
-    :param writable: the disk on which the segment that a seal promises gets its final name;
-        None to change nothing, so that the log ends with the seal.
+    :param writable: the disk on which to complete an interrupted segment rotation. With
+        None, nothing is modified and the log ends at the seal record.
     :ivar entries: the entries after the snapshot.
-    :ivar term_at_snapshot: the log's term at the snapshot's index, -1: not in it;
-        or ``UNREADABLE``.
+    :ivar term_at_snapshot: the WAL's term at the snapshot's index, -1 if the WAL has no
+        such entry, or ``UNREADABLE``.
     :ivar skipped: the corrupt records that were skipped.
-    :ivar torn_at: offset of a torn record in the last segment, -1: there is none.
-    :ivar size: offset at which the records of the last segment end.
-    :ivar is_old: true if the last segment has a format that is not written any more.
-    :ivar next_segment_path: the segment's path that the seal at the end promises, empty if
-        there is none.
+    :ivar torn_at: the offset of a torn record in the last segment, or -1.
+    :ivar size: the offset at which the records of the last segment end.
+    :ivar is_old: whether the last segment has a format that is no longer written.
+    :ivar next_segment_path: the segment that must follow a final seal record, or empty.
     """
 
     def __init__(
@@ -76,10 +75,10 @@ class WalReplay:
         self.state = LogState(HardState(), last_index=0, last_term=0)
 
     def run(self) -> Iterator[str]:
-        """Read all that is needed; yields a line of progress now and then."""
+        """Replay the needed WAL segments, yielding a progress message every 32 MiB."""
         position = self._first_needed_segment()
         for segment in self.segments[:position]:
-            # It is not read; the snapshot covers all of its entries.
+            # This segment is skipped, because the snapshot covers all of its entries.
             segment.max_index = self._snapshot_index
         first = True
         while position < len(self.segments):
@@ -229,8 +228,9 @@ class WalReplay:
 
     def _adopt_next_segment(self, disk: Disk | None) -> None:
         """
-        Go on to the next segment: it exists since the last one was sealed, but may still
-        have its temporary name.
+        Complete an interrupted rotation by renaming the temporary next segment.
+
+        A seal record guarantees that the next segment exists.
         """
         sealed = self.segments[-1]
         sequence, first_index = sealed.sequence + 1, self.state.last_index + 1
@@ -240,7 +240,7 @@ class WalReplay:
             return
         if not disk.exists(path + TEMPORARY):
             raise CorruptionError("this WAL segment is missing", path=path)
-        # The seal was read, which does not say that it was ever synced.
+        # The seal record is readable, but may never have been fsynced.
         file = disk.append_to(sealed.path)
         file.sync()
         file.close()

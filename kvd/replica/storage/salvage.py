@@ -89,7 +89,7 @@ def _read(
 
 
 class _BadBlocksAsZeros:
-    """A :class:`ReadableDisk` on which an unreadable block is just more corruption."""
+    """Reads files, replacing each block that fails with ``EIO`` with zeros."""
 
     def __init__(self, files: ReadableDisk, notes: list[str]) -> None:
         self._files = files

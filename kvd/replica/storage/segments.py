@@ -1,11 +1,11 @@
 """
-Reads the segment files of the log record by record, and judges a torn end.
+Reads WAL segments record by record, and tells torn writes from corruption.
 
-The tail rule (``docs/design/disk-format.rst``): a record is written only after the one
-before it was synced, so that a power cut can spoil the last record and no other. The
-end of the last segment is truncated only if nothing follows the bad record and it
-looks torn (:mod:`kvd.replica.storage.tail`). Anything else is corruption. Zeros up to
-the end of the file are preallocated space.
+A record is written only after the previous one was fsynced, so a power failure can
+affect only the last record (``docs/design/disk-format.rst``, The tail rule). The last
+segment is truncated only if nothing follows the invalid record and it looks torn
+(:mod:`kvd.replica.storage.tail`). Anything else is corruption. Zeros up to the end of
+the file are preallocated space.
 """
 
 from __future__ import annotations
@@ -45,11 +45,11 @@ from kvd.replica.storage.tail import (
 )
 
 WAL_SUFFIX = ".wal"
-# Names that may lie beside the log: our lock, and a file system's own folder.
+# Other names allowed in the WAL directory, which may be the root of a file system.
 IGNORED_NAMES = frozenset({"lock", "lost+found"})
 _WINDOW_BYTES = 1 << 20
 _SALT_SEARCH_BYTES: Final = 16 << 20
-# Other corruption of this many bytes passes for one flipped bit once in 8,192 times.
+# Limits false repairs. At this size, 1 in 8,192 corruptions looks like a flipped bit.
 _REPAIR_BYTES_MAX: Final = 64 << 10
 _CORRUPT_TAIL: Final = "the last record is corrupt; this is not a torn write"
 # The CRC-32 of any data that ends with its own CRC, as a record header does.
@@ -59,9 +59,9 @@ _CRC_RESIDUE: Final = 0x2144DF1C
 @attrs.define
 class Segment:
     """
-    A file of the log.
+    One segment file of the WAL.
 
-    :ivar max_index: the highest index of an entry that was ever written to it.
+    :ivar max_index: the highest entry index that was ever written to the segment.
     """
 
     sequence: int
@@ -76,11 +76,10 @@ def segment_name(sequence: int, first_index: int) -> str:
 
 def list_segments(directory: str, names: Sequence[str]) -> list[Segment]:
     """
-    List the segments in order, without reading them.
+    List the WAL segments in order, without reading them.
 
-    :param names: names of the files in the folder, sorted.
-
-    :raises StorageError: one is missing between two others, or a file is not ours.
+    :param names: the sorted file names in the WAL directory.
+    :raises StorageError: a segment is missing from the sequence, or a file is unknown.
     """
     segments: list[Segment] = []
     for name in names:
@@ -106,9 +105,10 @@ def list_segments(directory: str, names: Sequence[str]) -> list[Segment]:
 
 class BufferedFile:
     """
-    Reads a file forward in large pieces; errors name the file and the offset.
+    Reads a file through a 1 MiB buffer. Errors include the path and offset.
 
-    :param may_shrink: a running member may cut the file, so that a short read is no damage.
+    :param may_shrink: a running member may truncate the file, so a short read is not
+        corruption.
     """
 
     def __init__(
@@ -125,7 +125,7 @@ class BufferedFile:
             raise storage_error_from(error, path) from error
 
     def take(self, offset: int, size: int) -> bytes:
-        """Read ``size`` bytes, fewer at the end of the file."""
+        """Read ``size`` bytes at ``offset``, or fewer at the end of the file."""
         at = offset - self._start
         if at >= 0 and at + size <= len(self._data):
             return self._data[at : at + size]
@@ -138,10 +138,10 @@ class BufferedFile:
 
     def read_buffered(self, offset: int) -> bytes:
         """
-        Give what was read already from the offset on, or else read the next piece.
+        Return the buffered data from ``offset``, or read a new chunk if there is none.
 
-        A member at work writes into allocated space: a second look at the same place
-        would not see the same.
+        A running member writes into preallocated space, so reading the same range again
+        could return different data.
         """
         at = offset - self._start
         if 0 <= at < len(self._data):
@@ -167,7 +167,7 @@ class BufferedFile:
 
 
 def is_unused(window: BufferedFile, offset: int) -> bool:
-    """True if there is nothing but zeros from the offset to the end of the file."""
+    """Return whether the file contains only zeros from ``offset`` to its end."""
     while offset < window.size:
         chunk = window.read_buffered(offset)
         if chunk.count(0) != len(chunk):
@@ -178,12 +178,13 @@ def is_unused(window: BufferedFile, offset: int) -> bool:
 
 def find_record(window: BufferedFile, offset: int, *, salt: int, chain: int) -> int:
     """
-    Find a record of this segment at or after ``offset``; returns where it begins, or -1.
+    Return the offset of the next valid record header at or after ``offset``, or -1.
 
-    A header that names another position than its own is a copy inside a client's value,
-    unless it continues the last good record: no client can have read that one to copy it.
+    A header with the wrong position is a copy inside a client's value, and is skipped.
+    The exception is a header chained to the last valid record, which no client could
+    have copied.
 
-    :param chain: CRC of the last good record.
+    :param chain: the CRC of the last valid record.
     """
     mark = salt_bytes(salt)
     overlap = RECORD_HEADER_BYTES - 1
@@ -206,14 +207,14 @@ def find_record(window: BufferedFile, offset: int, *, salt: int, chain: int) -> 
 
 class SegmentReader:
     """
-    Reads one segment's records.
+    Reads and validates the records of one WAL segment.
 
-    :ivar end: offset behind the last good record; what follows is unused space, or a
-        torn record.
-    :ivar torn: true if a torn record follows the last good one.
-    :ivar chain: CRC of the last good record.
-    :ivar repaired: offsets of the records in which a bit was corrected.
-    :ivar sealed: true if the last good record says that another segment follows.
+    :ivar end: the offset after the last valid record. Only unused space or a torn
+        record can follow.
+    :ivar torn: whether a torn record follows the last valid one.
+    :ivar chain: the CRC of the last valid record.
+    :ivar repaired: the offsets of the records in which a bit was corrected.
+    :ivar sealed: whether the segment ends with a seal record, so that another follows.
     """
 
     def __init__(
@@ -226,6 +227,8 @@ class SegmentReader:
         salvage: bool = False,
     ) -> None:
         """
+        Open a WAL segment and validate its header.
+
         :param may_shrink: see :class:`BufferedFile`.
         :param salvage: read the records even if the segment's header is corrupt, and
             correct single flipped bits in them.
@@ -267,13 +270,12 @@ class SegmentReader:
         self, *, last: bool
     ) -> Iterator[tuple[int, SaveRecord | CorruptionError]]:
         """
-        Yield each save with its offset; afterwards :attr:`end` is the offset of the
-        end.
+        Yield each save record with its offset, advancing :attr:`end`.
 
         A corrupt record is yielded as an error, and reading resumes at the next valid
-        header. The caller decides whether it can do without what was skipped.
+        header. The caller decides whether the skipped data is needed.
 
-        :param last: true for the last of all segments, whose end may be torn.
+        :param last: whether this is the last segment, whose end may be torn.
         """
         while self.end < self.window.size:
             offset = self.end
@@ -363,14 +365,15 @@ class SegmentReader:
         self, offset: int, header: RecordHeader | None, *, last: bool
     ) -> bool:
         """
-        Check that the bytes here can only be a torn write or unused space; True for a
-        torn write.
+        Classify an invalid record as a torn write (True) or unused space (False).
+
+        Raises an error if it is neither, which means that the WAL is corrupt.
         """
         corruption_error = self.window.corruption_error
         if not last:
             raise corruption_error("corrupt record before the end of the WAL", offset)
         if header is not None:
-            # All up to the record's end is its body, whatever a client's bytes look like.
+            # The body is client data that can look like anything, so it is not scanned.
             end = offset + RECORD_HEADER_BYTES + header.length
             if not is_unused(self.window, end):
                 raise corruption_error(

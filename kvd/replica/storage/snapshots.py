@@ -1,12 +1,12 @@
 """
-The snapshot files of a member: written aside, synced, renamed; the newest few are kept.
+Writes, verifies and purges a member's snapshot files.
 
 ::
 
     <index>-<term>.<n>.tmp       being written
-    <index>-<term>.received      a leader's, whole and synced, until a save names it
-    <index>-<term>.snap          durable
-    <index>-<term>.snap.damaged  found so by a start that could do without it
+    <index>-<term>.received      from the leader; durable, but not installed yet
+    <index>-<term>.snap          durable and in use
+    <index>-<term>.snap.damaged  found corrupt at startup; kept for the operator
 """
 
 from __future__ import annotations
@@ -29,20 +29,21 @@ RECEIVED_SUFFIX = ".received"
 CORRUPT_SUFFIX = ".damaged"
 SNAPSHOT_MAGIC = b"\x89kvdsnp\n"
 READ_BYTES_MAX = 1 << 20
-# Bytes that are written between two syncs: a save waits for one of these syncs at most.
+# Fsync a snapshot after this many bytes, to bound how long a WAL write waits behind it.
 SYNC_BYTES = 1 << 20
 # The WAL is kept back to the second newest snapshot, so older ones serve only for
 # debugging. Each is a copy of the whole store; they stay while all fit in this size.
 KEPT_BYTES_MAX = 64 << 20
 _USEFUL_SNAPSHOTS = 2
 
-# magic 8, version 4, length of the header with its CRC 4, member 8, cluster 8, index 8,
-# term 8, origin 1, zeros 3, voters 4, learners 4; then ids, 8 each; then the CRC, 4
+# Header fields, with sizes in bytes: magic 8, version 4, header length including its
+# CRC 4, member 8, cluster 8, index 8, term 8, origin 1, zeros 3, voter count 4, learner
+# count 4. These are followed by the member IDs (8 each) and the CRC 4.
 _HEADER = Struct("<8sIIQQQQB3xII")
 _LENGTH_END = 16
 _LENGTH = Struct("<I")
 _LENGTH_AT = 12
-# length of the content 8, its CRC 4, the header's CRC 4; then the CRC of these, 4
+# Trailer fields, in bytes: content length 8, content CRC 4, header CRC 4, own CRC 4.
 _TRAILER = Struct("<QII")
 _CRC = Struct("<I")
 TRAILER_BYTES = _TRAILER.size + _CRC.size
@@ -53,9 +54,10 @@ _OURS, _RECEIVED = 0, 1
 @attrs.frozen
 class SnapshotFile:
     """
-    A snapshot on the disk, whose header and trailer agree with each other.
+    A snapshot file whose header and trailer have been validated.
 
-    :ivar own: made by this member, so that its log once reached the index.
+    :ivar own: whether this member took the snapshot, in which case its WAL must have
+        reached the snapshot's index.
     """
 
     path: str
@@ -67,7 +69,7 @@ class SnapshotFile:
 
 
 def encode_header(meta: SnapshotMeta, identity: Identity, *, own: bool) -> bytes:
-    """Encode everything before the content."""
+    """Encode the header of a snapshot file, including its CRC."""
     voters = sorted(meta.configuration.voters)
     learners = sorted(meta.configuration.learners)
     ids = Struct(f"<{len(voters) + len(learners)}Q").pack(*voters, *learners)
@@ -96,9 +98,9 @@ def _check_header_crc(data: bytes) -> None:
 
 def decode_header(data: bytes) -> tuple[SnapshotMeta, Identity, bool]:
     """
-    Decode what :func:`encode_header` was given.
+    Decode a snapshot header into its metadata, owner and whether it is local.
 
-    :raises CorruptBytes: for anything else.
+    :raises CorruptBytes: the header is malformed.
     """
     _check_header_crc(data)
     (_, _, _, member, cluster, index, term, origin, voters, learners) = (
@@ -122,10 +124,11 @@ def load_snapshot_file(
     disk: ReadableDisk, path: str, identity: Identity
 ) -> SnapshotFile:
     """
-    Read and check a snapshot's header and trailer, not the content.
+    Read and validate a snapshot's header and trailer, but not its content.
 
-    :raises CorruptBytes: it is damaged.
-    :raises StorageError: it cannot be read, is another member's, or of a newer format.
+    :raises CorruptBytes: the file is corrupt.
+    :raises StorageError: the file is unreadable, of a newer format, or another
+        member's.
     """
     window = BufferedFile(disk, path)
     start = window.take(0, _LENGTH_END)
@@ -133,7 +136,8 @@ def load_snapshot_file(
         raise CorruptBytes("the file does not start with a snapshot header")
     content_at = min(_LENGTH.unpack_from(start, _LENGTH_AT)[0], _HEADER_BYTES_MAX)
     header = window.take(0, content_at)
-    # The checksum comes first: a flipped bit in the version is not a newer format.
+    # Verify the CRC first, so that a corrupt version is not mistaken for a newer
+    # format.
     _check_header_crc(header)
     try:
         check_magic(start, SNAPSHOT_MAGIC, "a snapshot")
@@ -162,10 +166,10 @@ def load_snapshot_file(
 
 def verify_snapshot_content(disk: ReadableDisk, file: SnapshotFile) -> Iterator[int]:
     """
-    Read all of the content, one piece a step; yields the bytes read so far.
+    Verify a snapshot's content chunk by chunk, yielding the bytes read so far.
 
-    :raises CorruptBytes: it does not agree with its checksum.
-    :raises StorageError: it cannot be read.
+    :raises CorruptBytes: the content does not match its checksum.
+    :raises StorageError: the file cannot be read.
     """
     window = BufferedFile(disk, file.path)
     crc = 0
@@ -202,10 +206,12 @@ def check_snapshot_file(
     action: str = "skipping this snapshot",
 ) -> Generator[str, None, SnapshotFile | None]:
     """
-    Check a snapshot; None and one more note if it is damaged; yields lines of progress.
+    Validate a snapshot file, yielding progress messages.
 
-    :param content: read the content, too, and check it.
-    :param action: ends the note on a damaged snapshot: what becomes of it.
+    If the file is corrupt, append a warning to ``notes`` and return None.
+
+    :param content: also verify the checksum of the content.
+    :param action: the end of the warning, which says what happens to the file.
     """
     try:
         file = load_snapshot_file(disk, path, identity)
@@ -220,7 +226,7 @@ def check_snapshot_file(
 
 
 class SnapshotDraft:
-    """A snapshot being written; blocking, for the worker."""
+    """A snapshot file being written. Methods block, so use the disk thread."""
 
     def __init__(
         self,
@@ -244,7 +250,7 @@ class SnapshotDraft:
         self.own = own
 
     def append(self, chunk: bytes) -> None:
-        """Append the next piece of content."""
+        """Append a chunk of content, with an fsync after every ``SYNC_BYTES``."""
         file = self._open()
         file.append(chunk)
         self._size += len(chunk)
@@ -255,7 +261,7 @@ class SnapshotDraft:
             self._unsynced = 0
 
     def finish(self) -> None:
-        """Write the trailer and sync; the file keeps its temporary name."""
+        """Write the trailer and fsync the file, which keeps its temporary name."""
         file = self._open()
         header_crc = _CRC.unpack(self._header[-_CRC.size :])[0]
         trailer = _TRAILER.pack(self._size, self._crc, header_crc)
@@ -286,11 +292,10 @@ class SnapshotDraft:
 
 class SnapshotDirectory:
     """
-    The snapshots of a member; blocking, for the worker.
+    Manages a member's snapshot files. Methods block, so use the disk thread.
 
-    :ivar files: durable snapshots that passed their check or were written here, oldest
-        first.
-    :ivar damaged: paths of damaged snapshots that are still to be renamed.
+    :ivar files: the validated or newly written snapshots, oldest first.
+    :ivar damaged: the paths of corrupt snapshots that have not been renamed yet.
     """
 
     def __init__(self, disk: Disk, directory: str, *, keep: int) -> None:
@@ -313,10 +318,10 @@ class SnapshotDirectory:
 
     def find_newest(self, identity: Identity, notes: list[str]) -> Iterator[str]:
         """
-        Find the newest snapshot that checks out, and the older ones that may stay.
+        Find the newest valid snapshot and list the older ones, yielding progress.
 
-        Each damaged one becomes a note, and is to be set aside if the member can do without
-        it; what else is wrong is a StorageError. Yields lines of progress.
+        Each corrupt snapshot is reported in ``notes`` and remembered for
+        :meth:`rename_corrupt_files`. Other problems raise ``StorageError``.
         """
         good: list[SnapshotFile] = []
         for name in self.names():
@@ -333,7 +338,9 @@ class SnapshotDirectory:
         self.files = good
 
     def rename_corrupt_files(self) -> None:
-        """Rename damaged files, which are kept for the operator and ignored here."""
+        """
+        Rename corrupt snapshots, so that they are ignored but kept for the operator.
+        """
         for path in self.damaged:
             self._disk.rename(path, path + CORRUPT_SUFFIX)
             self._disk.sync_directory(self.directory)
@@ -342,7 +349,7 @@ class SnapshotDirectory:
     def draft(
         self, meta: SnapshotMeta, identity: Identity, *, own: bool
     ) -> SnapshotDraft:
-        """Prepare a new snapshot; touches nothing yet."""
+        """Return a draft for a new snapshot. Its file is created on the first write."""
         self._drafts += 1
         stem = f"{self.directory}/{meta.index:016x}-{meta.term:016x}"
         temporary = f"{stem}.{self._drafts}{TEMPORARY}"
@@ -350,9 +357,7 @@ class SnapshotDirectory:
         return SnapshotDraft(self._disk, stem, temporary, meta, header, own=own)
 
     def publish(self, draft: SnapshotDraft) -> None:
-        """
-        Turn a finished draft into a snapshot, or keep it for a save that names it.
-        """
+        """Rename a finished draft. A received snapshot then awaits :meth:`adopt`."""
         file = draft.publish(self.directory)
         if file.own:
             self._add(file)
@@ -360,7 +365,7 @@ class SnapshotDirectory:
             self._received[file.meta] = file
 
     def adopt(self, meta: SnapshotMeta) -> None:
-        """Make a received snapshot the newest."""
+        """Install a snapshot received from the leader as the newest snapshot."""
         invariant(
             meta in self._received,
             "a WAL write refers to a snapshot that has not been received",
@@ -372,16 +377,16 @@ class SnapshotDirectory:
         self._add(attrs.evolve(received, path=path))
 
     def discard_received_snapshot(self, meta: SnapshotMeta) -> None:
-        """Remove a received snapshot, unless a save has made it one of ours."""
+        """Delete a received snapshot, unless it has already been installed."""
         received = self._received.pop(meta, None)
         if received is not None:
             self._disk.remove(received.path)
 
     def purge(self, *, is_low: bool = False) -> bool:
         """
-        Remove one file that is no longer needed; False if there is none.
+        Delete one unneeded snapshot file, and return whether there was one.
 
-        :param is_low: the disk has little room: keep none but the newest.
+        :param is_low: disk space is low, so keep only the newest snapshot.
         """
         newest = self.newest
         if newest is None:
@@ -404,7 +409,7 @@ class SnapshotDirectory:
         return False
 
     def pin(self, file: SnapshotFile) -> None:
-        """Keep a file that is being read."""
+        """Protect a snapshot file from being purged while it is being read."""
         self._pinned.append(file.path)
 
     def unpin(self, file: SnapshotFile) -> None:
@@ -417,5 +422,5 @@ class SnapshotDirectory:
 
 
 def durable_snapshot_names(names: list[str]) -> list[str]:
-    """Choose the durable snapshots of these sorted names; newest first."""
+    """Select the durable snapshots from sorted file names, newest first."""
     return [name for name in reversed(names) if name.endswith(SNAPSHOT_SUFFIX)]

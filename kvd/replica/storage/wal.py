@@ -1,4 +1,4 @@
-"""The write-ahead log: one record and one sync a save, cut into segments."""
+"""The write-ahead log (WAL), which stores each save as one fsynced record."""
 
 from __future__ import annotations
 
@@ -28,31 +28,31 @@ from kvd.replica.storage.replay import WalReplay
 from kvd.replica.storage.segments import Segment, segment_name
 from kvd.replica.storage.tail import START, Position, seal_name
 
-FSYNC_SECONDS = exponential_bounds(0.001, 14)  # etcd's bounds
+FSYNC_SECONDS = exponential_bounds(0.001, 14)  # The same buckets as in etcd.
 _UNALLOCATED: Final = sys.maxsize
 
 
 class Wal:
     """
-    The write-ahead log in append-only segments; blocking, for the worker.
-
-    ``ahead_bytes`` are allocated whenever a record does not fit into the allocated space; if
-    they are 0, the file grows with each record.
-
-    :param random_bytes: returns the given number of bytes, which no client can guess.
-    :ivar fsync_seconds: durations of the syncs after each record.
-    :ivar slowest_sync: longest duration of a sync since this was last read.
-    :ivar written_bytes: size of all records written since the log was opened.
+    Appends records to the WAL segments. Methods block, so use the disk thread.
 
     ::
 
-        save    [allocate -] append(record) - sync
-        cut     create N+1.tmp - append(header) - sync - sync folder [- trim N]
-                - append(seal) to N - sync - rename N+1 - sync folder
+        save    [preallocate] - append(record) - fsync
+        cut     create N+1.tmp - append(header) - fsync - fsync directory [- trim N]
+                - append(seal) to N - fsync - rename N+1 - fsync directory
 
-    A seal says that the next segment exists; from then on it must. The next one is
-    whole before that, so that no power cut leaves half of it. What is allocated and not
-    used is given back before the seal, so that only the last segment has any.
+    A seal record guarantees that the next segment exists, so that segment is made
+    durable first. Unused preallocated space is truncated before the seal, so only the
+    last segment has any.
+
+    Whenever a record does not fit, another ``ahead_bytes`` are preallocated. If that
+    setting is 0, the file grows with each record.
+
+    :param random_bytes: returns the given number of unpredictable bytes.
+    :ivar fsync_seconds: a histogram of the fsync duration of each record.
+    :ivar slowest_sync: the longest fsync since this value was last read.
+    :ivar written_bytes: the size of all records written since the WAL was opened.
     """
 
     def __init__(
@@ -72,11 +72,11 @@ class Wal:
         self.written_bytes = 0
         self._directory = directory
         self.identity = identity
-        # A segment holds one record at least.
+        # Every segment must be able to hold at least one record.
         self._segment_bytes = max(settings.segment_bytes, SEGMENT_HEADER_BYTES + 1)
         self._ahead_bytes = min(settings.ahead_bytes, self._segment_bytes)
-        # Where the file ends if space was allocated ahead, 0 if not; _UNALLOCATED if it
-        # could not be, and is not tried again in this segment.
+        # The end of the preallocated space, or 0 if there is none. _UNALLOCATED means
+        # that preallocation failed, and is not retried in this segment.
         self._allocated_end = 0
         self._keep = settings.wals_keep
         self._random_bytes = random_bytes
@@ -93,20 +93,17 @@ class Wal:
         self.state = LogState(HardState(), last_index=0, last_term=0)
 
     def create_first_segment(self) -> None:
-        """
-        Begin the first segment of a new member, or of a log that begins in
-        :attr:`state`.
-        """
+        """Create the first segment of a new WAL, starting from :attr:`state`."""
         segment, salt = self._create_segment(sequence=0, previous=0)
         self._activate_segment(segment, salt)
 
     def resume(self, replay: WalReplay) -> None:
         """
-        Continue the log that was read.
+        Reopen a replayed WAL for appending.
 
-        A torn end is cut, and a new segment begins, so that nothing is ever written
-        where something lay before. Unused space is cut off, too: what will lie there
-        then is newly allocated. Nothing is added to a segment of an old format.
+        After truncating a torn write, a new segment is started, so that remnants of the
+        torn record cannot reappear. Unused preallocated space is truncated too. A
+        segment in an old format is never appended to.
         """
         self.state = replay.state
         self._segments = replay.segments
@@ -116,15 +113,15 @@ class Wal:
         if self._disk.size(path) > self._size:
             self._disk.truncate(path, self._size)
         self._file = self._disk.append_to(path)
-        # That the segment could be read does not mean that it was ever synced, and nothing may be
-        # written behind a record that is not synced.
+        # The segment is readable but may never have been fsynced, and a record may be
+        # written only after the previous one is durable.
         self._file.sync()
         self._record_saved_position()
         if replay.torn_at >= 0 or replay.is_old:
             self.cut()
 
     def save(self, save: SaveRecord) -> None:
-        """Write a save; it is durable on return."""
+        """Append a save record to the WAL and fsync it."""
         if self._size >= self._segment_bytes:
             self.cut()
         self.state.advance(save)
@@ -168,7 +165,7 @@ class Wal:
         self._saved_offset = self._size
 
     def cut(self) -> None:
-        """End this segment and begin the next."""
+        """Seal the current WAL segment and start the next one."""
         old = self._segments[-1]
         seal, chain = self._encode(RecordType.SEAL, b"")
         segment, salt = self._create_segment(sequence=old.sequence + 1, previous=chain)
@@ -180,14 +177,14 @@ class Wal:
         self._activate_segment(segment, salt)
 
     def release(self, index: int) -> None:
-        """Allow the removal of entries up to ``index``."""
+        """Allow :meth:`purge` to delete segments with entries up to ``index``."""
         self._released_index = max(self._released_index, index)
 
     def purge(self, *, is_low: bool = False) -> bool:
         """
-        Remove the oldest segment if it may go; False if it must stay.
+        Delete the oldest segment if it is no longer needed, and return whether it was.
 
-        :param is_low: the disk has little room: keep none that is not needed.
+        :param is_low: disk space is low, so keep only the segments that are needed.
         """
         keep = min(self._keep, 1) if is_low else self._keep
         if keep == 0 or len(self._segments) <= keep:
@@ -196,13 +193,16 @@ class Wal:
         if oldest.max_index > self._released_index:
             return False
         self._disk.remove(oldest.path)
-        # Sync each removal: a power cut must not bring back a segment before a missing one.
+        # Fsync each deletion, or a power failure could leave a gap in the segment
+        # sequence.
         self._disk.sync_directory(self._directory)
         del self._segments[0]
         return True
 
     def close(self) -> None:
-        """Record a clean end; never called after a failure."""
+        """
+        Record a clean shutdown and close the WAL. Never called after an I/O error.
+        """
         self.save(EMPTY_SAVE)
         file = self._open_file()
         self._trim(file)
@@ -211,7 +211,9 @@ class Wal:
         self._disk.sync_directory(self._directory)
 
     def _encode(self, type_: RecordType, body: bytes) -> tuple[bytes, int]:
-        """Encode the next record; gives also its CRC."""
+        """
+        Return the next record, encoded and chained to the previous one, and its CRC.
+        """
         return encode_record(
             salt=self._salt,
             position=self._size,
@@ -253,7 +255,7 @@ class Wal:
 
     def _create_segment(self, *, sequence: int, previous: int) -> tuple[Segment, int]:
         """
-        Make a segment under its temporary name, whole and durable; gives also its salt.
+        Durably create a segment under a temporary name, and return it with its salt.
         """
         first_index = self.state.last_index + 1
         header = SegmentHeader(

@@ -1,4 +1,4 @@
-"""Runs blocking disk work one job after the other, off the reactor."""
+"""Runs blocking disk I/O sequentially on a thread outside the reactor."""
 
 from __future__ import annotations
 
@@ -20,28 +20,28 @@ T = TypeVar("T")
 
 
 class Worker(Protocol):
-    """Runs jobs one at a time in the order given; simulation has its own."""
+    """Runs blocking jobs one at a time, in order. The simulator has its own version."""
 
     def call(self, job: Callable[[], T]) -> Deferred[T]:
-        """Queue a job; fires, in a later turn of the reactor, with its result."""
+        """Queue a job. Fires with its result in a later reactor iteration."""
 
     def call_with_callback(
         self, callback: Callable[[Any], None], job: Callable[[], object]
     ) -> None:
         """
-        Queue a job as :meth:`call`, without a Deferred, for the busiest one.
+        Queue a job like :meth:`call`, but avoid the cost of a Deferred on hot paths.
 
-        :param callback: takes the result, or a Failure; never raises.
+        :param callback: receives the result or a Failure. Must not raise.
         """
 
     def stop(self) -> Deferred[None]:
-        """Refuse new jobs; fires when every job given before has run."""
+        """Reject new jobs. Fires when all queued jobs have run."""
 
 
 class _Reactor(Protocol):
-    """The part of a reactor that is needed here; all real ones have it."""
+    """The reactor methods that the worker thread needs."""
 
-    # Any, and a name that shadows a builtin: these are Twisted's own signatures.
+    # These are Twisted's signatures, including Any and the shadowed builtin.
     def callFromThread(self, callable: Callable[..., Any], *args: object) -> None: ...
 
     def addSystemEventTrigger(
@@ -54,12 +54,12 @@ class _Reactor(Protocol):
 
 class _ReactorWaker:
     """
-    Calls the reactor's thread from the worker's; provides Twisted's ``IReadDescriptor``.
+    An eventfd ``IReadDescriptor`` with which the worker thread wakes the reactor.
 
-    As ``callFromThread`` does, in half as many steps: while the worker's thread takes its
-    own, it holds the interpreter's lock, and the reactor's thread waits.
+    It needs half as many steps as ``callFromThread``. This matters because the worker
+    thread holds the GIL during those steps, which blocks the reactor thread.
 
-    :param reactor: a reactor that reads descriptors.
+    :param reactor: a reactor that provides ``IReactorFDSet``.
     """
 
     def __init__(self, reactor: Any, on_wake: Callable[[], None]) -> None:  # noqa: ANN401
@@ -69,7 +69,9 @@ class _ReactorWaker:
         reactor.addReader(self)
 
     def wake(self) -> None:
-        """Have the reactor's thread call ``on_wake``; several rings may cause one call."""
+        """
+        Make the reactor thread call ``on_wake``. Several wakeups may be coalesced.
+        """
         os.eventfd_write(self._descriptor, 1)
 
     def fileno(self) -> int:
@@ -83,7 +85,7 @@ class _ReactorWaker:
         self._on_wake()
 
     def connectionLost(self, reason: Failure) -> None:
-        """The reactor stops, and listens no more."""
+        """Do nothing. The reactor calls this when it shuts down."""
 
     def close(self) -> None:
         self._reactor.removeReader(self)
@@ -92,15 +94,15 @@ class _ReactorWaker:
 
 class ThreadWorker:
     """
-    A worker with one thread of its own; provides :class:`Worker`.
+    Implements :class:`Worker` with a dedicated thread.
 
-    The thread starts with the first job, and ends with :meth:`stop` or, without
-    that call, after the reactor's shutdown, so that it never holds the process up.
+    The thread starts with the first job. It exits after :meth:`stop` or after the
+    reactor's shutdown, so it never keeps the process alive.
 
-    :param after_reading: orders the work within a turn: the results of jobs are handled
-        together, like data that has arrived.
-    :param name: name of the thread.
-    :param daemon: the process may end amid a job.
+    :param after_reading: lets job results be handled as one batch, like data read from
+        a socket.
+    :param name: the name of the thread.
+    :param daemon: allow the process to exit in the middle of a job.
     """
 
     def __init__(
@@ -115,14 +117,15 @@ class ThreadWorker:
         self._after_reading = after_reading
         self._name = name
         self._daemon = daemon
-        # Any: each job has its own kind of result.
+        # Typed as Any because each job has its own result type.
         self._jobs: SimpleQueue[
             tuple[Callable[[], Any], Callable[[Any], None]] | None
         ] = SimpleQueue()
-        # Who is told of each finished job, with its result, which may be a Failure.
+        # The callback and the result (or Failure) of each completed job.
         self._results: deque[tuple[Callable[[Any], None], Any]] = deque()
         self._waker: _ReactorWaker | None = (
-            None  # None if the reactor or the system has none
+            # None if the reactor or the operating system does not support eventfd.
+            None
         )
         self._worker_thread: Thread | None = None
         self._stopping = False
@@ -188,7 +191,8 @@ class ThreadWorker:
 
     def _deliver_results(self) -> None:
         results = self._results
-        # Jobs that end meanwhile cause another call, after other work has had its turn.
+        # Jobs that complete meanwhile trigger another call, so other work can run in
+        # between.
         for _ in range(len(results)):
             callback, result = results.popleft()
             callback(result)
@@ -208,10 +212,12 @@ class ThreadWorker:
 
 class WorkerLoad:
     """
-    The load of one worker; each number is changed by one thread only.
+    The queue length and current job duration of a worker, for metrics.
 
-    :ivar submitted: number of jobs given, counted by the reactor's thread.
-    :ivar done: number of jobs done, counted by the worker's thread.
+    Each counter is written by only one thread, so no lock is needed.
+
+    :ivar submitted: the number of jobs submitted, counted by the reactor thread.
+    :ivar done: the number of jobs completed, counted by the worker thread.
     """
 
     def __init__(self, seconds: Callable[[], float]) -> None:
@@ -221,7 +227,7 @@ class WorkerLoad:
         self.done = 0
 
     def run_timed(self, job: Callable[[], T]) -> T:
-        """Run a job on the worker."""
+        """Run a job on the worker thread, recording its start time and completion."""
         self._since = self._seconds()
         try:
             return job()
@@ -231,11 +237,11 @@ class WorkerLoad:
 
     @property
     def jobs(self) -> int:
-        """The number of jobs that are not done yet."""
+        """The number of jobs that are queued or running."""
         return self.submitted - self.done
 
     @property
     def job_seconds(self) -> float:
-        """The duration of the present job so far, 0 if there is none."""
+        """How long the current job has been running, or 0 if the worker is idle."""
         since = self._since
         return 0.0 if since is None else max(0.0, self._seconds() - since)

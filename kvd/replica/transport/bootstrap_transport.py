@@ -1,7 +1,4 @@
-"""
-The peer port of a founding member without data: exchanges its state with the other
-founders.
-"""
+"""The peer transport that an initial member uses during cluster bootstrap."""
 
 from __future__ import annotations
 
@@ -41,11 +38,12 @@ _DATA_LOST_ADVICE: Final = {
 
 class BootstrapTransport:
     """
-    Asks the other founders for their state over AMP and answers their requests, until a
-    member may begin.
+    Exchanges bootstrap state with the other initial members over AMP.
 
-    :param urls: the peer URLs of all founding members, by id.
-    :ivar factory: makes the protocols of the connections that other members dial.
+    It serves the peer port until this member is allowed to start.
+
+    :param urls: the peer URLs of all initial members, by member ID.
+    :ivar factory: the protocol factory for inbound peer connections.
     """
 
     def __init__(
@@ -90,25 +88,22 @@ class BootstrapTransport:
         self.factory = self._listener.factory
 
     def announce(self, founders: InitialMembers) -> None:
-        """Tell the others these founders from now on, this member's folder among them."""
+        """Set the initial members and directory IDs that are reported to peers."""
         identity = self._listener.identity
         folder_id = founders.directory_ids[identity.member_id]
         self._listener.identity = attrs.evolve(identity, folder_id=folder_id)
         self._directory_ids.founders = founders
 
     def start(self) -> None:
-        """Accept connections from now on."""
+        """Start accepting peer connections."""
         self._listener.start()
 
     def stop(self) -> Deferred[None]:
-        """Accept no more connections; fires when all have ended."""
+        """Stop accepting peer connections. Fires when all open ones have closed."""
         return completion_of(DeferredList(self._listener.stop()))
 
     def query_state(self, member_id: int) -> Deferred[BootstrapState]:
-        """
-        Fetch the state of another founder; see
-        :class:`kvd.server.bootstrap.agreement.BootstrapAgreement`.
-        """
+        """Fetch another initial member's bootstrap state, trying each of its URLs."""
         return Deferred.fromCoroutine(self._query_state(member_id))
 
     async def _query_state(self, member_id: int) -> BootstrapState:

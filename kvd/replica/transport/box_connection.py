@@ -21,12 +21,12 @@ from kvd.replica.transport.settings import PeerSettings
 
 BOX_KEYS_MAX = 64
 """
-Maximum number of keys in one box. A Hello of ours has twelve; later releases may add some, and
-members of this one must still read it.
+The maximum number of keys in an AMP box. Hello uses twelve, and the rest leaves space
+for later releases to add fields.
 """
 
 BOX_BYTES_MAX = 64 << 10
-"""Maximum size of a box's values before its last value; any single value is smaller."""
+"""The maximum total size of the values in an AMP box, not counting the last one."""
 
 REQUESTS_PER_READ_MAX = 256
 """
@@ -39,7 +39,7 @@ REASON_CHARACTERS_MAX = 300
 _log = Logger()
 
 _HTTP = "received HTTP on the peer port; clients must connect to listen-client-urls"
-# Other protocols by their first two bytes, which stand where a box has a key's length.
+# Recognizes other protocols by their first two bytes, which AMP reads as a key length.
 _OTHER_PROTOCOLS = {
     **dict.fromkeys((b"GE", b"HE", b"PO", b"PU", b"DE", b"OP", b"PA", b"PR"), _HTTP),
     b"\x16\x03": "received a TLS handshake, but this URL in listen-peer-urls uses http",
@@ -47,7 +47,7 @@ _OTHER_PROTOCOLS = {
 
 
 def printable(reason: str) -> str:
-    """Make another member's text fit for a line of the log."""
+    """Truncate text from a peer and replace unprintable characters, for logging."""
     return "".join(
         char if char.isprintable() else "?" for char in reason[:REASON_CHARACTERS_MAX]
     )
@@ -64,14 +64,16 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
     sent or delivered once the connection is ``closed``.
     """
 
-    transport: Any  # TCP, TLS or a test's; their common interface is not declared
+    # TCP, TLS or a test fake; Twisted declares no interface that covers all.
+    transport: Any
 
     def __init__(self, *, clock: IReactorTime, settings: PeerSettings) -> None:
         amp.BinaryBoxProtocol.__init__(self, boxReceiver=self)
         amp.BoxDispatcher.__init__(self, locator=self)
         self._clock = clock
         self._settings = settings
-        self._box_keys = self._box_bytes = 0  # of the box that is being parsed
+        # Counted for the AMP box that is being parsed.
+        self._box_keys = self._box_bytes = 0
         self._requests_in_read = 0
         self._after_dispatch: Callable[[], object] | None = None
         self._tick_call: IDelayedCall | None = None
@@ -83,7 +85,7 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
         self.close_reason = ""
         self.bytes_received = 0
 
-    # -- for the subclasses ------------------------------------------------
+    # -- Hooks for subclasses ----------------------------------------------------------
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:
         """
@@ -94,15 +96,15 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
         raise NotImplementedError
 
     def connection_closed(self, why: str) -> None:
-        """Called once when the stream has ended, for whatever reason."""
+        """Called once when the connection has closed, for any reason."""
         raise NotImplementedError
 
     def tick(self) -> None:
         """
-        Called after each interval of :meth:`start_ticks` while the other side lives.
+        Called at the interval set by :meth:`start_ticks` while the peer is responsive.
         """
 
-    # -- sending -------------------------------------------------------------------
+    # -- Sending -----------------------------------------------------------------------
 
     def callRemote(
         self, commandType: type[amp.Command], *args: object, **arguments: object
@@ -116,7 +118,7 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
         return response
 
     def send_one_way(self, command: type[amp.Command], **arguments: object) -> None:
-        """Send a one-way message of the replication path."""
+        """Send an AMP command that has no response, bypassing ``callRemote``."""
         box = command.makeArguments(arguments, self)
         box[amp.COMMAND] = command.commandName
         self.sendBox(box)
@@ -125,7 +127,7 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
         if not self.closed:
             super().sendBox(box)
 
-    # -- receiving -----------------------------------------------------------------
+    # -- Receiving ---------------------------------------------------------------------
 
     def dataReceived(self, data: bytes) -> None:
         if self.closed:
@@ -139,9 +141,7 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
             self.drop(str(problem))
 
     def receive_boxes(self, data: bytes) -> None:
-        """
-        Cut boxes out of received data; a subclass may have a shorter way for some.
-        """
+        """Parse AMP boxes from received data. Subclasses may add a fast path."""
         super().dataReceived(data)
 
     def proto_init(self, string: bytes) -> str:
@@ -179,7 +179,7 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
             box[amp.ERROR_CODE], box[amp.ERROR_DESCRIPTION] = DECLINED, why.encode()
         try:
             super().ampBoxReceived(box)
-        except (KeyError, amp.NoEmptyBoxes):  # an unknown tag, or none
+        except (KeyError, amp.NoEmptyBoxes):  # The response tag is unknown or missing.
             raise PeerError(
                 "an AMP message from the peer is neither a command nor a response to "
                 "one"
@@ -215,12 +215,12 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
         return response.addErrback(self._responder_failed)
 
     def _responder_failed(self, failure: Failure) -> amp.AmpBox:
-        if failure.check(amp.RemoteAmpError):  # declined
+        if failure.check(amp.RemoteAmpError):  # The responder raised Declined.
             failure.raiseException()
         if not failure.check(PeerError):
             _log.failure("internal error while serving a peer's RPC", failure)
         self.drop(failure.getErrorMessage())
-        return amp.AmpBox()  # never sent
+        return amp.AmpBox()  # Never sent, because the connection is closed.
 
     def unhandledError(self, failure: Failure) -> Failure:  # type: ignore[override]  # an errback
         """
@@ -231,10 +231,12 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
         """
         return failure
 
-    # -- silence -------------------------------------------------------------------
+    # -- Idle timeout ------------------------------------------------------------------
 
     def start_ticks(self, interval_seconds: float, silent_max: int) -> None:
-        """Call :meth:`tick` regularly; drop after ``silent_max`` without a byte."""
+        """
+        Call :meth:`tick` periodically, and disconnect after ``silent_max`` idle ticks.
+        """
         self._silent_ticks = 0
 
         def on_interval() -> None:
@@ -249,16 +251,16 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
 
         self._tick_call = self._clock.callLater(interval_seconds, on_interval)
 
-    # -- ends ----------------------------------------------------------------------
+    # -- Closing -----------------------------------------------------------------------
 
     def drop(self, why: str) -> None:
-        """End at once; what was not sent yet is lost."""
+        """Abort the connection immediately, discarding unsent data."""
         if not self.closed:
             self._close(why)
         self.transport.abortConnection()
 
     def finish(self, why: str) -> Deferred[None]:
-        """End after what was written has left, within ``close_seconds``; fires then."""
+        """Close gracefully, aborting after ``close_seconds``. Fires once closed."""
         closed: Deferred[None] = Deferred()
         if self._lost:
             closed.callback(None)

@@ -1,8 +1,9 @@
 """
-The AMP commands between members; ``docs/design/peer-protocol.rst`` explains them.
+The AMP commands of the peer protocol (``docs/design/peer-protocol.rst``).
 
-Numbers are eight bytes, big endian: ``amp.Integer`` would read ``1_0`` and half a
-million digits. Nothing here is ever pickled, evaluated or looked up by name.
+Integers are eight bytes, big-endian, because ``amp.Integer`` would accept input such as
+``1_0`` or an enormous number of digits. Received data is never unpickled, evaluated or
+used as a name.
 """
 
 # ruff: noqa: RUF012 -- amp.Command reads its arguments off the class
@@ -31,39 +32,39 @@ from kvd.raft.messages import (
 _NUMBER = struct.Struct(">Q")
 
 PIECE_BYTES_MAX: Final = 60_000
-"""Maximum size of a piece of a batch in one box; an AMP value ends at 65,535 bytes."""
+"""The maximum payload of one AMP box. AMP limits a value to 65,535 bytes."""
 
 MEMBER_LIST_BYTES_MAX = 1 << 20
-"""Maximum size of the list of members that a member query accepts."""
+"""The maximum size of the member list that a member query accepts."""
 
 CHUNK_BYTES = 48 << 10
-"""Size of the chunks of a snapshot, each of which is sent in one box."""
+"""The size of a snapshot chunk, which is sent in one AMP box."""
 
 CHUNKS_IN_FLIGHT_MAX = 128
 """Maximum number of unacknowledged snapshot chunks; 6 MiB per round trip."""
 
 DEFAULT_WINDOW_CHUNKS = 8
-"""The window of a receiver that advertises none, such as kvd 1.0."""
+"""The snapshot chunk window for a receiver that advertises none, such as kvd 1.0."""
 
 QUESTION_BYTES_MAX = 60_000
-"""Maximum size of a question's body, and of its answer."""
+"""The maximum size of the request or response body of a ``Question`` RPC."""
 
 QUESTIONS_IN_FLIGHT_MAX = 16
-"""Maximum number of questions on one connection without an answer, each way."""
+"""The maximum number of ``Question`` RPCs in flight per connection and direction."""
 
 DIRECTORY_CHANGED_REASON = (
     "the member's data directory has changed, so its data was lost and it must be "
     "replaced (docs/clusters.rst, Replacing a dead member)"
 )
-"""Reason for which a connection is refused, or ended once the member's folder is known."""
+"""The reason for rejecting or closing a connection with the wrong directory ID."""
 
 URGENT = frozenset({Heartbeat, HeartbeatResponse, RequestVote, VoteResponse})
-"""Messages that may overtake others: they are urgent, and Raft takes them in any order."""
+"""The Raft messages that may bypass the send queue. Raft tolerates their reordering."""
 
 DECLINED: Final = b"declined"
 """The AMP error code of :class:`Declined`."""
 
-# Any: each command has arguments of its own types.
+# Typed as Any because each AMP command has its own argument types.
 AmpValues = dict[str, Any]
 
 
@@ -72,7 +73,7 @@ class Declined(PeerError):
 
 
 class ConnectionPurpose(Enum):
-    """The use of a connection, named in its Hello and fixed for its whole life."""
+    """What a peer connection is used for. The Hello handshake fixes it permanently."""
 
     MESSAGES = b"messages"
     SNAPSHOT = b"snapshot"
@@ -80,7 +81,7 @@ class ConnectionPurpose(Enum):
 
 
 class RejectionCode(Enum):
-    """The reasons for which a Hello is refused."""
+    """The codes with which a member rejects a Hello handshake."""
 
     VERSION = b"version"
     OTHER_CLUSTER = b"other-cluster"
@@ -91,7 +92,7 @@ class RejectionCode(Enum):
 
 
 class UInt64(amp.Argument):
-    """An unsigned number of 64 bits."""
+    """An AMP argument that is an unsigned, big-endian 64-bit integer."""
 
     def toString(self, inObject: int) -> bytes:
         return _NUMBER.pack(inObject)
@@ -109,7 +110,7 @@ _INITIAL_MEMBER = struct.Struct(">QQ")
 
 
 def encode_initial_members(initial_members: Mapping[int, int]) -> bytes:
-    """Encode the id and the folder id of each founding member, ascending."""
+    """Encode the member ID and directory ID of each initial member, sorted by ID."""
     return b"".join(
         _INITIAL_MEMBER.pack(*pair) for pair in sorted(initial_members.items())
     )
@@ -117,9 +118,9 @@ def encode_initial_members(initial_members: Mapping[int, int]) -> bytes:
 
 def decode_initial_members(data: bytes) -> dict[int, int]:
     """
-    Decode what :func:`encode_initial_members` makes.
+    Decode the initial members into a map from member ID to directory ID.
 
-    :raises PeerError: other bytes.
+    :raises PeerError: the data has an invalid length.
     """
     if len(data) % _INITIAL_MEMBER.size:
         raise PeerError(
@@ -158,15 +159,17 @@ def _malformed_as_peer_error() -> Iterator[None]:
 
 class Hello(Rpc):
     """
-    The first box of a connection; nothing else is looked at before it is answered.
+    The handshake, which must succeed before a connection carries anything else.
 
-    ``newest`` and ``oldest`` (versions) come first and keep their form for ever.
-    ``folder`` is the id of the sender's data folder, ``expected_folder`` that of the
-    member that it means to reach, if it knows it, ``process`` a random number of the
-    sender's process. ``refusal`` is empty when the sender is
-    welcome; only then the answer has a ``folder``. The last three answer the purpose
-    ``founding``: ``initial_members`` of a member that has begun, ``known`` of one that has not yet
-    (:func:`encode_initial_members`), and ``level``, the highest feature level of all of these.
+    ``newest`` and ``oldest`` give the range of protocol versions, and their format
+    never changes. ``folder`` is the sender's data directory ID, and ``expected_folder``
+    the receiver's, if known. ``process`` is a random ID of the sender's process.
+
+    In the response, ``refusal`` is empty if the sender is accepted, and only then is
+    ``folder`` set. The last three fields are for bootstrap connections. The initial
+    members (:func:`encode_initial_members`) are in ``founders`` if the receiver has
+    finished bootstrapping, and in ``known`` otherwise. ``level`` is the feature level
+    that they support.
     """
 
     arguments = [
@@ -196,10 +199,10 @@ class Hello(Rpc):
 
 class Members(Rpc):
     """
-    Requests the list of members, in place of a Hello; for a process that is no member.
+    Requests the member list. A non-member process sends this instead of Hello.
 
-    ``start`` is where in the document to go on; ``size`` is the whole document's, and
-    ``piece`` as much of it as fits.
+    ``start`` is an offset into the JSON document. The response has the document's total
+    ``size``, and the chunk at that offset in ``piece``.
     """
 
     arguments = [
@@ -215,24 +218,21 @@ class Members(Rpc):
 
 
 class Batch(amp.Command):
-    """One piece of the stream of framed messages; never answered."""
+    """A one-way command that carries a chunk of the stream of Raft messages."""
 
     arguments = [(b"piece", amp.String())]
     requiresAnswer = False
 
 
 class Urgent(amp.Command):
-    """A whole small message that overtakes a batch which fills the line."""
+    """A one-way command with one heartbeat or vote that bypasses queued batches."""
 
     arguments = [(b"message", amp.String())]
     requiresAnswer = False
 
 
 class Received(amp.Command):
-    """
-    Reports ``size`` more received bytes of batches, which also shows that the member
-    lives.
-    """
+    """Reports ``size`` more bytes as received, to show that the receiver is alive."""
 
     arguments = [(b"size", UInt64())]
     requiresAnswer = False
@@ -240,9 +240,10 @@ class Received(amp.Command):
 
 class Question(Rpc):
     """
-    Passes on a request that this member has to answer itself, without the log.
+    A general-purpose RPC that the receiver serves without a Raft log entry.
 
-    ``kind`` says what ``body`` means; both have ``QUESTION_BYTES_MAX`` bytes at most.
+    ``kind`` selects the operation. The request and response bodies are limited to
+    ``QUESTION_BYTES_MAX`` bytes.
     """
 
     arguments = [(b"kind", amp.String()), (b"body", amp.String())]
@@ -250,14 +251,15 @@ class Question(Rpc):
 
 
 class Ping(Rpc):
-    """Checks that the other side lives; the answer is empty."""
+    """Checks that the peer is alive. The response is empty."""
 
 
 class SnapshotStart(Rpc):
     """
-    Begins a snapshot: ``message`` is an encoded ``InstallSnapshot``; ``size`` counts
-    its content. ``window`` is the number of unacknowledged chunks that the receiver
-    accepts.
+    Starts a snapshot transfer.
+
+    ``message`` is an encoded ``InstallSnapshot``, and ``size`` is the content's size in
+    bytes. ``window`` is the number of unacknowledged chunks that the receiver accepts.
     """
 
     arguments = [(b"message", amp.String()), (b"size", UInt64())]
@@ -265,18 +267,16 @@ class SnapshotStart(Rpc):
 
 
 class SnapshotChunk(Rpc):
-    """
-    A piece of a snapshot, acknowledged when it is written; see the ``window`` of
-    :class:`SnapshotStart`.
-    """
+    """Carries one chunk of a snapshot, which is acknowledged once it is written."""
 
     arguments = [(b"content", amp.String())]
 
 
 class SnapshotEnd(Rpc):
     """
-    Ends a snapshot: ``checksum`` is the SHA-256 of all content; answered when all is
-    durable.
+    Completes a snapshot transfer, and is acknowledged once the file is durable.
+
+    ``checksum`` is the SHA-256 hash of the content.
     """
 
     arguments = [(b"checksum", amp.String())]

@@ -1,4 +1,4 @@
-"""Dials a peer URL, within a time limit."""
+"""Connects to a peer URL with a timeout."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
@@ -23,7 +23,7 @@ from kvd.errors import PeerError
 from kvd.replica.transport.box_connection import BoxConnection
 
 Connect: TypeAlias = Callable[[str], IStreamClientEndpoint]
-"""Makes an endpoint for a peer URL; raises ValueError if there is none for it."""
+"""Returns a client endpoint for a peer URL, or raises ValueError if it is invalid."""
 
 _Connection = TypeVar("_Connection", bound=BoxConnection)
 _Outcome = TypeVar("_Outcome")
@@ -39,12 +39,12 @@ def dial(
     seconds: float,
 ) -> Deferred[_Outcome]:
     """
-    Dial a URL; fires with the result of ``outcome``, which is called with the connection.
+    Connect to a peer URL, and fire with the result of ``outcome(connection)``.
 
-    Fails with :class:`PeerError` when there is none in time, or with CancelledError
-    when cancelled.
+    Fails with :class:`PeerError` on a connection error or timeout, and with
+    ``CancelledError`` if canceled.
 
-    :param outcome: returns a Deferred that ends the connection when it is cancelled.
+    :param outcome: returns a Deferred whose cancellation closes the connection.
     """
     cancelled = False
 

@@ -1,6 +1,4 @@
-"""
-An accepted connection: checks the Hello of the member that dialled, then receives.
-"""
+"""The accepting side of a peer connection, which validates the Hello handshake."""
 
 # Twisted leaves amp and Failure without annotations:
 # mypy: allow-untyped-calls
@@ -61,12 +59,12 @@ _SNAPSHOT_RPCS = {
 @attrs.frozen
 class HelloFields:
     """
-    The fields of a Hello whose protocol version fits.
+    The fields of a Hello handshake with a supported protocol version.
 
-    :ivar expected: id of the member that the sender means to reach.
-    :ivar directory_id: id of the sender's data folder; 0 if an older release did not send it.
-    :ivar expected_directory_id: id of the expected member's data folder; 0 if the sender does
-        not know it.
+    :ivar expected: the ID of the member that the sender wants to reach.
+    :ivar directory_id: the sender's data directory ID, or 0 from an older release.
+    :ivar expected_directory_id: the expected member's data directory ID, or 0 if the
+        sender does not know it.
     """
 
     cluster_id: int
@@ -79,7 +77,7 @@ class HelloFields:
 
 @attrs.frozen
 class HelloRejection:
-    """A refused Hello: the refusal, and its reason for the logs of both sides."""
+    """The rejection code for a Hello, and a reason that both sides log."""
 
     refusal: RejectionCode
     reason: str
@@ -87,22 +85,23 @@ class HelloRejection:
 
 class InboundConnection(MessageConnection):
     """
-    A connection that another member dialled, or an unknown client that claims to be
-    one.
+    A connection accepted on the peer port, from a member or an unverified process.
 
     ::
 
-        stranger -- Hello accepted --> messages | snapshot | founding -- anything wrong
-           |                                                                --> closed
-           +-- Members --> further pieces of the list of members, nothing else
+        unverified -- Hello accepted --> messages | snapshot | bootstrap
+           |
+           +-- Members --> only further requests for the member list
 
-    :ivar member_id: id of the other member; 0 until its Hello was accepted, and no byte of
-        Raft is decoded before.
-    :ivar directory_id: id of the data folder that the Hello named.
-    :ivar process_id: random number of the other process; 0 if its Hello had none.
-    :ivar refusal: the refusal of the Hello; None if it was not refused.
-    :ivar member_list: the encoded list of members, as it was when the other side first asked
-        for it; empty if it did not.
+    Any protocol violation closes the connection.
+
+    :ivar member_id: the peer's ID, or 0 until its Hello is accepted. No Raft data is
+        decoded before then.
+    :ivar directory_id: the data directory ID in the peer's Hello.
+    :ivar process_id: the random ID of the peer's process, or 0 if it sent none.
+    :ivar refusal: the code with which the Hello was rejected, or None.
+    :ivar member_list: the encoded member list as of the peer's first request for it, or
+        empty.
     """
 
     def __init__(
@@ -124,7 +123,7 @@ class InboundConnection(MessageConnection):
 
     @property
     def address(self) -> str:
-        """The other side's address, for the log."""
+        """The peer's network address, formatted for log messages."""
         peer = self.transport.getPeer()
         host = getattr(peer, "host", None)
         return f"{host}:{peer.port}" if host is not None else str(peer)
@@ -140,8 +139,8 @@ class InboundConnection(MessageConnection):
         )
 
     def receive_boxes(self, data: bytes) -> None:
-        # Nearly all boxes are batches. Where a box begins, whole batches are cut out here, at
-        # a fifth of the cost of Twisted's parser, which gets the rest.
+        # Nearly all AMP boxes are Batch boxes. At a box boundary, parse them directly,
+        # at a fifth of the cost of Twisted's parser, which handles everything else.
         if self.member_id and self.state == "init" and not self.recvd:
             pieces, data = parse_batch_boxes(data)
             for piece in pieces:
@@ -164,7 +163,7 @@ class InboundConnection(MessageConnection):
         elif name == Urgent.commandName:
             self.urgent_received(box.get(b"message", b""))
         elif name == Received.commandName and self.send_queue is not None:
-            pass  # it only shows that the connection works
+            pass  # This message only shows that the connection is alive.
         elif name in (Ping.commandName, Question.commandName) or (
             name in _SNAPSHOT_RPCS and self.purpose is ConnectionPurpose.SNAPSHOT
         ):
@@ -179,11 +178,11 @@ class InboundConnection(MessageConnection):
         self.count_unread_response()
         return {}
 
-    # -- Hello ---------------------------------------------------------------------
+    # -- Handshake ---------------------------------------------------------------------
 
     def dispatchCommand(self, box: amp.AmpBox) -> Deferred[amp.AmpBox]:
         """
-        Reject a stranger without a common protocol version before parsing its request.
+        Check the protocol version of an unverified peer before parsing its request.
 
         Only ``newest`` and ``oldest`` are guaranteed to have the same form in every
         version.
@@ -241,7 +240,8 @@ class InboundConnection(MessageConnection):
             )
         self.start_ticks(
             min(max(values["ping_milliseconds"] / 1000, 0.01), PING_SECONDS_MAX),
-            # One more silent ping than the dialler allows, so that it notices first and says why.
+            # Allow one more missed ping than the dialer, so that it times out first and
+            # logs why.
             self._settings.silent_pings_max + 1,
         )
         # The listener may send Raft messages at once. They must follow the response.
@@ -264,7 +264,8 @@ class InboundConnection(MessageConnection):
         if problem is None and self.purpose is ConnectionPurpose.FOUNDING:
             state = self._listener.bootstrap_state()
             ids = encode_initial_members(state.founders.directory_ids)
-            # An older release takes each answer with ``founders`` for "it has begun".
+            # Older releases take any response with ``founders`` to mean that bootstrap
+            # is done.
             bootstrap_fields = {"founders": ids} if state.begun else {"known": ids}
             bootstrap_fields["level"] = state.founders.feature_level
         return {
@@ -281,13 +282,12 @@ class InboundConnection(MessageConnection):
         if self._hello_call is not None and self._hello_call.active():
             self._hello_call.cancel()
 
-    # -- requests for the list of members ------------------------------------------
+    # -- Member list requests ----------------------------------------------------------
 
     @Members.responder
     def _members_requested(self, newest: int, start: int, **_: int) -> AmpValues:
         """
-        Send a piece of the list of members; the connection still counts as a
-        stranger's.
+        Respond with one chunk of the member list. The connection stays unverified.
         """
         if not self.member_list:
             self.member_list = self._listener.facts()
@@ -301,7 +301,7 @@ class InboundConnection(MessageConnection):
             "piece": self.member_list[start : start + PIECE_BYTES_MAX],
         }
 
-    # -- messages ------------------------------------------------------------------
+    # -- Raft messages and RPCs --------------------------------------------------------
 
     def peer_id(self) -> int:
         return self.member_id
@@ -317,7 +317,7 @@ class InboundConnection(MessageConnection):
             self.count_unread_response()
         super().send_one_way(command, **arguments)
 
-    # -- snapshots -----------------------------------------------------------------
+    # -- Snapshots ---------------------------------------------------------------------
 
     @SnapshotStart.responder
     def _snapshot_started(self, message: bytes, size: int) -> AmpValues:
@@ -355,7 +355,7 @@ class InboundConnection(MessageConnection):
             )
         return self._incoming_snapshot
 
-    # -- ends ----------------------------------------------------------------------
+    # -- Closing -----------------------------------------------------------------------
 
     def pauseProducing(self) -> None:
         if self.send_queue is None:

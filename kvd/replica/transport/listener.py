@@ -1,4 +1,4 @@
-"""The peer port: checks and keeps the connections that other members dial."""
+"""The peer port's listener, which validates and tracks inbound connections."""
 
 from __future__ import annotations
 
@@ -30,25 +30,25 @@ from kvd.store.membership.cluster_info import ClusterInfo, encode_cluster_info
 from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, DirectoryIds
 
 REJECTION_LOG_SECONDS = 60.0
-"""Time between two log lines with the same reason for a refused Hello."""
+"""The minimum interval between log messages with the same rejection reason."""
 
 REJECTIONS_REMEMBERED_MAX = 256
 
 RETURNS_MAX = 2
 """
-Number of times that a process may connect again after another one has taken its place, without
-being taken for a copy: connections that it made before may arrive late.
+How often a replaced peer process may reconnect before it is reported as a duplicate.
+Some are tolerated because its earlier connections can arrive late.
 """
 
 RETURNS_LOGGED = 100
-"""Number of times that two copies take each other's place between two log lines about it."""
+"""The number of times that duplicate members displace each other per log message."""
 
 REMOTES_MAX = 16
-"""Maximum number of connected members that our list of members does not have."""
+"""The maximum number of connected peers that are not in the local member list."""
 
 
 class PeerFactory(Factory):
-    """Makes the protocol of each accepted connection; the service listens with it."""
+    """The Twisted protocol factory for inbound peer connections."""
 
     noisy = False
 
@@ -62,20 +62,21 @@ class PeerFactory(Factory):
 @attrs.define(kw_only=True, eq=False, slots=False)
 class PeerListener:
     """
-    Accepts connections of other members and decides which of them may stay.
+    Accepts peer connections and decides whether to admit each one.
 
-    :param peers: the other members as known at the moment; the owner changes it.
-    :ivar identity: identity of this member; a founder gets its folder id late.
-    :param is_removed: returns true if a member of this id was removed from the cluster.
-    :param folders: ids of the members' data folders, by which members are recognised.
-    :param may_go: returns true if removed members are not needed any more.
-    :param may_lead: returns true if an unknown member could be our leader, because we hear no
-        other.
-    :param facts: returns the list of members, for any process that asks.
-    :param deliver: takes each message of an accepted member.
-    :param answer: answers each question of a member; None: questions are declined.
-    :param bootstrapped: called when we know of no peer, and one dials us as the owner of
-        another data folder; None: that is found out elsewhere.
+    :param peers: the currently known peers, which the transport keeps up to date.
+    :ivar identity: this member's identity. During bootstrap, its directory ID is set
+        later.
+    :param is_removed: returns whether a member ID was removed from the cluster.
+    :param directory_ids: the data directory IDs by which members are recognized.
+    :param is_removal_established: returns whether the votes of removed members are no
+        longer needed.
+    :param may_lead: returns whether an unknown member could be this member's leader.
+    :param facts: returns the member list, which any process may request.
+    :param deliver: receives each Raft message from an admitted peer.
+    :param answer: serves RPCs from peers. With None, they are declined.
+    :param bootstrapped: called if this member knows no peers, and a dialer expects it
+        to have a different data directory ID. With None, this is not checked.
     """
 
     _log = Logger()
@@ -99,20 +100,21 @@ class PeerListener:
         self._connections: set[InboundConnection] = set()
         self._awaiting_hello: dict[InboundConnection, None] = {}
         self._incoming: dict[int, InboundConnection] = {}
-        self._remotes: set[int] = set()  # connected members that are not in _peers
-        # For each member: its last processes, the present one at the end, and the number of
-        # times that one has come back.
+        self._remotes: set[int] = set()  # Connected members that are not in _peers.
+        # For each member, its recent process IDs (current last), and how often an
+        # earlier process has reconnected.
         self._processes: dict[int, tuple[list[int], int]] = {}
         self._rejections_logged: dict[str, float] = {}
-        self._received_bytes: dict[int, int] = {}  # on connections that have ended
+        # Totals for connections that have closed.
+        self._received_bytes: dict[int, int] = {}
         self.factory = PeerFactory(self._accept)
 
     def start(self) -> None:
-        """Accept from now on."""
+        """Start accepting peer connections."""
         self._running = True
 
     def stop(self) -> list[Deferred[None]]:
-        """Accept no more; returns a Deferred for the end of each connection."""
+        """Stop accepting, and return a Deferred for the closing of each connection."""
         self._running = False
         return [
             connection.finish("this member is stopping")
@@ -120,7 +122,7 @@ class PeerListener:
         ]
 
     def received_bytes(self, member_id: int) -> int:
-        """Bytes received from this member since the start."""
+        """Return the total number of bytes received on a peer's inbound connections."""
         return self._received_bytes.get(member_id, 0) + sum(
             connection.bytes_received
             for connection in self._connections
@@ -128,7 +130,7 @@ class PeerListener:
         )
 
     def forget(self, member_id: int) -> None:
-        """End the connections of a member that was removed."""
+        """Close the inbound connections of a removed member and discard its state."""
         self._received_bytes.pop(member_id, None)
         self._processes.pop(member_id, None)
         for connection in tuple(self._connections):
@@ -154,7 +156,7 @@ class PeerListener:
 
     def check_hello(self, hello: HelloFields) -> HelloRejection | None:
         """
-        Check a Hello before anything else is read; None if the sender may talk to us.
+        Validate a Hello handshake. Return the rejection, or None to accept the peer.
         """
         ours = self.identity
         if hello.cluster_id != ours.cluster_id:
@@ -177,7 +179,8 @@ class PeerListener:
             and self._bootstrapped is not None
             and hello.expected_directory_id not in {UNKNOWN, ours.directory_id}
         ):
-            # We know no member that we could dial, and that would refuse us for this.
+            # This member has no peer to dial, so no rejected Hello could reveal the
+            # data loss.
             self._bootstrapped(_already_bootstrapped_reason(ours.member_id))
         if self._is_removed(hello.member_id):
             if self._may_go():
@@ -201,7 +204,7 @@ class PeerListener:
         if self._is_recognized(hello) and (peer is not None or self._is_remote(hello)):
             return None
         if peer is not None:
-            peer.dial_now()  # we connect to it instead
+            peer.dial_now()  # Connect in the other direction instead.
         return self._reject_as_unknown(hello)
 
     def _reject_as_unknown(self, hello: HelloFields) -> HelloRejection:
@@ -212,7 +215,7 @@ class PeerListener:
         )
 
     def _has_lost_its_data(self, hello: HelloFields) -> bool:
-        """True if the sender has another data folder than the one that took part."""
+        """Return whether the sender's directory ID differs from the one on record."""
         if hello.purpose is ConnectionPurpose.FOUNDING:
             return not self._folders.may_bootstrap(hello.member_id, hello.directory_id)
         return self._has_other_directory_id(hello.member_id, hello.directory_id)
@@ -222,11 +225,11 @@ class PeerListener:
 
     def _is_recognized(self, hello: HelloFields) -> bool:
         """
-        True if the sender's data folder is known here, or the sender knows ours.
+        Return whether at least one side knows the other's data directory ID.
 
-        Of two members the one that has applied more of the log knows the other's folder,
-        so that one of them can always connect, and both talk on that connection. Before
-        we have published ours no member can know it.
+        Of any two members, the one that has applied more of the log knows the other's
+        ID. One of them can therefore always connect, and both use that connection. The
+        check is skipped until this member has published its own ID.
         """
         ours = self.identity
         return (
@@ -237,10 +240,10 @@ class PeerListener:
 
     def _is_remote(self, hello: HelloFields) -> bool:
         """
-        True if the sender may be a member that was added later than our log tells.
+        Return whether an unknown sender may be a member that was added recently.
 
-        Such a member is heard only while we have no other leader: that one would send us the
-        whole list of members.
+        Such a peer is admitted only while this member has no other leader, which would
+        deliver the current member list.
         """
         known = hello.member_id in self._remotes
         return known or (
@@ -250,12 +253,12 @@ class PeerListener:
         )
 
     def incoming(self, member_id: int) -> InboundConnection | None:
-        """The connection on which this member talks to us, None without one."""
+        """Return a peer's inbound connection for Raft messages, or None."""
         connection = self._incoming.get(member_id)
         return None if connection is None or connection.closed else connection
 
     def inbound_send_queue(self, member_id: int) -> SendQueue | None:
-        """The send queue of the connection on which this member talks to us, or None."""
+        """Return the send queue of a peer's inbound connection, or None."""
         connection = self.incoming(member_id)
         return None if connection is None else connection.send_queue
 
@@ -272,11 +275,13 @@ class PeerListener:
                 connection.drop(DIRECTORY_CHANGED_REASON)
 
     def bootstrap_state(self) -> BootstrapState:
-        """The founders as we know them, for one that asks whether it may begin."""
+        """
+        Return this member's bootstrap progress, for an initial member that polls it.
+        """
         return BootstrapState(self._folders.founders, self._folders.begun)
 
     def facts(self) -> bytes:
-        """The encoded list of members, for a process that is no member."""
+        """Return the encoded member list, for a query from a non-member process."""
         return encode_cluster_info(self._facts())
 
     def hello_accepted(self, connection: InboundConnection) -> None:
@@ -309,10 +314,10 @@ class PeerListener:
         self, before: InboundConnection, connection: InboundConnection
     ) -> None:
         """
-        Log that a data folder was copied and runs twice.
+        Log an error if two processes run as one member from copies of its data.
 
-        A process that has ended never connects again. Two that run as one member take each
-        other's place for ever.
+        A process that has exited never reconnects, whereas two duplicates keep
+        replacing each other's connections.
         """
         member_id, process_id = connection.member_id, connection.process_id
         if not process_id or process_id == before.process_id:
@@ -332,14 +337,14 @@ class PeerListener:
             )
 
     def message_received(self, connection: InboundConnection, message: Message) -> None:
-        """Deliver a message of a known member, addressed to us."""
+        """Deliver a Raft message to the node, provided its sender is still admitted."""
         if connection.member_id in self._peers or connection.member_id in self._remotes:
             self._deliver(message)
 
     def rpc_received(
         self, connection: InboundConnection, kind: bytes, body: bytes
     ) -> Deferred[bytes]:
-        """Answer a question of a known member."""
+        """Serve an RPC, provided its sender is a known member."""
         if self._answer is None or connection.member_id not in self._peers:
             return fail(PeerError("the sender is not a known member"))
         return self._answer(kind, body)
@@ -347,11 +352,11 @@ class PeerListener:
     def snapshot_offered(
         self, connection: InboundConnection, message: InstallSnapshot, size: int
     ) -> SnapshotStream:
-        """Begin to receive a member's snapshot."""
+        """Start receiving a snapshot from a peer."""
         return self._snapshot_receiver.start_transfer(connection, message, size)
 
     def on_connection_closed(self, connection: InboundConnection, why: str) -> None:
-        """Forget an accepted connection that has ended."""
+        """Clean up after an inbound connection has closed, and log the reason."""
         self._connections.discard(connection)
         if connection.member_id in self._peers:
             earlier_bytes = self._received_bytes.get(connection.member_id, 0)
@@ -381,10 +386,11 @@ class PeerListener:
 
     def _log_rejection(self, connection: InboundConnection, why: str) -> None:
         """
-        Log a refused connection and the reason, each reason once in a while.
+        Log a rejected connection, at most once a minute for each reason.
 
-        A member that is unknown here is usually known a moment later, as at each
-        founding. So its refusal is a warning only if it still tries much later.
+        An unknown member usually becomes known a moment later, as during bootstrap. Its
+        rejection is therefore logged as a warning only if it is still retrying a minute
+        later.
         """
         now = self._clock.seconds()
         is_new = why not in self._rejections_logged and (

@@ -1,4 +1,4 @@
-"""Fetches the list of members from a cluster, for a process that is no member."""
+"""Fetches a cluster's member list over the peer port, without joining it."""
 
 # Twisted leaves amp and Failure without annotations:
 # mypy: allow-untyped-calls
@@ -24,21 +24,19 @@ from kvd.replica.transport.settings import (
 from kvd.store.membership.cluster_info import ClusterInfo, decode_cluster_info
 
 QUERY_TIMEOUT_SECONDS: Final = 3.0
-"""Time limit for one URL: to connect, and for the whole answer."""
+"""The timeout for connecting to one URL and receiving the whole member list."""
 
 
 async def query_members(
     connect: Connect, clock: IReactorTime, urls: Iterable[str]
 ) -> ClusterInfo:
     """
-    Fetch the list of members from the first of these peer URLs that has one; each is
-    tried in turn.
+    Fetch the member list, trying each peer URL in order until one succeeds.
 
-    The caller does not become a member by it. Cancelling gives up at once.
+    Canceling aborts the query immediately.
 
-    :param connect: makes an endpoint for a URL, for example
-        ``partial(kvd.net.listeners.listeners.endpoint, reactor)``.
-    :raises PeerError: none has it; with the reason of each.
+    :param connect: returns a client endpoint for a URL.
+    :raises PeerError: every URL failed. The message includes each reason.
     """
     problems = []
     for url in urls:
@@ -60,9 +58,9 @@ async def query_members(
 
 class _MembersConnection(BoxConnection):
     """
-    A connection that fetches the document piece after piece, and hangs up.
+    A connection that fetches the member list in chunks and then disconnects.
 
-    :ivar facts: fires once; fails with :class:`PeerError`.
+    :ivar facts: fires with the member list, or fails with :class:`PeerError`.
     """
 
     def __init__(self, *, clock: IReactorTime, settings: PeerSettings) -> None:

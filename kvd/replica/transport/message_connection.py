@@ -1,7 +1,4 @@
-"""
-A connection that carries Raft messages between two members, in both directions after
-its Hello.
-"""
+"""The base class for peer connections that carry Raft messages and RPCs."""
 
 # Twisted leaves amp without annotations:
 # mypy: allow-untyped-calls
@@ -39,25 +36,25 @@ from kvd.replica.transport.settings import (
 )
 
 RECEIVED_BYTES = 32 << 10
-"""Batch bytes between two signs of life while a long batch arrives."""
+"""While batches arrive, a ``Received`` notification is sent after this many bytes."""
 
 UNREAD_MAX = 100
-"""Maximum number of answers written to a full buffer before it is empty again."""
+"""The maximum number of responses written while the write buffer stays full."""
 
 
 @implementer(IPushProducer)
 class MessageConnection(BoxConnection):
     """
-    The common part of dialled and accepted connections: sends and receives Raft
-    messages.
+    Sends and receives Raft messages and RPCs on an inbound or outbound connection.
 
-    Messages normally travel from the member that dialled. The other one answers on the
-    same connection while it has none of its own, see
-    :class:`kvd.replica.transport.peer.Peer`.
+    Messages normally flow from the member that opened the connection. The other member
+    sends on it only while it has no outbound connection of its own (see
+    :class:`kvd.replica.transport.peer.Peer`).
 
-    :ivar full: true if the transport's buffer is full.
-    :ivar send_queue: messages that wait to be sent here; None unless the purpose is messages.
-    :ivar version: the version of the protocol on which both sides have agreed.
+    :ivar full: whether the transport's write buffer is full.
+    :ivar send_queue: the queued Raft messages, or None if the connection has another
+        purpose.
+    :ivar version: the negotiated protocol version.
     """
 
     def __init__(
@@ -67,36 +64,38 @@ class MessageConnection(BoxConnection):
         self._identity = identity
         self._messages = MessageReassembler(settings.message_bytes_max)
         self._unreported_bytes = 0
-        # Not "paused": that word stops Twisted's parser below us.
+        # Not named "paused", because that attribute would stop Twisted's AMP parser.
         self.full = False
         self.send_queue: SendQueue | None = None
         self.purpose = ConnectionPurpose.MESSAGES
         self.version = OLDEST_VERSION
-        self._outbound_rpcs = 0  # our questions without an answer
-        self._inbound_rpcs = 0  # the other side's questions without an answer
+        self._outbound_rpcs = 0  # RPCs sent to the peer that await a response.
+        self._inbound_rpcs = 0  # RPCs from the peer that are being served.
         self._unread = 0
 
-    # -- for the subclasses ------------------------------------------------
+    # -- Hooks for subclasses ----------------------------------------------------------
 
     def peer_id(self) -> int:
-        """The id of the member on the other side; 0 before the Hellos were accepted."""
+        """
+        Return the peer's member ID, or 0 if the handshake has not identified it yet.
+        """
         raise NotImplementedError
 
     def message_received(self, message: Message) -> None:
-        """Handle a message of the other side, addressed to us."""
+        """Handle a validated Raft message from the peer."""
         raise NotImplementedError
 
     def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
-        """Answer a question of the other side; one that fails is declined."""
+        """Serve an RPC from the peer. A failure is sent back as ``Declined``."""
         raise NotImplementedError
 
-    # -- receiving -----------------------------------------------------------------
+    # -- Receiving ---------------------------------------------------------------------
 
     def batch_received(self, piece: bytes) -> None:
         """
-        Take a piece of the stream, and handle each message that it completes.
+        Add a chunk to the Raft message stream, and handle each completed message.
 
-        :raises PeerError: not a message from them to us.
+        :raises PeerError: a message is malformed, misaddressed or not allowed here.
         """
         if self.purpose is not ConnectionPurpose.MESSAGES:
             raise PeerError(
@@ -117,9 +116,7 @@ class MessageConnection(BoxConnection):
                 return
 
     def urgent_received(self, encoded: bytes) -> None:
-        """
-        Handle one whole message that has overtaken others; as :meth:`batch_received`.
-        """
+        """Handle a heartbeat or vote message that bypassed the peer's send queue."""
         message = self.decode_and_validate(encoded)
         if (
             self.purpose is not ConnectionPurpose.MESSAGES
@@ -132,9 +129,9 @@ class MessageConnection(BoxConnection):
 
     def decode_and_validate(self, encoded: Data) -> Message:
         """
-        Decode a message.
+        Decode a Raft message, and check its sender and recipient.
 
-        :raises PeerError: not a message from them to us.
+        :raises PeerError: the message is malformed or misaddressed.
         """
         message = decode_message(encoded)
         other = self.peer_id()
@@ -145,17 +142,17 @@ class MessageConnection(BoxConnection):
             )
         return message
 
-    # -- questions -----------------------------------------------------------------
+    # -- RPCs --------------------------------------------------------------------------
 
     def call_member(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         """
-        Ask the other member something; fires with its answer.
+        Send a ``Question`` RPC to the peer, and fire with the response body.
 
-        A cancelled question counts until the other side has answered it: it makes the same
-        work there.
+        A canceled RPC counts toward the in-flight limit until the peer responds, since
+        the peer still works on it.
 
-        :raises PeerError: the connection ended first, the other side does not answer such
-            questions, or too many wait.
+        :raises PeerError: the connection closed, the peer declined the RPC, or too many
+            RPCs are in flight.
         """
         if self.version < QUESTIONS_VERSION:
             return fail(PeerError("the peer's kvd release is too old to support RPCs"))
@@ -194,19 +191,21 @@ class MessageConnection(BoxConnection):
 
     def count_unread_response(self) -> None:
         """
-        Limit the answers that fill the buffer of a peer that does not read them.
+        Count a response written to a full buffer, to detect a peer that never reads.
 
-        :raises PeerError: it has read none for too long.
+        :raises PeerError: more than ``UNREAD_MAX`` responses have accumulated.
         """
         if self.full:
             self._unread += 1
             if self._unread > UNREAD_MAX:
                 raise PeerError("the peer is not reading its responses")
 
-    # -- sending -------------------------------------------------------------------
+    # -- Sending -----------------------------------------------------------------------
 
     def send_batch(self, piece: Data) -> None:
-        """Send one piece of the stream of messages, at most ``PIECE_BYTES_MAX``."""
+        """
+        Send up to ``PIECE_BYTES_MAX`` bytes of the message stream in a ``Batch`` box.
+        """
         data = batch_box(piece)
         transport = self.transport
         if (
@@ -214,12 +213,12 @@ class MessageConnection(BoxConnection):
             and transport.connected
             and not has_unsent_data(transport)
         ):
-            # The kernel nearly always takes the data at once. Twisted would write it only in
-            # the reactor's next iteration.
+            # Write to the socket directly, which nearly always succeeds. Twisted would
+            # delay the write until the next reactor iteration.
             try:
                 sent = transport.socket.send(data)
             except OSError:
-                sent = 0  # full, or lost: the reactor will find out
+                sent = 0  # The socket is full or broken; the reactor handles both.
             data = data[sent:]
         if data:
             transport.write(data)
@@ -234,4 +233,4 @@ class MessageConnection(BoxConnection):
             self.send_queue.resume()
 
     def stopProducing(self) -> None:
-        """Nothing to stop: what waits is in the send queue, and it is bounded."""
+        """Do nothing, since pending messages are held in the bounded send queue."""

@@ -1,11 +1,10 @@
 """
-Frames messages in a stream of bytes: each is four bytes of length, big endian, and
-itself.
+Frames Raft messages in a byte stream, each with a 4-byte big-endian length.
 
 ::
 
-    | length | message | length | message | ...     cut anywhere into pieces
-    | Batch: piece | Batch: piece | ...             each in an AMP box of its own
+    | length | message | length | message | ...     split anywhere into chunks
+    | Batch: chunk | Batch: chunk | ...             one AMP box per chunk
 """
 
 from __future__ import annotations
@@ -21,15 +20,16 @@ FRAME_BYTES: Final = _LENGTH.size
 
 
 def frame(message: bytes) -> bytes:
-    """Encode one message as a frame of the stream."""
+    """Prefix an encoded Raft message with its length."""
     return _LENGTH.pack(len(message)) + message
 
 
 class MessageReassembler:
     """
-    Makes messages out of pieces again; holds at most one incomplete message.
+    Reassembles length-prefixed messages, buffering at most one incomplete message.
 
-    :param message_bytes_max: a longer one is refused when its length arrives.
+    :param message_bytes_max: a longer message is rejected as soon as its length
+        arrives.
     """
 
     def __init__(self, message_bytes_max: int) -> None:
@@ -39,9 +39,9 @@ class MessageReassembler:
 
     def add(self, piece: bytes) -> list[Data]:
         """
-        Take a piece; :returns: the messages that are complete now.
+        Add a chunk of the stream, and return the messages that it completes.
 
-        :raises PeerError: a length beyond the bound, or of nothing.
+        :raises PeerError: a message's length is zero or exceeds the limit.
         """
         whole: Data = piece
         messages: list[Data] = []
@@ -49,7 +49,7 @@ class MessageReassembler:
             self._buffer += piece
             if len(self._buffer) < self._wanted:
                 return messages
-            # A view, so that a long message is not copied as a whole, only its parts are.
+            # Use a memoryview to avoid copying a long message.
             whole, self._buffer = memoryview(self._buffer), bytearray()
         position, end = 0, len(whole)
         while True:
@@ -80,10 +80,10 @@ _PIECE_START: Final = len(_PIECE_HEAD) + _PIECE_LENGTH.size
 
 def parse_batch_boxes(data: bytes) -> tuple[list[bytes], bytes]:
     """
-    Cut all complete ``Batch`` boxes off the beginning of ``data``: their pieces, and
-    the rest.
+    Parse the leading ``Batch`` boxes, and return their payloads and the remainder.
 
-    Only boxes as :func:`batch_box` makes them; any other is left to the general way.
+    Only the exact encoding of :func:`batch_box` is recognized. Other boxes are left for
+    Twisted's AMP parser.
     """
     pieces: list[bytes] = []
     at = 0
@@ -99,9 +99,8 @@ def parse_batch_boxes(data: bytes) -> tuple[list[bytes], bytes]:
 
 def batch_box(piece: Data) -> bytes:
     """
-    Serialise a ``Batch`` box directly.
+    Serialize a ``Batch`` AMP box directly, as a fast path for replication.
 
-    The general way costs ten times as much, and this is the box of the hot path; a
-    test compares both.
+    Twisted's serializer costs ten times as much. A test compares the two outputs.
     """
     return b"".join((_PIECE_HEAD, _PIECE_LENGTH.pack(len(piece)), piece, b"\0\0"))

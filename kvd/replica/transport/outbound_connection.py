@@ -1,4 +1,4 @@
-"""A dialled connection: sends our Hello, then messages or a snapshot."""
+"""The dialing side of a peer connection, which sends the Hello handshake."""
 
 # Twisted leaves amp and Failure without annotations:
 # mypy: allow-untyped-calls
@@ -41,15 +41,15 @@ from kvd.store.membership.directory_ids import BootstrapState, InitialMembers
 from kvd.store.membership.feature_level import FIRST
 
 UNSENT_BYTES = 64 << 10
-"""Size of the data that the kernel may hold unsent before it takes no more from us."""
+"""The limit on unsent data in the kernel's socket buffer (``TCP_NOTSENT_LOWAT``)."""
 
 
 class HelloRejected(PeerError):
     """
-    A Hello that the other side did not accept, or whose answer we did not.
+    The peer rejected the Hello handshake, or its response was unacceptable.
 
-    :ivar refusal: the answer of the expected member of our own cluster; None from any
-        other process.
+    :ivar refusal: the rejection code, if it came from the expected member of this
+        cluster. Otherwise None.
     """
 
     def __init__(self, reason: str, refusal: RejectionCode | None = None) -> None:
@@ -59,16 +59,16 @@ class HelloRejected(PeerError):
 
 class OutboundConnection(MessageConnection):
     """
-    A connection that we dialled to another member.
+    A connection that this member opened to a peer.
 
-    :param expected: the id of that member.
-    :param expected_folder: the id of its data folder, 0 if that is not known.
-    :ivar handshake: fires with this connection when both Hellos were accepted; fails
-        with :class:`HelloRejected` or :class:`PeerError`.
-    :ivar directory_id: id of the data folder that the other side has answered.
-    :ivar bootstrap_state: the other side's state as a founder, if the purpose is ``founding``.
-    :ivar on_message: takes the other side's messages; without it, they break the protocol.
-    :ivar on_rpc: answers its questions; without it, they break the protocol, too.
+    :param expected: the peer's member ID.
+    :ivar handshake: fires with this connection once both sides have accepted the Hello.
+        Fails with :class:`HelloRejected` or :class:`PeerError`.
+    :ivar directory_id: the data directory ID in the peer's response.
+    :ivar bootstrap_state: the peer's bootstrap progress, on a bootstrap connection.
+    :ivar on_message: receives the peer's Raft messages. If unset, they are a protocol
+        violation.
+    :ivar on_rpc: serves the peer's RPCs. If unset, they are a protocol violation.
     """
 
     def __init__(
@@ -157,7 +157,7 @@ class OutboundConnection(MessageConnection):
             ids = decode_initial_members(values["founders"] or values["known"] or b"")
         except PeerError as problem:
             return problem
-        # An older release that has not begun says nothing but its own folder.
+        # An older release that is still bootstrapping sends only its own directory ID.
         founders = InitialMembers(
             ids or {self._expected: values["folder"] or 0}, values["level"] or FIRST
         )
@@ -211,15 +211,15 @@ class OutboundConnection(MessageConnection):
 def _parse_rejection_code(values: AmpValues) -> RejectionCode | None:
     try:
         return RejectionCode(values["refusal"])
-    except ValueError:  # a reason that only a later release knows
+    except ValueError:  # A rejection code from a newer release.
         return None
 
 
 def _limit_unsent_bytes(transport: object) -> None:
     """
-    Have the kernel hold little that it has not sent, where it knows how (Linux).
+    Limit the unsent data in the kernel's socket buffer, where supported (Linux).
 
-    By default it takes megabytes, and on a slow line what is urgent waits behind them.
+    The default is megabytes, which would delay heartbeats on a slow link.
     """
     get_handle = getattr(transport, "getHandle", None)
     handle = get_handle() if get_handle is not None else None
@@ -231,9 +231,9 @@ def _limit_unsent_bytes(transport: object) -> None:
 @attrs.define(kw_only=True, eq=False)
 class Dialer:
     """
-    Dials other members and gives connections whose Hello was accepted.
+    Opens outbound peer connections and completes their handshake.
 
-    :param folder_of: returns the id of a member's data folder, 0 if it is not known.
+    Each Hello includes the peer's data directory ID, if it is known.
     """
 
     _connect: Connect
@@ -246,11 +246,11 @@ class Dialer:
         self, url: str, *, expected: int, purpose: ConnectionPurpose
     ) -> Deferred[OutboundConnection]:
         """
-        Dial a member; fires with a connection whose Hello was accepted, within
-        ``connect_seconds``.
+        Connect to a peer, and fire with the connection after a successful handshake.
 
-        Fails with :class:`PeerError` (:class:`HelloRejected` when the other side is not the
-        expected member or refuses us), or CancelledError when cancelled.
+        Fails with :class:`HelloRejected` if the peer is not the expected member or
+        rejects this one, with :class:`PeerError` on other errors or after
+        ``connect_seconds``, and with ``CancelledError`` if canceled.
         """
 
         def new_connection() -> OutboundConnection:

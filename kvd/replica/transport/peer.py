@@ -1,7 +1,4 @@
-"""
-One other member of the cluster: keeps a connection to it and dials again when it is
-lost.
-"""
+"""Maintains the outbound connection to one peer, and reconnects with backoff."""
 
 # Twisted leaves amp and Failure without annotations:
 # mypy: allow-untyped-calls
@@ -33,33 +30,32 @@ from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import PeerSettings
 
 QUIET_ROUNDS = 5
-"""Failed rounds over all URLs of a member before the log says why it is not reached."""
+"""The number of failed rounds over a peer's URLs before the failure is logged."""
 
 
 @attrs.define(kw_only=True, eq=False, slots=False)
 class Peer:
     """
-    Keeps one connection to a member, with a bounded send queue.
+    Maintains the outbound connection to one peer, with a bounded send queue.
 
     ::
 
-        stopped -- start --> dialling -- Hello accepted --> connected
+        stopped -- start --> dialing --- Hello accepted --> connected
                                ^  | failed: next URL; after the last one, backoff
                                |  v                            |
                              waiting <------ lost -------------+
 
-    Messages are dropped while not connected, unless the member has dialled us: they go
-    on its connection then.
+    While there is no outbound connection, messages use the peer's inbound connection,
+    or are dropped if there is none.
 
-    :ivar connection: our connection to the member, None while there is none.
-
-    :param deliver: takes the member's messages on our connection.
-    :param answer: answers its questions there.
-    :param removed: called with the member and its reason when it says that we were
-        removed.
-    :param bootstrapped: called with its reason when it says that we took part before,
-        with another data folder.
-    :param unreachable: called when a message was dropped or the connection lost.
+    :ivar connection: the outbound connection, or None.
+    :param deliver: receives the Raft messages that the peer sends on this connection.
+    :param answer: serves the RPCs that the peer sends on this connection.
+    :param removed: called with the peer's ID and reason if it reports that this member
+        was removed.
+    :param bootstrapped: called with the reason if the peer reports that this member
+        once had a different data directory.
+    :param unreachable: called when a message was dropped or the connection was lost.
     """
 
     _log = Logger()
@@ -87,33 +83,33 @@ class Peer:
         self._running = False
         self.counts = PeerCounts()
 
-    # -- for the transport -------------------------------------------------------
+    # -- Interface for the transport ---------------------------------------------------
 
     @property
     def connected(self) -> bool:
-        """True while there is a connection whose Hellos were accepted."""
+        """Whether there is an outbound connection with a completed handshake."""
         return self.connection is not None
 
     @property
     def send_queue(self) -> SendQueue | None:
-        """
-        The send queue of our own connection to the member; None while there is none.
-        """
+        """The send queue of the outbound connection, or None while disconnected."""
         return self.connection.send_queue if self.connection is not None else None
 
     @property
     def waiting_bytes(self) -> int:
-        """Bytes of messages that the connection has not taken yet."""
+        """The size of the queued messages that have not been written yet."""
         send_queue = self.send_queue
         return send_queue.waiting_bytes if send_queue is not None else 0
 
     def start(self) -> None:
-        """Dial now, and again whenever the connection is lost."""
+        """Connect to the peer, and reconnect whenever the connection is lost."""
         self._running = True
         self._dial()
 
     def set_urls(self, urls: tuple[str, ...]) -> None:
-        """Take over the member's new peer URLs; a connection to an old one ends."""
+        """
+        Update the peer's URLs, and disconnect if the current URL is no longer listed.
+        """
         if urls == self.urls:
             return
         self.urls = urls
@@ -128,15 +124,14 @@ class Peer:
             self.dial_now()
 
     def check_directory_id(self, folder_id: int) -> None:
-        """
-        Check the connection against the id of the member's data folder, now that it is
-        known.
-        """
+        """Disconnect if the peer's handshake had a different data directory ID."""
         if self.connection is not None and self.connection.directory_id != folder_id:
             self.connection.drop(DIRECTORY_CHANGED_REASON)
 
     def dial_now(self) -> None:
-        """Dial at once instead of waiting any longer: the member seems to be there."""
+        """
+        Skip the remaining backoff and reconnect now, since the peer appears to be up.
+        """
         if self._retry_call is not None:
             self._retry_call.cancel()
             self._retry_call = None
@@ -144,7 +139,9 @@ class Peer:
             self._dial()
 
     def stop(self) -> Deferred[None]:
-        """Dial no more, send what waits, and end the connection; fires when it has ended."""
+        """
+        Stop reconnecting, flush the queue and close the connection. Fires once closed.
+        """
         self._running = False
         if self._retry_call is not None:
             self._retry_call.cancel()
@@ -157,7 +154,7 @@ class Peer:
             return self.connection.finish("this member is stopping")
         return succeed(None)
 
-    # -- dialling ------------------------------------------------------------------
+    # -- Dialing -----------------------------------------------------------------------
 
     def _dial(self) -> None:
         self._retry_call = None
@@ -201,7 +198,7 @@ class Peer:
         if not self._running:
             return
         if isinstance(failure.value, CancelledError):
-            self._dial()  # set_urls has cancelled the attempt
+            self._dial()  # The attempt was canceled by set_urls.
             return
         self._failures += 1
         self._log_failure(failure.getErrorMessage())
@@ -219,8 +216,7 @@ class Peer:
 
     def _backoff_seconds(self) -> float:
         """
-        Compute the time until the next attempt: it doubles up to the maximum, and half of it
-        is random.
+        Return the capped exponential reconnect delay, half of which is random jitter.
         """
         rounds = min(self._failures // max(len(self.urls), 1), 30)
         seconds = min(
@@ -231,10 +227,10 @@ class Peer:
 
     def _log_failure(self, why: str) -> None:
         """
-        Log one line for each new reason, not one for each attempt.
+        Log a connection failure, once for each new reason.
 
-        None for the first attempts, a second or so: members that start together, or one
-        that is restarted, are not ready for each other at once.
+        Failures in about the first second are not logged, because they are normal while
+        members start or restart.
         """
         rounds = self._failures // max(len(self.urls), 1)
         if why != self._logged_reason and rounds >= QUIET_ROUNDS:
@@ -250,7 +246,7 @@ class Peer:
         self.connection = None
         now, since = self._clock.seconds(), self._connected_since
         self._connected_since = None
-        # A short connection counts as a failed attempt, so that they do not come in a storm.
+        # A short-lived connection counts as a failure, to prevent a reconnect storm.
         was_stable = (
             since is not None and now - since >= self._settings.backoff_max_seconds
         )

@@ -1,4 +1,4 @@
-"""Counts of the traffic with each other member, for metrics."""
+"""Per-peer traffic counters for metrics."""
 
 from __future__ import annotations
 
@@ -6,17 +6,18 @@ import attrs
 
 from kvd.base.histogram import Histogram, exponential_bounds
 
-ROUND_TRIP_SECONDS = exponential_bounds(0.0001, 16)  # etcd's bounds
+ROUND_TRIP_SECONDS = exponential_bounds(0.0001, 16)  # The same buckets as in etcd.
 
 
 class PeerCounts:
     """
-    Counts of what we send to one member.
+    Counters for the traffic sent to one peer.
 
-    :ivar sent_bytes: size of messages and snapshots, without AMP's own bytes.
-    :ivar dropped: number of messages that found no connection or no room.
-    :ivar disconnections: number of times that our connection to the member was lost.
-    :ivar round_trip_seconds: durations of pings.
+    :ivar sent_bytes: the size of all messages and snapshots, excluding AMP framing.
+    :ivar dropped: the number of messages dropped for lack of a connection or queue
+        space.
+    :ivar disconnections: the number of times that the outbound connection was lost.
+    :ivar round_trip_seconds: a histogram of ping round-trip times.
     """
 
     __slots__ = ("disconnections", "dropped", "round_trip_seconds", "sent_bytes")
@@ -31,10 +32,10 @@ class PeerCounts:
 @attrs.frozen(kw_only=True)
 class PeerMetrics:
     """
-    The state of one peer at this moment.
+    The current connection state and traffic counters of one peer.
 
-    :ivar waiting_bytes: size of the messages that wait to be written.
-    :ivar received_bytes: number of all bytes that came from the member.
+    :ivar waiting_bytes: the size of the queued messages.
+    :ivar received_bytes: the total number of bytes received from the peer.
     """
 
     member_id: int

@@ -1,4 +1,4 @@
-"""The bounded queue of messages for one connection; urgent ones overtake."""
+"""The bounded send queue of a peer connection, which urgent messages can bypass."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ if TYPE_CHECKING:
 _log: Final = Logger(__name__)
 
 URGENT_WRITES_MAX: Final = 100
-"""Maximum number of urgent messages written to a full buffer before it is empty again."""
+"""The maximum number of urgent messages written while the write buffer stays full."""
 
 
 class SendQueue:
     """
-    The queue of messages in front of one connection, which it does not outlive.
+    Queues Raft messages for one connection, and is discarded along with it.
 
-    An old append that arrives after a new one only costs time, and Raft sends better
-    ones later.
+    Resending old appends on a new connection would only waste time, since Raft
+    retransmits what is still needed.
 
-    :ivar counts: the counts of the member to which the messages go; the owner of the
-        connection may replace them.
+    :ivar counts: the recipient's traffic counters, which the connection's owner may
+        replace.
     """
 
     def __init__(
@@ -52,11 +52,11 @@ class SendQueue:
 
     @property
     def waiting_bytes(self) -> int:
-        """Bytes of messages that the connection has not taken yet."""
+        """The size of the queued messages that have not been written yet."""
         return self._queued_bytes + len(self._rest)
 
     def enqueue(self, message: bytes) -> bool:
-        """Queue a message for :meth:`flush`; false if it was dropped."""
+        """Queue a message for :meth:`flush`. Return False if it was dropped."""
         size = len(message)
         waiting = self._queued_bytes + len(self._rest)
         if size > self._settings.message_bytes_max:
@@ -74,11 +74,12 @@ class SendQueue:
 
     def enqueue_urgent(self, message: bytes) -> bool:
         """
-        Queue an urgent message, or write it ahead of all others if the connection's buffer is
-        full; false if it was dropped.
+        Queue an urgent message, or bypass the queue if the write buffer is full.
 
-        A heartbeat behind megabytes on a slow line would come after the election that
-        it was to prevent.
+        On a slow link, a heartbeat behind megabytes of appends would arrive too late to
+        prevent an election.
+
+        :returns: False if the message was dropped.
         """
         connection = self._connection
         if connection.closed or not connection.full:
@@ -91,7 +92,9 @@ class SendQueue:
         return True
 
     def flush(self) -> None:
-        """Write what waits, as far as the transport takes it without buffering."""
+        """
+        Write queued messages until the queue is empty or the write buffer is full.
+        """
         connection = self._connection
         while (self._rest or self._queue) and not (
             connection.closed or connection.full
@@ -105,12 +108,14 @@ class SendQueue:
             connection.send_batch(piece)
 
     def resume(self) -> None:
-        """Go on writing: the transport's buffer is empty again."""
+        """Resume writing after the transport's write buffer has drained."""
         self._urgent_writes = 0
         self.flush()
 
     def _next_messages(self) -> bytes:
-        """Take messages off the queue: one, or several that fit into one piece."""
+        """
+        Dequeue and frame as many messages as fit in one AMP box, but at least one.
+        """
         frames: list[bytes] = []
         size = 0
         while self._queue:

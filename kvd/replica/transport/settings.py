@@ -13,17 +13,17 @@ OLDEST_VERSION = 2
 """The oldest version of the peer protocol that this release understands."""
 
 QUESTIONS_VERSION = 3
-"""The first version of the peer protocol that has a ``Question``."""
+"""The first version of the peer protocol with the ``Question`` RPC."""
 
 
 @attrs.frozen
 class PeerIdentity:
     """
-    The identity that a member sends in its Hello; ids are never 0.
+    The IDs that a member sends in its Hello handshake.
 
-    :ivar directory_id: id of its data folder, see
-        :class:`kvd.store.membership.directory_ids.DirectoryIds`.
-    :ivar process_id: a random number, new at each start; 0: it is not sent.
+    The member, cluster and data directory IDs are never 0.
+
+    :ivar process_id: a random number that changes at each start, or 0 to omit it.
     """
 
     member_id: int
@@ -35,23 +35,23 @@ class PeerIdentity:
 @attrs.frozen(kw_only=True)
 class PeerSettings:
     """
-    Limits and timeouts of the peer port.
+    Limits and timeouts of the peer protocol.
 
-    :ivar queue_bytes_max: maximum size of the messages that wait for one peer; a single
-        larger message still passes when nothing waits.
-    :ivar message_bytes_max: maximum size of one encoded message; a peer that announces a
-        longer one breaks the protocol.
-    :ivar connect_seconds: time limit from dialling to the accepted Hello.
-    :ivar ping_seconds: time between two pings on a connection that we dialled.
-    :ivar silent_pings_max: number of pings without a byte from the other side after which the
-        member is taken for gone. Ticks are counted, not seconds, so that a pause of our own
-        process does not look like silence of the other.
-    :ivar hello_seconds: time limit for the Hello on an accepted connection.
-    :ivar pending_handshakes_max: maximum number of connections without an accepted Hello; the oldest
-        makes room for a new one.
-    :ivar snapshot_stall_seconds: time without progress after which a snapshot is given up.
-    :ivar snapshot_commit_seconds: time limit for a receiver to make a snapshot durable.
-    :ivar close_seconds: time limit for written data to leave before a connection is closed.
+    :ivar queue_bytes_max: the size limit of one peer's send queue. An empty queue
+        accepts a single larger message.
+    :ivar message_bytes_max: the maximum size of an encoded message. Announcing a longer
+        one is a protocol violation.
+    :ivar connect_seconds: the timeout for connecting and completing the handshake.
+    :ivar ping_seconds: the ping interval on outbound connections.
+    :ivar silent_pings_max: the number of ping intervals without any data after which
+        the connection is dropped. Counting intervals instead of elapsed time keeps a
+        local process pause from looking like a peer failure.
+    :ivar hello_seconds: the handshake timeout on inbound connections.
+    :ivar pending_handshakes_max: the maximum number of connections awaiting a
+        handshake. The oldest is closed to admit a new one.
+    :ivar snapshot_stall_seconds: how long a snapshot transfer may make no progress.
+    :ivar snapshot_commit_seconds: how long the receiver may take to fsync a snapshot.
+    :ivar close_seconds: how long a graceful close may take before it is aborted.
     """
 
     queue_bytes_max: int = 16 << 20

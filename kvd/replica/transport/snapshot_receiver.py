@@ -1,4 +1,4 @@
-"""Receives snapshots: one at a time, straight to the disk, delivered when durable."""
+"""Streams snapshots from the leader to disk, and passes them to Raft once durable."""
 
 from __future__ import annotations
 
@@ -29,20 +29,18 @@ from kvd.replica.transport.settings import PeerSettings
 @attrs.define(kw_only=True, eq=False, slots=False)
 class SnapshotStream:
     """
-    One snapshot that another member sends, on its way to our disk.
+    Writes one incoming snapshot to disk.
 
-    Chunks that arrive while the disk writes are gathered, at most a window of them,
-    and go down in one write; each is acknowledged once it is written.
-
-    ::
+    Chunks that arrive during a disk write, up to the window size, are combined into the
+    next write. Each chunk is acknowledged once it is written. ::
 
         opening -> receiving <-> writing -> committing -> done
            |           |            |           |
            +-----------+--- aborted +-----------+
 
-    :param ready: fires when the snapshot before it has been cleaned away.
+    :param ready: fires when the previous transfer has been cleaned up.
     :param delivered: called once the snapshot is durable.
-    :param without_room: called if it does not fit on the disk.
+    :param on_no_space: called if the snapshot does not fit on the disk.
     """
 
     _log = Logger()
@@ -72,7 +70,7 @@ class SnapshotStream:
         self._received_bytes = 0
         self._end_response: Deferred[AmpValues] | None = None
         self.idle: Deferred[None] = Deferred()
-        """Fires, once, when this receiver has left the disk alone for good."""
+        """Fires once this transfer has finished all of its disk I/O."""
         self._ready.addCallback(self._open_writer)
 
     def _open_writer(self, _: object) -> None:
@@ -85,7 +83,7 @@ class SnapshotStream:
         self._advance()
 
     def add_chunk(self, content: bytes, response: Deferred[AmpValues]) -> None:
-        """Take a chunk; ``response`` fires when it is written."""
+        """Queue a snapshot chunk for writing. ``response`` fires once it is written."""
         self._unwritten += 1
         self._received_bytes += len(content)
         if (
@@ -107,7 +105,7 @@ class SnapshotStream:
 
     def finish_transfer(self, checksum: bytes, response: Deferred[AmpValues]) -> None:
         """
-        Check that all has arrived; ``response`` fires when all is durable.
+        Verify the snapshot's size and checksum. ``response`` fires once it is durable.
         """
         if self._received_bytes != self.size or self._end_response is not None:
             raise PeerError(
@@ -120,7 +118,7 @@ class SnapshotStream:
         self._advance()
 
     def abort(self, why: str) -> None:
-        """The stream ended too early; :attr:`idle` fires when all of it is gone."""
+        """Abort the transfer. :attr:`idle` fires once the partial file is deleted."""
         if not self._finished:
             self._finished = True
             self._cancel_stall_timeout()
@@ -136,7 +134,7 @@ class SnapshotStream:
                 self._release()
 
     def _advance(self) -> None:
-        """Take the next step: a write, the commit, or waiting for the sender."""
+        """Write the buffered chunks, commit the snapshot, or wait for more data."""
         self._cancel_stall_timeout()
         if self._busy or self._writer is None:
             return
@@ -187,7 +185,8 @@ class SnapshotStream:
         self._busy = False
         self._writer = None
         if self._finished:
-            # Durable but not wanted any more; the next one may need its room.
+            # The transfer was aborted during the commit. Delete the file to free its
+            # space.
             forgotten = self._persistence.discard_received_snapshot(self.message.meta)
             forgotten.addCallback(lambda _: self._release())
             return
@@ -203,7 +202,12 @@ class SnapshotStream:
         self._delivered(self.message)
 
     def _on_write_failed(self, failure: Failure, response: Deferred[AmpValues]) -> None:
-        """Log that our disk failed; the node learns it from its own saves."""
+        """
+        Abort the transfer after a disk error, which the node's next WAL write also
+        hits.
+
+        A lack of disk space only declines this snapshot.
+        """
         self._busy = False
         if isinstance(failure.value, InsufficientDiskSpace):
             self._finished = True
@@ -243,10 +247,9 @@ class SnapshotStream:
 @attrs.define(kw_only=True, eq=False, slots=False)
 class SnapshotReceiver:
     """
-    Receives at most one snapshot at a time; a new one takes the place of an older.
+    Receives one snapshot at a time. A new transfer replaces the current one.
 
-    Of two leaders the one with the higher term is the present one, so a stream of a
-    lower term is refused.
+    A transfer from a leader with a lower term is rejected instead.
     """
 
     _log = Logger()
@@ -265,9 +268,9 @@ class SnapshotReceiver:
         self, connection: InboundConnection, message: InstallSnapshot, size: int
     ) -> SnapshotStream:
         """
-        Begin to receive a snapshot.
+        Start receiving a snapshot, aborting any transfer in progress.
 
-        :raises PeerError: one of a newer leader is under way.
+        :raises PeerError: a snapshot from a leader with a higher term is in flight.
         """
         if self._current is not None:
             if message.term < self._current[1].message.term:
@@ -290,20 +293,24 @@ class SnapshotReceiver:
         return stream
 
     def abort_transfer(self, connection: InboundConnection, why: str) -> None:
-        """Abort the snapshot of a connection that has ended."""
+        """
+        Abort the snapshot transfer on a connection that has closed, if it has one.
+        """
         if self._current is not None and self._current[0] is connection:
             stream = self._current[1]
             self._current = None
             stream.abort(why)
 
     def stop(self) -> Deferred[None]:
-        """Give up what is under way; fires when the disk is left alone."""
+        """Abort the current transfer. Fires once its disk I/O has finished."""
         if self._current is not None:
             self.abort_transfer(self._current[0], "this member is stopping")
         return completion_of(self._disk_free)
 
     def _without_room(self, stream: SnapshotStream, why: InsufficientDiskSpace) -> None:
-        """Log it once, not for every attempt."""
+        """
+        Log that the leader's snapshot does not fit on the disk, once for all retries.
+        """
         if not self._logged_no_space:
             self._logged_no_space = True
             self._log.error(

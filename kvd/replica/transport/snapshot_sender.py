@@ -1,6 +1,4 @@
-"""
-Sends a snapshot to another member: a connection of its own, chunks, acknowledgements.
-"""
+"""Streams a snapshot to a peer in acknowledged chunks, on a separate connection."""
 
 from __future__ import annotations
 
@@ -35,12 +33,12 @@ _READ_BYTES = 8 * CHUNK_BYTES
 @attrs.define(kw_only=True, eq=False)
 class SnapshotSender:
     """
-    Streams our newest snapshot to one member.
+    Streams the newest local snapshot to one peer.
 
-    The message's meta is replaced by that of the file: a newer snapshot may have been
-    made since the core asked.
+    The metadata in the ``InstallSnapshot`` message is replaced with the file's, because
+    a newer snapshot may have been taken since Raft requested the transfer.
 
-    :param dial: dials the member for a snapshot; fires once its Hello was accepted.
+    :param dial: opens a snapshot connection to the peer, and fires after the handshake.
     """
 
     _persistence: Persistence
@@ -57,14 +55,14 @@ class SnapshotSender:
 
     def run(self) -> Deferred[None]:
         """
-        Send it; fires when the receiver has it durable.
+        Send the snapshot. Fires once it is durable on the receiver.
 
         Fails with :class:`PeerError` or :class:`StorageError`.
         """
         return Deferred.fromCoroutine(self._run())
 
     def cancel(self) -> None:
-        """Give up; the Deferred of :meth:`run` fails soon."""
+        """Abort the transfer, which makes the Deferred from :meth:`run` fail."""
         self._cancelled = True
         if self._dial_attempt is not None:
             self._dial_attempt.cancel()

@@ -37,16 +37,18 @@ _log: Final = Logger(__name__)
 
 class AmpTransport:
     """
-    Provides :class:`kvd.replica.node.interfaces.Transport` over AMP.
+    Implements :class:`kvd.replica.node.interfaces.Transport` over AMP.
 
-    Each member sends on connections that it dialled and receives on those that it
-    accepted, on which it answers while it has none of its own; a snapshot travels on
-    another. Events are reported in a later turn than the ``send`` that caused them.
+    A member sends on its outbound connections and receives on its inbound ones. It
+    sends on an inbound connection only while it has no outbound one to that peer.
+    Snapshots use a separate connection. Events are never reported from within the
+    ``send`` call that caused them.
 
-    :param connect: makes an endpoint for a peer URL; raises ValueError if there is none.
-    :param random: returns a number from [0, 1), for the jitter of the backoff.
-    :param is_removed: and ``may_go``, ``folders``, ``may_lead``, ``facts``: see
-        :class:`kvd.replica.transport.listener.PeerListener`.
+    The parameters for admitting peers are described in
+    :class:`kvd.replica.transport.listener.PeerListener`.
+
+    :param connect: returns a client endpoint for a peer URL, or raises ValueError.
+    :param random: returns a number in [0, 1), used for backoff jitter.
     """
 
     def __init__(
@@ -92,7 +94,8 @@ class AmpTransport:
         self._unflushed: set[SendQueue] = set()
         self._unreachable: set[int] = set()
         self._is_flush_scheduled = (
-            False  # _flush_and_report follows the present reading
+            # Whether _flush_and_report will run once the pending input has been read.
+            False
         )
         self._listener = PeerListener(
             clock=clock,
@@ -111,21 +114,23 @@ class AmpTransport:
         )
         self.factory = self._listener.factory
 
-    # -- life ----------------------------------------------------------------------
+    # -- Lifecycle ---------------------------------------------------------------------
 
     def set_events(self, events: TransportEvents) -> None:
-        """Set the receiver of messages and events; before :meth:`start`."""
+        """
+        Set the receiver of Raft messages and peer events. Call before :meth:`start`.
+        """
         self._events = events
 
     def start(self) -> None:
-        """Begin to dial the peers, and to accept."""
+        """Start connecting to peers and accepting their connections."""
         self._running = True
         self._listener.start()
         for peer in self._peers.values():
             peer.start()
 
     def stop(self) -> Deferred[None]:
-        """Send what waits, end all connections, and report no more events."""
+        """Flush queued messages, close all connections, and stop reporting events."""
         self.flush()
         self._running = False
         for sender in tuple(self._senders.values()):
@@ -137,7 +142,9 @@ class AmpTransport:
     # -- Transport -----------------------------------------------------------------
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Queue for the members named in ``to``; what does not fit is dropped."""
+        """
+        Queue messages for their recipients, dropping those that exceed the queue limit.
+        """
         for message in messages:
             peer = self._peers.get(message.to)
             if isinstance(message, InstallSnapshot):
@@ -159,12 +166,16 @@ class AmpTransport:
         self._schedule_flush()
 
     def flush(self) -> None:
-        """Write what is queued now, and not only at the end of this turn."""
+        """
+        Write the queued messages now instead of at the end of the reactor iteration.
+        """
         while self._unflushed:
             self._unflushed.pop().flush()
 
     def call_member(self, member_id: int, kind: bytes, body: bytes) -> Deferred[bytes]:
-        """Ask on our connection to the member, or on the one that it made."""
+        """
+        Send an RPC on the outbound connection to a peer, or else on its inbound one.
+        """
         peer = self._peers.get(member_id)
         connection: MessageConnection | None = None
         if peer is not None:
@@ -177,7 +188,7 @@ class AmpTransport:
         return connection.call_member(kind, body)
 
     def set_peers(self, peer_urls: dict[int, tuple[str, ...]]) -> None:
-        """Set the other members and their URLs; connections to any others end."""
+        """Set the peers and their URLs, and disconnect from all other members."""
         ours = self._identity.member_id
         wanted = {other: urls for other, urls in peer_urls.items() if other != ours}
         for member_id in self._peers.keys() - wanted.keys():
@@ -207,11 +218,13 @@ class AmpTransport:
         self._listener.peers_changed()
 
     def connected(self) -> frozenset[int]:
-        """Ids of the members with a working connection of ours at the moment."""
+        """Return the IDs of the peers that currently have an outbound connection."""
         return frozenset(id_ for id_, peer in self._peers.items() if peer.connected)
 
     def peers(self) -> list[PeerMetrics]:
-        """Counts and state of each other member, for metrics."""
+        """
+        Return the connection state and traffic counters of each peer, for metrics.
+        """
         return [
             PeerMetrics(
                 member_id=member_id,
@@ -224,14 +237,14 @@ class AmpTransport:
         ]
 
     def _remove_peer(self, member_id: int) -> None:
-        """Drop a removed member: what waits for it leaves, what it sends is refused."""
+        """Flush the messages queued for a removed member, and close its connections."""
         self._peers.pop(member_id).stop()
         sender = self._senders.get(member_id)
         if sender is not None:
             sender.cancel()
         self._listener.forget(member_id)
 
-    # -- what happens at the end of a turn -----------------------------------------
+    # -- Work deferred to the end of the reactor iteration -----------------------------
 
     def _schedule_flush(self) -> None:
         if not self._is_flush_scheduled and (self._unflushed or self._unreachable):
@@ -269,7 +282,7 @@ class AmpTransport:
             return fail(PeerError("the member is stopping"))
         return self._events.rpc_received(kind, body)
 
-    # -- snapshots to others -------------------------------------------------------
+    # -- Sending snapshots -------------------------------------------------------------
 
     def _send_snapshot(self, peer: Peer, message: InstallSnapshot) -> None:
         member_id = peer.member_id
@@ -282,15 +295,16 @@ class AmpTransport:
             clock=self._clock,
             settings=self._settings,
         )
-        # In a later turn, so that its end never comes within this send.
+        # Start in a later reactor iteration, so that the result is never reported
+        # inside send().
         self._clock.callLater(0, self._run_sender, member_id, sender)
 
     def _run_sender(self, member_id: int, sender: SnapshotSender) -> None:
         """
-        Send a snapshot and report its end.
+        Send a snapshot, and report the result to Raft.
 
-        One that the other side declined is not reported, so that Raft takes it for
-        lost after a minute, and tries again then: the reason will not be gone before.
+        A snapshot that the peer declined for lack of disk space is not reported. Raft
+        then retries only after about a minute, when it considers the snapshot lost.
         """
 
         def on_transfer_finished(result: Failure | None) -> None:
