@@ -45,12 +45,14 @@ class InitialMemberDiscovery:
 
     async def find(self, *, registrations: Storage, is_retry: bool) -> Config:
         """
-        Give the same configuration with an ``initial_cluster``. Cancelling ends the
-        search.
+        Return the configuration with ``initial_cluster`` filled in by discovery.
 
-        :param is_retry: an attempt of this very member was cut short, whatever the notes
-            say.
-        :raises DiscoveryFailed: there is none for this member.
+        Cancelling stops the discovery.
+
+        :param registrations: records on disk that this member is about to register.
+        :param is_retry: True if an earlier bootstrap of this member was interrupted,
+            even if no registration is recorded on disk.
+        :raises DiscoveryFailed: discovery found no cluster that includes this member.
         """
         config = self._config
         if config.discovery:

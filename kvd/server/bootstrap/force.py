@@ -1,6 +1,4 @@
-"""
-Carries out ``force_new_cluster-new-cluster``: turns one member's data into a cluster of its own.
-"""
+"""Implements ``force-new-cluster``, which makes one member's data a new cluster."""
 
 from __future__ import annotations
 
@@ -48,7 +46,7 @@ _log = Logger()
 
 
 def describe_unrestored_backup(config: Config, member: Identity) -> str:
-    """Describe why a backup does not start without ``force_new_cluster-new-cluster``."""
+    """Return the error for starting from a backup without ``force-new-cluster``."""
     return (
         f"data-dir {storage_settings(config).data_dir}: this is a backup of member "
         f"{member.member_id:x} of cluster {member.cluster_id:x} and cannot rejoin "

@@ -30,9 +30,9 @@ class DuplicateName(DiscoveryFailed):
 
 class ClusterIsFull(DiscoveryFailed):
     """
-    Raised when other members took all places.
+    The expected number of initial members registered before this member did.
 
-    :ivar initial_members: the founders, as far as their entries can be read.
+    :ivar initial_members: those members, or empty if their registrations are invalid.
     """
 
     def __init__(self, founders: InitialMembers) -> None:

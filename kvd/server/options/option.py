@@ -15,13 +15,13 @@ _LOGGED_CHARS_MAX = 100
 @attrs.frozen
 class Option:
     """
-    One option; the same name in a file, as ``--name`` and as ``KVD_NAME``.
+    A configuration option, set as ``name`` in a file, ``--name`` or ``KVD_NAME``.
 
-    :ivar default: shown, where it follows from other options.
-    :ivar kvd_only: kvd's own, so ``ETCD_`` variables do not set it.
-    :ivar difference: difference from etcd 3.4, empty when there is none.
-    :ivar old_names: names of the option in older versions of etcd.
-    :ivar reached: effect of reaching a limit, and what clients see of it.
+    :ivar default: the default to document, if it depends on other options.
+    :ivar kvd_only: True if etcd has no such option, so no ``ETCD_`` variable sets it.
+    :ivar difference: how the option differs from etcd 3.4, or an empty string.
+    :ivar old_names: the option's names in older etcd versions.
+    :ivar reached: for a limit, what happens and what clients see when it is reached.
     """
 
     name: str

@@ -21,13 +21,14 @@ _ANY: Final = Text()
 @attrs.frozen
 class UnsupportedOption:
     """
-    An option of etcd's that kvd knows but does not act on.
+    An etcd option that kvd recognizes but does not support.
 
-    :ivar inert: values with which etcd behaves as kvd does anyway: no warning.
-    :ivar kind: the type of the value: etcd refuses anything else, so do we.
-    :ivar is_fatal: another value would change what the cluster is, so the member does
-        not start rather than do something else than asked.
-    :ivar harmless: true if it does no harm either; one line names all such options.
+    :ivar inert: values with which etcd behaves like kvd. They cause no warning.
+    :ivar kind: the type of the value. Like etcd, kvd rejects a value that is invalid.
+    :ivar is_fatal: True if ignoring the option would be unsafe, so the member refuses
+        to start.
+    :ivar harmless: True if the option can safely be ignored. A single warning lists all
+        such options.
     """
 
     name: str

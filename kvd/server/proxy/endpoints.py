@@ -119,10 +119,12 @@ class EndpointRefresh:
         self, peer_urls: tuple[str, ...], *, saved: tuple[str, ...]
     ) -> Deferred[None]:
         """
-        Ask for the members now and at each interval; fires after the first time,
-        whatever came of it, and at once after :meth:`stop`.
+        Start refreshing the member list, now and at each interval.
 
-        :param saved: peer URLs that were written down last.
+        The Deferred fires after the first attempt, whether or not it succeeded. It
+        fires immediately if :meth:`stop` has been called.
+
+        :param saved: the peer URLs that are currently stored on disk.
         """
         self.peer_urls = peer_urls
         self._saved_peer_urls = saved

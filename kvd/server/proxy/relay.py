@@ -79,19 +79,21 @@ def relay_response(
 
 class Relay(Protocol, TimeoutMixin):
     """
-    Passes a body on at the client's speed: while the client does not read, the member's
-    connection is not read either, so that only the transports buffer.
+    Streams a member's response body to the client, with backpressure.
 
-    It is the protocol of the body for Twisted's client, and ``BodyProducer`` for ours.
+    While the client is not reading, reading from the member is paused, so only the
+    transports buffer data. This class is both the body protocol for Twisted's HTTP
+    client and a ``Stream`` for kvd's HTTP server.
 
     ::
 
-        open -- end of the body, or finish() after a whole event --> over
-          |---- the member breaks off, or is silent --> the client's connection is cut
-          `---- the client is gone -----> the member's connection is closed
+        open -- end of the body, or finish() after a complete event --> closed
+          |---- the member disconnects or times out --> abort the client's connection
+          `---- the client disconnects --> close the member's connection
 
-    :param endless: a watch or a page's stream, which may be ended after any of its events.
-    :param read_seconds: longest pause of a member before it is given up; 0: no limit.
+    :param endless: True for a watch or a web UI event stream, which may be closed after
+        any event.
+    :param read_seconds: the idle timeout for the member's response, or 0 for none.
     """
 
     _log = Logger()
