@@ -28,7 +28,7 @@ class CallSide:
     def call(self, path, **fields):
         """Make a call, and return its normalized response or error as text."""
         try:
-            response = self._answer(path, **fields)
+            response = self._send_call(path, **fields)
         except grpc.RpcError as error:
             return f"{error.code().name}: {error.details()}"
         if getattr(response, "TTL", 0) > 0.9 * getattr(response, "grantedTTL", inf):
@@ -37,19 +37,21 @@ class CallSide:
         # etcd returns the keys of a lease in arbitrary order.
         return _KEYS.sub(lambda keys: "".join(sorted(keys[0].splitlines(True))), text)
 
-    def _answer(self, path, **fields):
+    def _send_call(self, path, **fields):
         method = METHODS[path]
-        answer = self._channel.unary_unary(
+        response = self._channel.unary_unary(
             path,
             request_serializer=method.request.SerializeToString,
             response_deserializer=method.response.FromString,
         )
-        return answer(method.request(**fields), timeout=SECONDS, metadata=self.metadata)
+        return response(
+            method.request(**fields), timeout=SECONDS, metadata=self.metadata
+        )
 
     def sign_in(self, user, password):
         """Authenticate a user, and store the token for :meth:`become`."""
         path = "/etcdserverpb.Auth/Authenticate"
-        token = self._answer(path, name=user, password=password).token
+        token = self._send_call(path, name=user, password=password).token
         self._tokens[user] = (("token", token),)
 
     def become(self, user):
@@ -67,16 +69,16 @@ class CallSide:
             response_deserializer=method.response.FromString,
         )
         texts = []
-        answers = call(
-            iter([method.request(**each) for each in requests]),
+        responses = call(
+            iter([method.request(**item) for item in requests]),
             timeout=SECONDS,
             metadata=self.metadata,
         )
         try:
-            texts += [_SERVER_IDS.sub("", str(each)) for each in answers]
+            texts += [_SERVER_IDS.sub("", str(item)) for item in responses]
         except grpc.RpcError as error:
             texts.append(f"{error.code().name}: {error.details()}")
-        return [*texts, answers.code().name]
+        return [*texts, responses.code().name]
 
     def close(self):
         self._channel.close()

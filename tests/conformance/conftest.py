@@ -14,7 +14,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.conformance.rows import Row
-from tests.conformance.side_by_side import Pair, Side
+from tests.conformance.side_by_side import ComparedServer, ServerPair
 from tests.servers import (
     Make,
     Server,
@@ -53,9 +53,9 @@ def started_pairs(
     started: list[Server] = []
 
     def make(**options: object) -> list[Server]:
-        folder = folders.mktemp("alone")
+        directory = folders.mktemp("alone")
         servers = [
-            lone_member(make, folder / role, **{**ALIKE, **options})
+            lone_member(make, directory / role, **{**ALIKE, **options})
             for role, make in (("oracle", Make.ETCD), ("subject", SUBJECT))
         ]
         for server in servers:
@@ -75,10 +75,10 @@ def lone_servers(oracle, tmp_path_factory) -> Iterator[Callable[..., list[Server
 
 
 @pytest.fixture(scope="session")
-def pair(oracle, tmp_path_factory) -> Iterator[Pair]:
+def pair(oracle, tmp_path_factory) -> Iterator[ServerPair]:
     """The etcd and kvd pair that most conformance tables share."""
     with started_pairs(tmp_path_factory) as make:
-        shared = Pair(*(Side(server.port) for server in make()))
+        shared = ServerPair(*(ComparedServer(server.port) for server in make()))
         yield shared
         shared.close()
 
@@ -96,33 +96,33 @@ def fresh_servers(lone_servers) -> Iterator[Callable[..., list[Server]]]:
     """
     A factory for private server pairs, for tests that restart or need fresh counters.
     """
-    made: list[Server] = []
+    instance: list[Server] = []
 
     def make(**options: object) -> list[Server]:
-        made.extend(lone_servers(**options))
-        return made
+        instance.extend(lone_servers(**options))
+        return instance
 
     yield make
-    kill_all(made)
+    kill_all(instance)
 
 
 @contextmanager
 def started_clusters(folders: pytest.TempPathFactory) -> Iterator[Callable[..., list]]:
     """Yield a factory for running (etcd, kvd) three-member clusters."""
-    made: list[Server] = []
+    instance: list[Server] = []
 
     def make_both(**options: object) -> list[list[Server]]:
         both = []
         for role, make in (("oracle", Make.ETCD), ("subject", SUBJECT)):
-            folder = folders.mktemp("three")
-            servers = cluster(make, folder / role, 3, **{**ALIKE, **options})
-            made.extend(servers)
+            directory = folders.mktemp("three")
+            servers = cluster(make, directory / role, 3, **{**ALIKE, **options})
+            instance.extend(servers)
             start_all(servers)
             both.append(servers)
         return both
 
     yield make_both
-    kill_all(made)
+    kill_all(instance)
 
 
 @pytest.fixture(scope="module")
@@ -133,20 +133,22 @@ def make_clusters(oracle, tmp_path_factory) -> Iterator[Callable[..., list]]:
 
 
 @pytest.fixture(scope="session")
-def follower_pair(oracle, tmp_path_factory) -> Iterator[Pair]:
+def follower_pair(oracle, tmp_path_factory) -> Iterator[ServerPair]:
     """One follower from each of the three-member clusters."""
     with started_clusters(tmp_path_factory) as make:
         followers = []
         for servers in make(**STEADY):
             leader = servers[0].leader_name()
-            follower = next(each for each in servers if each.name != leader)
-            followers.append(Side(follower.port, {follower.cluster_id(): "<cluster>"}))
-        shared = Pair(*followers)
+            follower = next(server for server in servers if server.name != leader)
+            followers.append(
+                ComparedServer(follower.port, {follower.cluster_id(): "<cluster>"})
+            )
+        shared = ServerPair(*followers)
         yield shared
         shared.close()
 
 
-def check(pair: Pair, row: Row) -> None:
+def check(pair: ServerPair, row: Row) -> None:
     """Assert that the servers respond alike, unless the row expects a difference."""
     difference = pair.difference(row)
     if row.meant and SUBJECT is Make.KVD:

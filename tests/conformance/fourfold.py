@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote
 
-from tests.conformance.programs import PATIENTLY, PROGRAMS, Said
+from tests.conformance.programs import LONG_TIMEOUTS, PROGRAMS, CommandResult
 from tests.servers import Make, Server, free_ports, kill_all, lone_member, start_all
 
 _TIME = re.compile(r"\d{4}-\d\d-\d\dT[0-9:.]+Z")
@@ -36,12 +36,12 @@ BAD_SYNTAX = re.compile(
 )
 
 
-def _rounded(seconds: int) -> int:
+def _round_ttl(seconds: int) -> int:
     """Round a TTL up to a multiple of 20 seconds, so that it is stable for a while."""
     return -(-seconds // 20) * 20
 
 
-class Typed(NamedTuple):
+class CommandCase(NamedTuple):
     """
     A command line with its expected exit status, standard input and environment.
 
@@ -55,7 +55,7 @@ class Typed(NamedTuple):
     environ: str = ""
 
 
-class Four:
+class CliMatrix:
     """etcdctl and kvctl, each with its own etcd server and kvd server."""
 
     def __init__(self, servers: dict[tuple[str, Make], Server]) -> None:
@@ -65,7 +65,7 @@ class Four:
         self.words: dict[str, str] = {}
 
     @classmethod
-    def lone(cls, folder: Path) -> Four:
+    def lone(cls, folder: Path) -> CliMatrix:
         """Create four single-member clusters that advertise the same identity."""
         servers = {}
         for name in PROGRAMS:
@@ -82,7 +82,7 @@ class Four:
     def kill(self) -> None:
         kill_all(list(self.servers.values()))
 
-    def said(self, name: str, make: Make, row: Typed) -> Said:
+    def run_command(self, name: str, make: Make, row: CommandCase) -> CommandResult:
         """
         Run a command with one tool, and return its output without ports and paths.
         """
@@ -96,44 +96,46 @@ class Four:
             words[f"after{number}"] = str(self.index + number)
         line = shlex.split(row.line.format(**words))
         environ = dict(
-            each.split("=", 1) for each in shlex.split(row.environ.format(**words))
+            item.split("=", 1) for item in shlex.split(row.environ.format(**words))
         )
         endpoints = ("--endpoint", "--peers", "-C", "ENDPOINT", "PEERS")
-        if not any(each.startswith(endpoints) for each in (*line, *environ)):
+        if not any(item.startswith(endpoints) for item in (*line, *environ)):
             line = ["--endpoints", words["server"], *line]
-        status, *texts = PROGRAMS[name]([*PATIENTLY, *line], row.stdin, environ)
-        return Said(status, *(self._plain(text, words) for text in texts))
+        status, *texts = PROGRAMS[name]([*LONG_TIMEOUTS, *line], row.stdin, environ)
+        return CommandResult(
+            status, *(self._normalize_output(text, words) for text in texts)
+        )
 
-    def _plain(self, text: str, words: dict[str, str]) -> str:
+    def _normalize_output(self, text: str, words: dict[str, str]) -> str:
         for name, word in words.items():
             for shown in (word, word.partition("://")[2]):
                 if ":" in shown:
                     text = text.replace(shown, f"<{name}>")
-        text = _TTL.sub(lambda found: found[1] + str(_rounded(int(found[2]))), text)
+        text = _TTL.sub(lambda found: found[1] + str(_round_ttl(int(found[2]))), text)
         text = CONNECTION_ERROR.sub(r"\1\2<connection>", text)
         text = BAD_SYNTAX.sub("<bad syntax>", text)
         return _GUESS.sub("", _TIME.sub("<time>", text))
 
     def difference(
-        self, row: Typed, shorten: Callable[[str], str], makes: Sequence[Make]
+        self, row: CommandCase, shorten: Callable[[str], str], makes: Sequence[Make]
     ) -> str:
         """
         Describe how the outputs or exit statuses differ, or return an empty string.
         """
-        told = {}
+        reported = {}
         for name in PROGRAMS:
             for make in makes:
-                status, out, err = self.said(name, make, row)
-                told[f"{name}, {make.value}"] = status, shorten(out), err
-        statuses = {status for status, _, _ in told.values()}
-        if len(set(told.values())) == 1 and statuses == {row.status}:
+                status, out, err = self.run_command(name, make, row)
+                reported[f"{name}, {make.value}"] = status, shorten(out), err
+        statuses = {status for status, _, _ in reported.values()}
+        if len(set(reported.values())) == 1 and statuses == {row.status}:
             return ""
-        shown = "\n".join(f"{who}: {each}" for who, each in told.items())
+        shown = "\n".join(f"{who}: {item}" for who, item in reported.items())
         return f"{row.line} ({row.status} expected)\n{shown}"
 
     def agree(
         self,
-        rows: Sequence[Typed],
+        rows: Sequence[CommandCase],
         shorten: Callable[[str], str] = lambda text: text,
         makes: Sequence[Make] = tuple(Make),
     ) -> None:
@@ -141,10 +143,10 @@ class Four:
         Assert that each row gives the same output and status in all four combinations.
         """
         found = [self.difference(row, shorten, makes) for row in rows]
-        found = [each for each in found if each]
+        found = [item for item in found if item]
         assert not found, "\n".join(found)
 
-    def begin(self) -> None:
+    def reset(self) -> None:
         """Delete all keys, and bring all four servers to the same index."""
         servers = list(self.servers.values())
         for server in servers:

@@ -14,17 +14,17 @@ import time
 
 import attrs
 
-from tests.conformance.normal_answers import NormalAnswer
-from tests.conformance.rows import Json
-from tests.conformance.side_by_side import Side
-from tests.conformance.wire import Answer
+from tests.conformance.normal_answers import NormalizedResponse
+from tests.conformance.rows import JsonStep
+from tests.conformance.side_by_side import ComparedServer
+from tests.conformance.wire import WireResponse
 
 FORGOTTEN_SECONDS = 5.0
 _NEW = re.compile(r"<new-(\d+)>")
 _LISTING = re.compile(r'\{"members":\[.*\]\}')
 
 
-class MemberSide(Side):
+class MemberSide(ComparedServer):
     """
     A server under comparison whose members change.
 
@@ -38,43 +38,47 @@ class MemberSide(Side):
         self.added: list[str] = []
         self.forgets = False
 
-    def exchange(self, data: bytes, *, head: bool = False) -> Answer:
-        began = time.monotonic()
-        answer = super().exchange(data, head=head)
-        timed_out = answer.code == 500 and time.monotonic() - began > FORGOTTEN_SECONDS
+    def exchange(self, data: bytes, *, head: bool = False) -> WireResponse:
+        started = time.monotonic()
+        response = super().exchange(data, head=head)
+        timed_out = (
+            response.code == 500 and time.monotonic() - started > FORGOTTEN_SECONDS
+        )
         if self.forgets and timed_out:
             return super().exchange(data, head=head)
-        return answer
+        return response
 
     def _request(
         self, method: str, target: str, form: str | None = None, *, user: str = ""
-    ) -> NormalAnswer:
+    ) -> NormalizedResponse:
         return super()._request(method, self._with_ids(target), form, user=user)
 
-    def _json(self, step: Json) -> NormalAnswer:
+    def _json(self, step: JsonStep) -> NormalizedResponse:
         return super()._json(attrs.evolve(step, target=self._with_ids(step.target)))
 
     def add(self, *peer_urls: str) -> str:
         """Add a member and return its ID, without comparing the response."""
         body = json.dumps({"peerURLs": peer_urls}).encode()
-        answer = self.exchange(Json("POST", "/v2/members", body).request)
-        self._remember(answer)
+        response = self.exchange(JsonStep("POST", "/v2/members", body).request)
+        self._record_added_member(response)
         return self.added[-1]
 
     def _with_ids(self, target: str) -> str:
         return _NEW.sub(lambda found: self.added[int(found[1]) - 1], target)
 
-    def _seen(self, answer: Answer, now: float, *, sorted_nodes: bool) -> NormalAnswer:
-        self._remember(answer)
-        seen = super()._seen(answer, now, sorted_nodes=sorted_nodes)
-        return seen._replace(text=_LISTING.sub(_in_order, seen.text))
+    def _normalize(
+        self, answer: WireResponse, now: float, *, sorted_nodes: bool
+    ) -> NormalizedResponse:
+        self._record_added_member(answer)
+        seen = super()._normalize(answer, now, sorted_nodes=sorted_nodes)
+        return seen._replace(text=_LISTING.sub(_sort_members, seen.text))
 
-    def _remember(self, answer: Answer) -> None:
+    def _record_added_member(self, answer: WireResponse) -> None:
         if answer.code == 201 and b'"peerURLs"' in answer.body:
             self.added.append(json.loads(answer.body)["id"])
             self._names[self.added[-1]] = f"<new-{len(self.added)}>"
 
 
-def _in_order(found: re.Match[str]) -> str:
+def _sort_members(found: re.Match[str]) -> str:
     members = json.loads(found[0])["members"]
     return str(sorted(json.dumps(member) for member in members))

@@ -6,7 +6,7 @@ import json
 import re
 from typing import NamedTuple, cast
 
-from tests.conformance.wire import Answer
+from tests.conformance.wire import WireResponse
 
 TTL_SLACK_SECONDS = 4.0
 
@@ -21,7 +21,7 @@ _VERSIONS = re.compile(
 )
 # The error messages for invalid JSON or URLs are not part of the API contract. Each
 # pattern matches only at the start of a word, because a 10 MiB value may be one word.
-_WORDS = {
+_ERROR_PATTERNS = {
     b"<bad JSON>": re.compile(
         rb"(?:invalid character |unexpected (?:end of JSON input|EOF)|json: cannot unmarshal "
         rb'|invalid JSON: |(?<![A-Za-z ])[A-Za-z ]+: expected an? )(?:[^"\\]|\\.)*'
@@ -36,7 +36,7 @@ LENGTH = re.compile(r"Content-Length: \d+")
 _POSITIVE = re.compile(r"[1-9]\d*")
 
 
-class NormalAnswer(NamedTuple):
+class NormalizedResponse(NamedTuple):
     """
     A normalized HTTP response from one server.
 
@@ -79,14 +79,14 @@ def _sort_nodes(node: dict[str, object]) -> None:
         _sort_nodes(child)
 
 
-def without_words(body: bytes) -> bytes:
+def mask_error_messages(body: bytes) -> bytes:
     """Replace implementation-specific error messages in a body with their category."""
-    for kind, words in _WORDS.items():
+    for kind, words in _ERROR_PATTERNS.items():
         body = words.sub(kind, body)
     return body
 
 
-def normal_body(
+def normalize_body(
     body: bytes, now: float, *, sorted_nodes: bool = True
 ) -> tuple[str, tuple[float, ...]]:
     """Normalize a body, and extract its times and TTLs."""
@@ -104,7 +104,7 @@ def normal_body(
     body = _START_TIME.sub(b'"startTime":"<time>"', body)
     body = _UPTIME.sub(b'"uptime":"<duration>"', body)
     body = _VERSIONS.sub(b"<versions>", body)  # kvd reports a newer version
-    body = without_words(body)
+    body = mask_error_messages(body)
     text = body.decode("utf-8", "backslashreplace")
     if not sorted_nodes and '"nodes":[' in text:
         # Times were extracted in wire order. Sort them, because the listing is
@@ -118,7 +118,7 @@ def normal_body(
     return text, tuple(numbers)
 
 
-def _normal_header(name: str, value: str, *, moving: bool) -> str:
+def _normalize_header(name: str, value: str, *, moving: bool) -> str:
     if name == "Content-Length" and moving:
         value = "<length>"
     if name == "Date" and _DATE.fullmatch(value):
@@ -128,21 +128,23 @@ def _normal_header(name: str, value: str, *, moving: bool) -> str:
     return f"{name}: {value}"
 
 
-def normal_answer(answer: Answer, now: float, *, sorted_nodes: bool) -> NormalAnswer:
+def normalize_response(
+    answer: WireResponse, now: float, *, sorted_nodes: bool
+) -> NormalizedResponse:
     """Normalize a complete response, or only its headers if it has no body."""
-    body, numbers = normal_body(answer.body, now, sorted_nodes=sorted_nodes)
+    body, numbers = normalize_body(answer.body, now, sorted_nodes=sorted_nodes)
     # Timestamps and error messages vary in length.
     moving = b"Time" in answer.body or bool(numbers) or "<bad " in body
     lines = [
         answer.status,
-        *(_normal_header(*header, moving=moving) for header in answer.headers),
+        *(_normalize_header(*header, moving=moving) for header in answer.headers),
         f"({answer.framing}{'' if answer.complete else ', not complete'})",
         body,
     ]
-    return NormalAnswer("\n".join(lines), numbers)
+    return NormalizedResponse("\n".join(lines), numbers)
 
 
-def differs(oracle: NormalAnswer, subject: NormalAnswer) -> str:
+def describe_difference(oracle: NormalizedResponse, subject: NormalizedResponse) -> str:
     """Describe how two responses differ, or return an empty string."""
     if oracle.text != subject.text:
         return f"--- etcd\n{oracle.text}\n--- kvd\n{subject.text}"

@@ -82,8 +82,8 @@ class Handler(BaseHTTPRequestHandler):
         self.send_response(200)
         self.send_header("Transfer-Encoding", "chunked")
         self.end_headers()
-        for piece in (EVENT[:10], EVENT[10:], b""):
-            self.wfile.write(b"%x\r\n%s\r\n" % (len(piece), piece))
+        for chunk in (EVENT[:10], EVENT[10:], b""):
+            self.wfile.write(b"%x\r\n%s\r\n" % (len(chunk), chunk))
 
     def _torn(self) -> None:
         """Send a chunked body without its final chunk."""
@@ -132,7 +132,7 @@ class _Server(ThreadingHTTPServer):
 
 
 @contextmanager
-def odd_server() -> Iterator[str]:
+def misbehaving_server() -> Iterator[str]:
     """Run the misbehaving server, and yield its URL."""
     with _Server() as server:
         thread = threading.Thread(target=server.serve_forever)

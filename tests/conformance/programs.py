@@ -17,11 +17,11 @@ from tests.servers import missing_tools
 
 COMMAND_SECONDS = 60
 # Use long timeouts, because the machine may be busy.
-PATIENTLY = ("--timeout", "20s", "--total-timeout", "50s")
+LONG_TIMEOUTS = ("--timeout", "20s", "--total-timeout", "50s")
 _STTY = re.compile(r"^stty: .*\n", re.MULTILINE)
 
 
-class Said(NamedTuple):
+class CommandResult(NamedTuple):
     """The exit status and output of a command."""
 
     status: int
@@ -29,10 +29,12 @@ class Said(NamedTuple):
     err: str
 
 
-Program = Callable[[Sequence[str], bytes, Mapping[str, str]], Said]
+Program = Callable[[Sequence[str], bytes, Mapping[str, str]], CommandResult]
 
 
-def etcdctl(words: Sequence[str], stdin: bytes, environ: Mapping[str, str]) -> Said:
+def etcdctl(
+    words: Sequence[str], stdin: bytes, environ: Mapping[str, str]
+) -> CommandResult:
     """
     Run etcdctl as a subprocess, dropping ``stty`` errors about the missing terminal.
 
@@ -48,10 +50,12 @@ def etcdctl(words: Sequence[str], stdin: bytes, environ: Mapping[str, str]) -> S
         check=False,
     )
     err = _STTY.sub("", _text(done.stderr))
-    return Said(done.returncode, _text(done.stdout), err)
+    return CommandResult(done.returncode, _text(done.stdout), err)
 
 
-def kvctl(words: Sequence[str], stdin: bytes, environ: Mapping[str, str]) -> Said:
+def kvctl(
+    words: Sequence[str], stdin: bytes, environ: Mapping[str, str]
+) -> CommandResult:
     """Run kvctl in this process."""
     out, err = (io.TextIOWrapper(io.BytesIO(), "utf-8", ERROR_HANDLER) for _ in "oe")
     status = program.run(
@@ -63,7 +67,7 @@ def kvctl(words: Sequence[str], stdin: bytes, environ: Mapping[str, str]) -> Sai
     for stream in (out, err):
         stream.flush()
         texts.append(_text(stream.buffer.getvalue()))
-    return Said(status, *texts)
+    return CommandResult(status, *texts)
 
 
 def _text(data: bytes) -> str:

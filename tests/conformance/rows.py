@@ -33,7 +33,7 @@ _LIFE = re.compile(r"\bttl=([1-9]\d*)")
 
 
 @attrs.frozen
-class Raw:
+class RawStep:
     """
     A step that sends raw bytes on a new connection.
 
@@ -51,7 +51,7 @@ class Raw:
 
 
 @attrs.frozen
-class Json:
+class JsonStep:
     """
     A step that sends a request with a JSON body, which may be invalid.
 
@@ -73,7 +73,7 @@ class Json:
         ).encode() + self.body
 
 
-Step = str | Raw | Json
+Step = str | RawStep | JsonStep
 
 
 @attrs.frozen
@@ -91,7 +91,7 @@ class Row:
     listens: bool = False
 
     @property
-    def shortest_life(self) -> float:
+    def shortest_ttl(self) -> float:
         """
         The smallest TTL in the row's steps, in seconds, or infinity if there is none.
         """
@@ -135,7 +135,7 @@ def request_bytes(
     ).encode() + body
 
 
-def placed(step: Step, prefix: str, base: int) -> Step:
+def fill_placeholders(step: Step, prefix: str, base: int) -> Step:
     """Fill the row's prefix and indexes into a step."""
 
     def index(found: re.Match[str]) -> str:
@@ -146,7 +146,7 @@ def placed(step: Step, prefix: str, base: int) -> Step:
 
     if isinstance(step, str):
         return fill(step)
-    if isinstance(step, Json):
+    if isinstance(step, JsonStep):
         return step
     data, then = (
         fill(part.decode("latin-1")).encode("latin-1")
@@ -155,7 +155,7 @@ def placed(step: Step, prefix: str, base: int) -> Step:
     return attrs.evolve(step, data=data, then=then)
 
 
-def waits(step: Step) -> bool:
+def is_waiting_step(step: Step) -> bool:
     """Return True if a step waits for time to pass or for a server event."""
     return isinstance(step, str) and (
         step.startswith("until ") or step.partition(" ")[0].endswith("<")
@@ -164,4 +164,4 @@ def waits(step: Step) -> bool:
 
 def names(rows: Sequence[Row]) -> list[str]:
     """Return the rows' descriptions, as IDs for a parametrized test."""
-    return [each.name for each in rows]
+    return [row.name for row in rows]

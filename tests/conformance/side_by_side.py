@@ -17,14 +17,27 @@ from collections.abc import Iterator, Sequence
 from tests.conformance.normal_answers import (
     EXPIRATION,
     LENGTH,
-    NormalAnswer,
-    differs,
+    NormalizedResponse,
+    describe_difference,
     epoch_seconds,
-    normal_answer,
-    normal_body,
+    normalize_body,
+    normalize_response,
 )
-from tests.conformance.rows import Json, Raw, Row, Step, placed, request_bytes, waits
-from tests.conformance.wire import Answer, Closed, Connection, Silent
+from tests.conformance.rows import (
+    JsonStep,
+    RawStep,
+    Row,
+    Step,
+    fill_placeholders,
+    is_waiting_step,
+    request_bytes,
+)
+from tests.conformance.wire import (
+    Connection,
+    ConnectionClosed,
+    ResponseTimeout,
+    WireResponse,
+)
 from tests.patience import PATIENCE_SECONDS
 
 QUIET_SECONDS = 0.15
@@ -33,7 +46,7 @@ LATE_SECONDS = 10.0
 ATTEMPTS_MAX = 20
 
 
-class Side:
+class ComparedServer:
     """
     One of the two servers under comparison, with its connections.
 
@@ -57,7 +70,7 @@ class Side:
 
     def ask(
         self, method: str, target: str, form: str | None = None, *, user: str = ""
-    ) -> Answer:
+    ) -> WireResponse:
         """
         Send a request on the main connection.
 
@@ -67,21 +80,21 @@ class Side:
         request = request_bytes(method, target, form, user)
         return self.exchange(request, head=method == "HEAD")
 
-    def exchange(self, data: bytes, *, head: bool = False) -> Answer:
+    def exchange(self, data: bytes, *, head: bool = False) -> WireResponse:
         """Send an encoded request on the main connection, and read the response."""
         if self._main is None:
             self._main = Connection(self.port)
         self._main.send(data)
         try:
-            answer = self._main.read_answer(head=head)
-        except (Closed, Silent):
+            response = self._main.read_response(head=head)
+        except (ConnectionClosed, ResponseTimeout):
             self._main.close()
             self._main = None
             raise
-        if answer.header("Connection") == "close" or answer.framing == "close":
+        if response.header("Connection") == "close" or response.framing == "close":
             self._main.close()
             self._main = None
-        return answer
+        return response
 
     def etcd_index(self) -> int:
         return int(self.ask("GET", "/v2/keys/").header("X-Etcd-Index") or -1)
@@ -100,20 +113,20 @@ class Side:
             if name not in {"watchers", "expireCount"}
         }
 
-    def step(self, step: Step) -> NormalAnswer:
+    def step(self, step: Step) -> NormalizedResponse:
         """Run a step and return the normalized response. Server errors do not raise."""
         try:
-            if isinstance(step, Raw):
+            if isinstance(step, RawStep):
                 return self._raw(step)
-            if isinstance(step, Json):
+            if isinstance(step, JsonStep):
                 return self._json(step)
-            return self._words(step)
-        except Closed as closed:
-            return NormalAnswer(f"(closed: {closed})")
-        except Silent as silent:
-            return NormalAnswer(f"(silent: {silent})")
+            return self._run_text_step(step)
+        except ConnectionClosed as closed:
+            return NormalizedResponse(f"(closed: {closed})")
+        except ResponseTimeout as silent:
+            return NormalizedResponse(f"(silent: {silent})")
 
-    def _words(self, step: str) -> NormalAnswer:
+    def _run_text_step(self, step: str) -> NormalizedResponse:
         words = step.split(maxsplit=2)
         if words[0].endswith(">"):
             return self._open(words[0][:-1], step.partition(" ")[2])
@@ -125,28 +138,28 @@ class Side:
             if words[0] == "until":
                 return self._until_gone(words[2])
             self._watches.pop(words[0]).close()
-            return NormalAnswer("gone")
+            return NormalizedResponse("gone")
         if words[1] == "x":
             for _ in range(int(words[0]) - 1):
-                self._words(words[2])
-            return self._words(words[2])
+                self._run_text_step(words[2])
+            return self._run_text_step(words[2])
         return self._request(*words)
 
     def _request(
         self, method: str, target: str, form: str | None = None, *, user: str = ""
-    ) -> NormalAnswer:
+    ) -> NormalizedResponse:
         now = time.time()
-        answer = self.ask(method, target, form, user=user)
+        response = self.ask(method, target, form, user=user)
         if method == "HEAD" and "wait" not in target and not user:
-            answer = self._as_its_get(answer, target)
-        return self._seen(answer, now, sorted_nodes="sorted=true" in target)
+            response = self._check_head_length(response, target)
+        return self._normalize(response, now, sorted_nodes="sorted=true" in target)
 
-    def _json(self, step: Json) -> NormalAnswer:
+    def _json(self, step: JsonStep) -> NormalizedResponse:
         now = time.time()
-        answer = self.exchange(step.request)
-        return self._seen(answer, now, sorted_nodes=True)
+        response = self.exchange(step.request)
+        return self._normalize(response, now, sorted_nodes=True)
 
-    def _as_its_get(self, answer: Answer, target: str) -> Answer:
+    def _check_head_length(self, answer: WireResponse, target: str) -> WireResponse:
         """
         Check a HEAD response's length against a GET, since timestamps make it vary.
         """
@@ -160,76 +173,76 @@ class Side:
             )
         )
 
-    def _open(self, name: str, step: str) -> NormalAnswer:
+    def _open(self, name: str, step: str) -> NormalizedResponse:
         if name in self._watches:
             self._watches[name].close()
         watch = self._watches[name] = Connection(self.port)
         watch.send(request_bytes(*step.split(maxsplit=2)))
-        answer = watch.read_head()
-        if answer.header("Transfer-Encoding") is None:
+        response = watch.read_head()
+        if response.header("Transfer-Encoding") is None:
             del self._watches[name]
-            answer = watch.read_body(answer)
+            response = watch.read_body(response)
             watch.close()
-        return self._seen(answer, time.time(), sorted_nodes=True)
+        return self._normalize(response, time.time(), sorted_nodes=True)
 
-    def _next(self, name: str, what: str) -> NormalAnswer:
+    def _next(self, name: str, what: str) -> NormalizedResponse:
         watch = self._watches[name]
         if what == "nothing":
             try:
-                return NormalAnswer(f"event {watch.read_chunk(QUIET_SECONDS)!r}")
-            except Silent:
-                return NormalAnswer("nothing")
+                return NormalizedResponse(f"event {watch.read_chunk(QUIET_SECONDS)!r}")
+            except ResponseTimeout:
+                return NormalizedResponse("nothing")
         chunk = watch.read_chunk()
         if what == "end":
-            return NormalAnswer(f"ended {chunk!r}")
-        return NormalAnswer(*normal_body(chunk, time.time()))
+            return NormalizedResponse(f"ended {chunk!r}")
+        return NormalizedResponse(*normalize_body(chunk, time.time()))
 
-    def _until_gone(self, target: str) -> NormalAnswer:
+    def _until_gone(self, target: str) -> NormalizedResponse:
         deadline = time.monotonic() + PATIENCE_SECONDS
         while True:
-            answer = self.ask("GET", target)
-            if answer.code == 404 or time.monotonic() > deadline:
-                return self._seen(answer, time.time(), sorted_nodes=False)
+            response = self.ask("GET", target)
+            if response.code == 404 or time.monotonic() > deadline:
+                return self._normalize(response, time.time(), sorted_nodes=False)
             time.sleep(0.02)
 
-    def _raw(self, raw: Raw) -> NormalAnswer:
+    def _raw(self, raw: RawStep) -> NormalizedResponse:
         connection = Connection(self.port, timeout_seconds=5.0)
-        seen: list[NormalAnswer] = []
+        seen: list[NormalizedResponse] = []
         try:
             connection.send(raw.data)
             if raw.finish:
                 connection.finish_sending()
             for number in range(raw.answers):
                 now = time.time()
-                answer = connection.read_answer(head=raw.heads)
-                seen.append(self._seen(answer, now, sorted_nodes=False))
+                response = connection.read_response(head=raw.heads)
+                seen.append(self._normalize(response, now, sorted_nodes=False))
                 if number == 0 and raw.then:
                     connection.send(raw.then)
             ends = "open" if connection.still_open() else "closed"
-        except Closed:
+        except ConnectionClosed:
             ends = "closed"
-        except Silent:
+        except ResponseTimeout:
             ends = "silent"
         finally:
             connection.close()
-        text = "\n---\n".join(each.text for each in seen)
-        return NormalAnswer(
+        text = "\n---\n".join(item.text for item in seen)
+        return NormalizedResponse(
             f"{text}\n--- then {ends}",
-            tuple(itertools.chain.from_iterable(each.numbers for each in seen)),
+            tuple(itertools.chain.from_iterable(item.numbers for item in seen)),
         )
 
-    def tidy(self, prefix: str) -> None:
+    def delete_keys(self, prefix: str) -> None:
         """Delete the row's keys, once none of them is about to expire."""
         deadline = time.monotonic() + PATIENCE_SECONDS
         while time.monotonic() < deadline:
-            answer = self.ask("GET", f"{prefix}?recursive=true")
-            ends = EXPIRATION.findall(answer.body)
+            response = self.ask("GET", f"{prefix}?recursive=true")
+            ends = EXPIRATION.findall(response.body)
             if not any(epoch_seconds(*end) < time.time() + 0.1 for end in ends):
                 break
             time.sleep(0.02)
         self.ask("DELETE", f"{prefix}?recursive=true")
 
-    def listen(self, heard: dict[str, list[NormalAnswer]]) -> bool:
+    def listen(self, heard: dict[str, list[NormalizedResponse]]) -> bool:
         """
         Read the pending events of the open watches. Return True if there were any.
         """
@@ -239,35 +252,39 @@ class Side:
             try:
                 while True:
                     chunk = watch.read_chunk(LISTEN_SECONDS)
-                    words.append(NormalAnswer(*normal_body(chunk, time.time())))
+                    words.append(
+                        NormalizedResponse(*normalize_body(chunk, time.time()))
+                    )
                     news = True
                     if not chunk:
                         self._watches.pop(name).close()
                         break
-            except Silent:
+            except ResponseTimeout:
                 pass
-            except Closed as closed:
-                words.append(NormalAnswer(f"(closed: {closed})"))
+            except ConnectionClosed as closed:
+                words.append(NormalizedResponse(f"(closed: {closed})"))
                 self._watches.pop(name).close()
         return news
 
-    def _seen(self, answer: Answer, now: float, *, sorted_nodes: bool) -> NormalAnswer:
-        seen = normal_answer(answer, now, sorted_nodes=sorted_nodes)
+    def _normalize(
+        self, answer: WireResponse, now: float, *, sorted_nodes: bool
+    ) -> NormalizedResponse:
+        seen = normalize_response(answer, now, sorted_nodes=sorted_nodes)
         text = seen.text
         if any(own.encode() in answer.body for own in self._names):
             text = LENGTH.sub("Content-Length: <length>", text, count=1)
-        return seen._replace(text=self._own_names(text))
+        return seen._replace(text=self._replace_own_names(text))
 
-    def _own_names(self, text: str) -> str:
+    def _replace_own_names(self, text: str) -> str:
         for own, common in self._names.items():
             text = text.replace(own, common)
         return text
 
 
-class Pair:
+class ServerPair:
     """Two servers that receive the same requests, and are kept at the same index."""
 
-    def __init__(self, oracle: Side, subject: Side) -> None:
+    def __init__(self, oracle: ComparedServer, subject: ComparedServer) -> None:
         self.oracle = oracle
         self.subject = subject
         self._numbers = itertools.count(1)
@@ -275,7 +292,7 @@ class Pair:
         """The longest time that a row spent between two waiting steps."""
 
     @property
-    def sides(self) -> tuple[Side, Side]:
+    def sides(self) -> tuple[ComparedServer, ComparedServer]:
         return self.oracle, self.subject
 
     def close(self) -> None:
@@ -305,7 +322,7 @@ class Pair:
         """
         for _ in range(ATTEMPTS_MAX):
             difference = self._first_difference(row)
-            if not difference or self._typing_seconds < row.shortest_life / 2:
+            if not difference or self._typing_seconds < row.shortest_ttl / 2:
                 break
         return difference
 
@@ -315,7 +332,7 @@ class Pair:
         try:
             difference = next(self._differences(row, prefix), "")
             for side in self.sides:
-                side.tidy(prefix)
+                side.delete_keys(prefix)
             return difference
         finally:
             self.close()
@@ -332,52 +349,56 @@ class Pair:
             if oracle != subject:
                 yield f"store counters rose by\n--- etcd\n{oracle}\n--- kvd\n{subject}"
         if row.listens:
-            yield from self._heard_differences()
+            yield from self._watch_event_differences()
 
     def step_differences(
         self, steps: Sequence[Step], prefix: str = "", base: int = 0
     ) -> Iterator[str]:
         """Run the steps on both servers, and yield each difference."""
-        began = time.monotonic()
+        started = time.monotonic()
         for number, step in enumerate(steps, start=1):
-            ready = placed(step, prefix, base)
+            ready = fill_placeholders(step, prefix, base)
             if isinstance(ready, str) and ready.startswith("pause "):
                 time.sleep(float(ready.split()[1]))  # sleep once for both servers
-                began = time.monotonic()
+                started = time.monotonic()
                 continue
-            difference = differs(*(side.step(ready) for side in self.sides))
+            difference = describe_difference(*(side.step(ready) for side in self.sides))
             now = time.monotonic()
-            if waits(ready):
-                began = now
-            self._typing_seconds = max(self._typing_seconds, now - began)
+            if is_waiting_step(ready):
+                started = now
+            self._typing_seconds = max(self._typing_seconds, now - started)
             if difference:
                 yield f"step {number}, {ready}:\n{difference}"
 
-    def _heard_differences(self) -> Iterator[str]:
+    def _watch_event_differences(self) -> Iterator[str]:
         """
         Yield the differences between the events of the open watches.
 
         A late event is waited for, and a missing event is reported.
         """
-        heard: list[dict[str, list[NormalAnswer]]] = [{}, {}]
+        received: list[dict[str, list[NormalizedResponse]]] = [{}, {}]
         deadline = time.monotonic() + LATE_SECONDS
         while True:
             news = [
                 side.listen(words)
-                for side, words in zip(self.sides, heard, strict=True)
+                for side, words in zip(self.sides, received, strict=True)
             ]
-            if _same_words(*heard) and not any(news):
+            if _same_words(*received) and not any(news):
                 return
             if time.monotonic() > deadline:
-                yield f"watches heard\n--- etcd\n{heard[0]}\n--- kvd\n{heard[1]}"
+                yield f"watches heard\n--- etcd\n{received[0]}\n--- kvd\n{received[1]}"
                 return
 
 
 def _same_words(
-    oracle: dict[str, list[NormalAnswer]], subject: dict[str, list[NormalAnswer]]
+    oracle: dict[str, list[NormalizedResponse]],
+    subject: dict[str, list[NormalizedResponse]],
 ) -> bool:
     return oracle.keys() == subject.keys() and all(
         len(words) == len(subject[name])
-        and not any(differs(*each) for each in zip(words, subject[name], strict=True))
+        and not any(
+            describe_difference(*item)
+            for item in zip(words, subject[name], strict=True)
+        )
         for name, words in oracle.items()
     )

@@ -11,8 +11,8 @@ from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 
 from tests.conformance.rows import Row, names, row
-from tests.conformance.side_by_side import Pair, Side
-from tests.conformance.test_metrics import page_of
+from tests.conformance.side_by_side import ComparedServer, ServerPair
+from tests.conformance.test_metrics import scrape_metrics
 
 from .conftest import check
 
@@ -500,7 +500,7 @@ MAY = [
 @pytest.fixture(scope="module")
 def auth_pair(lone_servers):
     """A server pair private to this module, so that other tests see no users."""
-    pair = Pair(*(Side(server.port) for server in lone_servers()))
+    pair = ServerPair(*(ComparedServer(server.port) for server in lone_servers()))
     yield pair
     pair.close()
 
@@ -524,7 +524,7 @@ def guarded_pair(auth_pair):
 @pytest.fixture(scope="module")
 def fresh_pair(lone_servers):
     """Another server pair, with a root user, for the random sequences."""
-    pair = Pair(*(Side(server.port) for server in lone_servers()))
+    pair = ServerPair(*(ComparedServer(server.port) for server in lone_servers()))
     for side in pair.sides:
         side.ask(*user("root", password=PASSWORD).split(maxsplit=2))
     yield pair
@@ -552,7 +552,7 @@ def test_unauthenticated_endpoints_match_etcd(guarded_pair, each):
 @pytest.mark.oracle
 def test_only_authorized_requests_are_counted_as_received(guarded_pair):
     name = "etcd_http_received_total"
-    before = [page_of(side.port).values(name) for side in guarded_pair.sides]
+    before = [scrape_metrics(side.port).values(name) for side in guarded_pair.sides]
     for side in guarded_pair.sides:
         for step in (
             "as ann:wrong GET /v2/keys/p/a",
@@ -565,7 +565,7 @@ def test_only_authorized_requests_are_counted_as_received(guarded_pair):
     rises = [
         {labels: value - was.get(labels, 0) for labels, value in now.items()}
         for now, was in zip(
-            (page_of(side.port).values(name) for side in guarded_pair.sides),
+            (scrape_metrics(side.port).values(name) for side in guarded_pair.sides),
             before,
             strict=True,
         )

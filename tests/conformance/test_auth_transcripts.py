@@ -8,9 +8,9 @@ import shlex
 import pytest
 
 from tests.conformance.fourfold import BAD_SYNTAX
-from tests.conformance.oddserver import PLAIN, odd_server
+from tests.conformance.oddserver import PLAIN, misbehaving_server
 from tests.conformance.programs import (
-    PATIENTLY,
+    LONG_TIMEOUTS,
     PROGRAMS,
     Program,
     kvctl,
@@ -200,11 +200,11 @@ DEBUG = [
 ]
 
 
-def typed(
+def run_command(
     server: Server, program: Program, command: str, stdin: str = ""
 ) -> tuple[int, str]:
     """Run a command, and return its exit status and all of its output."""
-    words = [*PATIENTLY, "--no-sync", "--endpoints", server.url]
+    words = [*LONG_TIMEOUTS, "--no-sync", "--endpoints", server.url]
     done = program([*words, *shlex.split(command)], stdin.encode(), {})
     said = f"{done.out}--- stderr\n{BAD_SYNTAX.sub('<bad syntax>', done.err)}"
     return done.status, said.replace(server.url, "<server>")
@@ -222,9 +222,9 @@ def test_user_and_role_commands_print_the_same_as_etcdctl(servers, commands):
     for name, program in PROGRAMS.items():
         for place, (command, status, *stdin) in enumerate(commands):
             for server in servers:
-                said = typed(server, program, command, *stdin)
-                told = expected.setdefault(f"{place}: {command}", said)
-                assert said == told, (name, server.make, command)
+                said = run_command(server, program, command, *stdin)
+                reported = expected.setdefault(f"{place}: {command}", said)
+                assert said == reported, (name, server.make, command)
                 assert said[0] == status, (name, server.make, said)
 
 
@@ -252,11 +252,12 @@ ODD = [
 )
 def test_invalid_server_responses_are_handled_like_etcdctl(command):
     require_etcdctl()
-    with odd_server() as server:
+    with misbehaving_server() as server:
         for how in ODD:
             words = ["--no-sync", "--endpoints", f"{server}/{how}", *command.split()]
             theirs, ours = (
-                program([*PATIENTLY, *words], b"", {}) for program in PROGRAMS.values()
+                program([*LONG_TIMEOUTS, *words], b"", {})
+                for program in PROGRAMS.values()
             )
             # The tools have different messages for invalid JSON.
             if re.search("json: cannot|invalid character|end of JSON", theirs.err):
@@ -273,7 +274,7 @@ def test_invalid_server_responses_are_handled_like_etcdctl(command):
 def test_passwd_fails_for_an_unknown_user(servers):
     """etcdctl creates the user instead, and then fails silently."""
     for server in servers:
-        status, said = typed(server, kvctl, "user passwd nobody", "secret\n")
+        status, said = run_command(server, kvctl, "user passwd nobody", "secret\n")
         assert status == 1
         assert said.endswith("--- stderr\nauth: User nobody does not exist.\n")
-        assert "nobody" not in typed(server, kvctl, "user list")[1]
+        assert "nobody" not in run_command(server, kvctl, "user list")[1]

@@ -10,8 +10,8 @@ import attrs
 import pytest
 
 from tests.conformance.conftest import SUBJECT
-from tests.conformance.normal_answers import without_words
-from tests.conformance.wire import Connection, Silent
+from tests.conformance.normal_answers import mask_error_messages
+from tests.conformance.wire import Connection, ResponseTimeout
 from tests.patience import until
 from tests.servers import Make
 
@@ -46,7 +46,7 @@ def row(name: str, *steps: tuple[str, ...], meant: str = "") -> Row:
     return Row(name, steps, meant)
 
 
-def refused(body: str) -> tuple[str, str]:
+def invalid_request(body: str) -> tuple[str, str]:
     return RANGE, body
 
 
@@ -101,7 +101,7 @@ ROWS = [
     row(
         "numbers and enumerations are read in two forms",
         *(
-            refused(f"{{{KEY},{field}}}")
+            invalid_request(f"{{{KEY},{field}}}")
             for field in (
                 '"limit":"-1"',
                 '"limit":5',
@@ -115,7 +115,7 @@ ROWS = [
     row(
         "a value of the wrong kind is told in Go's words",
         *(
-            refused(f"{{{field}}}")
+            invalid_request(f"{{{field}}}")
             for field in (
                 '"key":5',
                 '"key":"YQ==","limit":""',
@@ -134,12 +134,15 @@ ROWS = [
     ),
     row(
         "a body that is no object is refused",
-        *(refused(body) for body in ("[]", "5", '"x"', "null", "{", '{"key":"YQ=="')),
+        *(
+            invalid_request(body)
+            for body in ("[]", "5", '"x"', "null", "{", '{"key":"YQ=="')
+        ),
     ),
     row(
         "base64 for URLs and without its end is refused",
-        refused('{"key":"YQ"}'),
-        refused('{"key":"Y-_="}'),
+        invalid_request('{"key":"YQ"}'),
+        invalid_request('{"key":"Y-_="}'),
         meant="newer releases of etcd take both",
     ),
     row(
@@ -270,23 +273,23 @@ class Member:
             + data
         )
         try:
-            answer = connection.read_head()
-            if answer.header("Transfer-Encoding") == "chunked":
+            response = connection.read_head()
+            if response.header("Transfer-Encoding") == "chunked":
                 lines = list(_chunks(connection))
             else:
-                lines = [connection.read_body(answer).body]
+                lines = [connection.read_body(response).body]
         except Exception as error:
             return type(error).__name__
         finally:
             connection.close()
-        status = 400 if answer.code == _DEBIAN else answer.code
+        status = 400 if response.code == _DEBIAN else response.code
         kinds = [
             f"{name}: {value}"
-            for name, value in answer.headers
+            for name, value in response.headers
             if "Content-Type" in name
             and name not in {"X-Content-Type-Options", "Trailer"}
         ]
-        shown = without_words(b"|".join(lines)).decode()
+        shown = mask_error_messages(b"|".join(lines)).decode()
         shown = _LEASE.sub("<lease>", _IDS.sub(r'"\1":"<id>"', shown))
         return f"{status} {kinds} {shown}"
 
@@ -296,7 +299,7 @@ def _chunks(connection: Connection) -> Iterator[bytes]:
     while True:
         try:
             chunk = connection.read_chunk(_QUIET_SECONDS)
-        except Silent:
+        except ResponseTimeout:
             yield b"<open>"
             return
         if not chunk:

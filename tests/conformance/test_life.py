@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from tests.conformance.side_by_side import Pair, Side
+from tests.conformance.side_by_side import ComparedServer, ServerPair
 from tests.servers import Server
 
 pytestmark = [pytest.mark.oracle, pytest.mark.slow]
@@ -57,11 +57,11 @@ AFTER = (
 )
 
 
-def pair_of(servers: list[Server]) -> Pair:
-    return Pair(*(Side(server.port) for server in servers))
+def pair_of(servers: list[Server]) -> ServerPair:
+    return ServerPair(*(ComparedServer(server.port) for server in servers))
 
 
-def assert_same(pair: Pair, *steps: str) -> None:
+def assert_same(pair: ServerPair, *steps: str) -> None:
     try:
         difference = next(pair.step_differences(steps), "")
     finally:
@@ -152,11 +152,11 @@ def test_key_whose_ttl_elapsed_during_downtime_expires_after_restart(
         assert seen.numbers[1] <= -1.0
 
 
-def _statistics(side: Side) -> dict[str, int]:
+def _statistics(side: ComparedServer) -> dict[str, int]:
     """Return the store's statistics in etcd's order, including the watchers."""
     return json.loads(side.ask("GET", "/v2/stats/store").body)
 
 
 def _without_gets(counters: dict[str, int]) -> list[tuple[str, int]]:
     """Return the counters that a restart restores by replaying the Raft log."""
-    return [each for each in counters.items() if not each[0].startswith("gets")]
+    return [item for item in counters.items() if not item[0].startswith("gets")]

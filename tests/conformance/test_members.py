@@ -15,8 +15,8 @@ from tests.base.gocompat.test_json_struct import MISTAKES, TYPES
 from tests.base.gocompat.test_urls import REFUSED, TAKEN
 from tests.conformance.conftest import SUBJECT, check
 from tests.conformance.member_side import MemberSide
-from tests.conformance.rows import Json, Row, names
-from tests.conformance.side_by_side import Pair
+from tests.conformance.rows import JsonStep, Row, names
+from tests.conformance.side_by_side import ServerPair
 from tests.conformance.test_random import EXAMPLES
 from tests.frontend.v2.test_members import IDS
 from tests.servers import SAID_PEER_URL, Make, Server, free_ports
@@ -29,27 +29,27 @@ OWN = f"/v2/members/{OWN_ID}"
 NOWHERE = [f"http://127.0.0.1:{port}" for port in free_ports(3)]
 
 
-def post(body: str | bytes, kind: str | None = "application/json") -> Json:
+def post(body: str | bytes, kind: str | None = "application/json") -> JsonStep:
     return _json("POST", "/v2/members", body, kind)
 
 
 def put(
     body: str | bytes, kind: str | None = "application/json", target: str = OWN
-) -> Json:
+) -> JsonStep:
     return _json("PUT", target, body, kind)
 
 
-def _json(method: str, target: str, body: str | bytes, kind: str | None) -> Json:
+def _json(method: str, target: str, body: str | bytes, kind: str | None) -> JsonStep:
     if isinstance(body, str):
         body = body.encode()
-    return Json(method, target, body, kind)
+    return JsonStep(method, target, body, kind)
 
 
 def urls(*each: str) -> str:
     return json.dumps({"peerURLs": each})
 
 
-def row(name: str, *steps: Json | str) -> Row:
+def row(name: str, *steps: JsonStep | str) -> Row:
     return Row(name, steps)
 
 
@@ -151,11 +151,11 @@ ALONE = [
 
 
 @pytest.fixture(scope="module")
-def lone_pair(lone_servers) -> Iterator[Pair]:
+def lone_pair(lone_servers) -> Iterator[ServerPair]:
     """A private pair of single members, because these tests change their URLs."""
     oracle, subject = (MemberSide(server.port) for server in lone_servers())
     oracle.forgets = True
-    shared = Pair(oracle, subject)
+    shared = ServerPair(oracle, subject)
     yield shared
     shared.close()
 
@@ -205,10 +205,10 @@ def test_random_member_bodies_are_parsed_like_etcd(body, lone_pair) -> None:
 
 def sides(clusters: list[list[Server]], *, leader: bool) -> tuple[MemberSide, ...]:
     """Return the leader, or a follower, of each cluster."""
-    made = []
+    instance = []
     for servers, make in zip(clusters, (Make.ETCD, SUBJECT), strict=True):
         leads = servers[0].leader_name()
-        server = next(each for each in servers if (each.name == leads) == leader)
+        server = next(item for item in servers if (item.name == leads) == leader)
         common = {server.cluster_id(): "<cluster>"}
         for member in json.loads(server.ask("/v2/members")[2])["members"]:
             if not member["name"]:
@@ -219,9 +219,9 @@ def sides(clusters: list[list[Server]], *, leader: bool) -> tuple[MemberSide, ..
             # /v2/machines sorts the URLs, regardless of which member has them.
             common.update(dict.fromkeys(member["peerURLs"], "<peer URL>"))
             common.update(dict.fromkeys(member["clientURLs"], "<client URL>"))
-        made.append(MemberSide(server.port, common))
-        made[-1].forgets = make is Make.ETCD
-    return tuple(made)
+        instance.append(MemberSide(server.port, common))
+        instance[-1].forgets = make is Make.ETCD
+    return tuple(instance)
 
 
 @pytest.fixture(scope="module")
@@ -231,17 +231,17 @@ def open_clusters(make_clusters) -> list[list[Server]]:
 
 
 @pytest.fixture(scope="module")
-def leaders(open_clusters) -> Iterator[Pair]:
+def leaders(open_clusters) -> Iterator[ServerPair]:
     yield from _pair(open_clusters, leader=True)
 
 
 @pytest.fixture(scope="module")
-def followers(open_clusters) -> Iterator[Pair]:
+def followers(open_clusters) -> Iterator[ServerPair]:
     yield from _pair(open_clusters, leader=False)
 
 
-def _pair(clusters: list[list[Server]], *, leader: bool) -> Iterator[Pair]:
-    shared = Pair(*sides(clusters, leader=leader))
+def _pair(clusters: list[list[Server]], *, leader: bool) -> Iterator[ServerPair]:
+    shared = ServerPair(*sides(clusters, leader=leader))
     yield shared
     shared.close()
 
@@ -254,7 +254,7 @@ def fresh_url() -> str:
     return f"{NOWHERE[0]}?{next(fresh_numbers)}"
 
 
-def life(first: int) -> list[Json | str]:
+def member_lifecycle_steps(first: int) -> list[JsonStep | str]:
     """
     Return steps that add, update and remove a member.
 
@@ -295,12 +295,12 @@ def life(first: int) -> list[Json | str]:
     ]
 
 
-def unhurried(steps: list[Json | str]) -> list[Json | str]:
+def with_pauses(steps: list[JsonStep | str]) -> list[JsonStep | str]:
     """Add a pause after each change, because etcd drops one that follows too soon."""
-    slow: list[Json | str] = []
+    slow: list[JsonStep | str] = []
     for step in steps:
         slow.append(step)
-        if isinstance(step, Json) or step.startswith("DELETE"):
+        if isinstance(step, JsonStep) or step.startswith("DELETE"):
             slow.append("pause 0.1")
     return slow
 
@@ -309,8 +309,8 @@ def unhurried(steps: list[Json | str]) -> list[Json | str]:
 def test_member_add_update_and_remove_match_etcd(who, request) -> None:
     pair = request.getfixturevalue(who)
     first = len(pair.oracle.added) + 1
-    steps = life(first)
-    check(pair, row("a member's life", *unhurried(steps)))
+    steps = member_lifecycle_steps(first)
+    check(pair, row("a member's life", *with_pauses(steps)))
     for side in pair.sides:
         assert side.ask("GET", "/v2/members").body.count(b'"name":""') == 0
     pair.close()
@@ -350,13 +350,13 @@ changes = st.lists(
 )
 
 
-def steps_of(drawn: list[tuple[str, int]], before: int) -> list[Json | str]:
+def steps_of(drawn: list[tuple[str, int]], before: int) -> list[JsonStep | str]:
     """
     Convert generated steps to requests, and remove all added members at the end.
 
     :param before: the number of members added earlier.
     """
-    steps: list[Json | str] = []
+    steps: list[JsonStep | str] = []
     there: dict[int, str] = {}
     added = before
     for what, which in drawn:
@@ -414,17 +414,17 @@ def test_random_membership_changes_match_etcd(drawn, leaders) -> None:
 def test_change_that_would_lose_the_quorum_is_rejected(make_clusters) -> None:
     """Covers fault M08 of docs/design/faults.rst."""
     clusters = make_clusters(**{"join-as-voter": True, "election-timeout": 500})
-    pair = Pair(*sides(clusters, leader=True))
+    pair = ServerPair(*sides(clusters, leader=True))
     ids: list[dict[str, str]] = []
     for servers, side in zip(clusters, pair.sides, strict=True):
         listed = json.loads(servers[0].ask("/v2/members")[2])["members"]
-        others = [each for each in servers if each.port != side.port]
-        ids.append({each["name"]: each["id"] for each in listed})
-        ids[-1]["dead"], ids[-1]["alive"] = (ids[-1][each.name] for each in others)
+        others = [item for item in servers if item.port != side.port]
+        ids.append({item["name"]: item["id"] for item in listed})
+        ids[-1]["dead"], ids[-1]["alive"] = (ids[-1][item.name] for item in others)
         others[0].kill()
     time.sleep(1.2)  # wait for the leader to notice
 
-    steps: list[tuple[Json | str, int]] = [
+    steps: list[tuple[JsonStep | str, int]] = [
         ("GET /v2/keys/", 200),
         (post(urls(fresh_url())), 500),
         ("DELETE /v2/members/{alive}", 500),
@@ -445,5 +445,5 @@ def test_change_that_would_lose_the_quorum_is_rejected(make_clusters) -> None:
     pair.close()
 
 
-def _with_id(step: Json | str, known: dict[str, str]) -> Json | str:
+def _with_id(step: JsonStep | str, known: dict[str, str]) -> JsonStep | str:
     return step.format(**known) if isinstance(step, str) else step

@@ -13,7 +13,7 @@ import pytest
 from kvd.frontend.metrics.table import ETCD, PROCESS
 from tests.conformance.conftest import STEADY, SUBJECT
 from tests.conformance.rows import names, row
-from tests.conformance.side_by_side import Pair, Side
+from tests.conformance.side_by_side import ComparedServer, ServerPair
 from tests.conformance.test_beside import COUNTED
 from tests.patience import PATIENCE_SECONDS, until
 from tests.servers import HOST, Make, free_ports, kill_all, lone_member, start_all
@@ -37,7 +37,7 @@ RISING = (
 
 
 @attrs.frozen
-class Page:
+class ScrapedMetrics:
     """
     The parsed ``/metrics`` response of a member.
 
@@ -56,18 +56,18 @@ class Page:
         return {key[1]: value for key, value in self.samples.items() if key[0] == name}
 
 
-def page_of(port: int) -> Page:
+def scrape_metrics(port: int) -> ScrapedMetrics:
     connection = HTTPConnection(HOST, port, timeout=PATIENCE_SECONDS)
     try:
         connection.request("GET", "/metrics")
-        answer = connection.getresponse()
-        text = answer.read().decode()
-        assert answer.status == 200
-        kind = answer.getheader("Content-Type")
+        response = connection.getresponse()
+        text = response.read().decode()
+        assert response.status == 200
+        kind = response.getheader("Content-Type")
         assert kind == "text/plain; version=0.0.4; charset=utf-8"
     finally:
         connection.close()
-    page = Page({}, defaultdict(set), defaultdict(set), {})
+    page = ScrapedMetrics({}, defaultdict(set), defaultdict(set), {})
     for line in text.splitlines():
         found = _TYPE.fullmatch(line)
         if found:
@@ -88,7 +88,9 @@ def page_of(port: int) -> Page:
     return page
 
 
-def assert_alike(oracle: Page, subject: Page, prefix: str) -> set[str]:
+def assert_alike(
+    oracle: ScrapedMetrics, subject: ScrapedMetrics, prefix: str
+) -> set[str]:
     """
     Assert that etcd also has each of the subject's metrics, and return their names.
     """
@@ -116,20 +118,20 @@ def test_metric_types_labels_and_buckets_match_etcd(pair) -> None:
         "DELETE $/q?recursive=true",
     )
     assert pair.difference(every) == ""
-    oracle, subject = (page_of(side.port) for side in pair.sides)
+    oracle, subject = (scrape_metrics(side.port) for side in pair.sides)
     ours = assert_alike(oracle, subject, "etcd_")
     assert_alike(oracle, subject, "process_")
     assert_alike(oracle, subject, "os_")
     if SUBJECT is Make.KVD:
         # Metrics that exist only in a multi-member cluster are compared below.
-        expected = {each.name for each in (*ETCD, *PROCESS)}
+        expected = {item.name for item in (*ETCD, *PROCESS)}
         missing = expected - subject.types.keys()
         assert all(name.startswith("etcd_network_") for name in missing)
     assert len(ours) > 20
 
 
 def test_member_status_metrics_match_etcd(pair) -> None:
-    oracle, subject = (page_of(side.port) for side in pair.sides)
+    oracle, subject = (scrape_metrics(side.port) for side in pair.sides)
     for name in (
         "etcd_server_id",
         "etcd_server_has_leader",
@@ -177,7 +179,7 @@ ROWS = [*COUNTED, *WATCHED]
 def test_counters_increase_as_in_etcd(pair, counted) -> None:
     prefix = f"/v2/keys{pair.fresh_prefix()}"
     base = pair.align()
-    before = [page_of(side.port) for side in pair.sides]
+    before = [scrape_metrics(side.port) for side in pair.sides]
     risen = False
     try:
         list(pair.step_differences(counted.steps, prefix, base))
@@ -185,7 +187,7 @@ def test_counters_increase_as_in_etcd(pair, counted) -> None:
             oracle, subject = (
                 {
                     labels: rise
-                    for labels, value in page_of(side.port).values(name).items()
+                    for labels, value in scrape_metrics(side.port).values(name).items()
                     if (rise := value - past.values(name).get(labels, 0))
                 }
                 for side, past in zip(pair.sides, before, strict=True)
@@ -204,7 +206,7 @@ def test_watcher_gauge_counts_pending_watches(pair) -> None:
         for step in (f"w> GET {prefix}/f?wait=true", f"v> GET {prefix}?wait=true"):
             for side in pair.sides:
                 side.step(step)
-        counts = [page_of(side.port).values(watchers)[()] for side in pair.sides]
+        counts = [scrape_metrics(side.port).values(watchers)[()] for side in pair.sides]
         assert counts == [2, 2]
     finally:
         pair.close()
@@ -264,15 +266,15 @@ def test_metrics_port_responses_match_etcd(oracle, tmp_path) -> None:
     try:
         for server in servers:
             start_all([server])
-        pair = Pair(*(Side(port) for port in ports))
-        for each in PORT_ROWS:
-            assert next(pair.step_differences(each.steps), "") == ""
+        pair = ServerPair(*(ComparedServer(port) for port in ports))
+        for row in PORT_ROWS:
+            assert next(pair.step_differences(row.steps), "") == ""
         for method in ("GET", "PUT", "HEAD"):
             heads = [side.ask(method, "/metrics") for side in pair.sides]
             assert heads[0].code == heads[1].code == 200
             assert heads[0].header("Content-Type") == heads[1].header("Content-Type")
         pair.close()
-        assert_alike(*(page_of(port) for port in ports), "etcd_")
+        assert_alike(*(scrape_metrics(port) for port in ports), "etcd_")
     finally:
         kill_all(servers)
 
@@ -281,20 +283,20 @@ def test_peer_metrics_match_etcd(make_clusters) -> None:
     pages = []
     for servers in make_clusters(**STEADY):
         leader_name = servers[0].leader_name()
-        leader = next(each for each in servers if each.name == leader_name)
-        gone = next(each for each in servers if each.name != leader_name)
-        for each in servers:
-            _wait_for(each, "etcd_network_peer_round_trip_time_seconds_count", "To", 2)
-        followers = [each for each in servers if each.name != leader_name]
-        told = [page_of(each.port) for each in (leader, *followers)]
-        pages.append(told)
-        for page in told:
+        leader = next(item for item in servers if item.name == leader_name)
+        gone = next(item for item in servers if item.name != leader_name)
+        for item in servers:
+            _wait_for(item, "etcd_network_peer_round_trip_time_seconds_count", "To", 2)
+        followers = [item for item in servers if item.name != leader_name]
+        reported = [scrape_metrics(item.port) for item in (leader, *followers)]
+        pages.append(reported)
+        for page in reported:
             active = page.values("etcd_network_active_peers")
             assert list(active.values()) == [1, 1]
         gone.kill()
         _wait_for(leader, "etcd_network_disconnected_peers_total", "Remote", 1)
         _wait_for(leader, "etcd_network_peer_sent_failures_total", "To", 1)
-        after = page_of(leader.port)
+        after = scrape_metrics(leader.port)
         pages.append([after])
         active = after.values("etcd_network_active_peers")
         assert sorted(active.values()) == [0, 1]
@@ -305,7 +307,7 @@ def test_peer_metrics_match_etcd(make_clusters) -> None:
             seen |= assert_alike(oracle, subject, "etcd_network_")
     if SUBJECT is Make.KVD:
         assert seen == {
-            each.name for each in ETCD if each.name.startswith("etcd_network_")
+            item.name for item in ETCD if item.name.startswith("etcd_network_")
         }
 
 
@@ -313,7 +315,7 @@ def _wait_for(server, name: str, label: str, count: int) -> None:
     """Wait until the metric has samples for ``count`` peers."""
 
     def told() -> bool:
-        found = page_of(server.port).values(name)
+        found = scrape_metrics(server.port).values(name)
         assert all(label in dict(labels) for labels in found)
         return sum(map(bool, found.values())) >= count
 

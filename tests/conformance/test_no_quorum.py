@@ -10,8 +10,8 @@ import time
 import pytest
 
 from tests.conformance.conftest import STEADY, SUBJECT
-from tests.conformance.rows import Json, Step
-from tests.conformance.side_by_side import Side
+from tests.conformance.rows import JsonStep, Step
+from tests.conformance.side_by_side import ComparedServer
 from tests.patience import until
 from tests.servers import Make, Server
 
@@ -48,8 +48,8 @@ BLOCKED = (
 # leader, whereas kvd immediately responds that the request had no effect.
 NEW_URL = b'{"peerURLs":["http://127.0.0.1:9"]}'
 CHANGES = (
-    Json("POST", "/v2/members", NEW_URL),
-    Json("PUT", "/v2/members/1", NEW_URL),
+    JsonStep("POST", "/v2/members", NEW_URL),
+    JsonStep("PUT", "/v2/members/1", NEW_URL),
     "DELETE /v2/members/1",
 )
 
@@ -89,7 +89,7 @@ def test_ids_are_derived_from_peer_urls_and_token(clusters) -> None:
             assert member["id"] == f"{int(digest.hexdigest()[:16], 16):x}"
         ids = [int(member["id"], 16) for member in members]
         assert ids == sorted(ids)
-        packed = b"".join(each.to_bytes(8, "big") for each in ids)
+        packed = b"".join(item.to_bytes(8, "big") for item in ids)
         expected = hashlib.sha1(packed).hexdigest()[:16]
         assert servers[0].cluster_id() == f"{int(expected, 16):x}"
 
@@ -99,7 +99,7 @@ def test_all_members_report_the_same_members_leader_and_machines(clusters) -> No
         for path in ("/v2/members", "/v2/members/leader", "/v2/machines"):
             bodies = {server.ask(path)[2] for server in servers}
             assert len(bodies) == 1
-        assert bodies == {", ".join(sorted(each.url for each in servers)).encode()}
+        assert bodies == {", ".join(sorted(item.url for item in servers)).encode()}
 
 
 def test_only_the_leader_reports_follower_statistics(clusters) -> None:
@@ -141,20 +141,23 @@ def test_writes_are_counted_on_all_members_and_gets_only_locally(clusters) -> No
     rises = []
     for servers in clusters:
         leader = servers[0].leader_name()
-        asked, *others = sorted(servers, key=lambda each: each.name == leader)
-        members = (asked, *others)
-        before = [_counted(member) for member in members]
+        pending, *others = sorted(servers, key=lambda each: each.name == leader)
+        members = (pending, *others)
+        before = [_store_counters(member) for member in members]
         for method, path, form in AT_A_FOLLOWER:
-            assert asked.ask(path, method, form)[0]
+            assert pending.ask(path, method, form)[0]
         until(
             lambda: all(
-                _counted(each)["expireCount"] == was["expireCount"] + 1
+                _store_counters(each)["expireCount"] == was["expireCount"] + 1
                 for each, was in zip(members, before, strict=True)
             )
         )
         rises.append(
             [
-                {name: value - was[name] for name, value in _counted(each).items()}
+                {
+                    name: value - was[name]
+                    for name, value in _store_counters(each).items()
+                }
                 for each, was in zip(members, before, strict=True)
             ]
         )
@@ -169,18 +172,18 @@ def test_writes_are_counted_on_all_members_and_gets_only_locally(clusters) -> No
 
 def test_watchers_are_counted_on_their_own_member(clusters) -> None:
     for servers in clusters:
-        asked, *others = servers
-        side = Side(asked.port)
-        before = [_counted(server)["watchers"] for server in servers]
+        pending, *others = servers
+        side = ComparedServer(pending.port)
+        before = [_store_counters(server)["watchers"] for server in servers]
         assert "200 OK" in side.step("w> GET /v2/keys/w?wait=true").text
-        assert _counted(asked)["watchers"] == before[0] + 1
-        assert [_counted(each)["watchers"] for each in others] == before[1:]
+        assert _store_counters(pending)["watchers"] == before[0] + 1
+        assert [_store_counters(other)["watchers"] for other in others] == before[1:]
         side.close()
-        until(lambda: _counted(asked)["watchers"] == before[0])
+        until(lambda: _store_counters(pending)["watchers"] == before[0])
 
 
 def test_self_stats_of_leader_and_followers_match_etcd(clusters) -> None:
-    told = []
+    reported = []
     for servers in clusters:
         names = _names(servers)
         leader = servers[0].leader_name()
@@ -189,7 +192,7 @@ def test_self_stats_of_leader_and_followers_match_etcd(clusters) -> None:
         for server in sorted(servers, key=lambda each: each.name != leader):
             about = json.loads(server.ask("/v2/stats/self")[2])
             assert list(about["leaderInfo"]) == ["leader", "uptime", "startTime"]
-            told.append(
+            reported.append(
                 (
                     about["state"],
                     names[about["leaderInfo"]["leader"]] == f"<id of {leader}>",
@@ -198,16 +201,16 @@ def test_self_stats_of_leader_and_followers_match_etcd(clusters) -> None:
                     list(about),
                 )
             )
-    half = len(told) // 2
-    assert told[:half] == told[half:]
-    assert [each[0] for each in told[half:]] == [
+    half = len(reported) // 2
+    assert reported[:half] == reported[half:]
+    assert [each[0] for each in reported[half:]] == [
         "StateLeader",
         "StateFollower",
         "StateFollower",
     ]
 
 
-def _counted(server: Server) -> dict[str, int]:
+def _store_counters(server: Server) -> dict[str, int]:
     counted: dict[str, int] = json.loads(server.ask("/v2/stats/store")[2])
     return counted
 
@@ -229,7 +232,7 @@ def test_member_without_quorum_responds_like_etcd(failing) -> None:
     for servers in failing:
         leader = servers[0].leader_name()
         assert servers[0].ask("/v2/keys/a", "PUT", "value=1")[0] == 201
-        last.append(next(at for at, each in enumerate(servers) if each.name == leader))
+        last.append(next(at for at, item in enumerate(servers) if item.name == leader))
     names = [_names(servers) for servers in failing]
     for servers, survivor in zip(failing, last, strict=True):
         for at, server in enumerate(servers):
@@ -237,24 +240,24 @@ def test_member_without_quorum_responds_like_etcd(failing) -> None:
                 server.kill()
     time.sleep(3 * ELECTION_MS / 1000)  # wait for check-quorum to make it step down
 
-    def side(which: int) -> Side:
-        return Side(failing[which][last[which]].port, names[which])
+    def side(which: int) -> ComparedServer:
+        return ComparedServer(failing[which][last[which]].port, names[which])
 
     # Send the blocking requests concurrently, so that their timeouts overlap.
     with concurrent.futures.ThreadPoolExecutor(20) as pool:
         waiting = [
-            [pool.submit(_timed, side(which), step) for which in (0, 1)]
+            [pool.submit(_timed_step, side(which), step) for which in (0, 1)]
             for step in BLOCKED
         ]
         changing = [
-            [pool.submit(_timed, side(which), step) for which in (0, 1)]
+            [pool.submit(_timed_step, side(which), step) for which in (0, 1)]
             for step in CHANGES
         ]
         for which in (0, 1):
             _check_statistics_without_a_leader(failing[which][last[which]])
         for step in ANSWERED:
-            oracle, subject = (_timed(side(which), step) for which in (0, 1))
-            assert _anonymous(oracle[0]) == _anonymous(subject[0]), step
+            oracle, subject = (_timed_step(side(which), step) for which in (0, 1))
+            assert _normalize_listing(oracle[0]) == _normalize_listing(subject[0]), step
         for step, (first, second) in zip(BLOCKED, waiting, strict=True):
             oracle, subject = first.result(), second.result()
             assert "500 Internal Server Error" in oracle[0]
@@ -286,14 +289,14 @@ def _check_statistics_without_a_leader(server: Server) -> None:
     assert server.ask("/metrics")[2].count(b"\netcd_server_has_leader 0") == 1
 
 
-def _timed(side: Side, step: Step) -> tuple[str, float]:
-    began = time.monotonic()
+def _timed_step(side: ComparedServer, step: Step) -> tuple[str, float]:
+    started = time.monotonic()
     text = side.step(step).text
     side.close()
-    return text, time.monotonic() - began
+    return text, time.monotonic() - started
 
 
-def _anonymous(text: str) -> str:
+def _normalize_listing(text: str) -> str:
     """Sort listed members by name, and drop the health reason, which etcd 3.4 lacks."""
     reason = ',"reason":"RAFT NO LEADER"'
     if reason in text:
@@ -307,11 +310,11 @@ def _anonymous(text: str) -> str:
 
 def test_cluster_recovers_when_a_second_member_returns(failing) -> None:
     # This depends on the previous test, and restarts one of the two killed members.
-    answers = []
+    responses = []
     for servers in failing:
-        down = next(each for each in servers if not each.running)
+        down = next(server for server in servers if not server.running)
         down.start()
         down.wait_ready(index=1)
-        answers.append(down.ask("/v2/keys/back", "PUT", "value=1")[0])
-        answers.append(down.ask("/v2/keys/back?quorum=true")[0])
-    assert answers == [201, 200] * 2
+        responses.append(down.ask("/v2/keys/back", "PUT", "value=1")[0])
+        responses.append(down.ask("/v2/keys/back?quorum=true")[0])
+    assert responses == [201, 200] * 2

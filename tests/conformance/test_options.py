@@ -27,7 +27,7 @@ ANY_PORT = "http://127.0.0.1:0"
 
 
 @attrs.frozen
-class Wrong:
+class InvalidOptionCase:
     """
     An invalid command line, and the expected error.
 
@@ -46,10 +46,12 @@ class Wrong:
 
 
 def flags(name: str, *arguments: str, status: int, said: str | tuple[str, ...]):
-    return Wrong(name, arguments, status, (said,) if isinstance(said, str) else said)
+    return InvalidOptionCase(
+        name, arguments, status, (said,) if isinstance(said, str) else said
+    )
 
 
-def value(option: str, text: str) -> Wrong:
+def value(option: str, text: str) -> InvalidOptionCase:
     """Return a case with a value that the option's type cannot parse."""
     return flags(
         f"{option} {text}",
@@ -59,12 +61,12 @@ def value(option: str, text: str) -> Wrong:
     )
 
 
-def url(option: str, text: str, said: str, status: int = 2) -> Wrong:
+def url(option: str, text: str, said: str, status: int = 2) -> InvalidOptionCase:
     return flags(f"{option} {text}", f"--{option}", text, status=status, said=said)
 
 
-def file(name: str, content: str, *said: str) -> Wrong:
-    return Wrong(name, (), 1, said, content)
+def file(name: str, content: str, *said: str) -> InvalidOptionCase:
+    return InvalidOptionCase(name, (), 1, said, content)
 
 
 ADVERTISED = ("--advertise-client-urls", "http://127.0.0.1:1")
@@ -250,14 +252,14 @@ ROWS = [
         "initial-cluster-state: old\n",
         "old",
     ),
-    Wrong(
+    InvalidOptionCase(
         "a word for a number in a variable",
         (),
         1,
         ('"x"', "ETCD_MAX_WALS"),
         environ=(("ETCD_MAX_WALS", "x"),),
     ),
-    Wrong(
+    InvalidOptionCase(
         "a log level",
         ("--log-level=loud",),
         2,
@@ -289,14 +291,14 @@ def test_invalid_option_is_reported_as_in_etcd(
     )
     with pytest.raises(SystemExit) as ended:
         Options().parseOptions(arguments)
-    told = capsys.readouterr().err
+    reported = capsys.readouterr().err
     assert etcd.returncode == wrong.status
     assert ended.value.code == wrong.status
     for words in wrong.said:
         assert words.lower() in (etcd.stdout + etcd.stderr).lower()
-        assert words.lower() in told.lower()
-    assert all(line.startswith("kvd: ") for line in told.splitlines())
-    assert "Traceback" not in told
+        assert words.lower() in reported.lower()
+    assert all(line.startswith("kvd: ") for line in reported.splitlines())
+    assert "Traceback" not in reported
     if wrong.meant:
         assert "panic" in etcd.stderr
 

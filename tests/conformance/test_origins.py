@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.conformance.rows import Raw, names, row
-from tests.conformance.side_by_side import Pair, Side
+from tests.conformance.rows import RawStep, names, row
+from tests.conformance.side_by_side import ComparedServer, ServerPair
 
 from .conftest import check
 
@@ -17,13 +17,15 @@ HOSTS = "server,127.0.0.1,good.example,2001:db8::1"
 
 def ask(
     target: bytes, *headers: bytes, method: bytes = b"GET", host: bytes = b"server"
-) -> Raw:
-    head = b"".join(each + b"\r\n" for each in headers)
+) -> RawStep:
+    head = b"".join(header + b"\r\n" for header in headers)
     data = method + b" " + target + b" HTTP/1.1\r\nHost: " + host + b"\r\n"
-    return Raw(data + head + b"\r\n")
+    return RawStep(data + head + b"\r\n")
 
 
-def from_(origin: bytes, target: bytes = b"/version", method: bytes = b"GET") -> Raw:
+def from_(
+    origin: bytes, target: bytes = b"/version", method: bytes = b"GET"
+) -> RawStep:
     return ask(target, b"Origin: " + origin, method=method)
 
 
@@ -66,7 +68,7 @@ CORS = [
         ask(b"/v2/keys", method=b"OPTIONS"),
         from_(A, b"*", b"OPTIONS"),
     ),
-    row("head has them, too", Raw(from_(A, b"/v2/keys", b"HEAD").data, heads=True)),
+    row("head has them, too", RawStep(from_(A, b"/v2/keys", b"HEAD").data, heads=True)),
     row(
         "a watch has them, too",
         "PUT $/w value=1",
@@ -113,7 +115,7 @@ MISDIRECTED = [
         ),
         (
             "an old client without a host is misdirected",
-            Raw(b"GET /version HTTP/1.0\r\n\r\n"),
+            RawStep(b"GET /version HTTP/1.0\r\n\r\n"),
         ),
         (
             "no origin helps another host",
@@ -133,7 +135,9 @@ BY_DEFAULT = row(
 
 
 def test_default_cors_behavior_compared_with_etcd(lone_servers):
-    pair = Pair(*(Side(server.port) for server in lone_servers(cors="")))
+    pair = ServerPair(
+        *(ComparedServer(server.port) for server in lone_servers(cors=""))
+    )
     check(pair, BY_DEFAULT)
     pair.close()
 
@@ -141,7 +145,7 @@ def test_default_cors_behavior_compared_with_etcd(lone_servers):
 @pytest.fixture(scope="module")
 def guarded(lone_servers):
     servers = lone_servers(**{"cors": ORIGINS, "host-whitelist": HOSTS})
-    pair = Pair(*(Side(server.port) for server in servers))
+    pair = ServerPair(*(ComparedServer(server.port) for server in servers))
     yield pair
     pair.close()
 

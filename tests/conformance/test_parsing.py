@@ -6,17 +6,17 @@ import itertools
 
 import pytest
 
-from tests.conformance.rows import Raw, Row, names, row
+from tests.conformance.rows import RawStep, Row, names, row
 
 pytestmark = pytest.mark.oracle
 
 MIB = 1 << 20
 
 
-def put(content_type: str | None, body: bytes, target: str = "$/a") -> Raw:
+def put(content_type: str | None, body: bytes, target: str = "$/a") -> RawStep:
     typed = "" if content_type is None else f"Content-Type: {content_type}\r\n"
     head = f"PUT {target} HTTP/1.1\r\nHost: s\r\n{typed}Content-Length: {len(body)}"
-    return Raw(head.encode("latin-1") + b"\r\n\r\n" + body)
+    return RawStep(head.encode("latin-1") + b"\r\n\r\n" + body)
 
 
 METHODS = ("GET", "HEAD", "PUT", "POST", "DELETE", "PATCH", "TRACE", "get", "X")
@@ -169,12 +169,12 @@ SOURCES = [
     ),
     row(
         "a get's type is not looked at",
-        Raw(b"GET $/a HTTP/1.1\r\nHost: s\r\nContent-Type: ;\r\n\r\n"),
-        Raw(b"DELETE $/a HTTP/1.1\r\nHost: s\r\nContent-Type: ;\r\n\r\n"),
+        RawStep(b"GET $/a HTTP/1.1\r\nHost: s\r\nContent-Type: ;\r\n\r\n"),
+        RawStep(b"DELETE $/a HTTP/1.1\r\nHost: s\r\nContent-Type: ;\r\n\r\n"),
     ),
     row(
         "a post's type is",
-        Raw(b"POST $/a HTTP/1.1\r\nHost: s\r\nContent-Type: ;\r\n\r\n"),
+        RawStep(b"POST $/a HTTP/1.1\r\nHost: s\r\nContent-Type: ;\r\n\r\n"),
     ),
     *(
         row(
@@ -251,7 +251,7 @@ MISTAKES = (
 )
 
 
-def one_by_one(name: str, values: tuple[str, ...]) -> Row:
+def row_per_field(name: str, values: tuple[str, ...]) -> Row:
     """
     Return a row that tries each value of a field, on a method that mostly ignores it.
     """
@@ -304,7 +304,7 @@ LATE = {"waitIndex", "stream"}  # DELETE ignores these
 
 VALIDATION = [
     *(
-        one_by_one(name, BOOLEANS)
+        row_per_field(name, BOOLEANS)
         for name in (
             "recursive",
             "sorted",
@@ -316,7 +316,7 @@ VALIDATION = [
             "refresh",
         )
     ),
-    *(one_by_one(name, NUMBERS) for name in ("prevIndex", "waitIndex", "ttl")),
+    *(row_per_field(name, NUMBERS) for name in ("prevIndex", "waitIndex", "ttl")),
     row(
         "values that wait takes and refuses",
         *(f"GET $/no?quorum=true&wait={value}" for value in BOOLEANS),
@@ -428,7 +428,7 @@ STATES = {
 
 def conditions() -> list[str]:
     combined = itertools.product(PREV_EXIST, PREV_VALUE, PREV_INDEX)
-    return ["&".join(filter(None, each)) for each in combined]
+    return ["&".join(filter(None, item)) for item in combined]
 
 
 DISPATCH = (

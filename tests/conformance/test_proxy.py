@@ -9,9 +9,9 @@ import attrs
 import pytest
 
 from tests.conformance.conftest import SUBJECT, check
-from tests.conformance.rows import Raw, names, row
-from tests.conformance.side_by_side import Pair, Side
-from tests.conformance.wire import Answer
+from tests.conformance.rows import RawStep, names, row
+from tests.conformance.side_by_side import ComparedServer, ServerPair
+from tests.conformance.wire import WireResponse
 from tests.patience import until
 from tests.servers import Make, Server, kill_all, lone_member, proxy_before, start_all
 
@@ -24,20 +24,20 @@ CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
 LOCAL = "/v2/config/local/proxy"
 
 
-class ProxySide(Side):
+class ProxySide(ComparedServer):
     """
     A proxy under comparison. Ignores the CORS headers that etcd's proxy duplicates.
     """
 
-    def _seen(self, answer: Answer, now: float, *, sorted_nodes: bool):
+    def _normalize(self, answer: WireResponse, now: float, *, sorted_nodes: bool):
         once = tuple(dict.fromkeys(answer.headers))
-        return super()._seen(
+        return super()._normalize(
             answer._replace(headers=once), now, sorted_nodes=sorted_nodes
         )
 
 
 @attrs.frozen
-class Stand:
+class ProxySetup:
     """An etcd or kvd member, with proxies of the same implementation."""
 
     member: Server
@@ -45,15 +45,15 @@ class Stand:
     reading: Server
     alone: Server
 
-    def side(self, which: Server) -> Side:
+    def side(self, which: Server) -> ComparedServer:
         return ProxySide(which.port, {self.member.url: "<the member>"})
 
 
-def stand(make: Make, folder) -> Stand:
+def start_proxy_setup(make: Make, folder) -> ProxySetup:
     member = lone_member(make, folder / "member")
     member.options["advertise-client-urls"] = member.url
     peers = [str(member.options["listen-peer-urls"])]
-    return Stand(
+    return ProxySetup(
         member,
         proxy_before(make, folder / "on", peers, **OPTIONS),
         proxy_before(make, folder / "readonly", peers, proxy="readonly", **OPTIONS),
@@ -62,44 +62,51 @@ def stand(make: Make, folder) -> Stand:
 
 
 @pytest.fixture(scope="module")
-def stands(oracle, tmp_path_factory) -> Iterator[list[Stand]]:
+def stands(oracle, tmp_path_factory) -> Iterator[list[ProxySetup]]:
     """The etcd setup and the kvd setup, in that order."""
-    made = [
-        stand(make, tmp_path_factory.mktemp(role))
+    instance = [
+        start_proxy_setup(make, tmp_path_factory.mktemp(role))
         for role, make in (("oracle", Make.ETCD), ("subject", SUBJECT))
     ]
-    servers = [server for each in made for server in attrs.astuple(each, recurse=False)]
+    servers = [
+        server for item in instance for server in attrs.astuple(item, recurse=False)
+    ]
     try:
-        for each in made:
-            start_all([each.member])
+        for item in instance:
+            start_all([item.member])
         for server in servers:
             if not server.running:
                 server.start()
         for server in servers:
             until(lambda server=server: server.ask(LOCAL)[0])
-        yield made
+        yield instance
     finally:
         kill_all(servers)
 
 
-def pair_of(stands, name: str) -> Iterator[Pair]:
-    pair = Pair(*(each.side(getattr(each, name)) for each in stands))
+def pair_of(stands, name: str) -> Iterator[ServerPair]:
+    pair = ServerPair(
+        *(
+            start_proxy_setup.side(getattr(start_proxy_setup, name))
+            for start_proxy_setup in stands
+        )
+    )
     yield pair
     pair.close()
 
 
 @pytest.fixture(scope="module")
-def forwarding(stands) -> Iterator[Pair]:
+def forwarding(stands) -> Iterator[ServerPair]:
     yield from pair_of(stands, "forwarding")
 
 
 @pytest.fixture(scope="module")
-def reading(stands) -> Iterator[Pair]:
+def reading(stands) -> Iterator[ServerPair]:
     yield from pair_of(stands, "reading")
 
 
 @pytest.fixture(scope="module")
-def alone(stands) -> Iterator[Pair]:
+def alone(stands) -> Iterator[ServerPair]:
     yield from pair_of(stands, "alone")
 
 
@@ -177,38 +184,38 @@ FORWARDED = [
         f"HEAD {LOCAL}",
         f"GET {LOCAL}/",
     ),
-    row("a body of chunks", Raw(b"PUT $/a HTTP/1.1\r\nHost: s\r\n" + FORM + CHUNKED + b"7\r\nvalue=1\r\n0\r\n\r\n")),
+    row("a body of chunks", RawStep(b"PUT $/a HTTP/1.1\r\nHost: s\r\n" + FORM + CHUNKED + b"7\r\nvalue=1\r\n0\r\n\r\n")),
     row(
         "a body that cannot be read",
-        Raw(b"PUT $/a HTTP/1.1\r\nHost: s\r\n" + FORM + CHUNKED + b"zz\r\n"),
-        Raw(b"PUT $/a HTTP/1.1\r\nHost: s\r\n" + FORM + CHUNKED + b"3\r\nabcd\r\n"),
+        RawStep(b"PUT $/a HTTP/1.1\r\nHost: s\r\n" + FORM + CHUNKED + b"zz\r\n"),
+        RawStep(b"PUT $/a HTTP/1.1\r\nHost: s\r\n" + FORM + CHUNKED + b"3\r\nabcd\r\n"),
     ),
     row(
         "a client that waits to be told",
-        Raw(
+        RawStep(
             b"PUT $/a HTTP/1.1\r\nHost: s\r\nExpect: 100-continue\r\n"
             b"Content-Length: 7\r\n" + FORM + b"\r\nvalue=1",
             answers=2,
         ),
     ),
-    row("an unwanted body", Raw(b"GET $/a HTTP/1.1\r\nHost: s\r\nContent-Length: 3\r\n\r\nabc")),
-    row("HTTP/1.0", Raw(b"GET $/a HTTP/1.0\r\n\r\n")),
-    row("HTTP/1.0 that would stay", Raw(b"GET $/a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")),
-    row("the last request", Raw(b"GET $/a HTTP/1.1\r\nHost: s\r\nConnection: close\r\n\r\n")),
+    row("an unwanted body", RawStep(b"GET $/a HTTP/1.1\r\nHost: s\r\nContent-Length: 3\r\n\r\nabc")),
+    row("HTTP/1.0", RawStep(b"GET $/a HTTP/1.0\r\n\r\n")),
+    row("HTTP/1.0 that would stay", RawStep(b"GET $/a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")),
+    row("the last request", RawStep(b"GET $/a HTTP/1.1\r\nHost: s\r\nConnection: close\r\n\r\n")),
     row(
         "a pipeline",
-        Raw(
+        RawStep(
             b"PUT $/a HTTP/1.1\r\nHost: s\r\nContent-Length: 7\r\n" + FORM
             + b"\r\nvalue=1GET $/a HTTP/1.1\r\nHost: s\r\n\r\n",
             answers=2,
         ),
     ),
-    row("everything", Raw(b"OPTIONS * HTTP/1.1\r\nHost: s\r\n\r\n"), Raw(b"GET * HTTP/1.1\r\nHost: s\r\n\r\n")),
-    row("no tunnel", Raw(b"CONNECT a:1 HTTP/1.1\r\nHost: a:1\r\n\r\n")),
-    row("no host", Raw(b"GET /a HTTP/1.1\r\n\r\n")),
+    row("everything", RawStep(b"OPTIONS * HTTP/1.1\r\nHost: s\r\n\r\n"), RawStep(b"GET * HTTP/1.1\r\nHost: s\r\n\r\n")),
+    row("no tunnel", RawStep(b"CONNECT a:1 HTTP/1.1\r\nHost: a:1\r\n\r\n")),
+    row("no host", RawStep(b"GET /a HTTP/1.1\r\n\r\n")),
     row(
         "no request",
-        Raw(b"GET /a b HTTP/1.1\r\nHost: s\r\n\r\n"),
+        RawStep(b"GET /a b HTTP/1.1\r\nHost: s\r\n\r\n"),
         meant="what is no HTTP at all gets no answer, as at the port of a member",
     ),
 ]  # fmt: skip
@@ -261,9 +268,14 @@ def test_proxy_without_known_members_matches_etcd(alone) -> None:
 
 def test_proxy_with_a_dead_member_matches_etcd(stands) -> None:
     # This test must run last, because it kills the member.
-    for each in stands:
-        each.member.kill()
-    pair = Pair(*(each.side(each.forwarding) for each in stands))
+    for start_proxy_setup in stands:
+        start_proxy_setup.member.kill()
+    pair = ServerPair(
+        *(
+            start_proxy_setup.side(start_proxy_setup.forwarding)
+            for start_proxy_setup in stands
+        )
+    )
     try:
         # After the first failure, the endpoint is skipped for five seconds.
         steps = ("PUT /v2/keys/a value=1", "PUT /v2/keys/a value=1", "GET /v2/keys/a")

@@ -9,31 +9,31 @@ import time
 import pytest
 
 from tests.conformance.normal_answers import (
-    NormalAnswer,
-    differs,
-    normal_answer,
-    normal_body,
+    NormalizedResponse,
+    describe_difference,
+    normalize_body,
+    normalize_response,
 )
-from tests.conformance.rows import Row, Step, placed
-from tests.conformance.side_by_side import Pair, Side
-from tests.conformance.wire import Answer
+from tests.conformance.rows import Row, Step, fill_placeholders
+from tests.conformance.side_by_side import ComparedServer, ServerPair
+from tests.conformance.wire import WireResponse
 
 LISTING = b'{"action":"get","node":{"dir":true,"nodes":[{"key":"/b"},{"key":"/a"}]}}\n'
 
 
-def seen(body: bytes, now: float = 0.0, **changes) -> NormalAnswer:
-    answer = Answer(
+def normalized(body: bytes, now: float = 0.0, **changes) -> NormalizedResponse:
+    response = WireResponse(
         "HTTP/1.1 200 OK",
         (("X-Raft-Index", "7"), ("Date", "Mon, 01 Jan 2024 00:00:00 GMT")),
         "length",
         (body,),
         complete=True,
     )
-    return normal_answer(answer._replace(**changes), now, sorted_nodes=True)
+    return normalize_response(response._replace(**changes), now, sorted_nodes=True)
 
 
 def test_equal_responses_have_no_difference() -> None:
-    assert differs(seen(b"x"), seen(b"x")) == ""
+    assert describe_difference(normalized(b"x"), normalized(b"x")) == ""
 
 
 @pytest.mark.parametrize(
@@ -51,28 +51,28 @@ def test_equal_responses_have_no_difference() -> None:
     ],
 )
 def test_different_status_header_framing_or_body_is_reported(changes) -> None:
-    assert differs(seen(b"x"), seen(b"x", **changes)) != ""
+    assert describe_difference(normalized(b"x"), normalized(b"x", **changes)) != ""
 
 
 def test_dates_and_raft_positions_may_differ() -> None:
     later = (("X-Raft-Index", "9"), ("Date", "Tue, 02 Jan 2024 00:00:00 GMT"))
-    assert differs(seen(b"x"), seen(b"x", headers=later)) == ""
+    assert describe_difference(normalized(b"x"), normalized(b"x", headers=later)) == ""
 
 
 def test_the_length_may_differ_only_where_a_time_is_shown() -> None:
-    def answer(length: str, body: bytes) -> NormalAnswer:
-        return seen(body, headers=(("Content-Length", length),))
+    def answer(length: str, body: bytes) -> NormalizedResponse:
+        return normalized(body, headers=(("Content-Length", length),))
 
     timed = b'"expiration":"1970-01-01T00:00:00.5Z"'
-    assert differs(answer("1", b"x"), answer("2", b"x")) != ""
-    assert differs(answer("1", timed), answer("2", timed)) == ""
+    assert describe_difference(answer("1", b"x"), answer("2", b"x")) != ""
+    assert describe_difference(answer("1", timed), answer("2", timed)) == ""
 
 
 def test_expirations_are_compared_relative_to_the_request_time() -> None:
-    first = seen(b'"expiration":"1970-01-01T00:01:40.25Z","ttl":100', now=0.0)
-    later = seen(b'"expiration":"1970-01-01T00:02:40Z","ttl":100', now=60.0)
+    first = normalized(b'"expiration":"1970-01-01T00:01:40.25Z","ttl":100', now=0.0)
+    later = normalized(b'"expiration":"1970-01-01T00:02:40Z","ttl":100', now=60.0)
     assert first.numbers == (100.25, 100.0)
-    assert differs(first, later) == ""
+    assert describe_difference(first, later) == ""
 
 
 @pytest.mark.parametrize(
@@ -87,32 +87,32 @@ def test_expirations_are_compared_relative_to_the_request_time() -> None:
     ],
 )
 def test_different_expirations_are_reported(body) -> None:
-    first = seen(b'"expiration":"1970-01-01T00:01:40Z","ttl":100')
-    assert differs(first, seen(body)) != ""
+    first = normalized(b'"expiration":"1970-01-01T00:01:40Z","ttl":100')
+    assert describe_difference(first, normalized(body)) != ""
 
 
 def test_expirations_in_other_centuries_are_parsed() -> None:
     body = b'"expiration":"1734-03-01T12:00:00Z"'
-    assert normal_body(body, 0.0)[1] == (-7442280000.0,)
-    assert normal_body(b'"expiration":"2262-04-11T23:47:16Z"', 0.0)[1] == (
+    assert normalize_body(body, 0.0)[1] == (-7442280000.0,)
+    assert normalize_body(b'"expiration":"2262-04-11T23:47:16Z"', 0.0)[1] == (
         9223372036.0,
     )
 
 
 def test_explicit_zero_ttl_is_not_normalized_away() -> None:
-    assert normal_body(b'"ttl":0', 0.0) == ('"ttl":0', ())
+    assert normalize_body(b'"ttl":0', 0.0) == ('"ttl":0', ())
 
 
 def test_timestamp_inside_a_value_is_not_normalized() -> None:
     body = b'{"value":"\\"ttl\\":5,\\"expiration\\":\\"1970-01-01T00:00:00Z\\""}'
-    assert normal_body(body, 0.0) == (body.decode(), ())
+    assert normalize_body(body, 0.0) == (body.decode(), ())
 
 
 def test_node_order_matters_only_in_a_sorted_listing() -> None:
     other = LISTING.replace(b"/b", b"/c").replace(b"/a", b"/b").replace(b"/c", b"/a")
     assert other != LISTING
-    loose = [normal_body(each, 0.0, sorted_nodes=False) for each in (LISTING, other)]
-    strict = [normal_body(each, 0.0, sorted_nodes=True) for each in (LISTING, other)]
+    loose = [normalize_body(item, 0.0, sorted_nodes=False) for item in (LISTING, other)]
+    strict = [normalize_body(item, 0.0, sorted_nodes=True) for item in (LISTING, other)]
     assert loose[0] == loose[1]
     assert strict[0] != strict[1]
 
@@ -120,16 +120,18 @@ def test_node_order_matters_only_in_a_sorted_listing() -> None:
 def test_an_unsorted_listing_keeps_the_order_of_its_fields() -> None:
     one = b'{"node":{"nodes":[{"key":"/a","value":"1"}]}}'
     two = b'{"node":{"nodes":[{"value":"1","key":"/a"}]}}'
-    loose = [normal_body(each, 0.0, sorted_nodes=False) for each in (one, two)]
+    loose = [normalize_body(item, 0.0, sorted_nodes=False) for item in (one, two)]
     assert loose[0] != loose[1]
 
 
 def test_step_placeholders_are_replaced_by_prefix_and_index() -> None:
-    step = placed("PUT $/a?prevIndex=@-1&waitIndex=@2 value=@@3", "/v2/keys/t", 10)
+    step = fill_placeholders(
+        "PUT $/a?prevIndex=@-1&waitIndex=@2 value=@@3", "/v2/keys/t", 10
+    )
     assert step == f"PUT /v2/keys/t/a?prevIndex=9&waitIndex=12 value={13:020}"
 
 
-class Hurried(Side):
+class ExpiringServer(ComparedServer):
     """A fake server whose key has expired if it is read half a second late."""
 
     def __init__(self, pauses: list[float]) -> None:
@@ -137,13 +139,13 @@ class Hurried(Side):
         self._pauses = pauses
         self.asked: list[str] = []
 
-    def step(self, step: Step) -> NormalAnswer:
+    def step(self, step: Step) -> NormalizedResponse:
         self.asked.append(str(step))
         if "PUT" in str(step) or not self._pauses:
-            return NormalAnswer("set")
+            return NormalizedResponse("set")
         pause = self._pauses.pop()
         time.sleep(pause)
-        return NormalAnswer("gone" if pause else "there")
+        return NormalizedResponse("gone" if pause else "there")
 
     def etcd_index(self) -> int:
         return 7
@@ -151,7 +153,7 @@ class Hurried(Side):
     def counters(self) -> dict[str, int]:
         return {}
 
-    def tidy(self, prefix: str) -> None: ...
+    def delete_keys(self, prefix: str) -> None: ...
 
 
 @pytest.mark.parametrize(
@@ -160,7 +162,7 @@ class Hurried(Side):
 def test_row_is_retried_if_it_ran_too_slowly_for_its_ttl(
     ttl, difference, attempts
 ) -> None:
-    oracle, subject = Hurried([0.0, 0.0]), Hurried([0.0, 0.6])
+    oracle, subject = ExpiringServer([0.0, 0.0]), ExpiringServer([0.0, 0.6])
     row = Row("a key is there", (f"PUT $/a value=1&ttl={ttl}", "GET $/a"))
-    assert difference in Pair(oracle, subject).difference(row)
+    assert difference in ServerPair(oracle, subject).difference(row)
     assert len(subject.asked) == 2 * attempts

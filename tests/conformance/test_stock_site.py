@@ -25,7 +25,7 @@ from tests.conformance import (
     test_watch,
 )
 from tests.conformance.conftest import ALIKE, check
-from tests.conformance.side_by_side import Pair, Side
+from tests.conformance.side_by_side import ComparedServer, ServerPair
 from tests.conformance.test_auth import SWITCH, USERS
 from tests.conformance.wire import HOST, TlsPort
 from tests.servers import Make, Server, free_ports, kill_all, lone_member, start_all
@@ -88,8 +88,8 @@ def servers(oracle, tmp_path_factory) -> Iterator[tuple[Server, SiteServer]]:
 
 
 @pytest.fixture(scope="module")
-def site_pair(servers) -> Pair:
-    return Pair(*(Side(server.port) for server in servers))
+def site_pair(servers) -> ServerPair:
+    return ServerPair(*(ComparedServer(server.port) for server in servers))
 
 
 @pytest.mark.parametrize(("entrance", "row"), cases(V2_ROWS))
@@ -109,7 +109,7 @@ def test_gateway_matches_etcd(servers, entrance, row):
 
 def test_client_certificate_names_the_user(servers):
     _, kvd = servers
-    guest, root = Side(kvd.port), Side(kvd.tls_port)
+    guest, root = ComparedServer(kvd.port), ComparedServer(kvd.tls_port)
     try:
         account = '{"user":"root","password":"pw"}'
         assert guest.ask("PUT", f"{USERS}/root", account).code == 201

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from tests.conformance.programs import PATIENTLY, PROGRAMS, Program, require_etcdctl
+from tests.conformance.programs import LONG_TIMEOUTS, PROGRAMS, Program, require_etcdctl
 from tests.servers import Server
 
 pytestmark = pytest.mark.oracle
@@ -69,7 +69,7 @@ class Operator:
     def type(self, command: str, program: Program) -> tuple[int, list[str]]:
         """Run a command, and return its exit status and its lines in a stable order."""
         words = command.format(**self.ids).split()
-        done = program([*PATIENTLY, "--endpoints", self.endpoints, *words], b"", {})
+        done = program([*LONG_TIMEOUTS, "--endpoints", self.endpoints, *words], b"", {})
         said = f"{done.out}--- stderr\n{done.err}"
         said = re.sub(r"\b(?:etcd|kv)ctl member", "<program> member", said)
         added = re.search(r"Added member named new with ID ([0-9a-f]+) ", said)
@@ -85,10 +85,10 @@ class Operator:
         # Leadership may move on a busy machine, so check only that there is one leader.
         said, leaders = re.subn("isLeader=true", "isLeader=false", said)
         said += f"\n{leaders} of them lead"
-        return done.status, sorted(map(_in_order, said.splitlines()))
+        return done.status, sorted(map(_sort_initial_cluster, said.splitlines()))
 
 
-def _in_order(line: str) -> str:
+def _sort_initial_cluster(line: str) -> str:
     """Sort the members in a printed initial cluster, which servers order by ID."""
     name, _, value = line.partition("ETCD_INITIAL_CLUSTER=")
     return line if not value else f"{name}{sorted(value.strip(chr(34)).split(','))}"
@@ -174,8 +174,8 @@ def compare(operators: list[Operator], commands: list[tuple[str, int]]) -> None:
         for place, (command, status) in enumerate(commands):
             for operator in operators:
                 said = operator.type(command, program)
-                told = expected.setdefault(f"{place}: {command}", said)
-                assert said == told, (name, command)
+                reported = expected.setdefault(f"{place}: {command}", said)
+                assert said == reported, (name, command)
                 assert said[0] == status, (name, command)
             if command.startswith("member") and status == 0:
                 time.sleep(0.1)  # etcd drops a change that follows too soon
@@ -194,5 +194,5 @@ def test_member_and_health_commands_print_the_same_as_etcdctl(operators) -> None
             # The errors differ, because etcd makes the client wait.
             add = f"--timeout 2s --total-timeout 5s member add new {NEW}"
             for program in PROGRAMS.values():
-                refusals = [operator.type(add, program) for operator in operators]
-                assert [status for status, _ in refusals] == [1, 1]
+                rejections = [operator.type(add, program) for operator in operators]
+                assert [status for status, _ in rejections] == [1, 1]

@@ -175,7 +175,7 @@ CHANGES = [
 USELESS_PERMISSIONS = [(b"/a", b"/0"), (b"/a", b"/a"), (b"", b"/a")]
 
 
-def walk(pair, rows):
+def run_table(pair, rows):
     """Make the calls of a table. Those with a stated reason are expected to differ."""
     for path, fields, *meant in rows:
         full = path if path.startswith("/") else f"/etcdserverpb.Auth/{path}"
@@ -193,17 +193,17 @@ def become(pair, user):
 
 def test_v3_users_and_roles_match_etcd(lone_servers):
     pair = CallPair(*(server.port for server in lone_servers()))
-    walk(pair, BEFORE)
-    walk(pair, NOBODY)
+    run_table(pair, BEFORE)
+    run_table(pair, NOBODY)
     for side in pair.sides:
         for user, password in (("root", "secret"), ("ann", "pw"), ("bob", "")):
             side.sign_in(user, password)
     become(pair, "ann")
-    walk(pair, ANN)
+    run_table(pair, ANN)
     pair.streams_agree(ALIVE, [{"ID": 7}])
     for user, *row in [*FOREIGN_LEASE, *CHANGES]:
         become(pair, user)
-        walk(pair, [row])
+        run_table(pair, [row])
     pair.close()
 
 
@@ -212,5 +212,5 @@ def test_permission_for_an_empty_key_range_is_rejected(lone_servers):
     pair.agree("/etcdserverpb.Auth/RoleAdd", name="web")
     for key, end in USELESS_PERMISSIONS:
         permission = {"name": "web", "perm": {"key": key, "range_end": end}}
-        walk(pair, [("RoleGrantPermission", permission, USELESS)])
+        run_table(pair, [("RoleGrantPermission", permission, USELESS)])
     pair.close()

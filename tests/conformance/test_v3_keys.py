@@ -31,7 +31,7 @@ from .v3_sides import Row
 pytestmark = pytest.mark.oracle
 
 
-def some(_at):
+def sample_puts(_at):
     """
     Return puts of keys that sort differently by each of the five sort targets.
 
@@ -57,34 +57,40 @@ def row(name, steps, meant=""):
     return Row(name, steps if callable(steps) else lambda _at: steps, meant)
 
 
-def after_some(name, steps, meant=""):
+def row_with_sample_keys(name, steps, meant=""):
     """
     Build a row that first writes the sample keys, ending at the base revision + 9.
     """
     return row(
         name,
-        lambda at: some(at) + (steps(at) if callable(steps) else steps),
+        lambda at: sample_puts(at) + (steps(at) if callable(steps) else steps),
         meant,
     )
 
 
 RANGES = [
-    after_some("one key", [get("a"), get("0"), get("a", keys_only=True)]),
-    after_some("one key, counted only", [get("a", count_only=True)]),
-    after_some("an interval without its end", [get("a", "c")]),
-    after_some("from a key on", [get("b", "\0"), get("\0", "\0"), get("z", "\0")]),
-    after_some(
+    row_with_sample_keys("one key", [get("a"), get("0"), get("a", keys_only=True)]),
+    row_with_sample_keys("one key, counted only", [get("a", count_only=True)]),
+    row_with_sample_keys("an interval without its end", [get("a", "c")]),
+    row_with_sample_keys(
+        "from a key on", [get("b", "\0"), get("\0", "\0"), get("z", "\0")]
+    ),
+    row_with_sample_keys(
         "an interval that ends before it begins", [get("c", "a"), get("b", "b")]
     ),
-    after_some("an empty key is refused", [get(""), get("", "\0")]),
-    after_some(
+    row_with_sample_keys("an empty key is refused", [get(""), get("", "\0")]),
+    row_with_sample_keys(
         "a limit, and whether there is more",
         [get("a", "\0", limit=limit) for limit in (-1, 0, 1, 3, 4, 5)],
     ),
-    after_some("a limit counts no keys", [get("a", "\0", limit=2, count_only=True)]),
-    after_some("keys only", [get("a", "\0", keys_only=True)]),
-    after_some("local reads are like others", [get("a", "\0", serializable=True)]),
-    after_some(
+    row_with_sample_keys(
+        "a limit counts no keys", [get("a", "\0", limit=2, count_only=True)]
+    ),
+    row_with_sample_keys("keys only", [get("a", "\0", keys_only=True)]),
+    row_with_sample_keys(
+        "local reads are like others", [get("a", "\0", serializable=True)]
+    ),
+    row_with_sample_keys(
         "every sort target in every order",
         [
             get("a", "\0", sort_target=target, sort_order=order)
@@ -93,22 +99,22 @@ RANGES = [
             for order in (0, ASCEND, DESCEND)
         ],
     ),
-    after_some(
+    row_with_sample_keys(
         "versions in order",
         [
             get("a", "c", sort_target=VERSION, sort_order=order)
             for order in (0, ASCEND, DESCEND)
         ],
     ),
-    after_some(
+    row_with_sample_keys(
         "the last created key",
         [get("a", "\0", sort_target=CREATE, sort_order=DESCEND, limit=1)],
     ),
-    after_some(
+    row_with_sample_keys(
         "values are sorted before they are left out",
         [get("a", "\0", sort_target=VALUE, sort_order=DESCEND, keys_only=True)],
     ),
-    after_some(
+    row_with_sample_keys(
         "filters by revision, whose bounds belong to them",
         lambda at: [
             get("a", "\0", **{name: at + revision})
@@ -121,18 +127,18 @@ RANGES = [
             for revision in (1, 5, 6, 8, 9, 20)
         ],
     ),
-    after_some(
+    row_with_sample_keys(
         "a filter, a sort and a limit",
         lambda at: [
             get("a", "\0", min_mod_revision=at + 6, limit=limit, sort_order=DESCEND)
             for limit in (1, 3, 4)
         ],
     ),
-    after_some(
+    row_with_sample_keys(
         "every revision that is kept",
         lambda at: [get("\0", "\0", revision=at + each) for each in range(10)],
     ),
-    after_some(
+    row_with_sample_keys(
         "revisions that are not kept, or not yet",
         lambda at: [get("a", revision=each) for each in (1, at - 1, at + 10, -5)],
     ),
@@ -179,17 +185,19 @@ PUTS = [
 ]
 
 DELETIONS = [
-    after_some("one key", [delete("a"), delete("a"), get("a")]),
-    after_some("an interval", [delete("a", "c", prev_kv=True), get("a", "\0")]),
-    after_some("everything", [delete("\0", "\0"), get("\0", "\0")]),
-    after_some(
+    row_with_sample_keys("one key", [delete("a"), delete("a"), get("a")]),
+    row_with_sample_keys(
+        "an interval", [delete("a", "c", prev_kv=True), get("a", "\0")]
+    ),
+    row_with_sample_keys("everything", [delete("\0", "\0"), get("\0", "\0")]),
+    row_with_sample_keys(
         "nothing", [delete("x"), delete("c", "a"), delete("x", "y", prev_kv=True)]
     ),
     row("an empty key is refused", [delete(""), delete("", "\0")]),
 ]
 
 COMPARISONS = [
-    after_some(
+    row_with_sample_keys(
         "each target with each result",
         lambda at: [
             txn([compare("a", target, result, value)])
@@ -219,7 +227,7 @@ COMPARISONS = [
             for value in values
         ],
     ),
-    after_some(
+    row_with_sample_keys(
         "every key of an interval",
         [
             txn([compare("a", VERSION, GREATER, 0, end="\0")]),
@@ -230,7 +238,7 @@ COMPARISONS = [
             txn([compare("x", VALUE, NOT_EQUAL, b"", end="y")]),
         ],
     ),
-    after_some(
+    row_with_sample_keys(
         "nothing to compare with is zero",
         [
             txn([pb.Compare(key=b"a", target=target, result=result)])
@@ -238,11 +246,11 @@ COMPARISONS = [
             for result in range(4)
         ],
     ),
-    after_some(
+    row_with_sample_keys(
         "a number of another target reads as zero",
         [txn([pb.Compare(key=b"a", target=VERSION, mod_revision=3, result=EQUAL)])],
     ),
-    after_some(
+    row_with_sample_keys(
         "all of them must be true",
         [
             txn(
@@ -270,14 +278,14 @@ COMPARISONS = [
 
 TRANSACTIONS = [
     row("an empty one", [txn()]),
-    after_some(
+    row_with_sample_keys(
         "each kind of operation",
         [
             txn([], [put("e"), delete("a", prev_kv=True), get("a", "\0"), txn()]),
             txn([], [put("e", prev_kv=True), delete("x"), get("x")]),
         ],
     ),
-    after_some(
+    row_with_sample_keys(
         "operations see those before them, and not those behind them",
         [
             txn(
@@ -286,7 +294,7 @@ TRANSACTIONS = [
             )
         ],
     ),
-    after_some(
+    row_with_sample_keys(
         "ranges amid changes are counted, sorted, limited and filtered",
         lambda at: [
             txn(
@@ -306,15 +314,15 @@ TRANSACTIONS = [
             get("a", "\0"),
         ],
     ),
-    after_some(
+    row_with_sample_keys(
         "a failure whose list is empty changes nothing",
         [txn([compare("a", VERSION, EQUAL, 0)], [put("a")]), get("a")],
     ),
-    after_some(
+    row_with_sample_keys(
         "deletions may overlap",
         [txn([], [delete("a", "c"), delete("b", "d"), delete("a", "\0")])],
     ),
-    after_some(
+    row_with_sample_keys(
         "inner comparisons see the state before the outer transaction",
         [
             txn(
@@ -372,14 +380,14 @@ TRANSACTIONS = [
         "a kept value of a key that the same transaction creates",
         [txn([], [txn([], [put("a")]), put("b", ignore_value=True)]), get("a")],
     ),
-    after_some(
+    row_with_sample_keys(
         "ranges at revisions that are not kept, or not yet",
         lambda at: [
             txn([], [put("x"), get("a", revision=revision)])
             for revision in (1, at - 1, at, at + 9, at + 10, at + 11)
         ],
     ),
-    after_some(
+    row_with_sample_keys(
         "a read-only one at revisions",
         lambda at: [
             txn([], [get("a", revision=revision)]) for revision in (1, at + 5, at + 10)
@@ -426,7 +434,7 @@ TRANSACTIONS = [
 ]
 
 COMPACTIONS = [
-    after_some(
+    row_with_sample_keys(
         "at each revision once",
         lambda at: [
             compact(at + 3),
@@ -441,7 +449,7 @@ COMPACTIONS = [
             get("\0", "\0"),
         ],
     ),
-    after_some(
+    row_with_sample_keys(
         "checksums of what is left",
         lambda at: [
             pb.HashKVRequest(),
@@ -453,7 +461,7 @@ COMPACTIONS = [
             pb.HashKVRequest(revision=at + 10),
         ],
     ),
-    after_some(
+    row_with_sample_keys(
         "the checksum at the compaction itself",
         lambda at: [compact(at + 5), pb.HashKVRequest(revision=at + 5)],
         meant="etcd answers it from 3.5 on",
@@ -488,9 +496,9 @@ ROWS = {
 @pytest.mark.parametrize(
     "row",
     [
-        pytest.param(each, id=f"{kind}: {each.name}")
+        pytest.param(item, id=f"{kind}: {item.name}")
         for kind, rows in ROWS.items()
-        for each in rows
+        for item in rows
     ],
 )
 def test_v3_key_operations_match_etcd(row, v3_agree):

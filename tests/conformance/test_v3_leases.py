@@ -8,7 +8,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.conformance.calls import CallPair, CallSide
-from tests.conformance.test_metrics import page_of
+from tests.conformance.test_metrics import scrape_metrics
 from tests.patience import until
 
 pytestmark = pytest.mark.oracle
@@ -161,8 +161,8 @@ def test_random_lease_requests_match_etcd(pair, calls):
 def test_keep_alive_stream_matches_etcd(pair):
     pair.agree(GRANT, ID=7, TTL=60)
     pair.agree(GRANT, ID=8, TTL=30)
-    answers = pair.streams_agree(ALIVE, [{"ID": each} for each in (7, 8, 9, 0, 7)])
-    assert len(answers) == 6
+    responses = pair.streams_agree(ALIVE, [{"ID": item} for item in (7, 8, 9, 0, 7)])
+    assert len(responses) == 6
     assert pair.streams_agree(ALIVE, []) == ["OK"]
 
 
@@ -197,7 +197,7 @@ def test_lease_metrics_match_etcd(lone_servers):
 
 def lease_counts(server):
     """Return the numbers of granted, revoked, renewed and expired leases."""
-    page = page_of(server.port)
+    page = scrape_metrics(server.port)
     return [
         page.values(f"etcd_debugging_{name}_total")[()]
         for name in (
@@ -212,7 +212,7 @@ def lease_counts(server):
 def test_server_assigned_lease_id_is_positive(pair):
     for side in pair.sides:
         text = side.call(GRANT, TTL=60)
-        (line,) = [each for each in text.splitlines() if each.startswith("ID")]
+        (line,) = [item for item in text.splitlines() if item.startswith("ID")]
         lease_id = int(line.split()[1])
         assert 0 < lease_id <= MOST
         assert "TTL: 60" in side.call(REVOKE, ID=lease_id) + text

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from kvd.store.mvcc import messages as pb
 
-from .v3_sides import EVERYTHING, Hears, HearsUntil, Opened
+from .v3_sides import EVERYTHING, ExpectEventFor, ExpectResponses, WatchSend
 
 pytestmark = [pytest.mark.oracle, pytest.mark.slow]
 
@@ -34,11 +34,11 @@ revisions = st.integers(0, 4).flatmap(
 )
 
 
-def at(base, revision):
+def absolute_revision(base, revision):
     return 0 if revision is None else base + revision
 
 
-class Later:
+class MessageTemplate:
     """
     A message template whose revision fields are relative to the starting revision.
     """
@@ -51,14 +51,15 @@ class Later:
     def __repr__(self):
         return f"{self.kind.DESCRIPTOR.name}({self.fields}, behind the base: {self.revisions})"
 
-    def made(self, base):
+    def build(self, base):
         fields = {
             name: [
-                each.made(base) if isinstance(each, Later) else each for each in value
+                item.build(base) if isinstance(item, MessageTemplate) else item
+                for item in value
             ]
             if isinstance(value, list)
-            else value.made(base)
-            if isinstance(value, Later)
+            else value.build(base)
+            if isinstance(value, MessageTemplate)
             else value
             for name, value in self.fields.items()
         }
@@ -70,7 +71,7 @@ class Later:
 
 def messages(kind, revisions=None, /, **fields):
     return st.builds(
-        Later,
+        MessageTemplate,
         st.just(kind),
         st.fixed_dictionaries(fields),
         st.fixed_dictionaries(revisions or {}),
@@ -181,10 +182,10 @@ steps = st.lists(
 )  # fmt: skip
 
 
-def the_end(pair):
+def final_checks(pair):
     """Return steps that read all events, all keys, and the hash of every revision."""
     yield pb.PutRequest(key=b"end")
-    yield HearsUntil(b"end")
+    yield ExpectEventFor(b"end")
     yield pb.RangeRequest(**EVERYTHING)
     newest = pair.sides[0].ask(pb.HashKVRequest())
     for revision in range(newest.compact_revision + 1, newest.header.revision + 1):
@@ -202,11 +203,11 @@ def test_random_v3_requests_match_etcd(steps, v3_pair) -> None:
     base = v3_pair.begin()
     watch = pb.WatchRequest(create_request=pb.WatchCreateRequest(**EVERYTHING))
     sequence = [
-        Opened((watch,)),
-        Hears(1),
+        WatchSend((watch,)),
+        ExpectResponses(1),
         pb.PutRequest(key=b"0"),  # HashKV differs for an empty store
-        *(step.made(base) for step in steps),
+        *(step.build(base) for step in steps),
     ]
-    steps = chain(sequence, the_end(v3_pair))
+    steps = chain(sequence, final_checks(v3_pair))
     difference = v3_pair.difference(steps, listens=False)
     assert not difference, difference

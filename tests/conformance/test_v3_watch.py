@@ -7,7 +7,7 @@ import pytest
 from kvd.store.mvcc import messages as pb
 
 from .v3_requests import compact, delete, get, put, txn
-from .v3_sides import Hears, Opened, Row
+from .v3_sides import ExpectResponses, Row, WatchSend
 
 pytestmark = pytest.mark.oracle
 
@@ -16,17 +16,17 @@ NOPUT, NODELETE = "NOPUT", "NODELETE"
 
 def watch(key, end="", call="w", **more):
     request = pb.WatchCreateRequest(key=key.encode(), range_end=end.encode(), **more)
-    return Opened((pb.WatchRequest(create_request=request),), call)
+    return WatchSend((pb.WatchRequest(create_request=request),), call)
 
 
 def cancel(watch_id):
     request = pb.WatchCancelRequest(watch_id=watch_id)
-    return Opened((pb.WatchRequest(cancel_request=request),))
+    return WatchSend((pb.WatchRequest(cancel_request=request),))
 
 
-PROGRESS = Opened((pb.WatchRequest(progress_request=pb.WatchProgressRequest()),))
-ONE = Hears(1)
-NOTHING = Hears(0)  # expect no response for a moment
+PROGRESS = WatchSend((pb.WatchRequest(progress_request=pb.WatchProgressRequest()),))
+ONE = ExpectResponses(1)
+NOTHING = ExpectResponses(0)  # expect no response for a moment
 
 
 def row(name, steps, meant=""):
@@ -111,7 +111,7 @@ ROWS = [
             delete("a"),
             put("a", "3"),
             watch("a", start_revision=at + 2, prev_kv=True),
-            Hears(2),
+            ExpectResponses(2),
             put("a", "4"),
             ONE,
         ],
@@ -136,7 +136,7 @@ ROWS = [
             put("a", "3"),
             compact(at + 2),
             watch("a", start_revision=at + 1),
-            Hears(2),
+            ExpectResponses(2),
             watch("a"),
             ONE,
             put("a"),
@@ -151,7 +151,7 @@ ROWS = [
             put("a", "3"),
             compact(at + 2),
             watch("a", start_revision=at + 2),
-            Hears(2),
+            ExpectResponses(2),
         ],
     ),
     row(
@@ -161,7 +161,7 @@ ROWS = [
             put("a", "2"),
             compact(at + 2),
             watch("a", start_revision=at + 2, prev_kv=True),
-            Hears(2),
+            ExpectResponses(2),
         ],
         meant="etcd leaves it out, though it knows it",
     ),
@@ -217,7 +217,9 @@ ROWS = [
         [watch("a"), ONE, cancel(0), ONE, put("a"), NOTHING, cancel(0), NOTHING],
     ),
     row("an unknown id is cancelled in silence", [cancel(5), NOTHING]),
-    row("an empty request", [Opened((pb.WatchRequest(),)), NOTHING, watch("a"), ONE]),
+    row(
+        "an empty request", [WatchSend((pb.WatchRequest(),)), NOTHING, watch("a"), ONE]
+    ),
     row("progress of a call without watchers", [PROGRESS, ONE]),
     row(
         "progress of watchers that are up to date",
@@ -228,7 +230,7 @@ ROWS = [
         lambda at: [
             *[put("a", str(each) * 400_000) for each in range(5)],
             watch("a", start_revision=at + 1),
-            Hears(2),
+            ExpectResponses(2),
         ],
     ),
     row(
@@ -236,7 +238,7 @@ ROWS = [
         lambda at: [
             *[put("a", str(each) * 430_000) for each in range(5)],
             watch("a", start_revision=at + 1, fragment=True),
-            Hears(3),
+            ExpectResponses(3),
             put("a"),
             ONE,
         ],
@@ -249,7 +251,7 @@ ROWS = [
             watch("a", "\0", fragment=True, prev_kv=True),
             ONE,
             txn([], [put(key, key * 500_000) for key in "cab"]),
-            Hears(2),
+            ExpectResponses(2),
         ],
     ),
     row(
@@ -269,6 +271,6 @@ ROWS = [
 ]
 
 
-@pytest.mark.parametrize("row", ROWS, ids=[each.name for each in ROWS])
+@pytest.mark.parametrize("row", ROWS, ids=[item.name for item in ROWS])
 def test_v3_watches_match_etcd(row, v3_agree):
     v3_agree(row)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.conformance.rows import Raw, names, row
+from tests.conformance.rows import RawStep, names, row
 
 pytestmark = pytest.mark.oracle
 
@@ -160,7 +160,7 @@ LIVE = [
     row(
         "a connection may be used again after a watch",
         "PUT $/a value=1",
-        Raw(b"GET $/a?wait=true&waitIndex=@1 HTTP/1.1\r\nHost: s\r\n\r\n"),
+        RawStep(b"GET $/a?wait=true&waitIndex=@1 HTTP/1.1\r\nHost: s\r\n\r\n"),
     ),
     row(
         "a pipelined request after a watch waits for it",
@@ -173,7 +173,7 @@ LIVE = [
     row(
         "an old client's watch ends with the connection",
         "PUT $/a value=1",
-        Raw(b"GET $/a?wait=true&waitIndex=@1 HTTP/1.0\r\n\r\n"),
+        RawStep(b"GET $/a?wait=true&waitIndex=@1 HTTP/1.0\r\n\r\n"),
     ),
     row(
         "a client that goes away harms nobody",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.conformance.rows import Raw, names, row
+from tests.conformance.rows import RawStep, names, row
 
 pytestmark = pytest.mark.oracle
 
@@ -27,26 +27,26 @@ def method(name: bytes, target: bytes, headers: bytes = HOST) -> bytes:
 
 
 CONNECTIONS = [
-    row("a connection stays open", Raw(get(b"/version"))),
+    row("a connection stays open", RawStep(get(b"/version"))),
     row(
         "a client may ask for the end",
-        Raw(get(b"/version", HOST + b"Connection: close\r\n")),
-        Raw(get(b"/version", HOST + b"connection: Close\r\n")),
+        RawStep(get(b"/version", HOST + b"Connection: close\r\n")),
+        RawStep(get(b"/version", HOST + b"connection: Close\r\n")),
     ),
     row(
         "an old client's connection ends",
-        Raw(get(b"/version", b"", b"HTTP/1.0")),
-        Raw(get(b"$/no", b"", b"HTTP/1.0")),
+        RawStep(get(b"/version", b"", b"HTTP/1.0")),
+        RawStep(get(b"$/no", b"", b"HTTP/1.0")),
     ),
     row(
         "an old client may ask to stay",
-        Raw(get(b"/version", b"Connection: keep-alive\r\n", b"HTTP/1.0")),
+        RawStep(get(b"/version", b"Connection: keep-alive\r\n", b"HTTP/1.0")),
     ),
     row(
         "an old client's large answer ends with the connection",
         f"PUT $/f value={'x' * 3000}",
-        Raw(get(b"$/f", HOST, b"HTTP/1.0")),
-        Raw(get(b"$/f", b"Connection: keep-alive\r\n", b"HTTP/1.0")),
+        RawStep(get(b"$/f", HOST, b"HTTP/1.0")),
+        RawStep(get(b"$/f", b"Connection: keep-alive\r\n", b"HTTP/1.0")),
     ),
     row("a large answer is chunked", f"PUT $/f value={'x' * 3000}", "GET $/f"),
     row(
@@ -55,7 +55,7 @@ CONNECTIONS = [
     ),
     row(
         "pipelined requests are answered in order",
-        Raw(
+        RawStep(
             put(b"$/a", b"value=1")
             + get(b"$/a")
             + get(b"$/no")
@@ -66,12 +66,12 @@ CONNECTIONS = [
     ),
     row(
         "a pipelined head between gets",
-        Raw(put(b"$/a", b"value=1") + get(b"/version"), answers=2),
-        Raw(method(b"HEAD", b"$/a"), heads=True),
+        RawStep(put(b"$/a", b"value=1") + get(b"/version"), answers=2),
+        RawStep(method(b"HEAD", b"$/a"), heads=True),
     ),
     row(
         "a request may come in pieces",
-        Raw(
+        RawStep(
             get(b"/version") + b"GET /ver",
             then=b"sion HTTP/1.1\r\nHost: s\r\n\r\n",
             answers=2,
@@ -79,14 +79,15 @@ CONNECTIONS = [
     ),
     row(
         "blank lines between requests end the connection",
-        Raw(get(b"/version") + b"\r\n" + get(b"/version"), answers=2),
+        RawStep(get(b"/version") + b"\r\n" + get(b"/version"), answers=2),
     ),
     row(
-        "a client that half-closes gets its answer", Raw(get(b"/version"), finish=True)
+        "a client that half-closes gets its answer",
+        RawStep(get(b"/version"), finish=True),
     ),
     row(
         "bytes after the body are the next request",
-        Raw(put(b"$/a", b"value=1") + get(b"$/a"), answers=2),
+        RawStep(put(b"$/a", b"value=1") + get(b"$/a"), answers=2),
     ),
 ]
 
@@ -151,29 +152,29 @@ PATHS = [
     row("paths are case sensitive", "GET /V2/keys", "GET /v2/Keys", "GET /Version"),
     row(
         "an absolute target's host is ignored",
-        Raw(get(b"http://elsewhere:1/v2/keys/none")),
-        Raw(get(b"http://elsewhere/version")),
-        Raw(get(b"http://elsewhere")),
-        Raw(get(b"http://elsewhere?a=b")),
-        Raw(get(b"HTTP://elsewhere/version")),
+        RawStep(get(b"http://elsewhere:1/v2/keys/none")),
+        RawStep(get(b"http://elsewhere/version")),
+        RawStep(get(b"http://elsewhere")),
+        RawStep(get(b"http://elsewhere?a=b")),
+        RawStep(get(b"HTTP://elsewhere/version")),
     ),
     row(
         "a hash is an ordinary character",
-        Raw(put(b"$/a#b", b"value=1")),
+        RawStep(put(b"$/a#b", b"value=1")),
         "GET $/a%23b",
-        Raw(get(b"$/a?#b")),
+        RawStep(get(b"$/a?#b")),
     ),
     row(
         "raw bytes and braces in a target are taken",
-        Raw(put(b'$/\xc3\xa9{}|"<>^`\\', b"value=1")),
-        Raw(get(b"$/\xff\xfe")),
-        Raw(get(b"$?a=\xff")),
+        RawStep(put(b'$/\xc3\xa9{}|"<>^`\\', b"value=1")),
+        RawStep(get(b"$/\xff\xfe")),
+        RawStep(get(b"$?a=\xff")),
     ),
     row(
         "connect is not cleaned",
-        Raw(method(b"CONNECT", b"/v2/keys//a")),
-        Raw(method(b"CONNECT", b"server:80")),
-        Raw(method(b"CONNECT", b"/version")),
+        RawStep(method(b"CONNECT", b"/v2/keys//a")),
+        RawStep(method(b"CONNECT", b"server:80")),
+        RawStep(method(b"CONNECT", b"/version")),
     ),
     row("an empty query is no query", "GET /version?", "GET $/no?"),
 ]
@@ -181,76 +182,77 @@ PATHS = [
 REFUSALS = [
     row(
         "a bad escape in the path is 400",
-        Raw(get(b"/v2/keys/%zz")),
-        Raw(get(b"/v2/keys/%")),
-        Raw(get(b"/v2/keys/%2")),
-        Raw(get(b"/%g0")),
+        RawStep(get(b"/v2/keys/%zz")),
+        RawStep(get(b"/v2/keys/%")),
+        RawStep(get(b"/v2/keys/%2")),
+        RawStep(get(b"/%g0")),
     ),
     row(
         "a control character in the target is 400",
-        Raw(get(b"/v2/keys/\x01")),
-        Raw(get(b"/v2/keys/\x7f")),
-        Raw(get(b"/v2/keys/a\tb")),
+        RawStep(get(b"/v2/keys/\x01")),
+        RawStep(get(b"/v2/keys/\x7f")),
+        RawStep(get(b"/v2/keys/a\tb")),
     ),
     row(
         "a target that begins with no slash is 400",
-        Raw(get(b"version")),
-        Raw(get(b"?a")),
-        Raw(get(b"v2/keys")),
+        RawStep(get(b"version")),
+        RawStep(get(b"?a")),
+        RawStep(get(b"v2/keys")),
     ),
-    row("no host in HTTP/1.1 is 400", Raw(get(b"/version", b""))),
+    row("no host in HTTP/1.1 is 400", RawStep(get(b"/version", b""))),
     row(
         "an empty host is taken",
-        Raw(get(b"/version", b"Host:\r\n")),
-        Raw(get(b"/version", b"Host: \r\n")),
+        RawStep(get(b"/version", b"Host:\r\n")),
+        RawStep(get(b"/version", b"Host: \r\n")),
     ),
     row(
         "two hosts are 400",
-        Raw(get(b"/version", HOST + HOST)),
-        Raw(get(b"/version", HOST + b"host: other\r\n")),
+        RawStep(get(b"/version", HOST + HOST)),
+        RawStep(get(b"/version", HOST + b"host: other\r\n")),
     ),
     row(
         "a malformed host is 400",
-        Raw(get(b"/version", b"Host: a b\r\n")),
-        Raw(get(b"/version", b"Host: a/b\r\n")),
-        Raw(get(b"/version", b"Host: \x80\r\n")),
-        Raw(get(b"/version", b"Host: a<b\r\n")),
-        Raw(get(b"/version", b"Host: [::1]:80\r\n")),
-        Raw(get(b"/version", b"Host: a@b\r\n")),
-        Raw(get(b"/version", b"Host: a_b!$&'()*+,;=~%\r\n")),
+        RawStep(get(b"/version", b"Host: a b\r\n")),
+        RawStep(get(b"/version", b"Host: a/b\r\n")),
+        RawStep(get(b"/version", b"Host: \x80\r\n")),
+        RawStep(get(b"/version", b"Host: a<b\r\n")),
+        RawStep(get(b"/version", b"Host: [::1]:80\r\n")),
+        RawStep(get(b"/version", b"Host: a@b\r\n")),
+        RawStep(get(b"/version", b"Host: a_b!$&'()*+,;=~%\r\n")),
     ),
     row(
         "a blank in a header's name is 400",
-        Raw(get(b"/version", HOST + b"A b: c\r\n")),
-        Raw(get(b"/version", HOST + b"Ab : c\r\n")),
+        RawStep(get(b"/version", HOST + b"A b: c\r\n")),
+        RawStep(get(b"/version", HOST + b"Ab : c\r\n")),
     ),
     row(
         "other characters no header's name may have",
-        Raw(get(b"/version", HOST + b"A(b: c\r\n")),
-        Raw(get(b"/version", HOST + b"A@b: c\r\n")),
-        Raw(get(b"/version", HOST + b": c\r\n")),
-        Raw(get(b"/version", HOST + b"A\x80: c\r\n")),
+        RawStep(get(b"/version", HOST + b"A(b: c\r\n")),
+        RawStep(get(b"/version", HOST + b"A@b: c\r\n")),
+        RawStep(get(b"/version", HOST + b": c\r\n")),
+        RawStep(get(b"/version", HOST + b"A\x80: c\r\n")),
     ),
     row(
-        "a header without a colon is 400", Raw(get(b"/version", HOST + b"Nonsense\r\n"))
+        "a header without a colon is 400",
+        RawStep(get(b"/version", HOST + b"Nonsense\r\n")),
     ),
     row(
         "a control character in a header's value",
-        Raw(get(b"/version", HOST + b"A: b\x01c\r\n")),
-        Raw(get(b"/version", HOST + b"A: b\x7fc\r\n")),
-        Raw(get(b"/version", HOST + b"A: b\tc\r\n")),
-        Raw(get(b"/version", HOST + b"A: \xff\r\n")),
-        Raw(get(b"/version", HOST + b"A: b\x00c\r\n")),
+        RawStep(get(b"/version", HOST + b"A: b\x01c\r\n")),
+        RawStep(get(b"/version", HOST + b"A: b\x7fc\r\n")),
+        RawStep(get(b"/version", HOST + b"A: b\tc\r\n")),
+        RawStep(get(b"/version", HOST + b"A: \xff\r\n")),
+        RawStep(get(b"/version", HOST + b"A: b\x00c\r\n")),
     ),
     row(
         "a folded header",
-        Raw(get(b"/version", HOST + b"A: b\r\n c\r\n")),
-        Raw(get(b"/version", b" A: b\r\n" + HOST)),
+        RawStep(get(b"/version", HOST + b"A: b\r\n c\r\n")),
+        RawStep(get(b"/version", b" A: b\r\n" + HOST)),
     ),
     row(
         "a bad length is 400",
         *(
-            Raw(method(b"PUT", b"$/a", HOST + b"Content-Length: " + bad + b"\r\n"))
+            RawStep(method(b"PUT", b"$/a", HOST + b"Content-Length: " + bad + b"\r\n"))
             for bad in (
                 b"x",
                 b"-1",
@@ -263,18 +265,21 @@ REFUSALS = [
             )
         ),
     ),
-    row("an empty length", Raw(method(b"PUT", b"$/a", HOST + b"Content-Length:\r\n"))),
+    row(
+        "an empty length",
+        RawStep(method(b"PUT", b"$/a", HOST + b"Content-Length:\r\n")),
+    ),
     row(
         "two lengths that differ are 400",
-        Raw(
+        RawStep(
             method(b"PUT", b"$/a", HOST + b"Content-Length: 1\r\nContent-Length: 2\r\n")
             + b"ab"
         ),
-        Raw(method(b"PUT", b"$/a", HOST + b"Content-Length: 1, 2\r\n") + b"ab"),
+        RawStep(method(b"PUT", b"$/a", HOST + b"Content-Length: 1, 2\r\n") + b"ab"),
     ),
     row(
         "two lengths that are the same are taken",
-        Raw(
+        RawStep(
             method(
                 b"PUT",
                 b"$/a",
@@ -285,17 +290,17 @@ REFUSALS = [
     ),
     row(
         "a transfer coding other than chunked is 501",
-        Raw(method(b"PUT", b"$/a", HOST + b"Transfer-Encoding: gzip\r\n")),
-        Raw(method(b"PUT", b"$/a", HOST + b"Transfer-Encoding: gzip, chunked\r\n")),
-        Raw(method(b"PUT", b"$/a", HOST + b"Transfer-Encoding: identity\r\n")),
-        Raw(
+        RawStep(method(b"PUT", b"$/a", HOST + b"Transfer-Encoding: gzip\r\n")),
+        RawStep(method(b"PUT", b"$/a", HOST + b"Transfer-Encoding: gzip, chunked\r\n")),
+        RawStep(method(b"PUT", b"$/a", HOST + b"Transfer-Encoding: identity\r\n")),
+        RawStep(
             method(b"PUT", b"$/a", HOST + b"Transfer-Encoding: CHUNKED\r\n")
             + b"0\r\n\r\n"
         ),
     ),
     row(
         "two transfer codings",
-        Raw(
+        RawStep(
             method(
                 b"PUT",
                 b"$/a",
@@ -306,7 +311,7 @@ REFUSALS = [
     ),
     row(
         "a length beside chunked is forgotten",
-        Raw(
+        RawStep(
             method(
                 b"PUT",
                 b"$/a",
@@ -321,11 +326,11 @@ REFUSALS = [
     row(
         "a header block above 1 MiB is 431",
         # Go allows 4096 bytes more than its header limit.
-        Raw(get(b"/version", HOST + b"A: " + b"x" * ((1 << 20) + 5000) + END)),
+        RawStep(get(b"/version", HOST + b"A: " + b"x" * ((1 << 20) + 5000) + END)),
     ),
     row(
         "many headers below 1 MiB are taken",
-        Raw(
+        RawStep(
             get(
                 b"/version",
                 HOST + b"".join(b"A%d: %s\r\n" % (n, b"x" * 1000) for n in range(400)),
@@ -334,79 +339,79 @@ REFUSALS = [
     ),
     row(
         "an expectation that nobody knows is 417",
-        Raw(get(b"/version", HOST + b"Expect: something\r\n")),
-        Raw(put(b"$/a", b"value=1", HOST + FORM + b"Expect: 200-ok\r\n")),
+        RawStep(get(b"/version", HOST + b"Expect: something\r\n")),
+        RawStep(put(b"$/a", b"value=1", HOST + FORM + b"Expect: 200-ok\r\n")),
     ),
     row(
         "a star for a target",
-        Raw(get(b"*")),
-        Raw(method(b"OPTIONS", b"*")),
-        Raw(method(b"PUT", b"*")),
+        RawStep(get(b"*")),
+        RawStep(method(b"OPTIONS", b"*")),
+        RawStep(method(b"PUT", b"*")),
     ),
     row(
         "no request line at all ends the connection",
-        Raw(b"nonsense\r\n\r\n"),
-        Raw(b"\r\n" + get(b"/version")),
-        Raw(b"GET /version\r\n\r\n"),
-        Raw(get(b"/version", HOST, b"HTTP/2.0")),
-        Raw(get(b"/ver sion")),
-        Raw(get(b"/version", HOST, b"HTTP/1")),
-        Raw(get(b"/version", HOST, b"http/1.1")),
-        Raw(b"GET  /version HTTP/1.1\r\n" + HOST + END),
-        Raw(b" GET /version HTTP/1.1\r\n" + HOST + END),
-        Raw(b"\x16\x03\x01\x00\x05hello\r\n\r\n"),
+        RawStep(b"nonsense\r\n\r\n"),
+        RawStep(b"\r\n" + get(b"/version")),
+        RawStep(b"GET /version\r\n\r\n"),
+        RawStep(get(b"/version", HOST, b"HTTP/2.0")),
+        RawStep(get(b"/ver sion")),
+        RawStep(get(b"/version", HOST, b"HTTP/1")),
+        RawStep(get(b"/version", HOST, b"http/1.1")),
+        RawStep(b"GET  /version HTTP/1.1\r\n" + HOST + END),
+        RawStep(b" GET /version HTTP/1.1\r\n" + HOST + END),
+        RawStep(b"\x16\x03\x01\x00\x05hello\r\n\r\n"),
     ),
     row(
         "a later bad request line is 400",
-        Raw(get(b"/version") + b"nonsense\r\n\r\n", answers=2),
-        Raw(get(b"/version") + get(b"/version", HOST, b"HTTP/2.0"), answers=2),
-        Raw(get(b"/version") + get(b"/ver sion"), answers=2),
-        Raw(get(b"/version") + get(b"/version", HOST, b"HTTP/9.9"), answers=2),
+        RawStep(get(b"/version") + b"nonsense\r\n\r\n", answers=2),
+        RawStep(get(b"/version") + get(b"/version", HOST, b"HTTP/2.0"), answers=2),
+        RawStep(get(b"/version") + get(b"/ver sion"), answers=2),
+        RawStep(get(b"/version") + get(b"/version", HOST, b"HTTP/9.9"), answers=2),
     ),
     row(
         "a half request that ends",
-        Raw(b"GET /ver", finish=True),
-        Raw(b"GET /version HTTP/1.1\r\nHost: s", finish=True),
-        Raw(put(b"$/a", b"value=1")[:-3], finish=True),
-        Raw(
+        RawStep(b"GET /ver", finish=True),
+        RawStep(b"GET /version HTTP/1.1\r\nHost: s", finish=True),
+        RawStep(put(b"$/a", b"value=1")[:-3], finish=True),
+        RawStep(
             method(b"PUT", b"$/a", HOST + FORM + b"Transfer-Encoding: chunked\r\n")
             + b"7\r\nvalue=1\r\n",
             finish=True,
         ),
-        Raw(get(b"/version", HOST + b"Content-Length: 3\r\n"), finish=True),
+        RawStep(get(b"/version", HOST + b"Content-Length: 3\r\n"), finish=True),
     ),
     row(
         "line ends without a carriage return are taken",
-        Raw(b"GET /version HTTP/1.1\nHost: s\n\n"),
-        Raw(b"GET $/no HTTP/1.1\nHost: s\r\n\n"),
+        RawStep(b"GET /version HTTP/1.1\nHost: s\n\n"),
+        RawStep(b"GET $/no HTTP/1.1\nHost: s\r\n\n"),
     ),
     row(
         "a later minor version is taken",
-        Raw(get(b"/version", HOST, b"HTTP/1.2")),
-        Raw(get(b"/version", HOST, b"HTTP/1.9")),
+        RawStep(get(b"/version", HOST, b"HTTP/1.2")),
+        RawStep(get(b"/version", HOST, b"HTTP/1.9")),
     ),
     row(
         "a method is any token",
-        Raw(method(b"FROB", b"/version")),
-        Raw(method(b"get", b"/v2/keys")),
-        Raw(method(b"M-SEARCH", b"/v2/keys")),
-        Raw(method(b"G(T", b"/version")),
+        RawStep(method(b"FROB", b"/version")),
+        RawStep(method(b"get", b"/v2/keys")),
+        RawStep(method(b"M-SEARCH", b"/v2/keys")),
+        RawStep(method(b"G(T", b"/version")),
     ),
     row(
         "a first request line above 4096 bytes",
-        Raw(get(b"/v2/keys/" + b"n" * 5000)),
+        RawStep(get(b"/v2/keys/" + b"n" * 5000)),
         meant="etcd drops the connection (its protocol sniffer reads 4096 bytes); kvd answers, as on any later line",
     ),
     row(
         "a later request line above 4096 bytes is answered",
-        Raw(get(b"/version") + get(b"/v2/keys/" + b"n" * 5000), answers=2),
+        RawStep(get(b"/version") + get(b"/v2/keys/" + b"n" * 5000), answers=2),
     ),
 ]
 
 BODIES = [
     row(
         "a body may be chunked",
-        Raw(
+        RawStep(
             method(b"PUT", b"$/a", HOST + FORM + b"Transfer-Encoding: chunked\r\n")
             + b"3\r\nval\r\n4;x=y\r\nue=1\r\n0\r\n\r\n"
         ),
@@ -414,7 +419,7 @@ BODIES = [
     ),
     row(
         "a chunked body may have a trailer",
-        Raw(
+        RawStep(
             method(b"PUT", b"$/a", HOST + FORM + b"Transfer-Encoding: chunked\r\n")
             + b"7\r\nvalue=1\r\n0\r\nA: b\r\n\r\n"
         ),
@@ -422,7 +427,7 @@ BODIES = [
     ),
     row(
         "a bad chunk size",
-        Raw(
+        RawStep(
             method(b"PUT", b"$/a", HOST + FORM + b"Transfer-Encoding: chunked\r\n")
             + b"zz\r\nvalue=1\r\n0\r\n\r\n"
         ),
@@ -430,7 +435,7 @@ BODIES = [
     ),
     row(
         "a chunk without its end",
-        Raw(
+        RawStep(
             method(b"PUT", b"$/a", HOST + FORM + b"Transfer-Encoding: chunked\r\n")
             + b"7\r\nvalue=1XX0\r\n\r\n"
         ),
@@ -438,7 +443,7 @@ BODIES = [
     ),
     row(
         "a client that expects gets a 100 first",
-        Raw(
+        RawStep(
             method(
                 b"PUT",
                 b"$/a",
@@ -450,25 +455,25 @@ BODIES = [
     ),
     row(
         "a client that expects may send at once",
-        Raw(
+        RawStep(
             put(b"$/a", b"value=1", HOST + FORM + b"Expect: 100-continue\r\n"),
             answers=2,
         ),
     ),
     row(
         "an expectation may be in any case",
-        Raw(
+        RawStep(
             put(b"$/a", b"value=1", HOST + FORM + b"expect: 100-Continue\r\n"),
             answers=2,
         ),
     ),
     row(
         "an expectation without a body is nothing",
-        Raw(get(b"/version", HOST + b"Expect: 100-continue\r\n")),
+        RawStep(get(b"/version", HOST + b"Expect: 100-continue\r\n")),
     ),
     row(
         "an old client's expectation",
-        Raw(
+        RawStep(
             b"PUT $/a HTTP/1.0\r\n"
             + FORM
             + b"Content-Length: 7\r\nExpect: 100-continue\r\n\r\nvalue=1"
@@ -476,7 +481,7 @@ BODIES = [
     ),
     row(
         "an expectation whose body nobody reads",
-        Raw(
+        RawStep(
             method(
                 b"DELETE",
                 b"$/no",
@@ -484,7 +489,7 @@ BODIES = [
             ),
             then=b"value=1",
         ),
-        Raw(
+        RawStep(
             method(
                 b"GET",
                 b"/nowhere",
@@ -494,31 +499,37 @@ BODIES = [
     ),
     row(
         "the body of a get is not read as a form",
-        Raw(
+        RawStep(
             b"GET $/no HTTP/1.1\r\n"
             + HOST
             + FORM
             + b"Content-Length: 9\r\n\r\nwait=true"
         ),
-        Raw(
+        RawStep(
             method(b"DELETE", b"$/no", HOST + FORM + b"Content-Length: 8\r\n")
             + b"dir=junk"
         ),
     ),
     row(
         "a body on any route is read away",
-        Raw(method(b"GET", b"/version", HOST + b"Content-Length: 5\r\n") + b"hello"),
-        Raw(method(b"PUT", b"/version", HOST + b"Content-Length: 5\r\n") + b"hello"),
-        Raw(method(b"POST", b"/nowhere", HOST + b"Content-Length: 5\r\n") + b"hello"),
+        RawStep(
+            method(b"GET", b"/version", HOST + b"Content-Length: 5\r\n") + b"hello"
+        ),
+        RawStep(
+            method(b"PUT", b"/version", HOST + b"Content-Length: 5\r\n") + b"hello"
+        ),
+        RawStep(
+            method(b"POST", b"/nowhere", HOST + b"Content-Length: 5\r\n") + b"hello"
+        ),
     ),
     row(
         "no body and no length is an empty body",
-        Raw(method(b"PUT", b"$/a", HOST + FORM)),
-        Raw(method(b"POST", b"$/q", HOST + FORM)),
+        RawStep(method(b"PUT", b"$/a", HOST + FORM)),
+        RawStep(method(b"POST", b"$/q", HOST + FORM)),
     ),
     row(
         "a large body on a route that does not read it",
-        Raw(
+        RawStep(
             method(b"POST", b"/nowhere", HOST + b"Content-Length: 300000\r\n")
             + b"x" * 300000
         ),
@@ -528,9 +539,9 @@ BODIES = [
 CORS = [
     row(
         "every answer may be read by any origin",
-        Raw(get(b"/version", HOST + b"Origin: http://o\r\n")),
-        Raw(get(b"/nowhere", HOST + b"Origin: http://o\r\n")),
-        Raw(get(b"$/no", HOST + b"Origin: http://o\r\n")),
+        RawStep(get(b"/version", HOST + b"Origin: http://o\r\n")),
+        RawStep(get(b"/nowhere", HOST + b"Origin: http://o\r\n")),
+        RawStep(get(b"$/no", HOST + b"Origin: http://o\r\n")),
     ),
     row(
         "options is answered for everything",
@@ -550,14 +561,14 @@ CORS = [
     ),
     row(
         "options with a body",
-        Raw(
+        RawStep(
             method(b"OPTIONS", b"/v2/keys/a", HOST + b"Content-Length: 5\r\n")
             + b"hello"
         ),
     ),
     row(
         "options as a browser asks",
-        Raw(
+        RawStep(
             method(
                 b"OPTIONS",
                 b"/v2/keys/a",

@@ -50,8 +50,8 @@ def compare(key, target, result, value, *, end=""):
 def txn(compares=(), success=(), failure=()):
     return pb.TxnRequest(
         compare=compares,
-        success=[operation(each) for each in success],
-        failure=[operation(each) for each in failure],
+        success=[operation(item) for item in success],
+        failure=[operation(item) for item in failure],
     )
 
 

@@ -30,7 +30,7 @@ _PATHS: Final = {
 
 
 @attrs.frozen
-class Opened:
+class WatchSend:
     """A step that sends requests on a watch stream, opening the stream if necessary."""
 
     requests: tuple[Any, ...]
@@ -38,7 +38,7 @@ class Opened:
 
 
 @attrs.frozen
-class Hears:
+class ExpectResponses:
     """
     A step that expects a number of watch responses. 0 expects a moment of silence.
     """
@@ -48,7 +48,7 @@ class Hears:
 
 
 @attrs.frozen
-class HearsUntil:
+class ExpectEventFor:
     """A step that waits for an event on a key, however the events are batched."""
 
     key: bytes
@@ -73,7 +73,7 @@ class Row:
     meant: str = ""
 
 
-class Watching:
+class WatchStream:
     """A Watch stream, with a thread that collects its responses."""
 
     def __init__(self, channel: grpc.Channel) -> None:
@@ -104,7 +104,7 @@ class Watching:
             response = self._responses.get(timeout=seconds)
         except queue.Empty:
             return "nothing"
-        return said(response)
+        return format_response(response)
 
     def until(self, key: bytes) -> str:
         """
@@ -117,7 +117,7 @@ class Watching:
             except queue.Empty:
                 return "\n".join([*events, "nothing"])
             if isinstance(response, grpc.RpcError) or not response.events:
-                return "\n".join([*events, said(response)])
+                return "\n".join([*events, format_response(response)])
             events += map(str, response.events)
             if any(event.kv.key == key for event in response.events):
                 return "\n".join(events)
@@ -145,7 +145,7 @@ class V3Side:
             )
             for request, path in _PATHS.items()
         }
-        self._watching: dict[str, Watching] = {}
+        self._watching: dict[str, WatchStream] = {}
 
     def ask(self, request: Any) -> Any:
         """
@@ -157,28 +157,28 @@ class V3Side:
 
     def step(self, step: Step) -> str:
         """Run a step, and return the server's response as text."""
-        if isinstance(step, Opened):
+        if isinstance(step, WatchSend):
             for request in step.requests:
                 self._call(step.call).send(request)
             return ""
-        if isinstance(step, Hears):
+        if isinstance(step, ExpectResponses):
             call = self._call(step.call)
             if not step.responses:
                 return call.next(QUIET_SECONDS)
             return "\n".join(call.next() for _ in range(step.responses))
-        if isinstance(step, HearsUntil):
+        if isinstance(step, ExpectEventFor):
             return self._call(step.call).until(step.key)
         try:
-            return said(self.ask(step))
+            return format_response(self.ask(step))
         except grpc.RpcError as error:
-            return said(error)
+            return format_response(error)
 
-    def _call(self, name: str) -> Watching:
+    def _call(self, name: str) -> WatchStream:
         if name not in self._watching:
-            self._watching[name] = Watching(self._channel)
+            self._watching[name] = WatchStream(self._channel)
         return self._watching[name]
 
-    def left(self) -> list[str]:
+    def pending_responses(self) -> list[str]:
         """Return the responses that are still pending on the watch streams."""
         return [call.next(QUIET_SECONDS) for call in self._watching.values()]
 
@@ -193,7 +193,7 @@ class V3Side:
         self._channel.close()
 
 
-def said(response: Any) -> str:
+def format_response(response: Any) -> str:
     """Format a response as text, omitting the fields that may differ."""
     if isinstance(response, grpc.RpcError):
         return f"refused: {response.code()} {response.details()}"
@@ -247,7 +247,7 @@ class V3Pair:
                     return f"step {number}, {step}:\n--- etcd\n{etcd}\n--- kvd\n{kvd}"
             if not listens:
                 return ""
-            etcd, kvd = (side.left() for side in self.sides)
+            etcd, kvd = (side.pending_responses() for side in self.sides)
             return "" if etcd == kvd else f"left:\n--- etcd\n{etcd}\n--- kvd\n{kvd}"
         finally:
             for side in self.sides:

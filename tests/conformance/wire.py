@@ -10,7 +10,7 @@ HOST = "127.0.0.1"
 PROBE = b"GET /probe HTTP/1.1\r\nHost: probe\r\n\r\n"
 
 
-class Answer(NamedTuple):
+class WireResponse(NamedTuple):
     """
     An HTTP response as it was received.
 
@@ -43,11 +43,11 @@ class Answer(NamedTuple):
         return None
 
 
-class Closed(Exception):
+class ConnectionClosed(Exception):
     """The server closed the connection while a response was expected."""
 
 
-class Silent(Exception):
+class ResponseTimeout(Exception):
     """No response arrived before the timeout."""
 
 
@@ -81,38 +81,38 @@ class Connection:
         """Half-close the connection, signaling that no more requests follow."""
         self._socket.shutdown(socket.SHUT_WR)
 
-    def _more(self) -> None:
+    def _receive_more(self) -> None:
         try:
             data = self._socket.recv(1 << 20)
         except TimeoutError:
-            raise Silent(f"only {self._held!r} came") from None
+            raise ResponseTimeout(f"only {self._held!r} came") from None
         except ConnectionResetError:
             data = b""
         if not data:
-            raise Closed(f"closed after {self._held!r}")
+            raise ConnectionClosed(f"closed after {self._held!r}")
         self._held += data
 
-    def _line(self) -> bytes:
+    def _read_line(self) -> bytes:
         while b"\r\n" not in self._held:
-            self._more()
+            self._receive_more()
         line, _, self._held = self._held.partition(b"\r\n")
         return line
 
-    def _exactly(self, size: int) -> bytes:
+    def _read_exactly(self, size: int) -> bytes:
         while len(self._held) < size:
-            self._more()
+            self._receive_more()
         data, self._held = self._held[:size], self._held[size:]
         return data
 
-    def read_head(self, timeout_seconds: float | None = None) -> Answer:
+    def read_head(self, timeout_seconds: float | None = None) -> WireResponse:
         """Read the status line and headers, but not the body."""
         self._socket.settimeout(timeout_seconds or self._timeout_seconds)
-        status = self._line().decode("latin-1")
+        status = self._read_line().decode("latin-1")
         headers: list[tuple[str, str]] = []
-        while line := self._line():
+        while line := self._read_line():
             name, _, value = line.decode("latin-1").partition(":")
             headers.append((name, value.removeprefix(" ")))
-        return Answer(status, tuple(headers), "none", (), complete=False)
+        return WireResponse(status, tuple(headers), "none", (), complete=False)
 
     def read_chunk(self, timeout_seconds: float | None = None) -> bytes:
         """
@@ -124,13 +124,13 @@ class Connection:
             if found and len(rest) >= (size := int(line.split(b";")[0], 16)) + 2:
                 self._held = rest[size + 2 :]
                 return rest[:size]
-            self._more()
+            self._receive_more()
 
-    def read_answer(self, *, head: bool = False) -> Answer:
+    def read_response(self, *, head: bool = False) -> WireResponse:
         """Read a complete response. Set ``head`` for the response to a HEAD request."""
         return self.read_body(self.read_head(), head=head)
 
-    def read_body(self, answer: Answer, *, head: bool = False) -> Answer:
+    def read_body(self, answer: WireResponse, *, head: bool = False) -> WireResponse:
         """Read the body of a response whose headers have been read."""
         if head or answer.code < 200 or answer.code in {204, 304}:
             return answer._replace(complete=True)
@@ -139,8 +139,8 @@ class Connection:
             return self._read_chunked(answer)
         if "content-length" in names:
             try:
-                body = self._exactly(int(names["content-length"]))
-            except (Closed, Silent):
+                body = self._read_exactly(int(names["content-length"]))
+            except (ConnectionClosed, ResponseTimeout):
                 return answer._replace(framing="length", chunks=(self._held,))
             return answer._replace(framing="length", chunks=(body,), complete=True)
         complete = self._until_closed()
@@ -150,20 +150,20 @@ class Connection:
     def _until_closed(self) -> bool:
         while True:
             try:
-                self._more()
-            except Closed:
+                self._receive_more()
+            except ConnectionClosed:
                 return True
-            except Silent:
+            except ResponseTimeout:
                 return False
 
-    def _read_chunked(self, answer: Answer) -> Answer:
+    def _read_chunked(self, answer: WireResponse) -> WireResponse:
         chunks: list[bytes] = []
         complete = False
         try:
             while chunk := self.read_chunk():
                 chunks.append(chunk)
             complete = True
-        except (Closed, Silent):
+        except (ConnectionClosed, ResponseTimeout):
             pass
         return answer._replace(
             framing="chunked", chunks=tuple(chunks), complete=complete
@@ -173,7 +173,7 @@ class Connection:
         """Return True if the server responds to another request on this connection."""
         self.send(PROBE)
         try:
-            self.read_answer()
-        except (Closed, Silent):
+            self.read_response()
+        except (ConnectionClosed, ResponseTimeout):
             return False
         return True

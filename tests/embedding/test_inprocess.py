@@ -36,7 +36,7 @@ from tests.client_port import Port
 from tests.frontend.v2.accounts import HASH, change
 
 
-class Inside:
+class EmbeddedMember:
     """An in-process member, and a factory for its clients."""
 
     def __init__(self, *, is_open=True, **options):
@@ -56,7 +56,7 @@ class Inside:
         for _ in range(20):
             self.clock.advance(0)
             self.port.settle()
-        results = [result(each) for each in deferreds]
+        results = [result(deferred) for deferred in deferreds]
         return results[0] if len(results) == 1 else results
 
     def users(self, *names):
@@ -72,10 +72,10 @@ class Inside:
 
 @pytest.fixture
 def inside():
-    return Inside()
+    return EmbeddedMember()
 
 
-class Body(Protocol):
+class BodyRecorder(Protocol):
     """A protocol that records the body chunks and the reason for closing."""
 
     def __init__(self):
@@ -91,10 +91,10 @@ class Body(Protocol):
 
 def test_in_process_client_reads_its_own_writes(inside):
     client = inside.client()
-    made = inside.settle(client.set("/a", "1", ttl=5))
-    assert (made.action, made.node.value, made.node.ttl) == ("set", "1", 5)
+    instance = inside.settle(client.set("/a", "1", ttl=5))
+    assert (instance.action, instance.node.value, instance.node.ttl) == ("set", "1", 5)
     read = inside.settle(client.get("/a", quorum=True))
-    assert (read.node.value, read.etcd_index) == ("1", made.etcd_index)
+    assert (read.node.value, read.etcd_index) == ("1", instance.etcd_index)
     with pytest.raises(KeyNotFound):
         inside.settle(client.get("/b"))
     assert not inside.port.site.connections
@@ -121,9 +121,9 @@ def test_in_process_client_reads_its_own_writes(inside):
 @pytest.mark.parametrize("method", ["GET", "HEAD", "OPTIONS", "PATCH"])
 def test_in_process_response_matches_the_client_port(inside, method, target):
     own = inside.port.request(method, target)
-    asked = inside.http().request(method, ENDPOINT + target)
-    response = inside.settle(asked)
-    body = Body()
+    pending = inside.http().request(method, ENDPOINT + target)
+    response = inside.settle(pending)
+    body = BodyRecorder()
     response.deliverBody(body)
     assert response.code == own.status
     has = {
@@ -132,10 +132,10 @@ def test_in_process_response_matches_the_client_port(inside, method, target):
         for value in values
     }
     framing = {"Date", "Content-Length", "Transfer-Encoding", "Connection"}
-    assert {each for each in has if each[0] not in framing} == {
-        each
-        for each in own.headers
-        if each[0] not in framing and not each[0].startswith("Access-Control")
+    assert {item for item in has if item[0] not in framing} == {
+        item
+        for item in own.headers
+        if item[0] not in framing and not item[0].startswith("Access-Control")
     }
     assert b"".join(body.chunks) == own.body
     assert body.reason.check(ResponseDone)
@@ -143,7 +143,7 @@ def test_in_process_response_matches_the_client_port(inside, method, target):
 
 def test_malformed_request_is_rejected_as_on_the_client_port(inside):
     response = inside.settle(inside.http().request("GET", f"{ENDPOINT}/v2/keys/%zz"))
-    body = Body()
+    body = BodyRecorder()
     response.deliverBody(body)
     own = inside.port.request("GET", "/v2/keys/%zz")
     assert (response.code, b"".join(body.chunks)) == (own.status, own.body)
@@ -157,15 +157,15 @@ def test_response_is_delivered_in_a_later_reactor_iteration(inside):
 
 
 def test_response_after_cancellation_is_dropped(inside):
-    asked = inside.http().request("GET", f"{ENDPOINT}/version")
-    asked.addErrback(lambda failure: failure.type.__name__)
-    asked.cancel()
+    pending = inside.http().request("GET", f"{ENDPOINT}/version")
+    pending.addErrback(lambda failure: failure.type.__name__)
+    pending.cancel()
     inside.clock.advance(0)
-    assert result(asked) == "CancelledError"
+    assert result(pending) == "CancelledError"
 
 
 def test_requests_wait_until_the_member_serves_clients():
-    inside = Inside(is_open=False)
+    inside = EmbeddedMember(is_open=False)
     client = inside.client()
     first, second = client.set("/a", "1"), client.create("/a", "2")
     inside.settle()
@@ -177,7 +177,7 @@ def test_requests_wait_until_the_member_serves_clients():
 
 
 def test_request_that_timed_out_in_the_queue_has_no_effect():
-    inside = Inside(is_open=False)
+    inside = EmbeddedMember(is_open=False)
     late = inside.client(limits=Limits(request_seconds=3)).set("/a", "1")
     inside.clock.advance(3)
     with pytest.raises(NoResponse, match="is not serving requests yet"):
@@ -237,8 +237,8 @@ def test_closing_the_client_closes_its_watch(inside):
     seen = []
 
     async def look():
-        async for each in client.watch("/a"):
-            seen.append(each)
+        async for item in client.watch("/a"):
+            seen.append(item)
 
     looking = Deferred.fromCoroutine(look())
     inside.settle()
@@ -273,7 +273,7 @@ def test_shutdown_closes_watches_and_finishes_in_flight_requests(inside):
 
 
 def test_shutdown_rejects_queued_requests():
-    inside = Inside(is_open=False)
+    inside = EmbeddedMember(is_open=False)
     write = inside.client().set("/a", "1")
     assert inside.site.drain(5).called
     with pytest.raises(NoResponse, match="the member is stopping"):
@@ -302,7 +302,7 @@ def test_call_queue_holds_requests_until_a_member_connects(inside):
     fourth = client.set("/4", "")
     queue.connect(inside.site)
     assert len(inside.member.proposals) == 2
-    assert [each.node.key for each in inside.settle(second, fourth)] == ["/1", "/4"]
+    assert [item.node.key for item in inside.settle(second, fourth)] == ["/1", "/4"]
     assert not inside.site.calls
 
 
@@ -321,22 +321,22 @@ def test_closed_call_queue_reports_the_reason(inside):
 
 
 def test_in_flight_requests_are_limited_by_connections_max():
-    inside = Inside(connections_max=2)
+    inside = EmbeddedMember(connections_max=2)
     client = inside.client()
     writes = [client.set(f"/{number}", "") for number in range(3)]
     inside.clock.advance(0)
     with pytest.raises(NoResponse, match="too many requests: 2 are already in flight"):
         result(writes[2])
-    assert [each.node.key for each in inside.settle(*writes[:2])] == ["/0", "/1"]
+    assert [item.node.key for item in inside.settle(*writes[:2])] == ["/0", "/1"]
 
 
 def test_host_whitelist_does_not_apply_in_process():
-    inside = Inside(host_whitelist=("kvd.example",))
+    inside = EmbeddedMember(host_whitelist=("kvd.example",))
     assert inside.settle(inside.client().get("/")).node.dir
 
 
 def test_member_and_client_limits_apply_in_process():
-    inside = Inside(request_bytes_max=100, watchers_max=1)
+    inside = EmbeddedMember(request_bytes_max=100, watchers_max=1)
     client = inside.client(limits=Limits(pending_max=1, body_bytes_max=300))
     with pytest.raises(KeysError, match="too large"):
         inside.settle(client.set("/a", "x" * 200))
@@ -419,33 +419,33 @@ def test_handler_exception_is_logged_and_returns_500(
     monkeypatch.setattr(inside.port.v2, "get", broken)
     with pytest.raises(NoResponse, match="status 500"):
         inside.settle(inside.client().get("/"))
-    assert [each.type for each in logged_failures] == [ZeroDivisionError]
+    assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
-    inside.member.read_index = partial(_failed, ZeroDivisionError())
+    inside.member.read_index = partial(_failed_deferred, ZeroDivisionError())
     with pytest.raises(NoResponse, match="status 500"):
         inside.settle(inside.client().get("/", quorum=True))
-    assert [each.type for each in logged_failures] == [ZeroDivisionError]
+    assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
 
 
-def _failed(error):
+def _failed_deferred(error):
     failed = Deferred()
     failed.errback(error)
     return failed
 
 
 def stream(inside, key="a"):
-    asked = inside.http().request(
+    pending = inside.http().request(
         "GET", f"{ENDPOINT}/v2/keys/{key}?wait=true&stream=true&recursive=true"
     )
-    return inside.settle(asked)
+    return inside.settle(pending)
 
 
 def test_streaming_watch_delivers_chunks_with_flow_control(inside):
-    response, body = stream(inside), Body()
+    response, body = stream(inside), BodyRecorder()
     inside.settle(inside.client().set("/a", "0"))
     response.deliverBody(body)
-    assert [b'"value":"0"' in each for each in body.chunks] == [True]
+    assert [b'"value":"0"' in chunk for chunk in body.chunks] == [True]
     inside.settle(inside.client().set("/a", "1"))
     body.transport.pauseProducing()
     inside.settle(inside.client().set("/a", "2"))
@@ -462,8 +462,8 @@ def test_streaming_watch_delivers_chunks_with_flow_control(inside):
 
 
 def test_unread_stream_is_closed_at_the_backlog_limit():
-    inside = Inside(stream_backlog_max=3)
-    response, body = stream(inside), Body()
+    inside = EmbeddedMember(stream_backlog_max=3)
+    response, body = stream(inside), BodyRecorder()
     for number in range(5):
         inside.settle(inside.client().set("/a", str(number)))
     assert inside.site.watches.watcher_count == 0
@@ -473,14 +473,14 @@ def test_unread_stream_is_closed_at_the_backlog_limit():
 
 
 def test_a_stream_ends_when_the_member_stops(inside):
-    response, body = stream(inside), Body()
+    response, body = stream(inside), BodyRecorder()
     response.deliverBody(body)
     assert inside.site.drain(5).called
     assert body.reason.check(ResponseDone)
 
 
 def test_aborted_body_is_not_reported_as_complete(inside):
-    response, body = stream(inside), Body()
+    response, body = stream(inside), BodyRecorder()
     response.deliverBody(body)
     (call,) = inside.site.calls
     call.abort()
@@ -490,7 +490,7 @@ def test_aborted_body_is_not_reported_as_complete(inside):
 
 def test_exception_in_one_sink_does_not_affect_other_calls(logged_failures):
     """This holds even when the calls were queued together."""
-    inside = Inside(is_open=False)
+    inside = EmbeddedMember(is_open=False)
 
     class Broken:
         def write_response(self, response, cors):
@@ -500,17 +500,17 @@ def test_exception_in_one_sink_does_not_affect_other_calls(logged_failures):
             pass
 
     inside.site.submit(Call(CallRequest(method=b"GET", target=b"/version"), Broken()))
-    asked = inside.client().get("/a")
+    pending = inside.client().get("/a")
     inside.site.start_serving()
     with pytest.raises(KeyNotFound):
-        inside.settle(asked)
+        inside.settle(pending)
     assert not inside.site.calls
-    assert [each.type for each in logged_failures] == [ZeroDivisionError]
+    assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
 
 
 def test_call_is_dropped_if_its_body_protocol_raises(inside, logged_failures):
-    class Broken(Body):
+    class Broken(BodyRecorder):
         def dataReceived(self, data):
             raise ZeroDivisionError
 
@@ -519,6 +519,6 @@ def test_call_is_dropped_if_its_body_protocol_raises(inside, logged_failures):
     inside.settle(inside.client().set("/a", "1"))
     assert inside.site.watches.watcher_count == 0
     assert not inside.site.calls
-    assert [each.type for each in logged_failures] == [ZeroDivisionError]
+    assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
     inside.settle(inside.client().set("/a", "2"))

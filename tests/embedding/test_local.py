@@ -12,12 +12,12 @@ from kvd.embedding import local_client, v3_client
 from kvd.embedding.local import ENDPOINT
 from kvd.errors import StorageError
 from tests.client.cluster import result, waiting
-from tests.server.test_service import CONFIG, THREE, House, Reactor
+from tests.server.test_service import CONFIG, THREE, MemberHarness, Reactor
 
 
 @pytest.fixture
 def house():
-    return House()
+    return MemberHarness()
 
 
 def test_client_created_before_startup_waits_for_the_member(house):

@@ -18,7 +18,7 @@ from twisted.web.server import Request, Site
 from kvd.embedding.mounted import MemberResource
 from kvd.net.http.call_queue import CallQueue
 from kvd.store.v2.commands import Command, Op, encode_command
-from tests.embedding.test_inprocess import Inside
+from tests.embedding.test_inprocess import EmbeddedMember
 
 
 class Transport(StringTransport):
@@ -32,7 +32,7 @@ class Transport(StringTransport):
         self.aborted = True
 
 
-class Outer(Inside):
+class MountedMember(EmbeddedMember):
     """A ``twisted.web`` site with a member mounted at ``/kvd`` or another path."""
 
     def __init__(self, *, place="/kvd", calls=None, **options):
@@ -58,17 +58,19 @@ class Outer(Inside):
         self.port.settle()
         return transport.value()
 
-    def own(self, *asked, **options):
+    def request_port(self, *asked, **options):
         """Send a request to the member's own port, and return the response."""
         said, _ = self.port.ask(_request("", *asked, **options))
-        return _undated(said)
+        return _without_date(said)
 
-    def below(self, *asked, **options):
+    def request_site(self, *asked, **options):
         """Send a request to the site under the mount point, and return the response."""
-        return _undated(self.ask(_request(self.place, *asked, **options)))
+        return _without_date(self.ask(_request(self.place, *asked, **options)))
 
-    def both(self, *asked, **options):
-        return self.own(*asked, **options), self.below(*asked, **options)
+    def request_both(self, *asked, **options):
+        return self.request_port(*asked, **options), self.request_site(
+            *asked, **options
+        )
 
     def put(self, key, value):
         command = Command(Op.SET, f"/{key}", value=value)
@@ -84,7 +86,7 @@ def _request(place, method, target, head="", body="", version="1.1"):
     return text.encode("utf-8", "surrogateescape")
 
 
-def _undated(said):
+def _without_date(said):
     return re.sub(rb"Date: [^\r]+", b"Date: now", said)
 
 
@@ -155,24 +157,27 @@ OPTIONS = {
 
 @pytest.mark.parametrize("name", SAME)
 def test_mounted_resource_responds_with_the_same_bytes_as_the_port(name):
-    asked = SAME[name]
-    own, site = _prepared().own(*asked), _prepared().below(*asked)
+    pending = SAME[name]
+    own, site = (
+        _populated_site().request_port(*pending),
+        _populated_site().request_site(*pending),
+    )
     assert own.startswith(b"HTTP/1.1 ")
     if name in UNREAD:
         own = own.replace(b"Connection: close\r\n", b"")
     assert site == own
 
 
-def _prepared():
-    outer = Outer(**OPTIONS)
+def _populated_site():
+    outer = MountedMember(**OPTIONS)
     outer.put("a", "1")
     return outer
 
 
 def test_malformed_request_gets_the_same_error_as_on_the_port():
-    own, site = Outer().both("GET", "/v2/keys/%zz")
+    own, site = MountedMember().request_both("GET", "/v2/keys/%zz")
     (own_head, own_body), (head, body) = (
-        each.split(b"\r\n\r\n") for each in (own, site)
+        item.split(b"\r\n\r\n") for item in (own, site)
     )
     assert head.split(b"\r\n")[:2] == own_head.split(b"\r\n")[:2]
     assert body == own_body == b"400 Bad Request"
@@ -180,25 +185,25 @@ def test_malformed_request_gets_the_same_error_as_on_the_port():
 
 def test_too_many_headers_get_the_same_error_as_on_the_port():
     head = "A: 1\r\nB: 2\r\nC: 3\r\n"
-    own, site = Outer(header_count_max=3).both("GET", "/version", head)
+    own, site = MountedMember(header_count_max=3).request_both("GET", "/version", head)
     assert own.startswith(b"HTTP/1.1 431 Request Header Fields Too Large\r\n")
     assert site.split(b"\r\n")[0] == own.split(b"\r\n")[0]
 
 
 def test_large_response_is_chunked_as_on_the_port():
-    outer = Outer()
+    outer = MountedMember()
     outer.put("a", "x" * 5000)
-    own, site = outer.both("GET", "/v2/keys/a")
+    own, site = outer.request_both("GET", "/v2/keys/a")
     assert b"Transfer-Encoding: chunked" in own
     assert site == own
-    own, site = outer.both("HEAD", "/v2/keys/a")
+    own, site = outer.request_both("HEAD", "/v2/keys/a")
     assert site == own
 
 
 def test_http_1_0_response_differs_only_in_connection_headers():
-    outer = Outer()
+    outer = MountedMember()
     outer.put("a", "1")
-    own, site = outer.both("GET", "/v2/keys/a", version="1.0")
+    own, site = outer.request_both("GET", "/v2/keys/a", version="1.0")
     assert site == own
     assert own.startswith(b"HTTP/1.0 200 OK")
 
@@ -212,7 +217,7 @@ def test_http2_request_needs_no_host_header():
         def requestReceived(self, command, path, _version):
             super().requestReceived(command, path, b"HTTP/2")
 
-    outer = Outer()
+    outer = MountedMember()
     outer.web.requestFactory = Http2Request
     said = outer.ask(b"GET /kvd/health HTTP/1.1\r\n\r\n")
     assert b'{"health":"true"}' in said
@@ -222,39 +227,39 @@ def test_http2_request_needs_no_host_header():
 @pytest.mark.parametrize("place", ["/kvd", "/a/b", "/with%20space"])
 @pytest.mark.parametrize("target", ["//v2/keys/a", "/v2/./keys", "/x/../../etc?<q>"])
 def test_unclean_path_redirect_includes_the_mount_point(method, place, target):
-    outer = Outer(place=place.replace("%20", " "))
+    outer = MountedMember(place=place.replace("%20", " "))
     outer.place = place
-    own, site = outer.both(method, target)
+    own, site = outer.request_both(method, target)
     assert own.startswith(b"HTTP/1.1 301")
-    told = site.replace(place.encode() + b"/", b"/")
+    reported = site.replace(place.encode() + b"/", b"/")
     length = re.compile(rb"Content-Length: (\d+)")
-    assert length.sub(b"", told) == length.sub(b"", own)
+    assert length.sub(b"", reported) == length.sub(b"", own)
     longer = len(place) if method == "GET" else 0
-    lengths = [int(each) for said in (own, site) for each in length.findall(said)]
+    lengths = [int(item) for said in (own, site) for item in length.findall(said)]
     assert method == "HEAD" or lengths[1] == lengths[0] + longer
 
 
 def test_handler_exception_keeps_the_site_connection_open(logged_failures, monkeypatch):
-    outer = Outer()
+    outer = MountedMember()
     monkeypatch.setattr(outer.port.v2, "get", lambda *_, **__: 1 / 0)
-    said = outer.below("GET", "/v2/keys/a")
+    said = outer.request_site("GET", "/v2/keys/a")
     assert said.startswith(b"HTTP/1.1 500 Internal Server Error\r\n")
     assert b"Connection" not in said
-    assert [each.type for each in logged_failures] == [ZeroDivisionError]
+    assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
 
 
 def test_member_can_be_mounted_at_the_site_root():
-    outer = Outer(place="")
+    outer = MountedMember(place="")
     outer.put("a", "1")
-    own, site = outer.both("GET", "/v2/keys/a")
+    own, site = outer.request_both("GET", "/v2/keys/a")
     assert site == own
-    own, site = outer.both("GET", "//v2/keys/a")
+    own, site = outer.request_both("GET", "//v2/keys/a")
     assert site == own
 
 
 def test_member_can_be_mounted_under_a_klein_route():
-    outer = Outer()
+    outer = MountedMember()
     outer.put("a", "1")
     app = Klein()
 
@@ -264,14 +269,14 @@ def test_member_can_be_mounted_under_a_klein_route():
 
     outer.web = Site(app.resource(), reactor=Clock())
     outer.place = "/inner/kvd"
-    own, site = outer.both("GET", "/v2/keys/a")
+    own, site = outer.request_both("GET", "/v2/keys/a")
     assert site == own
-    own, site = outer.both("GET", "/v2/keys/a%2Fb")
+    own, site = outer.request_both("GET", "/v2/keys/a%2Fb")
     assert site == own
 
 
 def test_headers_set_by_the_site_are_preserved():
-    outer = Outer()
+    outer = MountedMember()
     outer.put("a", "1")
 
     class Strict(Resource):
@@ -280,7 +285,7 @@ def test_headers_set_by_the_site_are_preserved():
             return MemberResource(outer.site)
 
     outer.web = Site(Strict(), reactor=Clock())
-    _, site = outer.both("GET", "/v2/keys/a")
+    _, site = outer.request_both("GET", "/v2/keys/a")
     assert b"\r\nStrict-Transport-Security: max-age=1\r\n" in site
     assert b"Server:" not in site
 
@@ -295,7 +300,7 @@ def watch(outer, stream=False):
 
 
 def test_long_poll_gets_headers_immediately_and_the_event_later():
-    outer = Outer()
+    outer = MountedMember()
     channel, transport = watch(outer)
     client = outer.port.connect().send(
         "GET /v2/keys/w?wait=true HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -313,7 +318,7 @@ def test_long_poll_gets_headers_immediately_and_the_event_later():
 
 
 def test_stream_pauses_for_a_slow_client_and_is_bounded():
-    outer = Outer(stream_backlog_max=3)
+    outer = MountedMember(stream_backlog_max=3)
     _, transport = watch(outer, stream=True)
     outer.put("w", "1")
     outer.put("w", "2")
@@ -332,7 +337,7 @@ def test_stream_pauses_for_a_slow_client_and_is_bounded():
 
 @pytest.mark.parametrize("stream", [False, True])
 def test_client_disconnect_removes_its_watcher(stream):
-    outer = Outer()
+    outer = MountedMember()
     channel, transport = watch(outer, stream)
     assert outer.site.watches.watcher_count == 1
     channel.connectionLost(Failure(ConnectionDone()))
@@ -344,7 +349,7 @@ def test_client_disconnect_removes_its_watcher(stream):
 
 
 def test_client_disconnect_stops_waiting_for_its_write():
-    outer = Outer()
+    outer = MountedMember()
     channel, _ = outer.connect()
     channel.dataReceived(
         f"PUT /kvd/v2/keys/a HTTP/1.1\r\nHost: x\r\n{FORM}Content-Length: 7\r\n\r\n"
@@ -358,11 +363,11 @@ def test_client_disconnect_stops_waiting_for_its_write():
 
 def test_queued_request_is_dropped_when_its_client_disconnects():
     calls = CallQueue(waiting_max=5)
-    outer = Outer(calls=calls)
-    asked = b"GET /kvd/version HTTP/1.1\r\nHost: x\r\n\r\n"
+    outer = MountedMember(calls=calls)
+    pending = b"GET /kvd/version HTTP/1.1\r\nHost: x\r\n\r\n"
     stays, goes = outer.connect(), outer.connect()
     for channel, _ in (stays, goes):
-        channel.dataReceived(asked)
+        channel.dataReceived(pending)
     goes[0].connectionLost(Failure(ConnectionDone()))
     assert stays[1].value() == b""
     calls.connect(outer.site)
@@ -373,7 +378,7 @@ def test_queued_request_is_dropped_when_its_client_disconnects():
 
 def test_stopped_member_responds_with_503():
     calls = CallQueue(waiting_max=5)
-    outer = Outer(calls=calls)
+    outer = MountedMember(calls=calls)
     channel, transport = outer.connect()
     channel.dataReceived(b"GET /kvd/version HTTP/1.1\r\nHost: x\r\n\r\n")
     calls.close()
@@ -383,14 +388,14 @@ def test_stopped_member_responds_with_503():
 
 
 def test_shutdown_finishes_streams_cleanly():
-    outer = Outer()
+    outer = MountedMember()
     _, transport = watch(outer, stream=True)
     assert outer.site.drain(5).called
     assert transport.value().endswith(b"0\r\n\r\n")
 
 
 def test_aborted_response_is_not_reported_as_complete():
-    outer = Outer()
+    outer = MountedMember()
     _, transport = watch(outer, stream=True)
     (call,) = outer.site.calls
     call.abort()
@@ -400,13 +405,13 @@ def test_aborted_response_is_not_reported_as_complete():
 
 
 def test_users_are_authenticated_only_by_password_by_default():
-    outer = Outer()
+    outer = MountedMember()
     outer.users("ann")
     right = base64.b64encode(b"root:pw").decode()
     wrong = base64.b64encode(b"root:no").decode()
     for credentials, status in ((right, b"200"), (wrong, b"401"), ("", b"401")):
         head = f"Authorization: Basic {credentials}\r\n" if credentials else ""
-        own, site = outer.both("GET", "/v2/auth/users", head)
+        own, site = outer.request_both("GET", "/v2/auth/users", head)
         assert site == own
         assert site.startswith(b"HTTP/1.1 %b " % status)
 
@@ -414,14 +419,16 @@ def test_users_are_authenticated_only_by_password_by_default():
 @pytest.mark.parametrize(("enabled", "status"), [(False, b"401"), (True, b"200")])
 def test_client_certificates_count_only_when_enabled(monkeypatch, enabled, status):
     monkeypatch.setattr("kvd.embedding.mounted.peer_names", lambda _: ("root",))
-    outer = Outer(place="")
+    outer = MountedMember(place="")
     outer.users()
     outer.web.resource = MemberResource(outer.site, client_cert_auth=enabled)
-    assert outer.below("GET", "/v2/auth/users").startswith(b"HTTP/1.1 %b " % status)
+    assert outer.request_site("GET", "/v2/auth/users").startswith(
+        b"HTTP/1.1 %b " % status
+    )
 
 
 def test_a_body_above_the_limit_is_not_read():
-    outer = Outer(request_bytes_max=100)
+    outer = MountedMember(request_bytes_max=100)
     size = 300_000  # twisted.web buffers this in a file
     said = outer.ask(
         f"PUT /kvd/v2/keys/a HTTP/1.1\r\nHost: x\r\n{FORM}Content-Length: {size}\r\n"

@@ -62,7 +62,7 @@ class Machines:
         """Boot the machines, and wait until systemd responds on each."""
         self._lan.up()
         for number in HOSTS:
-            group = self._group(number)
+            group = self._cgroup_path(number)
             group.mkdir()
             self._machines[number] = subprocess.Popen(
                 [
@@ -75,7 +75,7 @@ class Machines:
                 stdin=subprocess.DEVNULL,
             )
         for number in HOSTS:
-            until(lambda number=number: self._answers(number), lambda: f"kvd{number}")
+            until(lambda number=number: self._is_booted(number), lambda: f"kvd{number}")
 
     def enter(self, number: int) -> list[str]:
         """Return the command prefix that runs a command inside a machine."""
@@ -92,22 +92,22 @@ class Machines:
             until(lambda number=number: self._is_gone(number), lambda: f"kvd{number}")
         self._lan.down()
 
-    def _answers(self, number: int) -> bool:
-        asked = [*self.enter(number), "systemctl", "is-system-running"]
-        said = subprocess.run(asked, capture_output=True, check=False).stdout
+    def _is_booted(self, number: int) -> bool:
+        pending = [*self.enter(number), "systemctl", "is-system-running"]
+        said = subprocess.run(pending, capture_output=True, check=False).stdout
         return said.strip() in {b"running", b"degraded"}
 
-    def _group(self, number: int) -> Path:
+    def _cgroup_path(self, number: int) -> Path:
         """Return the path of a machine's cgroup (version 2)."""
         mounts = map(str.split, Path("/proc/mounts").read_text().splitlines())
-        folder = next(where for _, where, kind, *_ in mounts if kind == "cgroup2")
-        return Path(folder, self._lan.host(number))
+        directory = next(where for _, where, kind, *_ in mounts if kind == "cgroup2")
+        return Path(directory, self._lan.host(number))
 
     def _is_gone(self, number: int) -> bool:
         """Remove a machine's cgroup. Return False while it still has processes."""
         try:
-            for folder, _, _ in os.walk(self._group(number), topdown=False):
-                os.rmdir(folder)
+            for directory, _, _ in os.walk(self._cgroup_path(number), topdown=False):
+                os.rmdir(directory)
         except OSError:
             return False
         return True

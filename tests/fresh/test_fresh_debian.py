@@ -40,7 +40,7 @@ AS_KVD = "setpriv --reuid kvd --regid kvd --clear-groups env"
 INSTALL_SECONDS = 3600  # allows for a slow network and a busy CPU
 
 
-class Newcomer(Reader):
+class FreshInstallReader(Reader):
     """
     Follows the documentation in a clean root file system, on the documented ports.
 
@@ -92,53 +92,59 @@ def root(request, tmp_path_factory) -> Iterator[Path]:
     """A minimal Debian root, with clones of the project for root and for a user."""
     if os.geteuid() != 0 or missing_tools("debootstrap"):
         pytest.skip("needs root and debootstrap")
-    made = tmp_path_factory.mktemp(request.param)
+    instance = tmp_path_factory.mktemp(request.param)
     run(
-        "debootstrap", "--variant=minbase", f"--include={PACKAGES}", request.param, made
+        "debootstrap",
+        "--variant=minbase",
+        f"--include={PACKAGES}",
+        request.param,
+        instance,
     )
-    shutil.copy(f"/{AUTHORITIES}", made / AUTHORITIES)
+    shutil.copy(f"/{AUTHORITIES}", instance / AUTHORITIES)
     # Debian's installer creates /etc/hosts, but debootstrap does not.
-    (made / "etc/hosts").write_text("127.0.0.1 localhost\n", encoding="utf-8")
-    made.chmod(0o755)  # non-root users need access too
-    run("chroot", made, "useradd", "--create-home", "--shell", "/bin/bash", "reader")
+    (instance / "etc/hosts").write_text("127.0.0.1 localhost\n", encoding="utf-8")
+    instance.chmod(0o755)  # non-root users need access too
+    run(
+        "chroot", instance, "useradd", "--create-home", "--shell", "/bin/bash", "reader"
+    )
     for home in ("root", "home/reader"):
-        run("git", "clone", "-q", ROOT, made / home / "kvd")
-    run("chroot", made, "chown", "-R", "reader:", "/home/reader")
-    run("mount", "-t", "proc", "proc", made / "proc")
-    run("mount", "--bind", "/dev", made / "dev")
+        run("git", "clone", "-q", ROOT, instance / home / "kvd")
+    run("chroot", instance, "chown", "-R", "reader:", "/home/reader")
+    run("mount", "-t", "proc", "proc", instance / "proc")
+    run("mount", "--bind", "/dev", instance / "dev")
     try:
-        yield made
+        yield instance
     finally:
-        run("umount", made / "dev")
-        run("umount", made / "proc")
+        run("umount", instance / "dev")
+        run("umount", instance / "proc")
 
 
 @pytest.fixture
 def newcomer(root, tmp_path, monkeypatch):
     monkeypatch.setattr(patience, "PATIENCE_SECONDS", INSTALL_SECONDS)
-    made: list[Newcomer] = []
+    instance: list[FreshInstallReader] = []
 
-    def make(user: str, machine: Sequence[str] = ()) -> Newcomer:
+    def make(user: str, machine: Sequence[str] = ()) -> FreshInstallReader:
         enter = [*machine] or ["chroot", f"--userspec={user}", str(root)]
         home = "/root" if user == "root" else f"/home/{user}"
-        logs = tmp_path / f"reader{len(made)}"
+        logs = tmp_path / f"reader{len(instance)}"
         logs.mkdir()
-        made.append(Newcomer(root, enter, home, logs))
-        return made[-1]
+        instance.append(FreshInstallReader(root, enter, home, logs))
+        return instance[-1]
 
     yield make
-    for each in made:
-        each.kill()
+    for item in instance:
+        item.kill()
 
 
 @pytest.fixture
 def machines(root, tmp_path):
-    made = Machines(root, tmp_path / "machines")
+    instance = Machines(root, tmp_path / "machines")
     try:
-        made.up()
-        yield made
+        instance.up()
+        yield instance
     finally:
-        made.down()
+        instance.down()
 
 
 def test_readme_works_for_a_regular_user(newcomer):
@@ -170,10 +176,10 @@ def test_install_guide_works_as_root(newcomer, root):
 
 def test_disaster_recovery_guide_works(newcomer, machines, root):
     """Follows the recovery guide, with the package that the previous test built."""
-    one, two, three = (newcomer("root", machines.enter(each)) for each in (1, 2, 3))
+    one, two, three = (newcomer("root", machines.enter(item)) for item in (1, 2, 3))
     (package,) = (root / "root/kvd/dist").glob("kvd_*.deb")
-    for number, each in enumerate((one, two, three), 1):
-        each.type(
+    for number, item in enumerate((one, two, three), 1):
+        item.type(
             [
                 Line(
                     "rm -rf /var/lib/kvd; printf '10.10.0.%s kvd%s\\n' 1 1 2 2 3 3 > /etc/hosts"
@@ -184,13 +190,13 @@ def test_disaster_recovery_guide_works(newcomer, machines, root):
                 Line("systemctl start --no-block kvd"),
             ]
         )
-    for each in (one, two, three):
-        each.type([Line("systemctl start kvd")])
+    for item in (one, two, three):
+        item.type([Line("systemctl start kvd")])
     (client, replace, join, healthy, alone, add, aside, restore, put_back) = steps(
         "docs/emergencies.rst"
     )
 
-    def lose(*readers: Newcomer) -> None:
+    def lose(*readers: FreshInstallReader) -> None:
         lost = "systemctl kill -s KILL kvd; systemctl stop kvd; rm -r /var/lib/kvd"
         for reader in readers:
             reader.type([Line(lost)])
@@ -218,8 +224,8 @@ def test_disaster_recovery_guide_works(newcomer, machines, root):
     lose(two, three)
     go_on()
     one.type([Line("kvctl set /day better", "better\n")])
-    for each in (one, two, three):
-        each.do(aside)
+    for item in (one, two, three):
+        item.do(aside)
     one.do(restore)
     go_on()
     three.type([Line("systemctl restart kvd")])
@@ -288,10 +294,10 @@ def test_release_artifacts_can_be_installed(newcomer, root):
     """
     Installs the native wheel, source archive and Debian package of ``make release``.
     """
-    made = [each.parent for each in (ROOT / "dist").glob("*/SHA256SUMS")]
-    if not made:
+    instance = [item.parent for item in (ROOT / "dist").glob("*/SHA256SUMS")]
+    if not instance:
         pytest.skip("there is no release in dist: make release")
-    newest = max(made, key=lambda folder: folder.stat().st_mtime)
+    newest = max(instance, key=lambda folder: folder.stat().st_mtime)
     shutil.copytree(newest, root / "release", dirs_exist_ok=True)
     reader = newcomer("root")
     reader.type([Line("cd /release && sha256sum --quiet -c SHA256SUMS")])
@@ -324,10 +330,10 @@ def test_live_etcd_is_migrated_to_kvd_and_back(newcomer, root):
     reader.type([Line("make .venv/server.stamp", "...\n")])
     linked = "ln -sf /home/reader/kvd/.venv/bin/{kvd,kvctl} /usr/bin"
     newcomer("root").type([Line(linked)])
-    follow_moves(reader, 100_000)
+    follow_migration_guide(reader, 100_000)
 
 
-def follow_moves(reader: Newcomer, number: int) -> None:
+def follow_migration_guide(reader: FreshInstallReader, number: int) -> None:
     """Migrate to kvd and back, with ``number`` keys and some active clients."""
     old, new = (
         Server(Make.ETCD, ServerLocation(reader.folder, port, 0), {})
@@ -346,7 +352,7 @@ def follow_moves(reader: Newcomer, number: int) -> None:
                 source, target = ways.pop(0)
                 if source is old:
                     fill(old, number)
-                said = moved(reader, line.command, source)
+                said = run_migration(reader, line.command, source)
                 (seconds,) = re.findall(r"the switchover took (\S+) s", said)
                 assert float(seconds) < 5, said
                 keys = held(source)
@@ -355,7 +361,7 @@ def follow_moves(reader: Newcomer, number: int) -> None:
     assert not ways
 
 
-def moved(reader: Newcomer, command: str, source: Server) -> str:
+def run_migration(reader: FreshInstallReader, command: str, source: Server) -> str:
     """
     Run a migration command, stop the writers when prompted, and return its output.
     """
@@ -364,8 +370,8 @@ def moved(reader: Newcomer, command: str, source: Server) -> str:
 
     def stop() -> None:
         until(lambda: b"stop all clients" in reader.terminal.log.read_bytes()[before:])
-        for each in writers:
-            each.stop()
+        for writer in writers:
+            writer.stop()
 
     with ThreadPoolExecutor(1) as beside:
         stopping = beside.submit(stop)

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.oddserver import odd_server
-from tests.conformance.programs import COMMAND_SECONDS, PATIENTLY
+from tests.conformance.oddserver import misbehaving_server
+from tests.conformance.programs import COMMAND_SECONDS, LONG_TIMEOUTS
 from tests.integration.conftest import require, watchers
 from tests.patience import until
 from tests.servers import Make, kill_all, lone_member, missing_tools, start_all
@@ -52,7 +52,7 @@ def key(request):
 
 def started(program, server, *words, **options):
     return subprocess.Popen(
-        [*program, *PATIENTLY, "--endpoints", server.url, *words],
+        [*program, *LONG_TIMEOUTS, "--endpoints", server.url, *words],
         env={**os.environ, "ETCDCTL_API": "2"},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
@@ -63,7 +63,7 @@ def started(program, server, *words, **options):
 
 def run(program, server, *words, stdin=b""):
     return subprocess.run(
-        [*program, *PATIENTLY, "--endpoints", server.url, *words],
+        [*program, *LONG_TIMEOUTS, "--endpoints", server.url, *words],
         env={**os.environ, "ETCDCTL_API": "2"},
         input=stdin,
         capture_output=True,
@@ -154,7 +154,7 @@ def test_a_command_that_is_not_there_ends_exec_watch(program, server, key):
 def test_ctrl_c_ends_a_command_that_waits_without_a_word():
     words = ["--timeout", "0", "--total-timeout", "1h", "--no-sync", "get", "/a"]
     with (
-        odd_server() as url,
+        misbehaving_server() as url,
         started(PROGRAMS["kvctl"], _At(f"{url}/never"), *words) as get,
     ):
         try:
@@ -181,7 +181,7 @@ def test_a_closed_pipe_ends_it_without_a_message(program, server, key):
         reading, writing = os.pipe()
         os.close(reading)
         with subprocess.Popen(
-            [*program, *PATIENTLY, "--endpoints", server.url, *words],
+            [*program, *LONG_TIMEOUTS, "--endpoints", server.url, *words],
             env={**os.environ, "ETCDCTL_API": "2"},
             stdout=writing,
             stderr=subprocess.PIPE,
@@ -227,7 +227,7 @@ def test_a_limit_that_no_answer_could_keep_is_refused(server):
 
 
 def test_a_socket_in_the_file_system_is_an_endpoint(program, server, key):
-    words = [*PATIENTLY, "--no-sync", "--endpoints", "unix://localhost:2379"]
+    words = [*LONG_TIMEOUTS, "--no-sync", "--endpoints", "unix://localhost:2379"]
     for more, shown in ((["set", key, "1"], b"1\n"), (["get", key], b"1\n")):
         done = subprocess.run(
             [*program, *words, *more],
@@ -242,7 +242,7 @@ def test_a_socket_in_the_file_system_is_an_endpoint(program, server, key):
 
 def shell(server, line):
     """A line of a shell, in which ``kvctl`` is the program at this server."""
-    kvctl = f"{PROGRAMS['kvctl'][0]} {' '.join(PATIENTLY)} --endpoints {server.url}"
+    kvctl = f"{PROGRAMS['kvctl'][0]} {' '.join(LONG_TIMEOUTS)} --endpoints {server.url}"
     return subprocess.run(
         ["bash", "-c", line.replace("kvctl", kvctl)],
         capture_output=True,

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.conformance.fourfold import CONNECTION_ERROR
-from tests.conformance.programs import COMMAND_SECONDS, PATIENTLY
+from tests.conformance.programs import COMMAND_SECONDS, LONG_TIMEOUTS
 from tests.integration import nameserver
 from tests.integration.conftest import require
 from tests.integration.lan import ip
@@ -97,7 +97,7 @@ def typed(namespace, program, line, **environ):
             "exec",
             namespace,
             *PROGRAMS[program],
-            *PATIENTLY,
+            *LONG_TIMEOUTS,
             *line.split(),
         ],
         env={**os.environ, "ETCDCTL_API": "2"}

@@ -16,7 +16,7 @@ import pytest
 from kvd.cli.kvctl import program
 from kvd.cli.kvctl.streams import Streams
 from tests.cli.kvctl.conftest import run_kvctl
-from tests.conformance.programs import PATIENTLY
+from tests.conformance.programs import LONG_TIMEOUTS
 from tests.integration.conftest import COMMAND_SECONDS
 from tests.servers import Make, kill_all, lone_member, start_all
 
@@ -66,7 +66,9 @@ def etcdctl(member, *words, stdin=""):
 
 def kvctl(member, *words, stdin=""):
     environ = environment(member)
-    return tuple(run_kvctl(*PATIENTLY, *words, stdin=stdin.encode(), environ=environ))
+    return tuple(
+        run_kvctl(*LONG_TIMEOUTS, *words, stdin=stdin.encode(), environ=environ)
+    )
 
 
 def told(program, member, rows):
@@ -286,7 +288,7 @@ def test_a_terminal_is_told_that_the_other_api_has_a_missing_key(member):
     assert kvctl(member, "put", "/hint/three", "3")[0] == 0
     assert member.ask("/v2/keys/hint/two", "PUT", "value=2")[0] == 201
     for api, key, other in (("2", "/hint/three", "3"), ("3", "/hint/two", "2")):
-        words = [*PATIENTLY, "--no-sync", "--api", api, "--endpoints", member.url]
+        words = [*LONG_TIMEOUTS, "--no-sync", "--api", api, "--endpoints", member.url]
         for name, told in ((key, True), ("/hint/none", False)):
             streams = Streams(io.BytesIO(), io.StringIO(), Terminal())
             program.run([*words, "get", name], {}, streams)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.certificates import make_certificates
-from tests.conformance.wire import Closed, Connection
+from tests.conformance.wire import Connection, ConnectionClosed
 from tests.integration.conftest import require, run, watchers
 from tests.patience import PATIENCE_SECONDS, until
 from tests.servers import (
@@ -122,11 +122,11 @@ def test_watches_and_streams_pass_through_as_they_come(started, open_watch, tmp_
     assert value_of(watch.read_chunk()) == "0"
     assert watch.read_chunk() == b""  # it has ended, and the connection goes on
     watch.send(get("/v2/keys/a"))
-    assert watch.read_answer().code == 200
+    assert watch.read_response().code == 200
     # The end of the proxy is a proper end of the stream.
     assert proxy.stop() == 0
     assert stream.read_chunk() == b""
-    with pytest.raises(Closed):
+    with pytest.raises(ConnectionClosed):
         stream.read_chunk()
     until(lambda: watchers(member) == 0, member.log_tail)
     assert "Traceback" not in log_of(proxy)
@@ -153,7 +153,7 @@ def test_members_die_one_after_the_other_and_the_proxy_finds_the_rest(
     assert value_of(stream.read_chunk()) == "2"
     serving = next(each for each in servers if watchers(each))
     serving.kill()
-    with pytest.raises(Closed):
+    with pytest.raises(ConnectionClosed):
         stream.read_chunk()
     rest = [each for each in servers if each is not serving]
 
@@ -221,7 +221,7 @@ def post_member(connection: Connection, peer_url: str) -> tuple[int, bytes]:
         "Content-Type: application/json\r\n\r\n"
     )
     connection.send(head.encode() + body)
-    answer = connection.read_answer()
+    answer = connection.read_response()
     return answer.code, answer.body
 
 
@@ -246,7 +246,7 @@ def test_a_member_that_stands_still_is_given_up(started, connect, tmp_path):
             % length
             + bytes(length)
         )
-        answer = connection.read_answer()
+        answer = connection.read_response()
     finally:
         os.kill(member.pid, signal.SIGCONT)
     assert answer.code == 502

@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from kvd.server.options.values import Version
-from tests.server.test_service import CONFIG, METRICS, House
+from tests.server.test_service import CONFIG, METRICS, MemberHarness
 
 KUBEADM_MINIMUM = (3, 5, 24)  # kubeadm 1.34's preflight check for an external etcd
 VERSION = b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -16,7 +16,7 @@ STATUS = (
 
 
 def responses(config, *requests):
-    house = House()
+    house = MemberHarness()
     house.start(config)
     house.run()
     bodies = [house.ask(request).partition(b"\r\n\r\n")[2] for request in requests]

@@ -23,8 +23,8 @@ PROXY = attrs.evolve(CONFIG, proxy="on")
 def disk_with(*paths):
     disk = SimulatedDisk(Random(1))
     for path in paths:
-        folder, _, name = path.rpartition("/")
-        disk.make_directory(folder)
+        directory, _, name = path.rpartition("/")
+        disk.make_directory(directory)
         if name:
             disk.create(path).close()
     return disk
@@ -86,12 +86,12 @@ def test_unreadable_data_directory_is_reported():
         determine_role(Disk(Random(1)), CONFIG)
 
 
-class Quiet(Process):
+class QuietProcess(Process):
     def prepare(self, *, sockets_each=1):
         self.said.append("prepare")
 
 
-class Made(Service):
+class FakeService(Service):
     """A stand-in for the member service or the proxy service."""
 
     def __init__(self, **given):
@@ -102,15 +102,15 @@ class Made(Service):
         self.starts += 1
 
 
-class AsMember(Made): ...
+class FakeMemberService(FakeService): ...
 
 
-class AsProxy(Made): ...
+class FakeProxyService(FakeService): ...
 
 
-def daemon(config, disk, *, member=AsMember, proxy=AsProxy):
-    process = Quiet()
-    made = Daemon(
+def daemon(config, disk, *, member=FakeMemberService, proxy=FakeProxyService):
+    process = QuietProcess()
+    instance = Daemon(
         reactor=Reactor(),
         config=config,
         process=process,
@@ -120,16 +120,18 @@ def daemon(config, disk, *, member=AsMember, proxy=AsProxy):
         member=member,
         proxy=proxy,
     )
-    return made, process
+    return instance, process
 
 
-@pytest.mark.parametrize(("config", "kind"), [(CONFIG, AsMember), (PROXY, AsProxy)])
+@pytest.mark.parametrize(
+    ("config", "kind"), [(CONFIG, FakeMemberService), (PROXY, FakeProxyService)]
+)
 def test_role_is_not_chosen_before_startup(config, kind):
-    made, process = daemon(config, disk_with())
-    assert made.inner is None
+    instance, process = daemon(config, disk_with())
+    assert instance.inner is None
     assert process.said == []
-    made.startService()
-    inner = made.inner
+    instance.startService()
+    inner = instance.inner
     assert type(inner) is kind
     assert inner.starts == 1
     assert inner.given["config"] is config
@@ -138,27 +140,27 @@ def test_role_is_not_chosen_before_startup(config, kind):
 
 
 def test_role_override_is_passed_on_as_a_warning():
-    made, _ = daemon(CONFIG, disk_with(KEPT))
-    made.startService()
-    assert type(made.inner) is AsProxy
-    assert made.inner.given["warnings"] == (
+    instance, _ = daemon(CONFIG, disk_with(KEPT))
+    instance.startService()
+    assert type(instance.inner) is FakeProxyService
+    assert instance.inner.given["warnings"] == (
         "w",
         "/data contains a proxy's data; starting as a proxy",
     )
 
 
 def test_process_exits_if_the_directory_has_data_of_both_roles():
-    made, process = daemon(CONFIG, disk_with(MEMBER, KEPT))
-    made.startService()
+    instance, process = daemon(CONFIG, disk_with(MEMBER, KEPT))
+    instance.startService()
     assert process.said == ["prepare", 1]
-    assert made.inner is None
+    assert instance.inner is None
 
 
 URLS = ("http://10.0.0.1:2380",)
 DISCOVERED = attrs.evolve(CONFIG, discovery="http://d.example/T", initial_cluster=())
 
 
-class Member(Made):
+class SlowStoppingMember(FakeService):
     """A fake member service that finishes stopping when the test says so."""
 
     def stopService(self):
@@ -167,56 +169,56 @@ class Member(Made):
         return self.stopping
 
 
-class Given(Made):
+class RecordingProxyService(FakeService):
     @property
     def find(self):
         return self.given["find"].__self__._config
 
 
-def falling_back():
-    made, process = daemon(DISCOVERED, disk_with(), member=Member)
-    made.startService()
-    member = made.inner
+def start_proxy_fallback():
+    instance, process = daemon(DISCOVERED, disk_with(), member=SlowStoppingMember)
+    instance.startService()
+    member = instance.inner
     member.given["become_proxy"](URLS)
-    return made, member, process
+    return instance, member, process
 
 
 def test_member_becomes_a_proxy_if_its_cluster_is_full():
-    made, member, process = falling_back()
-    assert made.inner is member  # until it releases its ports and files
+    instance, member, process = start_proxy_fallback()
+    assert instance.inner is member  # until it releases its ports and files
     member.stopping.callback(None)
-    proxy = made.inner
-    assert type(proxy) is AsProxy
+    proxy = instance.inner
+    assert type(proxy) is FakeProxyService
     assert proxy.given["peer_urls"] == URLS
     assert proxy.given["warnings"] == ()  # the member already logged them
     assert proxy.starts == 1
-    assert list(made) == [proxy]
+    assert list(instance) == [proxy]
     assert process.said == []
 
 
 def test_stop_during_proxy_fallback_waits_for_the_member():
-    made, member, _ = falling_back()
+    instance, member, _ = start_proxy_fallback()
     stopped = []
-    made.stopService().addCallback(stopped.append)
+    instance.stopService().addCallback(stopped.append)
     assert stopped == []
     member.stopping.callback(None)
     assert stopped == [None]
-    assert made.inner is member
-    assert list(made) == []
+    assert instance.inner is member
+    assert list(instance) == []
 
 
 def test_stop_after_fallback_stops_the_proxy():
-    made, member, _ = falling_back()
+    instance, member, _ = start_proxy_fallback()
     member.stopping.callback(None)
     stopped = []
-    made.stopService().addCallback(stopped.append)
+    instance.stopService().addCallback(stopped.append)
     assert stopped == [None]
-    assert not made.inner.running
+    assert not instance.inner.running
 
 
 def test_exception_during_proxy_fallback_is_logged(logged_failures):
-    made, member, _ = falling_back()
-    made._proxy = "nothing to call"
+    instance, member, _ = start_proxy_fallback()
+    instance._proxy = "nothing to call"
     member.stopping.callback(None)
     (failure,) = logged_failures
     assert failure.check(TypeError)
@@ -224,7 +226,9 @@ def test_exception_during_proxy_fallback_is_logged(logged_failures):
 
 
 def test_proxy_uses_discovery_to_find_the_members():
-    made, _ = daemon(attrs.evolve(DISCOVERED, proxy="on"), disk_with(), proxy=Given)
-    made.startService()
-    assert made.inner.given["peer_urls"] == ()
-    assert made.inner.find is made.config
+    instance, _ = daemon(
+        attrs.evolve(DISCOVERED, proxy="on"), disk_with(), proxy=RecordingProxyService
+    )
+    instance.startService()
+    assert instance.inner.given["peer_urls"] == ()
+    assert instance.inner.find is instance.config

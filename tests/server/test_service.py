@@ -137,14 +137,14 @@ class Worker:
     def _next(self):
         if self.held:
             return
-        job, told = self.jobs.pop(0)
+        job, reported = self.jobs.pop(0)
         try:
             result = job()
             self.held = self.hold_when()
         except BaseException as error:
-            told(Failure(error))
+            reported(Failure(error))
         else:
-            told(result)
+            reported(result)
 
     def release(self):
         self.held = False
@@ -195,7 +195,7 @@ class Process:
         self.said.append(status)
 
 
-class House:
+class MemberHarness:
     """A fake machine on which a member can be started and restarted."""
 
     def __init__(self, config=CONFIG):
@@ -224,7 +224,7 @@ class House:
         for _ in range(int(seconds / 0.01)):
             self.reactor.advance(0.01)
 
-    def one_call(self):
+    def run_next_call(self):
         """Run only the next scheduled call, unlike ``advance``, which runs all."""
         clock = self.reactor
         clock.rightNow = max(clock.rightNow, clock.calls[0].getTime())
@@ -252,9 +252,11 @@ class House:
         return transport.value()
 
     def line(self, *, level, text):
-        found = [line for line in self.lines if line[0] == level and text in line[1]]
-        assert len(found) == 1, (text, self.lines)
-        return found[0][1]
+        skip_bootstrap_agreement = [
+            line for line in self.lines if line[0] == level and text in line[1]
+        ]
+        assert len(skip_bootstrap_agreement) == 1, (text, self.lines)
+        return skip_bootstrap_agreement[0][1]
 
 
 class Transport(StringTransport):
@@ -276,17 +278,17 @@ class Transport(StringTransport):
 
 @pytest.fixture
 def house():
-    made = House()
+    instance = MemberHarness()
 
     def observe(event):
         if str(event.get("log_namespace", "")).startswith(
             ("kvd.server.service", "kvd.server.bootstrap.start")
         ):
             text = event["log_format"].format(**event)
-            made.lines.append((event["log_level"].name, text))
+            instance.lines.append((event["log_level"].name, text))
 
     globalLogPublisher.addObserver(observe)
-    yield made
+    yield instance
     globalLogPublisher.removeObserver(observe)
 
 
@@ -454,7 +456,7 @@ def test_restart_applies_the_log_in_small_batches(house):
         assert house.process.said == ["prepare"], house.lines
         if service._components is not None:
             applied.append(service._components.node.applied_index)
-        house.one_call()
+        house.run_next_call()
     slices = [now - before for before, now in itertools.pairwise(applied)]
     assert max(slices) <= 8 * 3
     house.stop()
@@ -470,7 +472,7 @@ def test_corrupt_newest_snapshot_loses_no_data(house):
         max_wals=1,
         max_snapshots=2,
     )
-    folder = "/data/member/snap"
+    directory = "/data/member/snap"
     chance = Random(3)
     number = 0
     for _ in range(6):
@@ -487,8 +489,10 @@ def test_corrupt_newest_snapshot_loses_no_data(house):
             house.stop()
         else:
             house.disk.power_cut()
-        name = [name for name in house.disk.list(folder) if name.endswith(".snap")][-1]
-        path = f"{folder}/{name}"
+        name = [name for name in house.disk.list(directory) if name.endswith(".snap")][
+            -1
+        ]
+        path = f"{directory}/{name}"
         house.disk.truncate(path, chance.randrange(house.disk.size(path)))
     assert house.disk.list("/data/member/wal")[0] > "0000000000000010"
     assert any("and skipping it" in line for _, line in house.lines)
@@ -544,7 +548,7 @@ def test_strict_reconfig_check_is_passed_to_raft(house, strict):
     house.stop()
 
 
-class Answer:
+class FakeAgreement:
     """A fake ``BootstrapAgreement`` with a fixed result."""
 
     def __init__(self, answer):
@@ -557,10 +561,12 @@ class Answer:
         return await self.answer
 
 
-def found(monkeypatch, answer=None):
+def skip_bootstrap_agreement(monkeypatch, answer=None):
     """Make the bootstrap agreement succeed, although no peer is reachable afterward."""
     answer = answer or succeed(InitialMembers({1: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST))
-    monkeypatch.setattr("kvd.server.bootstrap.start.BootstrapAgreement", Answer(answer))
+    monkeypatch.setattr(
+        "kvd.server.bootstrap.start.BootstrapAgreement", FakeAgreement(answer)
+    )
 
 
 PAGE = b"GET /ui/ HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -570,7 +576,7 @@ LOG = b"PUT /config/local/log HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%
 
 
 def test_metrics_port_serves_metrics_and_probes_without_a_leader(house, monkeypatch):
-    found(monkeypatch)
+    skip_bootstrap_agreement(monkeypatch)
     urls = ("http://127.0.0.1:9379",)
     house.start(attrs.evolve(THREE, listen_metrics_urls=urls))
     house.run(5.0)
@@ -591,7 +597,7 @@ def test_metrics_port_serves_metrics_and_probes_without_a_leader(house, monkeypa
 
 
 def test_web_ui_is_served_without_a_leader(house, monkeypatch):
-    found(monkeypatch)
+    skip_bootstrap_agreement(monkeypatch)
     house.start(THREE)
     house.run(5.0)
     assert house.ask(PAGE).startswith(b"HTTP/1.1 200 OK\r\n")
@@ -656,7 +662,7 @@ def test_log_level_request_changes_the_process_log_level(house):
 
 
 def test_clients_wait_until_there_is_a_leader(house, monkeypatch):
-    found(monkeypatch)
+    skip_bootstrap_agreement(monkeypatch)
     house.start(THREE)
     house.run(5.0)
     house.line(level="info", text="initial members: default, second, third")
@@ -741,29 +747,33 @@ def test_locked_data_directory_is_reported(house):
     taken.release()
 
 
-def denied(path):
+def denied_error(path):
     return StorageError("denied", path=path)
 
 
 @pytest.mark.parametrize(
     ("wal_dir", "error", "line"),
     [
-        ("", denied("/here/data"), "data-dir: /here/data: denied"),
-        ("", denied("/here/data/lock"), "data-dir: /here/data/lock: denied"),
-        ("data/log", denied("/here/data"), "data-dir: /here/data: denied"),
-        ("data/log", denied("/here/data/log/a"), "wal-dir: /here/data/log/a: denied"),
-        ("log", denied("/here/log"), "wal-dir: /here/log: denied"),
-        ("log", denied("/here/data/a"), "data-dir: /here/data/a: denied"),
+        ("", denied_error("/here/data"), "data-dir: /here/data: denied"),
+        ("", denied_error("/here/data/lock"), "data-dir: /here/data/lock: denied"),
+        ("data/log", denied_error("/here/data"), "data-dir: /here/data: denied"),
+        (
+            "data/log",
+            denied_error("/here/data/log/a"),
+            "wal-dir: /here/data/log/a: denied",
+        ),
+        ("log", denied_error("/here/log"), "wal-dir: /here/log: denied"),
+        ("log", denied_error("/here/data/a"), "data-dir: /here/data/a: denied"),
         (
             "",
             StorageError("x", path="/here/data/a", offset=7),
             "data-dir: /here/data/a at offset 7: x",
         ),
         # A parent directory, a sibling directory, or no path at all.
-        ("", denied("/here"), "data-dir /here/data: /here: denied"),
-        ("log", denied("/"), "data-dir /here/data: /: denied"),
-        ("/log/of/a", denied("/log"), "wal-dir /log/of/a: /log: denied"),
-        ("", denied("/here/data2"), "data-dir /here/data: /here/data2: denied"),
+        ("", denied_error("/here"), "data-dir /here/data: /here: denied"),
+        ("log", denied_error("/"), "data-dir /here/data: /: denied"),
+        ("/log/of/a", denied_error("/log"), "wal-dir /log/of/a: /log: denied"),
+        ("", denied_error("/here/data2"), "data-dir /here/data: /here/data2: denied"),
         ("log", StorageError("full"), "data-dir /here/data: full"),
         ("log", DataLost("no"), "data-dir /here/data: no"),
     ],
@@ -820,7 +830,9 @@ def test_member_missing_from_initial_cluster_does_not_start(house):
 
 def test_member_that_lost_its_data_does_not_bootstrap_again(house, monkeypatch):
     # The member has forgotten its votes and the entries that it acknowledged.
-    found(monkeypatch, fail(DataLost("member 1 has already been bootstrapped")))
+    skip_bootstrap_agreement(
+        monkeypatch, fail(DataLost("member 1 has already been bootstrapped"))
+    )
     house.start(THREE)
     house.run(0.1)
     assert house.process.said == ["prepare", 1]
@@ -850,7 +862,7 @@ def test_directory_keeps_its_id_if_peers_may_rely_on_it(house):
     known = DirectoryIdentity(
         0xF1, InitialMembers({own: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST)
     )
-    for folder, is_kept in (
+    for directory, is_kept in (
         (known, True),
         (attrs.evolve(known, directory_id=0xF2), False),  # copied from another member
     ):
@@ -860,7 +872,7 @@ def test_directory_keeps_its_id_if_peers_may_rely_on_it(house):
         house.stop()
         house.disk.remove("/data/member/folder")
         house.disk.create("/data/member/folder").append(
-            encode_directory_identity(folder)
+            encode_directory_identity(directory)
         )
         house.start(THREE)
         house.run(0.1)
@@ -868,7 +880,7 @@ def test_directory_keeps_its_id_if_peers_may_rely_on_it(house):
         content = house.disk.read(
             "/data/member/folder", 0, DIRECTORY_IDENTITY_BYTES_MAX
         )
-        assert (decode_directory_identity(content) == folder) is is_kept
+        assert (decode_directory_identity(content) == directory) is is_kept
 
 
 def test_stop_cancels_bootstrap_and_creates_no_identity(house):
@@ -950,7 +962,7 @@ def test_the_event_history_survives_restarts_from_a_snapshot(house):
         house.stop()
 
 
-def joining(*answers):
+def fake_member_query(*answers):
     """Return a fake member query with these results. Later queries fail."""
     left = list(answers)
 
@@ -974,7 +986,7 @@ FACTS = ClusterInfo(
 
 def test_joining_member_waits_for_the_leader(house, monkeypatch):
     monkeypatch.setattr(
-        "kvd.server.bootstrap.join.query_members", joining(succeed(FACTS))
+        "kvd.server.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
     )
     house.start(EXISTING)
     house.run(0.5)
@@ -989,7 +1001,7 @@ def test_joining_member_waits_for_the_leader(house, monkeypatch):
     house.stop()
     # Resuming the join is safe, even if no peer responds.
     house.lines.clear()
-    monkeypatch.setattr("kvd.server.bootstrap.join.query_members", joining())
+    monkeypatch.setattr("kvd.server.bootstrap.join.query_members", fake_member_query())
     house.start(EXISTING)
     house.run(0.5)
     house.line(level="info", text="starting member default (ID 1) of cluster c1")
@@ -998,7 +1010,7 @@ def test_joining_member_waits_for_the_leader(house, monkeypatch):
 
 def test_joining_member_keeps_its_term_across_a_restart(house, monkeypatch):
     monkeypatch.setattr(
-        "kvd.server.bootstrap.join.query_members", joining(succeed(FACTS))
+        "kvd.server.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
     )
     house.start(EXISTING)
     house.run(0.5)
@@ -1008,7 +1020,7 @@ def test_joining_member_keeps_its_term_across_a_restart(house, monkeypatch):
     house.run(5)
     house.stop()
     monkeypatch.setattr(
-        "kvd.server.bootstrap.join.query_members", joining(succeed(FACTS))
+        "kvd.server.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
     )
     house.start(EXISTING)
     house.run(0.5)
@@ -1023,7 +1035,7 @@ def test_joined_member_ignores_the_initial_options_on_restart(
 ):
     """The data directory holds its identity even before the first snapshot arrives."""
     monkeypatch.setattr(
-        "kvd.server.bootstrap.join.query_members", joining(succeed(FACTS))
+        "kvd.server.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
     )
     house.start(EXISTING)
     house.run(0.5)
@@ -1048,8 +1060,10 @@ def test_joined_member_ignores_the_initial_options_on_restart(
 
 def test_joining_member_that_was_not_added_creates_no_identity(house, monkeypatch):
     facts = attrs.evolve(FACTS, members=FACTS.members[1:])
-    answers = succeed(facts), succeed(facts)
-    monkeypatch.setattr("kvd.server.bootstrap.join.query_members", joining(*answers))
+    responses = succeed(facts), succeed(facts)
+    monkeypatch.setattr(
+        "kvd.server.bootstrap.join.query_members", fake_member_query(*responses)
+    )
     house.start(EXISTING)
     house.run(0.5)
     assert house.process.said == ["prepare", 1]
@@ -1198,8 +1212,8 @@ def test_failed_fsync_stops_the_member(house, monkeypatch, logged_failures):
         "_save",
         lambda *_: (_ for _ in ()).throw(StorageError("planted", path="/data/x")),
     )
-    answer = house.ask(PUT)
-    assert b"201" not in answer
+    response = house.ask(PUT)
+    assert b"201" not in response
     assert house.process.said == ["prepare", "recovered", "serving", 1]
     house.line(level="critical", text="StorageError: /data/x: planted")
     logged_failures.clear()
@@ -1225,10 +1239,10 @@ def test_pending_requests_fail_immediately_on_a_removed_member(house):
     client.dataReceived(PUT)
     assert wire.value() == b""
     house.service._components.node._on_removed("it was removed")
-    began = house.reactor.seconds()
+    started = house.reactor.seconds()
     house.stop()
     assert b"etcdserver: server stopped" in wire.value()
-    assert house.reactor.seconds() - began < 1
+    assert house.reactor.seconds() - started < 1
 
 
 def test_torn_wal_write_is_logged_as_a_warning(house):
@@ -1269,11 +1283,11 @@ def test_second_stop_waits_for_the_same_shutdown(house):
     house.run(0.1)
     stops.append(service.stopService())
     house.run(1)
-    assert [each.called for each in stops] == [False, False]
+    assert [stop.called for stop in stops] == [False, False]
     house.worker.release()
     house.run(7)
     stops.append(service.stopService())
-    assert [each.called for each in stops] == [True, True, True]
+    assert [stop.called for stop in stops] == [True, True, True]
     house.line(level="info", text="stopped")
 
 
@@ -1297,13 +1311,13 @@ class Recorder:
         self._answers = answers
 
     def __getattr__(self, method):
-        answer = self._answers.get(method)
-        if isinstance(answer, bool):
-            return answer
+        response = self._answers.get(method)
+        if isinstance(response, bool):
+            return response
 
         def call(*arguments):
             self._calls.append((f"{self._name}.{method}", *arguments))
-            return succeed(None) if answer is None else answer(*arguments)
+            return succeed(None) if response is None else response(*arguments)
 
         return call
 
@@ -1361,7 +1375,7 @@ def test_leader_transfers_leadership_before_closing_anything(house, handed):
 
 def test_member_and_cluster_ids_match_etcd():
     """The same URLs and token give the same IDs as in etcd."""
-    service = House().start()
+    service = MemberHarness().start()
     assert service is not None
     members = initial_member_records(Config())
     assert identity_of(Config(), members) == Identity(

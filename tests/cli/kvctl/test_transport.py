@@ -12,7 +12,7 @@ from kvd.cli.kvctl.transport import (
     TransportSettings,
     curl_command,
 )
-from tests.conformance.oddserver import EVENT, odd_server
+from tests.conformance.oddserver import EVENT, misbehaving_server
 
 
 def make_transport(body_bytes_max=100, **options):
@@ -59,7 +59,7 @@ def test_debug_output_omits_login_password():
 
 
 def stream_lines(how, **settings):
-    with odd_server() as url:
+    with misbehaving_server() as url:
         request = Request("GET", f"/{how}", streamed=True)
         yield from (
             make_transport(**settings).send(parse_endpoint(url), request, None).lines
@@ -80,6 +80,9 @@ def test_streamed_line_is_subject_to_response_size_limit():
 
 def test_redirect_is_reported_and_not_followed():
     transport = make_transport()
-    with odd_server() as url, pytest.raises(EndpointFailed, match="localhost/whoami"):
+    with (
+        misbehaving_server() as url,
+        pytest.raises(EndpointFailed, match="localhost/whoami"),
+    ):
         transport.send(parse_endpoint(url), Request("GET", "/there"), None)
     transport.close()

@@ -20,7 +20,7 @@ from kvd.cli.when_leader.service import (
 )
 from kvd.client.v3 import prefix
 from kvd.testing import InMemoryMember
-from tests.embedding.test_inprocess import Inside
+from tests.embedding.test_inprocess import EmbeddedMember
 
 PATH = "/elections/x"
 
@@ -110,7 +110,7 @@ class World:
     """An in-memory member and the fake clock that it shares with the candidates."""
 
     def __init__(self):
-        self.inside = Inside()
+        self.inside = EmbeddedMember()
         self.lines = []
         self.cut = False  # True while the member is unreachable
 

@@ -19,11 +19,11 @@ from kvd.frontend.metrics.table import ETCD
 from kvd.server.options.table import OPTIONS
 from kvd.store.mvcc import messages as pb
 from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort
-from tests.server.test_service import House
+from tests.server.test_service import MemberHarness
 
 
 def test_certificates_and_pauses_are_told_where_there_are_any():
-    house = House()
+    house = MemberHarness()
     service = house.start()
     house.run()
     parts = service._parts
@@ -114,7 +114,7 @@ def call(house, method, **fields):
 
 
 def test_each_limit_that_all_clients_share_is_told_with_how_much_is_taken():
-    house = House()
+    house = MemberHarness()
     house.start()
     house.run()
     found = metrics_of(house)
@@ -142,7 +142,7 @@ def test_the_v3_store_and_its_quota_have_etcds_names():
             )
         ]
 
-    house = House()
+    house = MemberHarness()
     house.start()
     house.run()
     assert told() == [0, 0, 2 << 30]

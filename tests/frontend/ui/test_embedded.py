@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from tests.client_port import read_answers
-from tests.embedding.test_mounted import Outer
+from tests.embedding.test_mounted import MountedMember
 from tests.frontend.ui.page import add_page
 
 
 @pytest.fixture
 def outer():
-    outer = Outer(place="/some/prefix")
+    outer = MountedMember(place="/some/prefix")
     add_page(outer.port)
     return outer
 

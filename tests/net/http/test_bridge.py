@@ -14,7 +14,7 @@ from kvd.net.http.exchange import Response
 from kvd.net.http.resources import default_errors, endpoint, parsed
 from tests.audit_lines import AuditLines
 from tests.client_port import Port, read_answers
-from tests.embedding.test_mounted import Outer
+from tests.embedding.test_mounted import MountedMember
 from tests.frontend.v3.test_gateway import LOCK, Service, post
 
 
@@ -72,7 +72,7 @@ def test_ordinary_klein_route_reads_and_writes_its_request(example):
 )
 def test_path_variables_keep_their_bytes(example, sent, name):
     assert Port().request("GET", f"/echo/{sent}").body == name
-    (response,) = read_answers(Outer().below("GET", f"/echo/{sent}"))
+    (response,) = read_answers(MountedMember().below("GET", f"/echo/{sent}"))
     assert response.body == name
 
 
@@ -117,7 +117,7 @@ def test_mounted_route_gets_the_sites_own_request(example, host):
     class SiteRequest(Request):
         pass
 
-    outer = Outer()
+    outer = MountedMember()
     outer.web.requestFactory = SiteRequest
     said = outer.below("GET", "/echo/a", f"Host: {host}\r\n")
     assert said.startswith(b"HTTP/1.1 200 ")
@@ -128,7 +128,7 @@ def test_mounted_route_gets_the_sites_own_request(example, host):
 
 @pytest.mark.parametrize("path", ["/v2/keys/a", "/v3/kv/range"])
 def test_only_the_listener_takes_the_fast_path(example, path):
-    outer = Outer(rpcs=service_rpcs("grpc.health.v1.Health", Health()))
+    outer = MountedMember(rpcs=service_rpcs("grpc.health.v1.Health", Health()))
     own, site = outer.both("GET", path)
     assert b"404 page not found" not in own
     assert b"404 page not found" in site  # The example application has no such route.
@@ -136,7 +136,7 @@ def test_only_the_listener_takes_the_fast_path(example, path):
 
 def test_mounted_requests_are_audited_once(tmp_path):
     lines = AuditLines(tmp_path)
-    outer = Outer(audit=Audit(lines.log))
+    outer = MountedMember(audit=Audit(lines.log))
     outer.below("PUT", "/v2/keys/a?value=1")
     outer.below("DELETE", "/v2/keys/none")
     outer.below("DELETE", "/v2/auth/roles/none")
@@ -150,7 +150,7 @@ def test_mounted_requests_are_audited_once(tmp_path):
 def test_draining_cancels_a_mounted_lock_request_and_responds():
     service = Service()
     service.wait()
-    outer = Outer(rpcs={LOCK: Rpc(LOCK, unary=service)})
+    outer = MountedMember(rpcs={LOCK: Rpc(LOCK, unary=service)})
     channel, transport = outer.connect()
     channel.dataReceived(post("/kvd/v3/lock/lock", "{}"))
     assert outer.site.drain(5).called

@@ -23,55 +23,55 @@ SILENT = PeerError("no response within 3 seconds")
 LOST = DataLost("member 1 has already been bootstrapped")
 LEVEL = 4
 ALL = InitialMembers({1: 0xF1, 2: 0xF2, 3: 0xF3}, LEVEL)
-ANSWERS_MAX = 100
+QUERIES_MAX = 100
 
 
-def alone(member_id, folder_id=UNKNOWN, level=LEVEL):
+def state_with_only_self(member_id, folder_id=UNKNOWN, level=LEVEL):
     """Return the state of a peer whose bootstrap list names only itself."""
     return BootstrapState(InitialMembers({member_id: folder_id}, level), begun=False)
 
 
-def knows(founders, *, begun=False):
+def state_with_list(founders, *, begun=False):
     return BootstrapState(founders, begun)
 
 
-class Asking:
+class ScriptedAgreement:
     """Runs the protocol as member 1, with scripted responses from members 2 and 3."""
 
     def __init__(self, two, three):
         self.clock = Clock()
-        self.said = {2: two, 3: three}
+        self.responses = {2: two, 3: three}
         self.asked = 0
         self.kept = []
         self.waiting = []
         self.result = None
         founding = BootstrapAgreement(
-            bootstrap_list=alone(1).founders,
+            bootstrap_list=state_with_only_self(1).founders,
             directory_id=0xF1,
             others={2: "two at http://m2:2380", 3: "three at http://m3:2380"},
-            query=self.ask,
-            persist=self.keep,
+            query=self.query,
+            persist=self.persist,
             on_waiting=self.waiting.append,
             clock=self.clock,
         )
         self.question = Deferred.fromCoroutine(founding.agree())
-        self.question.addBoth(self.ended)
+        self.question.addBoth(self.on_result)
 
-    def ask(self, member_id):
+    def query(self, member_id):
         self.asked += 1
-        assert self.asked < ANSWERS_MAX, "it asks without a pause"
-        said = self.said[member_id]
+        assert self.asked < QUERIES_MAX, "it asks without a pause"
+        said = self.responses[member_id]
         if isinstance(said, list):
             said = said.pop(0) if len(said) > 1 else said[0]
         if isinstance(said, Deferred):
             return said
         return fail(said) if isinstance(said, Exception) else succeed(said)
 
-    def keep(self, founders):
+    def persist(self, founders):
         self.kept.append(founders)
         return succeed(None)
 
-    def ended(self, result):
+    def on_result(self, result):
         self.result = getattr(result, "value", result)
 
     def run(self, seconds):
@@ -82,16 +82,16 @@ class Asking:
 
 def test_members_bootstrap_once_their_lists_are_equal():
     first = InitialMembers({1: 0xF1, 2: UNKNOWN, 3: UNKNOWN}, LEVEL)
-    asking = Asking(
+    asking = ScriptedAgreement(
         [
-            alone(2),
-            knows(InitialMembers({1: UNKNOWN, 2: 0xF2, 3: 0xF3}, LEVEL)),
-            knows(ALL),
+            state_with_only_self(2),
+            state_with_list(InitialMembers({1: UNKNOWN, 2: 0xF2, 3: 0xF3}, LEVEL)),
+            state_with_list(ALL),
         ],
         [
-            alone(3),
-            knows(InitialMembers({1: 0xF1, 2: UNKNOWN, 3: 0xF3}, LEVEL)),
-            knows(ALL),
+            state_with_only_self(3),
+            state_with_list(InitialMembers({1: 0xF1, 2: UNKNOWN, 3: 0xF3}, LEVEL)),
+            state_with_list(ALL),
         ],
     )
     assert asking.result == ALL
@@ -101,66 +101,75 @@ def test_members_bootstrap_once_their_lists_are_equal():
 
 def test_directory_id_is_not_revealed_until_all_members_are_present():
     """A machine image taken now would have the same directory ID."""
-    asking = Asking(SILENT, alone(3))
+    asking = ScriptedAgreement(SILENT, state_with_only_self(3))
     asking.run(60)
     assert asking.kept == []
 
 
 def test_members_bootstrap_at_the_lowest_feature_level():
     older = attrs.evolve(ALL, feature_level=2)
-    asking = Asking([alone(2, level=2), knows(older)], [alone(3), knows(older)])
+    asking = ScriptedAgreement(
+        [state_with_only_self(2, level=2), state_with_list(older)],
+        [state_with_only_self(3), state_with_list(older)],
+    )
     assert asking.result == older
 
 
 @pytest.mark.parametrize("two", [SILENT, PeerError("connection refused")])
 def test_unreachable_member_blocks_bootstrap_indefinitely(two):
-    asking = Asking(two, knows(ALL))
+    asking = ScriptedAgreement(two, state_with_list(ALL))
     asking.run(600)
     assert asking.result is None
-    asking.said[2] = knows(ALL)
+    asking.responses[2] = state_with_list(ALL)
     asking.run(1)
     assert asking.result == ALL
 
 
 def test_bootstrap_waits_for_a_peer_with_a_different_list():
     """The peer may have restarted, and may not have reached all members yet."""
-    asking = Asking(knows(ALL), alone(3, 0xF3))
+    asking = ScriptedAgreement(state_with_list(ALL), state_with_only_self(3, 0xF3))
     asking.run(600)
     assert asking.result is None
-    asking.said[3] = knows(ALL)
+    asking.responses[3] = state_with_list(ALL)
     asking.run(1)
     assert asking.result == ALL
 
 
 def test_bootstrap_succeeds_if_one_member_reaches_all_others():
     """Member 1 cannot reach member 3, but member 2 can."""
-    asking = Asking(
-        knows(InitialMembers({1: UNKNOWN, 2: 0xF2, 3: 0xF3}, LEVEL)), SILENT
+    asking = ScriptedAgreement(
+        state_with_list(InitialMembers({1: UNKNOWN, 2: 0xF2, 3: 0xF3}, LEVEL)), SILENT
     )
     assert asking.kept == [ALL]
     asking.run(60)
     assert asking.result is None, "it has not heard all itself"
-    asking.said[2] = knows(ALL, begun=True)
+    asking.responses[2] = state_with_list(ALL, begun=True)
     asking.run(1)
     assert asking.result == ALL
 
 
 def test_member_adopts_the_list_of_one_bootstrapped_peer():
     known = InitialMembers({1: 0xF1, 2: 0xF2, 3: 0xF9}, 3)
-    asking = Asking(knows(known, begun=True), SILENT)
+    asking = ScriptedAgreement(state_with_list(known, begun=True), SILENT)
     assert asking.result == known
     assert asking.kept == [known]
 
 
 def test_one_data_lost_response_prevents_bootstrap():
-    for others in (SILENT, alone(3), knows(ALL, begun=True), Deferred()):
-        assert Asking(LOST, others).result is LOST
+    for others in (
+        SILENT,
+        state_with_only_self(3),
+        state_with_list(ALL, begun=True),
+        Deferred(),
+    ):
+        assert ScriptedAgreement(LOST, others).result is LOST
 
 
 def test_bootstrap_uses_the_new_directory_id_of_a_replaced_disk():
     other = InitialMembers(ALL.directory_ids | {3: 0xF4}, LEVEL)
-    asking = Asking(
-        [knows(ALL), knows(ALL), knows(other)], [alone(3, 0xF4), knows(other)]
+    asking = ScriptedAgreement(
+        [state_with_list(ALL), state_with_list(ALL), state_with_list(other)],
+        [state_with_only_self(3, 0xF4), state_with_list(other)],
     )
     asking.run(1)
     assert asking.result == other
@@ -168,11 +177,11 @@ def test_bootstrap_uses_the_new_directory_id_of_a_replaced_disk():
 
 def test_cancelling_bootstrap_cancels_all_queries_and_timers():
     never = Deferred()
-    asking = Asking(never, SILENT)
+    asking = ScriptedAgreement(never, SILENT)
     asking.question.cancel()
     assert isinstance(asking.result, CancelledError)
     assert never.called
-    waiting = Asking(SILENT, SILENT)
+    waiting = ScriptedAgreement(SILENT, SILENT)
     waiting.question.cancel()
     assert isinstance(waiting.result, CancelledError)
     assert waiting.clock.getDelayedCalls() == []
@@ -186,7 +195,7 @@ def test_unreachable_members_are_logged_at_first_and_periodically():
 
     globalLogPublisher.addObserver(observe)
     try:
-        asking = Asking(SILENT, alone(3))
+        asking = ScriptedAgreement(SILENT, state_with_only_self(3))
         assert [level for level, _ in lines] == ["info"]
         assert lines[0][1].startswith(
             "waiting for initial members: two at http://m2:2380 (no response within 3 "
@@ -205,7 +214,7 @@ def test_unreachable_members_are_logged_at_first_and_periodically():
     assert [level for level, _ in lines] == ["info", "warn", "warn", "warn"]
 
 
-class Founder:
+class SimulatedMember:
     """
     A simulated initial member whose disk can be erased or rolled back.
 
@@ -234,7 +243,7 @@ class Founder:
         is_known = self.kept.directory_ids.get(self.member_id) == self.directory_id
         if not is_known:
             self.directory_id = self.world.random.randrange(1, 1 << 64)
-        others = {each: str(each) for each in self.world.founders}
+        others = {member: str(member) for member in self.world.founders}
         del others[self.member_id]
         self.told = InitialMembers(
             {self.member_id: self.directory_id if is_known else UNKNOWN},
@@ -244,37 +253,37 @@ class Founder:
             bootstrap_list=self.told,
             directory_id=self.directory_id,
             others=others,
-            query=self.ask,
-            persist=self.keep,
+            query=self.query,
+            persist=self.persist,
             on_waiting=lambda _: None,
             clock=self.world.clock,
         )
         self.question = Deferred.fromCoroutine(asking.agree())
-        self.question.addCallbacks(self.begin, self.refused)
+        self.question.addCallbacks(self.bootstrap, self.on_rejected)
 
     def stop(self):
         self.up = False
         if self.life is None:
             self.question.cancel()
 
-    def set_back(self):
+    def roll_back_disk(self):
         self.directory_id, self.kept = self.image
         self.life = None
         self.met = set()
 
-    def keep(self, founders):
+    def persist(self, founders):
         self.told = self.kept = founders
         return succeed(None)
 
-    def ask(self, member_id):
+    def query(self, member_id):
         folder_id = self.told.directory_ids[self.member_id]
-        return self.world.answer(self.member_id, folder_id, member_id)
+        return self.world.respond(self.member_id, folder_id, member_id)
 
-    def refused(self, failure):
+    def on_rejected(self, failure):
         failure.trap(DataLost, CancelledError)
         self.up = False
 
-    def begin(self, founders):
+    def bootstrap(self, founders):
         """Bootstrap, and count the peers that depend on this member's lost data."""
         self.world.begun += 1
         self.life = self.world.begun
@@ -293,9 +302,9 @@ class World:
         self.begun = self.forgotten = self.differing = 0
         self.founders = {}
         for member_id in range(1, count + 1):
-            self.founders[member_id] = Founder(self, member_id)
+            self.founders[member_id] = SimulatedMember(self, member_id)
 
-    def answer(self, asker, folder_id, member_id):
+    def respond(self, asker, folder_id, member_id):
         done = Deferred()
         there, back = (
             self.random.random() * 2 if self.random.random() < 0.1 else 0.001
@@ -309,9 +318,9 @@ class World:
             elif other.life and other.kept.directory_ids.get(asker) != folder_id:
                 answer = LOST
             elif other.life:
-                answer = knows(other.kept, begun=True)
+                answer = state_with_list(other.kept, begun=True)
             else:
-                answer = knows(other.told)
+                answer = state_with_list(other.told)
             self.clock.callLater(back, answered, answer)
 
         def answered(answer):
@@ -333,70 +342,72 @@ class World:
     def run(self, steps):
         for _ in range(steps):
             self.advance(self.random.random() * 0.6)
-            founder = self.random.choice(list(self.founders.values()))
-            if not founder.up:
-                founder.start()
+            member = self.random.choice(list(self.founders.values()))
+            if not member.up:
+                member.start()
             elif self.random.random() < 0.3:
-                founder.stop()
+                member.stop()
                 if self.random.random() < 0.7:
-                    founder.lose_disk()
+                    member.lose_disk()
                 else:
-                    founder.set_back()
-            self._meet()
-        for founder in self.founders.values():
-            if founder.up:
-                founder.stop()
+                    member.roll_back_disk()
+            self._record_peers()
+        for member in self.founders.values():
+            if member.up:
+                member.stop()
 
-    def _meet(self):
-        begun = [each for each in self.founders.values() if each.up and each.life]
+    def _record_peers(self):
+        begun = [item for item in self.founders.values() if item.up and item.life]
         for one in begun:
-            one.met |= {(each.member_id, each.life) for each in begun}
+            one.met |= {(item.member_id, item.life) for item in begun}
             self.differing += one.kept != begun[0].kept
 
 
-def storm():
+def run_random_scenarios():
     """Run random scenarios, and count all, unsafe and inconsistent bootstraps."""
     worlds = [World(seed, 2 + seed % 3) for seed in range(120)]
     for world in worlds:
         world.run(40)
     return tuple(
-        sum(getattr(each, name) for each in worlds)
+        sum(getattr(item, name) for item in worlds)
         for name in ("begun", "forgotten", "differing")
     )
 
 
 def test_member_never_bootstraps_again_while_a_peer_needs_its_lost_data():
-    begun, forgotten, differing = storm()
+    begun, forgotten, differing = run_random_scenarios()
     assert begun > 150
     assert forgotten == differing == 0
 
 
 def test_simulation_detects_bootstrapping_without_unreachable_peers(monkeypatch):
-    heard = BootstrapAgreement._merge_lists
+    received = BootstrapAgreement._merge_lists
 
     async def agree(self):
         states = await self._query_all_peers({})
-        states = {each: alone(each, 1) for each in self._others} | states
-        founders = heard(self, states)
+        states = {
+            other: state_with_only_self(other, 1) for other in self._others
+        } | states
+        founders = received(self, states)
         await self._persist(founders)
         return founders
 
     monkeypatch.setattr(BootstrapAgreement, "agree", agree)
-    _, forgotten, _ = storm()
+    _, forgotten, _ = run_random_scenarios()
     assert forgotten > 0
 
 
 def test_simulation_detects_revealing_the_directory_id_too_early(monkeypatch):
     """A machine that is rolled back to before bootstrap would reuse the ID."""
-    start = Founder.start
+    start = SimulatedMember.start
 
     def keeps_its_id(self):
         if not self.kept.directory_ids:
             self.kept = InitialMembers({self.member_id: self.directory_id})
         start(self)
 
-    monkeypatch.setattr(Founder, "start", keeps_its_id)
-    _, forgotten, _ = storm()
+    monkeypatch.setattr(SimulatedMember, "start", keeps_its_id)
+    _, forgotten, _ = run_random_scenarios()
     assert forgotten > 0
 
 
@@ -410,18 +421,18 @@ def test_simulation_detects_skipping_the_comparison_of_lists(monkeypatch):
 
     async def believes(self, ask, silent):
         states = await ask(silent)
-        heard = self._merge_lists(states)
+        received = self._merge_lists(states)
         if (
             not silent
-            and heard == self._bootstrap_list
-            and UNKNOWN not in heard.directory_ids.values()
+            and received == self._bootstrap_list
+            and UNKNOWN not in received.directory_ids.values()
         ):
             return {
-                each: state if state.begun else knows(heard)
-                for each, state in states.items()
+                item: state if state.begun else state_with_list(received)
+                for item, state in states.items()
             }
         return states
 
     monkeypatch.setattr(BootstrapAgreement, "agree", without_asking)
-    _, _, differing = storm()
+    _, _, differing = run_random_scenarios()
     assert differing > 0

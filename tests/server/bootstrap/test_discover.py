@@ -21,8 +21,8 @@ from kvd.server.discovery.failures import (
     DuplicateName,
 )
 from kvd.store.membership.members import member_id_of
-from tests.server.discovery.service import URL, Service
-from tests.server.discovery.test_srv import Dns
+from tests.server.discovery.service import URL, FakeDiscoveryService
+from tests.server.discovery.test_srv import FakeDns
 
 A, B = "a=http://10.0.0.1:2380", "b=http://10.0.0.2:2380"
 ME = Config(
@@ -34,7 +34,7 @@ ME = Config(
 SRV = attrs.evolve(ME, discovery="", discovery_srv="example.com")
 
 
-class Disk:
+class FakeRegistrationStore:
     """A fake storage that records the discovery registration."""
 
     def __init__(self):
@@ -48,10 +48,12 @@ class Disk:
         return succeed(None)
 
 
-def found(config, *, again=False, registrations=None, **seams):
+def discover_config(config, *, again=False, registrations=None, **seams):
     results = []
     finding = InitialMemberDiscovery(config=config, reactor=Clock(), **seams)
-    finding = finding.find(registrations=registrations or Disk(), is_retry=again)
+    finding = finding.find(
+        registrations=registrations or FakeRegistrationStore(), is_retry=again
+    )
     Deferred.fromCoroutine(finding).addBoth(results.append)
     assert results, "it waits"
     return getattr(results[0], "value", results[0])
@@ -59,13 +61,13 @@ def found(config, *, again=False, registrations=None, **seams):
 
 @pytest.fixture
 def service():
-    made = Service(Clock(), "2")
-    made.put("a1", A)
-    return made
+    instance = FakeDiscoveryService(Clock(), "2")
+    instance.put("a1", A)
+    return instance
 
 
 def test_discovery_url_is_used_as_the_cluster_token(service):
-    config = found(ME, fetch=service)
+    config = discover_config(ME, fetch=service)
     own = member_id_of(["http://10.0.0.2:2380"], URL)
     assert service.keys[f"{own:x}"][0] == B
     assert config == attrs.evolve(
@@ -80,22 +82,26 @@ def test_discovery_url_is_used_as_the_cluster_token(service):
 
 def test_peer_urls_are_registered_in_sorted_order(service):
     urls = ("http://10.0.0.3:2380", "http://10.0.0.2:2380")
-    config = found(attrs.evolve(ME, initial_advertise_peer_urls=urls), fetch=service)
+    config = discover_config(
+        attrs.evolve(ME, initial_advertise_peer_urls=urls), fetch=service
+    )
     assert config.initial_cluster[1] == ("b", urls[::-1])
 
 
 def test_interrupted_registration_can_be_resumed(service):
-    found(ME, fetch=service)
-    assert isinstance(found(ME, fetch=service), AlreadyRegistered)
-    assert len(found(ME, fetch=service, again=True).initial_cluster) == 2
+    discover_config(ME, fetch=service)
+    assert isinstance(discover_config(ME, fetch=service), AlreadyRegistered)
+    assert len(discover_config(ME, fetch=service, again=True).initial_cluster) == 2
 
 
 def test_registration_recorded_on_disk_allows_a_retry(service):
-    disk = Disk()
-    found(ME, registrations=disk, fetch=service)
+    disk = FakeRegistrationStore()
+    discover_config(ME, registrations=disk, fetch=service)
     own = member_id_of(["http://10.0.0.2:2380"], URL)
     assert disk.place == f"{own:x} at {URL}"
-    assert len(found(ME, registrations=disk, fetch=service).initial_cluster) == 2
+    assert (
+        len(discover_config(ME, registrations=disk, fetch=service).initial_cluster) == 2
+    )
     # The record does not cover another member ID or another discovery URL.
     for other in (
         attrs.evolve(ME, initial_advertise_peer_urls=("http://10.0.0.1:2380",)),
@@ -104,30 +110,32 @@ def test_registration_recorded_on_disk_allows_a_retry(service):
         service.put("_config/size", "9")
         own = member_id_of(other.initial_advertise_peer_urls, other.discovery)
         service.put(f"{own:x}", "x=http://10.0.0.8:1")
-        error = found(other, registrations=disk, fetch=service)
+        error = discover_config(other, registrations=disk, fetch=service)
         assert isinstance(error, AlreadyRegistered)
 
 
 def test_registration_is_recorded_on_disk_before_it_is_sent(service):
-    disk = Disk()
+    disk = FakeRegistrationStore()
     disk.register = lambda _: fail(StorageError("full"))
-    assert isinstance(found(ME, registrations=disk, fetch=service), StorageError)
+    assert isinstance(
+        discover_config(ME, registrations=disk, fetch=service), StorageError
+    )
     assert len(service.keys) == 2
 
 
 def test_srv_discovery_gives_every_member_the_same_records():
     """Each member numbers its peers differently, so the records must omit names."""
-    config = found(SRV, records=Dns())
-    other = found(
+    config = discover_config(SRV, records=FakeDns())
+    other = discover_config(
         attrs.evolve(
             SRV, name="a", initial_advertise_peer_urls=("http://10.0.0.1:2380",)
         ),
-        records=Dns(),
+        records=FakeDns(),
     )
     assert config.initial_cluster != other.initial_cluster
     assert initial_member_records(config) == initial_member_records(other)
     one, two = (
-        identity_of(each, initial_member_records(each)) for each in (config, other)
+        identity_of(item, initial_member_records(item)) for item in (config, other)
     )
     assert one.cluster_id == two.cluster_id
     assert {one.member_id, two.member_id} == {
@@ -143,7 +151,9 @@ def test_default_fetch_connects_to_the_discovery_proxy():
     finding = InitialMemberDiscovery(
         config=attrs.evolve(ME, discovery_proxy="http://10.0.0.9:3128"), reactor=reactor
     )
-    looking = Deferred.fromCoroutine(finding.find(registrations=Disk(), is_retry=False))
+    looking = Deferred.fromCoroutine(
+        finding.find(registrations=FakeRegistrationStore(), is_retry=False)
+    )
     looking.addErrback(lambda _: None)
     assert [client[1] for client in reactor.tcpClients] == [3128]
     looking.cancel()
@@ -194,7 +204,7 @@ def test_srv_discovery_failure_names_the_option():
     ]
 
 
-def looked(config, **seams):
+def discover_peer_urls(config, **seams):
     results = []
     finding = InitialMemberDiscovery(config=config, reactor=Clock(), **seams)
     Deferred.fromCoroutine(finding.find_peer_urls()).addBoth(results.append)
@@ -203,15 +213,18 @@ def looked(config, **seams):
 
 def test_proxy_discovers_the_peer_urls_of_the_initial_members(service):
     service.put("b1", B)
-    assert looked(ME, fetch=service) == ("http://10.0.0.1:2380", "http://10.0.0.2:2380")
+    assert discover_peer_urls(ME, fetch=service) == (
+        "http://10.0.0.1:2380",
+        "http://10.0.0.2:2380",
+    )
     assert len(service.keys) == 3
-    assert looked(SRV, records=Dns()) == (
+    assert discover_peer_urls(SRV, records=FakeDns()) == (
         "http://infra0.example.com:2380",
         "http://infra1.example.com:2380",
     )
 
 
 def test_failed_discovery_by_a_proxy_is_a_config_error():
-    error = looked(SRV, records=Dns({}))
+    error = discover_peer_urls(SRV, records=FakeDns({}))
     assert isinstance(error, ConfigError)
     assert error.problems[0].startswith("discovery-srv: error querying DNS SRV records")

@@ -11,31 +11,31 @@ from twisted.logger import globalLogPublisher
 
 from kvd.server.bootstrap.discover import InitialMemberDiscovery
 from kvd.server.discovery.srv import SrvTarget
-from tests.server.discovery.service import URL, Service
-from tests.server.discovery.test_srv import HTTP, Dns
-from tests.server.test_service import CONFIG, House
+from tests.server.discovery.service import URL, FakeDiscoveryService
+from tests.server.discovery.test_srv import HTTP, FakeDns
+from tests.server.test_service import CONFIG, MemberHarness
 
 DISCOVERED = attrs.evolve(CONFIG, discovery=URL, initial_cluster=())
 
 
 @pytest.fixture
 def house():
-    made = House()
+    instance = MemberHarness()
 
     def observe(event):
         if str(event.get("log_namespace", "")).startswith("kvd."):
             text = event["log_format"].format(**event)
-            made.lines.append((event["log_level"].name, text))
+            instance.lines.append((event["log_level"].name, text))
 
     globalLogPublisher.addObserver(observe)
-    yield made
+    yield instance
     globalLogPublisher.removeObserver(observe)
 
 
 @pytest.fixture
 def discovery(monkeypatch):
     """A fake discovery service for the member under test."""
-    service = Service(Clock(), "1")
+    service = FakeDiscoveryService(Clock(), "1")
     monkeypatch.setattr(
         "kvd.server.bootstrap.start.InitialMemberDiscovery",
         partial(InitialMemberDiscovery, fetch=service),
@@ -159,7 +159,7 @@ def test_joining_member_rejects_a_discovery_url(house, discovery):
 
 
 def test_joining_member_finds_its_peers_in_srv_records(house, monkeypatch):
-    records = Dns(
+    records = FakeDns(
         {HTTP: [SrvTarget(0, "localhost", 2380), SrvTarget(0, "10.0.0.9", 2380)]}
     )
     monkeypatch.setattr(
@@ -215,10 +215,10 @@ OTHER = "other=http://10.0.0.9:2380"
 
 def test_member_falls_back_to_proxy_when_the_cluster_is_full(house, discovery):
     discovery.put("1", OTHER)
-    told = []
-    house.start(DISCOVERED, become_proxy=told.append)
+    reported = []
+    house.start(DISCOVERED, become_proxy=reported.append)
     house.run(0.1)
-    assert told == [("http://10.0.0.9:2380",)]
+    assert reported == [("http://10.0.0.9:2380",)]
     house.line(level="warn", text="cluster is full; falling back to proxy")
     assert house.process.said == ["prepare"]
     house.stop()
@@ -235,11 +235,11 @@ def test_member_exits_if_the_cluster_is_full_and_it_cannot_be_a_proxy(
     house, discovery, value, fallback, proxies
 ):
     discovery.put("1", value)
-    told = []
+    reported = []
     config = attrs.evolve(DISCOVERED, discovery_fallback=fallback)
-    house.start(config, become_proxy=told.append if proxies else None)
+    house.start(config, become_proxy=reported.append if proxies else None)
     house.run(0.1)
-    assert told == []
+    assert reported == []
     assert house.process.said == ["prepare", 1]
     house.line(level="critical", text="(discovery: cluster is full)")
     house.stop()

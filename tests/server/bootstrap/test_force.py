@@ -46,7 +46,15 @@ from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord, member_id_of
 from tests.replica.apply.conftest import NOW, Machines
 from tests.replica.storage.fakes import IDENTITY, Machine, PowerCut, entry, seeded
-from tests.server.test_service import CONFIG, GET, PUT, THREE, House, Transport, found
+from tests.server.test_service import (
+    CONFIG,
+    GET,
+    PUT,
+    THREE,
+    MemberHarness,
+    Transport,
+    skip_bootstrap_agreement,
+)
 
 ME = IDENTITY.member_id
 NEWER = NEWEST + 1  # the feature level of a future release
@@ -56,19 +64,19 @@ RESTORED = attrs.evolve(CONFIG, data_dir="/backup", force_new_cluster=True)
 
 @pytest.fixture
 def house():
-    made = House()
+    instance = MemberHarness()
 
     def observe(event):
         if str(event.get("log_namespace", "")).startswith("kvd."):
             text = event["log_format"].format(**event)
-            made.lines.append((event["log_level"].name, text))
+            instance.lines.append((event["log_level"].name, text))
 
     globalLogPublisher.addObserver(observe)
-    yield made
+    yield instance
     globalLogPublisher.removeObserver(observe)
 
 
-def back_up_house(house, folder="/backup"):
+def back_up_member(house, folder="/backup"):
     steps = back_up(
         house.disk,
         member=StorageSettings(data_dir="/data"),
@@ -90,7 +98,7 @@ def members(house):
 
 
 def test_force_turns_a_lone_survivor_into_a_single_member_cluster(house, monkeypatch):
-    found(monkeypatch)
+    skip_bootstrap_agreement(monkeypatch)
     house.start(THREE)
     house.run(15.0)  # the peers are down, so there is no leader
     assert house.ask(GET) == b""
@@ -161,14 +169,14 @@ def test_leftover_force_option_does_not_remove_newly_added_members(house):
 
 
 def test_removed_members_are_not_dialed_before_the_removal_is_applied(house):
-    machine = founded(snapshot=True)  # the snapshot lists three members
+    machine = bootstrapped_storage(snapshot=True)  # the snapshot lists three members
     machine.close()
     house.disk = machine.disk
     for config in (attrs.evolve(CONFIG, force_new_cluster=True), CONFIG):
         service = house.start(config)
         applied = 0
         while applied < 9:
-            house.one_call()
+            house.run_next_call()
             if service._components is not None:
                 assert service._components.transport._peers == {}
                 applied = service._components.node.applied_index
@@ -178,7 +186,7 @@ def test_removed_members_are_not_dialed_before_the_removal_is_applied(house):
 
 
 def test_force_recovers_a_survivor_with_uncommitted_removals(house):
-    machine = removing_the_others(founded())
+    machine = with_pending_removals(bootstrapped_storage())
     machine.close()
     house.disk = machine.disk
     house.start(attrs.evolve(CONFIG, force_new_cluster=True))
@@ -190,7 +198,7 @@ def test_force_recovers_a_survivor_with_uncommitted_removals(house):
 
 def test_bootstrap_query_is_rejected_if_no_directory_id_is_on_record(house):
     # The cluster was bootstrapped by an older release, which stored no directory IDs.
-    machine = founded()
+    machine = bootstrapped_storage()
     machine.close()
     house.disk = machine.disk
     service = house.start(CONFIG)
@@ -204,19 +212,19 @@ def test_bootstrap_query_is_rejected_if_no_directory_id_is_on_record(house):
 
 def test_member_list_is_empty_until_known_commits_are_applied(house):
     # An outdated list could readmit a member that has lost its data.
-    machine = founded(snapshot=True)
+    machine = bootstrapped_storage(snapshot=True)
     machine.close()
     house.disk = machine.disk
     service = house.start(CONFIG)
     seen = set()
     while 5 not in seen:
-        house.one_call()
+        house.run_next_call()
         if service._components is not None:
             applied = service._components.node.applied_index
-            told = decode_cluster_info(
+            reported = decode_cluster_info(
                 service._components.transport._listener.facts()
             ).members
-            assert len(told) == (3 if applied == 5 else 0)
+            assert len(reported) == (3 if applied == 5 else 0)
             seen.add(applied)
     assert seen == {3, 5}
     house.stop()
@@ -224,12 +232,12 @@ def test_member_list_is_empty_until_known_commits_are_applied(house):
 
 def test_raft_messages_are_dropped_until_the_snapshot_is_restored(house):
     # The leader may connect before the snapshot is loaded, while no members are known.
-    machine = with_snapshot_alone()
+    machine = storage_with_committed_snapshot()
     machine.close()
     house.disk = machine.disk
     service = house.start(CONFIG)
     while service._components is None:
-        house.one_call()
+        house.run_next_call()
     node = service._components.node
     hello = HelloFields(IDENTITY.cluster_id, 2, ME, ConnectionPurpose.MESSAGES)
     assert service._components.transport._listener.check_hello(hello) is None
@@ -249,7 +257,7 @@ def test_backup_starts_only_with_force_new_cluster(house):
     house.run()
     house.ask(PUT)
     before = house.ask(GET)
-    back_up_house(house)  # while the member is running
+    back_up_member(house)  # while the member is running
     house.stop()
     house.start(attrs.evolve(RESTORED, force_new_cluster=False))
     house.run()
@@ -277,7 +285,7 @@ def test_backup_starts_only_with_force_new_cluster(house):
 @pytest.mark.parametrize("snapshot", [False, True])
 def test_backup_resets_an_implausibly_high_term(house, snapshot):
     # A bogus message once stored the maximum term, after which no election is possible.
-    machine = founded(snapshot=snapshot)
+    machine = bootstrapped_storage(snapshot=snapshot)
     machine.save(HardState(term=(1 << 63) - 1, commit=5), [])
     machine.close()
     house.disk = machine.disk
@@ -286,7 +294,7 @@ def test_backup_resets_an_implausibly_high_term(house, snapshot):
     line = house.line(level="critical", text="cannot start: force-new-cluster: ")
     assert "back up its data directory with kvd backup" in line
     house.stop()
-    back_up_house(house)
+    back_up_member(house)
     service = house.start(RESTORED)
     house.run()
     assert b"201 Created" in house.ask(PUT)
@@ -304,14 +312,14 @@ def test_a_backup_restored_without_a_bump_keeps_every_index(house):
     house.ask(post)
     every = GET.replace(b"/a", b"/?recursive=true&sorted=true")
     watch = GET.replace(b"/a", b"/?recursive=true&wait=true&waitIndex=5")
-    before = [house.ask(each).split(b"\r\n\r\n")[1] for each in (every, watch)]
-    back_up_house(house)
+    before = [house.ask(item).split(b"\r\n\r\n")[1] for item in (every, watch)]
+    back_up_member(house)
     house.stop()
     house.start(attrs.evolve(RESTORED, bump_revision=0))
     house.run()
     house.line(level="warn", text="revisions are not raised")
     house.line(level="info", text="recovered from disk in 0.0 s: snapshot at index")
-    after = [house.ask(each).split(b"\r\n\r\n")[1] for each in (every, watch)]
+    after = [house.ask(item).split(b"\r\n\r\n")[1] for item in (every, watch)]
     assert after == before
     house.stop()
 
@@ -346,7 +354,7 @@ def test_backup_contains_every_write_acknowledged_before_it_started(house, seed)
     house.run()
     begun = {}
     acknowledged = number = 0
-    answer = b""
+    response = b""
     transport = None
     while len(begun) < 8:
         if transport is None:
@@ -360,42 +368,44 @@ def test_backup_contains_every_write_acknowledged_before_it_started(house, seed)
             protocol.makeConnection(transport)
             protocol.dataReceived(put + body)
         for _ in range(random.randint(1, 4)):
-            house.one_call()
-        answer = transport.value()
-        if b"\r\n\r\n" in answer:
-            assert b'"value":"%d"' % number in answer
+            house.run_next_call()
+        response = transport.value()
+        if b"\r\n\r\n" in response:
+            assert b'"value":"%d"' % number in response
             acknowledged, transport = number, None
         if acknowledged and random.randrange(40) == 0:
-            folder = f"/backup{len(begun)}"
-            back_up_house(house, folder)
-            begun[folder] = (acknowledged, number)
+            directory = f"/backup{len(begun)}"
+            back_up_member(house, directory)
+            begun[directory] = (acknowledged, number)
     house.run(0.5)
     house.stop()
-    for folder, (least, most) in begun.items():
-        house.start(attrs.evolve(RESTORED, data_dir=folder))
+    for directory, (least, most) in begun.items():
+        house.start(attrs.evolve(RESTORED, data_dir=directory))
         house.run()
-        found = int(re.search(rb'"value":"(\d+)"', house.ask(GET))[1])
-        assert least <= found <= most
+        skip_bootstrap_agreement = int(
+            re.search(rb'"value":"(\d+)"', house.ask(GET))[1]
+        )
+        assert least <= skip_bootstrap_agreement <= most
         house.stop()
 
 
 # -- tests on the storage alone --------------------------------------------------------
 
 
-def three():
+def three_member_records():
     urls = {ME: "http://127.0.0.1:2380", 2: "http://10.0.0.2:2380", 3: "http://c:1"}
     return [MemberRecord(id_, f"m{id_:x}", (url,), ()) for id_, url in urls.items()]
 
 
-def founded(*, snapshot=False):
+def bootstrapped_storage(*, snapshot=False):
     """Return the storage of one of three members, with two uncommitted entries."""
     machine = Machine().open()
-    state, entries = bootstrap_log(three())
+    state, entries = bootstrap_log(three_member_records())
     machine.save(state, entries)
     machine.save(HardState(term=2, vote=2, commit=5), [entry(4, 2), entry(5, 2)])
     if snapshot:
         machines = Machines()
-        for member in three():
+        for member in three_member_records():
             change = ConfigChange(
                 ChangeKind.ADD_VOTER, member.member_id, encode_record(member)
             )
@@ -406,11 +416,11 @@ def founded(*, snapshot=False):
     return machine
 
 
-def with_snapshot_alone():
+def storage_with_committed_snapshot():
     """Return the storage of one of three members, with a fully committed snapshot."""
-    machine = founded(snapshot=True)
+    machine = bootstrapped_storage(snapshot=True)
     machines = Machines()
-    for member in three():
+    for member in three_member_records():
         machines.change(
             ConfigChange(ChangeKind.ADD_VOTER, member.member_id, encode_record(member))
         )
@@ -433,11 +443,11 @@ def forced(machine, time_ns=NOW, **options):
     )
 
 
-def at_the_end(machine):
+def final_member_ids(machine):
     """Return the member IDs after replaying the whole Raft log."""
     cluster = ClusterMachine()
     if machine.recovered.snapshot:
-        for member in three():
+        for member in three_member_records():
             kind, id_ = ChangeKind.ADD_VOTER, member.member_id
             cluster.change(ConfigChange(kind, id_, encode_record(member)))
     replay_membership(cluster, machine.recovered.entries)
@@ -447,19 +457,19 @@ def at_the_end(machine):
 def test_force_keeps_uncommitted_entries():
     # The commit index on disk lags by one write, so entries 6 and 7 may have been
     # acknowledged.
-    machine = founded().reopen()
+    machine = bootstrapped_storage().reopen()
     assert machine.recovered.hard_state.commit == 5
     log = forced(machine, bump_revision=0)
     assert log.hard_state == HardState(term=3, vote=ME, commit=9)
-    assert [each.index for each in log.entries] == list(range(1, 10))
+    assert [item.index for item in log.entries] == list(range(1, 10))
     assert log.entries[5:7] == (entry(6, 2), entry(7, 2))
     machine.reopen()
     assert machine.recovered.entries == log.entries
     assert machine.recovered.hard_state == log.hard_state
-    assert at_the_end(machine) == [ME]
+    assert final_member_ids(machine) == [ME]
 
 
-def removing_the_others(machine):
+def with_pending_removals(machine):
     """Append removals of the other members to this member's Raft log only."""
     for index, member_id in enumerate((2, 3), 8):
         change = tag_change(ConfigChange(ChangeKind.REMOVE, member_id), NO_REQUEST)
@@ -471,9 +481,9 @@ def removing_the_others(machine):
 def test_force_commits_a_removal_that_lacked_a_quorum():
     # One of two members is lost. Its removal cannot commit without its vote, so the
     # operator uses force-new-cluster.
-    machine = removing_the_others(founded()).reopen()
+    machine = with_pending_removals(bootstrapped_storage()).reopen()
     assert machine.recovered.hard_state.commit == 8
-    assert at_the_end(machine) == [ME]
+    assert final_member_ids(machine) == [ME]
     log = forced(machine, bump_revision=0)
     assert log.hard_state == HardState(term=3, vote=ME, commit=9)
     assert log.entries == machine.recovered.entries
@@ -485,7 +495,7 @@ def test_force_commits_a_removal_that_lacked_a_quorum():
 
 
 def test_force_on_a_removed_member_fails_with_advice():
-    machine = founded()
+    machine = bootstrapped_storage()
     change = tag_change(ConfigChange(ChangeKind.REMOVE, ME), NO_REQUEST)
     gone = Entry(8, 2, EntryKind.CHANGE, encode_change(change))
     machine.save(HardState(term=2, vote=2, commit=8), [gone])
@@ -498,13 +508,14 @@ def test_force_on_a_removed_member_fails_with_advice():
 
 @pytest.mark.parametrize("snapshot", [False, True])
 def test_force_writes_nothing_if_the_feature_level_is_too_high(snapshot):
-    machine = founded(snapshot=snapshot)
-    told = [
-        encode_publish(one.member_id, "", (), feature_level=NEWER) for one in three()
+    machine = bootstrapped_storage(snapshot=snapshot)
+    reported = [
+        encode_publish(one.member_id, "", (), feature_level=NEWER)
+        for one in three_member_records()
     ]
     entries = [
-        Entry(index, 2, EntryKind.NORMAL, encode_request(_to_the_cluster(body)))
-        for index, body in enumerate([*told, encode_level(NEWER)], 8)
+        Entry(index, 2, EntryKind.NORMAL, encode_request(_cluster_request(body)))
+        for index, body in enumerate([*reported, encode_level(NEWER)], 8)
     ]
     machine.save(HardState(term=2, vote=2, commit=11), entries)
     machine.reopen()
@@ -515,12 +526,12 @@ def test_force_writes_nothing_if_the_feature_level_is_too_high(snapshot):
     assert machine.recovered.hard_state == before
 
 
-def _to_the_cluster(body):
+def _cluster_request(body):
     return Request("cluster", RequestId(ME, 1), 0, body)
 
 
 def test_force_fails_on_a_snapshot_without_membership():
-    machine = founded()
+    machine = bootstrapped_storage()
     machine.write_snapshot(
         SnapshotMeta(5, 2, Configuration(frozenset({ME, 2, 3}))), b"not one of ours"
     )
@@ -532,8 +543,8 @@ def test_force_fails_on_a_snapshot_without_membership():
     assert machine.reopen().recovered.entries[-1].index == 7
 
 
-def backed_up(snapshot):
-    machine = founded(snapshot=snapshot)
+def storage_from_backup(snapshot):
+    machine = bootstrapped_storage(snapshot=snapshot)
     list(
         back_up(
             machine.disk,
@@ -551,14 +562,14 @@ def backed_up(snapshot):
     return other
 
 
-def of_its_own(snapshot):
-    machine = founded(snapshot=snapshot)
+def storage_from_own_data(snapshot):
+    machine = bootstrapped_storage(snapshot=snapshot)
     machine.reopen()
     return machine
 
 
 @pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
-@pytest.mark.parametrize("start", [of_its_own, backed_up])
+@pytest.mark.parametrize("start", [storage_from_own_data, storage_from_backup])
 def test_force_survives_a_power_failure_at_any_point(start, snapshot):
     urls = {"initial_advertise_peer_urls": ("http://10.0.0.2:2380",)}
     machine = start(snapshot)
@@ -578,17 +589,25 @@ def test_force_survives_a_power_failure_at_any_point(start, snapshot):
                 machine.disk.power_cut(seeded(seed))
             else:
                 machine.disk.restart()
-            found = machine.look()
+            skip_bootstrap_agreement = machine.look()
             old = before.entries
-            assert found.entries[: len(old)] == old
-            ends.add((len(found.entries) - len(old), found.backup_of is None))
+            assert skip_bootstrap_agreement.entries[: len(old)] == old
+            ends.add(
+                (
+                    len(skip_bootstrap_agreement.entries) - len(old),
+                    skip_bootstrap_agreement.backup_of is None,
+                )
+            )
             # Wherever it was interrupted, a second attempt completes it exactly once.
             forced(machine, **urls)
             machine.disk.restart()
             last = machine.look()
             assert last.backup_of is None
-            assert last.entries[: len(found.entries)] == found.entries
-            assert at_the_end(machine) == [last.identity.member_id]
+            assert (
+                last.entries[: len(skip_bootstrap_agreement.entries)]
+                == skip_bootstrap_agreement.entries
+            )
+            assert final_member_ids(machine) == [last.identity.member_id]
             assert last.hard_state.commit == last.entries[-1].index
     added = max(count for count, _ in ends)
     backup = before.backup_of is not None

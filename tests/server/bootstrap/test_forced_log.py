@@ -42,7 +42,7 @@ def record(member_id, *urls, learner=False, name=""):
     return MemberRecord(member_id, name or f"m{member_id}", urls, (), learner)
 
 
-def added(member):
+def add_member_change(member):
     kind = ChangeKind.ADD_LEARNER if member.learner else ChangeKind.ADD_VOTER
     return ConfigChange(kind, member.member_id, encode_record(member))
 
@@ -50,26 +50,26 @@ def added(member):
 def cluster_of(*members):
     cluster = ClusterMachine()
     for member in members:
-        cluster.change(added(member))
+        cluster.change(add_member_change(member))
     return cluster
 
 
 def configuration_of(cluster):
     members = cluster.members()
     return Configuration(
-        frozenset(each.member_id for each in members if not each.learner),
-        frozenset(each.member_id for each in members if each.learner),
+        frozenset(member.member_id for member in members if not member.learner),
+        frozenset(member.member_id for member in members if member.learner),
     )
 
 
-def steps(changes):
+def summarize_changes(changes):
     return [(change.kind.name, change.member_id) for change in changes]
 
 
 def test_other_members_are_removed_and_the_own_record_is_kept():
     cluster = cluster_of(record(1), record(2), record(3), record(4, learner=True))
     changes = forced_changes(cluster, record(2, HERE, name="other"))
-    assert steps(changes) == [("REMOVE", 1), ("REMOVE", 3), ("REMOVE", 4)]
+    assert summarize_changes(changes) == [("REMOVE", 1), ("REMOVE", 3), ("REMOVE", 4)]
     assert cluster.members() == (record(2),)
     assert cluster.removed == {1, 3, 4}
     assert forced_changes(cluster, record(2, HERE)) == ()
@@ -78,7 +78,7 @@ def test_other_members_are_removed_and_the_own_record_is_kept():
 def test_learner_is_promoted_before_the_voters_are_removed():
     cluster = cluster_of(record(1), record(2, learner=True))
     changes = forced_changes(cluster, record(2, HERE))
-    assert steps(changes) == [("ADD_VOTER", 2), ("REMOVE", 1)]
+    assert summarize_changes(changes) == [("ADD_VOTER", 2), ("REMOVE", 1)]
     assert cluster.members() == (record(2),)
 
 
@@ -86,7 +86,7 @@ def test_new_member_is_added_before_the_last_voter_is_removed():
     own = record(9, HERE, name="restored")
     cluster = cluster_of(record(1, HERE), record(2), record(3))
     changes = forced_changes(cluster, own)
-    assert steps(changes) == [
+    assert summarize_changes(changes) == [
         ("REMOVE", 1),
         ("REMOVE", 3),
         ("ADD_VOTER", 9),
@@ -99,14 +99,18 @@ def test_conflicting_peer_url_is_changed_before_the_member_is_added():
     own = record(9, HERE)
     cluster = cluster_of(record(1, HERE))
     changes = forced_changes(cluster, own)
-    assert steps(changes) == [("UPDATE", 1), ("ADD_VOTER", 9), ("REMOVE", 1)]
+    assert summarize_changes(changes) == [
+        ("UPDATE", 1),
+        ("ADD_VOTER", 9),
+        ("REMOVE", 1),
+    ]
     assert cluster.members() == (own,)
 
 
 def test_member_is_added_to_an_empty_cluster():
     own = record(9, HERE)
     cluster = ClusterMachine()
-    assert steps(forced_changes(cluster, own)) == [("ADD_VOTER", 9)]
+    assert summarize_changes(forced_changes(cluster, own)) == [("ADD_VOTER", 9)]
     assert cluster.members() == (own,)
 
 
@@ -134,7 +138,7 @@ def test_any_membership_is_reduced_to_a_single_voter(kinds, shared, me):
     cluster = cluster_of(*members)
     # Every cluster has at least one voter.
     if members and not configuration_of(cluster).voters:
-        cluster.change(added(record(7)))
+        cluster.change(add_member_change(record(7)))
     before = configuration_of(cluster)
     changes = forced_changes(cluster, record(me, HERE, name="own"))
     configuration = before
@@ -152,7 +156,7 @@ def test_forced_append_commits_the_whole_log_in_a_new_term():
         changes, last_index=7, member_id=3, term=4
     )
     assert hard_state == HardState(term=5, vote=3, commit=9)
-    assert [(each.index, each.term) for each in entries] == [(8, 5), (9, 5)]
+    assert [(entry.index, entry.term) for entry in entries] == [(8, 5), (9, 5)]
     cluster = cluster_of(record(1), record(2), record(3))
     replay_membership(cluster, entries)
     assert cluster.members() == (record(3),)
@@ -166,11 +170,13 @@ def entry(index, kind, data):
 
 def test_replay_applies_only_membership_entries():
     cluster = ClusterMachine()
-    change = encode_change(tag_change(added(record(1, name="old")), NO_REQUEST))
-    told = encode_publish(1, "new", ("http://127.0.0.1:2379",))
+    change = encode_change(
+        tag_change(add_member_change(record(1, name="old")), NO_REQUEST)
+    )
+    reported = encode_publish(1, "new", ("http://127.0.0.1:2379",))
 
     def request(machine):
-        return encode_request(Request(machine, RequestId(1, 1), 0, told))
+        return encode_request(Request(machine, RequestId(1, 1), 0, reported))
 
     replay_membership(
         cluster,

@@ -52,6 +52,6 @@ def test_different_first_entries_imply_different_cluster_ids(changes):
     other = attrs.evolve(CONFIG, **changes)
     assert first_entries(other) != first_entries(CONFIG)
     ours, theirs = (
-        identity_of(each, initial_member_records(each)) for each in (CONFIG, other)
+        identity_of(item, initial_member_records(item)) for item in (CONFIG, other)
     )
     assert ours.cluster_id != theirs.cluster_id

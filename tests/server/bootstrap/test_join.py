@@ -32,7 +32,7 @@ IDENTITY = Identity(7, 0xC1)
 NAMES = {"m2.example": {"10.0.0.2"}, "b2.example": {"10.0.1.2", "10.0.0.7"}}
 
 
-def asked(world, config=CONFIG, begun=None, looked_up=None):
+def run_join(world, config=CONFIG, begun=None, looked_up=None):
     def lookup(host):
         if looked_up is not None:
             looked_up.append(host)
@@ -51,50 +51,52 @@ def asked(world, config=CONFIG, begun=None, looked_up=None):
     return getattr(found[0], "value", found[0])
 
 
-def running(*records):
+def running_cluster(*records):
     world = World().start()
     for member in world.members:
         member.records = records
     return world
 
 
-def refusal(*args, **kwargs):
-    error = asked(*args, **kwargs)
+def join_error(*args, **kwargs):
+    error = run_join(*args, **kwargs)
     assert isinstance(error, ConfigError)
     (line,) = error.problems
     return line
 
 
 def test_joining_member_gets_its_id_from_the_cluster():
-    assert asked(running(ONE, TWO, NEW)) == JoinResult(IDENTITY, (ONE, TWO, NEW))
+    assert run_join(running_cluster(ONE, TWO, NEW)) == JoinResult(
+        IDENTITY, (ONE, TWO, NEW)
+    )
 
 
 @pytest.mark.parametrize("behind", [0, 1])
 def test_member_list_of_a_lagging_peer_is_ignored(behind):
-    world = running(ONE, TWO, NEW)
+    world = running_cluster(ONE, TWO, NEW)
     for member in world.members:
         member.applied = 9
     world.members[behind].records = (ONE, TWO)
     world.members[behind].applied = 8
-    assert asked(world).identity == IDENTITY
+    assert run_join(world).identity == IDENTITY
     # The lagging peer also does not know that this member has run and lost its data.
     started = attrs.evolve(NEW, client_urls=("http://127.0.0.1:2379",))
-    world = running(ONE, TWO, started)
+    world = running_cluster(ONE, TWO, started)
     for member in world.members:
         member.applied = 9
     world.members[behind].records = (ONE, TWO, NEW)
     world.members[behind].applied = 8
-    assert "has already been bootstrapped" in refusal(world)
+    assert "has already been bootstrapped" in join_error(world)
 
 
 def test_join_works_with_old_peers_that_report_no_applied_index():
-    world = running(ONE, TWO, NEW)
+    world = running_cluster(ONE, TWO, NEW)
     world.members[0].records = (ONE, TWO)
-    assert asked(world).identity == IDENTITY
+    assert run_join(world).identity == IDENTITY
 
 
 def test_join_fails_if_the_member_was_not_added():
-    line = refusal(running(ONE, TWO))
+    line = join_error(running_cluster(ONE, TWO))
     assert line.startswith("initial-cluster: error validating peerURLs of cluster c1 (")
     assert "one=http://m1:2380" in line
     assert "member count is unequal" in line
@@ -103,7 +105,7 @@ def test_join_fails_if_the_member_was_not_added():
 
 def test_join_error_names_a_member_that_is_no_longer_in_the_cluster():
     """This happens when the original configuration is reused after a restore."""
-    line = refusal(running(ONE, NEW))
+    line = join_error(running_cluster(ONE, NEW))
     assert "initial-cluster lists 3, but the cluster has 2" in line
     assert line.endswith(
         "; the cluster does not include other, so list only its current members"
@@ -113,18 +115,18 @@ def test_join_error_names_a_member_that_is_no_longer_in_the_cluster():
 def test_join_error_reports_a_duplicate_member_name():
     cluster = (("one", ("http://m1:2380", "http://127.0.0.1:2380")), TWO_NAMED)
     config = attrs.evolve(CONFIG, name="one", initial_cluster=cluster)
-    line = refusal(running(ONE, TWO, NEW), config)
+    line = join_error(running_cluster(ONE, TWO, NEW), config)
     assert "member count is unequal" in line
     assert line.endswith('2 members are named "one"; give each a unique name')
 
 
 def test_initial_cluster_must_list_all_peer_urls_of_each_member():
     other = attrs.evolve(TWO, peer_urls=("http://m2:2380",))
-    line = refusal(running(ONE, other, NEW))
+    line = join_error(running_cluster(ONE, other, NEW))
     assert "PeerURLs: no match found for existing member (2, [http://m2:2380])" in line
     elsewhere = attrs.evolve(NEW, peer_urls=("http://m9:2380",))
-    assert "existing member (7, [http://m9:2380])" in refusal(
-        running(ONE, TWO, elsewhere)
+    assert "existing member (7, [http://m9:2380])" in join_error(
+        running_cluster(ONE, TWO, elsewhere)
     )
 
 
@@ -140,42 +142,46 @@ def test_host_names_are_resolved_when_peer_urls_differ_as_written():
     )
     members = ("http://10.0.1.2:2380", "http://10.0.0.2:2380")
     looked_up = []
-    world = running(ONE, attrs.evolve(TWO, peer_urls=members), NEW)
-    assert asked(world, config, looked_up=looked_up).identity == IDENTITY
+    world = running_cluster(ONE, attrs.evolve(TWO, peer_urls=members), NEW)
+    assert run_join(world, config, looked_up=looked_up).identity == IDENTITY
     assert sorted(set(looked_up)) == sorted(looked_up), "each once"
     # A different port, a different address or an unknown host name does not match.
     for wrong in ("http://10.0.1.2:2381", "http://10.0.1.3:2380", "http://x.y:2380"):
         urls = (wrong, members[1])
-        line = refusal(running(ONE, attrs.evolve(TWO, peer_urls=urls), NEW), config)
+        line = join_error(
+            running_cluster(ONE, attrs.evolve(TWO, peer_urls=urls), NEW), config
+        )
         assert "no match found for existing member (2, [" in line
     # Identical URLs match without a DNS lookup.
     looked_up.clear()
-    world = running(ONE, attrs.evolve(TWO, peer_urls=by_name), NEW)
-    assert asked(world, config, looked_up=looked_up).identity == IDENTITY
+    world = running_cluster(ONE, attrs.evolve(TWO, peer_urls=by_name), NEW)
+    assert run_join(world, config, looked_up=looked_up).identity == IDENTITY
     assert set(looked_up) <= {"m1"}
 
 
 def test_member_list_with_a_duplicate_is_rejected():
-    assert "no match found" in refusal(running(ONE, TWO, attrs.evolve(ONE, name="x")))
+    assert "no match found" in join_error(
+        running_cluster(ONE, TWO, attrs.evolve(ONE, name="x"))
+    )
 
 
 def test_join_fails_if_no_peer_responds():
-    world = running(ONE, TWO, NEW)
+    world = running_cluster(ONE, TWO, NEW)
     for member in world.members:
         world.network.unreachable.add(member.url)
-    line = refusal(world)
+    line = join_error(world)
     assert line.startswith(
         "initial-cluster: cannot fetch cluster info from peer urls: could not retrieve "
         "cluster information from the given URLs (http://m1:2380: no response within"
     )
     alone = attrs.evolve(CONFIG, initial_cluster=CONFIG.initial_cluster[2:])
-    assert "initial-cluster lists no other member" in refusal(world, alone)
+    assert "initial-cluster lists no other member" in join_error(world, alone)
 
 
 def test_invalid_options_are_rejected_before_any_peer_is_queried():
-    world = running(ONE, TWO, NEW)
+    world = running_cluster(ONE, TWO, NEW)
     world.network.attempts.clear()
-    assert "couldn't find local name" in refusal(
+    assert "couldn't find local name" in join_error(
         world, attrs.evolve(CONFIG, name="who")
     )
     assert world.network.attempts == []
@@ -183,11 +189,11 @@ def test_invalid_options_are_rejected_before_any_peer_is_queried():
 
 def test_join_resumed_after_a_crash_keeps_the_member_id():
     # The member crashed between writing its identity and its first entry.
-    world = running(ONE, TWO, NEW)
-    assert asked(world, begun=IDENTITY).identity == IDENTITY
+    world = running_cluster(ONE, TWO, NEW)
+    assert run_join(world, begun=IDENTITY).identity == IDENTITY
     for member in world.members:
         world.network.unreachable.add(member.url)
-    assert asked(world, begun=IDENTITY) == JoinResult(IDENTITY, ())
+    assert run_join(world, begun=IDENTITY) == JoinResult(IDENTITY, ())
 
 
 def test_resumed_join_does_not_validate_the_options_again():
@@ -195,17 +201,18 @@ def test_resumed_join_does_not_validate_the_options_again():
     third = MemberRecord(3, "three", ("http://m3:2380",), ())
     moved = attrs.evolve(NEW, peer_urls=("http://m9:2380",))
     for members in ((ONE, TWO, third, NEW), (ONE, NEW), (ONE, TWO, moved), (ONE, TWO)):
-        world = running(*members)
-        assert asked(world, begun=IDENTITY) == JoinResult(IDENTITY, members)
-        assert isinstance(asked(world), ConfigError), "not so at the first start"
+        world = running_cluster(*members)
+        assert run_join(world, begun=IDENTITY) == JoinResult(IDENTITY, members)
+        assert isinstance(run_join(world), ConfigError), "not so at the first start"
     other_name = attrs.evolve(CONFIG, name="new-name")
     assert (
-        asked(running(ONE, TWO, NEW), other_name, begun=IDENTITY).identity == IDENTITY
+        run_join(running_cluster(ONE, TWO, NEW), other_name, begun=IDENTITY).identity
+        == IDENTITY
     )
 
 
 def test_stored_identity_cannot_join_another_cluster():
-    line = refusal(running(ONE, TWO, NEW), begun=Identity(7, 0xC9))
+    line = join_error(running_cluster(ONE, TWO, NEW), begun=Identity(7, 0xC9))
     assert line.startswith(
         "data-dir: the data belongs to member 7 of cluster c9, but initial-"
     )
@@ -215,10 +222,13 @@ def test_stored_identity_cannot_join_another_cluster():
 def test_member_that_lost_its_data_cannot_join_again():
     # The member has forgotten its votes and the entries that it acknowledged.
     started = attrs.evolve(NEW, client_urls=("http://127.0.0.1:2379",))
-    line = refusal(running(ONE, TWO, started))
+    line = join_error(running_cluster(ONE, TWO, started))
     assert line.startswith("data-dir: member 7 has already been bootstrapped")
     assert "Never start it from an older copy of its data" in line
-    assert asked(running(ONE, TWO, started), begun=IDENTITY).identity == IDENTITY
+    assert (
+        run_join(running_cluster(ONE, TWO, started), begun=IDENTITY).identity
+        == IDENTITY
+    )
 
 
 @pytest.mark.parametrize(
@@ -227,18 +237,18 @@ def test_member_that_lost_its_data_cannot_join_again():
 )
 def test_member_cannot_join_a_cluster_with_a_newer_version(monkeypatch, version, fits):
     monkeypatch.setattr("tests.replica.transport.network.VERSION", version)
-    world = running(ONE, TWO, NEW)
+    world = running_cluster(ONE, TWO, NEW)
     if fits:
-        assert asked(world).identity == IDENTITY
+        assert run_join(world).identity == IDENTITY
     else:
-        line = refusal(world)
+        line = join_error(world)
         assert "incompatible with current running cluster" in line
         assert "3.5.0" in line
 
 
 def test_member_cannot_join_a_cluster_with_a_higher_feature_level(monkeypatch):
     monkeypatch.setattr("tests.replica.transport.network.FEATURE_LEVEL", NEWEST + 1)
-    line = refusal(running(ONE, TWO, NEW))
+    line = join_error(running_cluster(ONE, TWO, NEW))
     assert line.startswith(
         f"initial-cluster: the cluster is at feature level {NEWEST + 1}, "
     )

@@ -17,7 +17,7 @@ from kvd.server.bootstrap.peer_url_check import (
 HOSTS = {"one.example": {"10.0.0.1", "fd::1"}, "two.example": {"10.0.0.2"}}
 
 
-class Comparison:
+class RunningCheck:
     def __init__(self, own, advertised, hosts=HOSTS):
         self.clock = Clock()
         self.hosts = dict(hosts)
@@ -30,24 +30,24 @@ class Comparison:
         )
         urls = PeerUrlCheck(config=config, lookup=self.lookup, clock=self.clock)
         self.comparing = Deferred.fromCoroutine(urls.check())
-        self.comparing.addBoth(self.ended)
+        self.comparing.addBoth(self.on_result)
 
     def lookup(self, host):
         self.looked_up.append(host)
         return succeed(frozenset(self.hosts.get(host, ())))
 
-    def ended(self, found):
+    def on_result(self, found):
         problem = getattr(found, "value", found)
         self.found = [] if problem is None else getattr(problem, "problems", problem)
 
 
 def compare(own, advertised):
-    return Comparison(own, advertised).found
+    return RunningCheck(own, advertised).found
 
 
 def test_identical_urls_are_not_resolved():
     urls = ("http://nowhere.example:1", "http://10.0.0.1:1")
-    comparison = Comparison(urls, urls[::-1])
+    comparison = RunningCheck(urls, urls[::-1])
     assert comparison.found == []
     assert comparison.looked_up == []
 
@@ -99,7 +99,7 @@ def test_extra_advertised_url_is_reported():
 
 
 def test_unresolved_host_name_is_retried():
-    comparison = Comparison(("http://new.example:1",), ("http://10.0.0.7:1",))
+    comparison = RunningCheck(("http://new.example:1",), ("http://10.0.0.7:1",))
     comparison.clock.advance(1)
     comparison.clock.advance(1)
     assert comparison.found is None
@@ -110,7 +110,7 @@ def test_unresolved_host_name_is_retried():
 
 
 def test_host_name_resolution_times_out():
-    comparison = Comparison(("http://new.example:1",), ("http://10.0.0.7:1",))
+    comparison = RunningCheck(("http://new.example:1",), ("http://10.0.0.7:1",))
     for _ in range(int(LOOKUP_TIMEOUT_SECONDS)):
         assert comparison.found is None
         comparison.clock.advance(1)
@@ -120,7 +120,7 @@ def test_host_name_resolution_times_out():
 
 
 def test_cancelling_the_check_stops_its_retries():
-    comparison = Comparison(("http://new.example:1",), ("http://10.0.0.7:1",))
+    comparison = RunningCheck(("http://new.example:1",), ("http://10.0.0.7:1",))
     comparison.comparing.cancel()
     assert isinstance(comparison.found, CancelledError)
     assert comparison.clock.getDelayedCalls() == []

@@ -12,14 +12,19 @@ from kvd.server.options.values import AutoOrInteger
 from kvd.store.membership.feature_level import REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from tests.replica.apply.conftest import NOW, SECOND
-from tests.server.bootstrap.test_force import RESTORED, back_up_house, forced, founded
-from tests.server.test_service import CONFIG, GET, PUT, House
+from tests.server.bootstrap.test_force import (
+    RESTORED,
+    back_up_member,
+    bootstrapped_storage,
+    forced,
+)
+from tests.server.test_service import CONFIG, GET, PUT, MemberHarness
 
 
 @pytest.fixture
 def house(monkeypatch):
     """A running member with one write, whose wall clock gains a second per start."""
-    house = House()
+    house = MemberHarness()
     house.time_ns = NOW
     monkeypatch.setattr(service.time, "time_ns", lambda: house.time_ns)
     house.start(attrs.evolve(CONFIG, snapshot_count=5))
@@ -70,8 +75,8 @@ def restore_and_check(house, data_dir, **options):
 
 
 def test_the_same_backup_can_be_restored_twice(house):
-    back_up_house(house, "/first")
-    back_up_house(house, "/second")
+    back_up_member(house, "/first")
+    back_up_member(house, "/second")
     restore_and_check(house, "/first")
     restore_and_check(house, "/second")
 
@@ -79,7 +84,7 @@ def test_the_same_backup_can_be_restored_twice(house):
 @pytest.mark.parametrize("clock_step_seconds", [0, -3600])
 def test_a_backup_of_a_restored_cluster_can_be_restored(house, clock_step_seconds):
     restore_and_check(house, "/data")
-    back_up_house(house)
+    back_up_member(house)
     house.time_ns += clock_step_seconds * SECOND
     restore_and_check(house, "/backup")
 
@@ -115,7 +120,7 @@ def test_a_later_start_replays_the_same_bump(house):
 
 
 def test_data_of_an_older_release_reaches_the_feature_level_before_the_bump():
-    machine = founded().reopen()
+    machine = bootstrapped_storage().reopen()
     cluster = ClusterMachine()
     replay_membership(cluster, machine.recovered.entries)
     assert cluster.feature_level < REVISION_BUMP
@@ -128,7 +133,7 @@ def test_data_of_an_older_release_reaches_the_feature_level_before_the_bump():
 
 @pytest.mark.parametrize("time_ns", [60 * SECOND, 2**53 * 1000])
 def test_an_implausible_clock_stops_the_restore_before_any_write(time_ns):
-    machine = founded().reopen()
+    machine = bootstrapped_storage().reopen()
     before = machine.recovered.entries
     with pytest.raises(ConfigError, match="set the clock, or pass --bump-revision"):
         forced(machine, time_ns=time_ns)

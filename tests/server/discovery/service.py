@@ -11,11 +11,11 @@ from kvd.server.discovery.failures import TimedOut
 from kvd.server.discovery.registry import FetchResponse
 
 HOST = "http://d.example:2379"
-FOLDER = "/v2/keys/_etcd/registry/T"
-URL = f"{HOST}{FOLDER}"
+TOKEN_PATH = "/v2/keys/_etcd/registry/T"
+URL = f"{HOST}{TOKEN_PATH}"
 
 
-class Service:
+class FakeDiscoveryService:
     """
     A fake discovery service that stores its v2 keys in a dictionary.
 
@@ -36,26 +36,26 @@ class Service:
 
     def put(self, name, value):
         self.keys[name] = (value, self.index + 1)
-        self.changed()
+        self.notify_watchers()
 
     def remove(self, name):
         del self.keys[name]
-        self.changed()
+        self.notify_watchers()
 
-    def changed(self):
+    def notify_watchers(self):
         self.index += 1
         watches, self.watches = self.watches, []
         for since, watch in watches:
             if not watch.called and self.index >= since:
-                watch.callback(self.answer(200, {"action": "set"}))
+                watch.callback(self.make_response(200, {"action": "set"}))
             else:
                 self.watches.append((since, watch))
 
-    def answer(self, status, document):
+    def make_response(self, status, document):
         return FetchResponse(status, self.index, json.dumps(document).encode())
 
     def error(self, code, message="Message", status=404):
-        return self.answer(
+        return self.make_response(
             status, {"errorCode": code, "message": message, "cause": "c", "index": 9}
         )
 
@@ -68,7 +68,7 @@ class Service:
             return fail(planned)
         if planned is not None:
             return succeed(planned)
-        name = parts.path.removeprefix(FOLDER).removeprefix("/")
+        name = parts.path.removeprefix(TOKEN_PATH).removeprefix("/")
         query = parse_qs(parts.query)
         if query.get("wait") == ["true"]:
             assert query["recursive"] == ["true"]
@@ -79,7 +79,7 @@ class Service:
 
     def watch(self, since, seconds):
         if self.index >= since:
-            return succeed(self.answer(200, {"action": "set"}))
+            return succeed(self.make_response(200, {"action": "set"}))
         watch = Deferred()
         self.watches.append((since, watch))
 
@@ -98,18 +98,20 @@ class Service:
         if self.lost:
             return fail(self.lost.pop())
         node = {"key": name, "createdIndex": self.index}
-        return succeed(self.answer(201, {"action": "create", "node": node}))
+        return succeed(self.make_response(201, {"action": "create", "node": node}))
 
     def get(self, name):
         if name:
             if name not in self.keys:
                 return self.error(100, "Key not found")
-            return self.answer(200, {"node": {"value": self.keys[name][0]}})
+            return self.make_response(200, {"node": {"value": self.keys[name][0]}})
         nodes = [
-            {"key": f"{FOLDER}/{key}", "value": value, "createdIndex": index}
+            {"key": f"{TOKEN_PATH}/{key}", "value": value, "createdIndex": index}
             for key, (value, index) in self.keys.items()
             if not key.startswith("_")
         ]
         nodes.reverse()  # deliberately not in order of creation
-        hidden = {"key": f"{FOLDER}/_config", "dir": True}
-        return self.answer(200, {"node": {"dir": True, "nodes": [hidden, *nodes]}})
+        hidden = {"key": f"{TOKEN_PATH}/_config", "dir": True}
+        return self.make_response(
+            200, {"node": {"dir": True, "nodes": [hidden, *nodes]}}
+        )

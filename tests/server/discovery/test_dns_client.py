@@ -20,7 +20,7 @@ from kvd.server.discovery.failures import LookupFailed, Unreachable
 from kvd.server.discovery.srv import SrvTarget
 
 
-class Answers(ResolverBase):
+class FakeResolver(ResolverBase):
     """A fake resolver with fixed DNS records."""
 
     def __init__(self, records):
@@ -38,7 +38,7 @@ class Answers(ResolverBase):
         found = self.records.get((name.decode(), kind), DNSNameError())
         if isinstance(found, Exception):
             return fail(found)
-        headers = [dns.RRHeader(name, each.TYPE, payload=each) for each in found]
+        headers = [dns.RRHeader(name, item.TYPE, payload=item) for item in found]
         return succeed((headers, [], []))
 
 
@@ -67,11 +67,11 @@ RECORDS = {
 }
 
 
-class Asked:
+class DnsHarness:
     def __init__(self, tmp_path, servers=()):
         (tmp_path / "hosts").write_text("10.0.0.7 here\nfd::7 here\n")
         self.clock = Clock()
-        self.answers = Answers(RECORDS)
+        self.answers = FakeResolver(RECORDS)
         self.records = DnsRecords(
             self.clock,
             servers,
@@ -86,7 +86,7 @@ class Asked:
 
 
 def test_srv_targets_are_sorted_by_priority(tmp_path):
-    ask = Asked(tmp_path)
+    ask = DnsHarness(tmp_path)
     assert ask("targets", "s") == [
         SrvTarget(1, "infra0.example.com", 2381),
         SrvTarget(5, "infra1.example.com", 2380),
@@ -94,13 +94,13 @@ def test_srv_targets_are_sorted_by_priority(tmp_path):
 
 
 def test_lookup_returns_ipv4_and_ipv6_addresses(tmp_path):
-    ask = Asked(tmp_path)
+    ask = DnsHarness(tmp_path)
     assert ask("addresses", "a") == {"10.0.0.1"}
     assert ask("addresses", "six") == {"fd::2"}
 
 
 def test_hosts_file_takes_precedence_over_dns(tmp_path):
-    ask = Asked(tmp_path)
+    ask = DnsHarness(tmp_path)
     assert ask("addresses", "here") == {"10.0.0.7", "fd::7"}
     assert ask.answers.asked == []
 
@@ -116,7 +116,7 @@ def test_hosts_file_takes_precedence_over_dns(tmp_path):
     ],
 )
 def test_failed_lookup_reports_the_reason(tmp_path, what, name, why):
-    error = Asked(tmp_path)(what, name)
+    error = DnsHarness(tmp_path)(what, name)
     assert isinstance(error, LookupFailed)
     assert str(error) == why
 
@@ -132,24 +132,24 @@ def test_failed_lookup_reports_the_reason(tmp_path, what, name, why):
     ],
 )
 def test_name_server_failure_is_a_retryable_error(tmp_path, what, name, why):
-    error = Asked(tmp_path)(what, name)
+    error = DnsHarness(tmp_path)(what, name)
     assert isinstance(error, Unreachable)
     assert str(error) == why
 
 
 def test_name_servers_come_from_the_config_or_resolv_conf(tmp_path):
-    ask = Asked(tmp_path, (("127.0.0.1", 5353),))
+    ask = DnsHarness(tmp_path, (("127.0.0.1", 5353),))
     ask("targets", "s")
     assert ask.answers.made[0]["servers"] == [("127.0.0.1", 5353)]
     assert ask.answers.made[0]["resolv"] is None
-    ask = Asked(tmp_path)
+    ask = DnsHarness(tmp_path)
     ask("targets", "s")
     assert ask.answers.made[0]["servers"] == []
     assert ask.answers.made[0]["resolv"] == "/etc/resolv.conf"
 
 
 def test_dns_lookup_can_be_cancelled(tmp_path):
-    ask = Asked(tmp_path)
+    ask = DnsHarness(tmp_path)
     waiting: Deferred = Deferred()
     ask.answers.lookupService = lambda _: waiting
     looking = ask.records.targets("s")

@@ -69,7 +69,7 @@ class Server(Resource):
         return b""
 
 
-class Asked:
+class PendingFetch:
     def __init__(self, path, method="GET", form="", server=None, **options):
         self.server = server or Server()
         self.agent = RequestTraversalAgent(self.server)
@@ -77,41 +77,41 @@ class Asked:
         self.result = None
         fetch = HttpFetch(agent=self.agent, clock=self.clock, **options)
         self.fetching = fetch(method, f"http://d{path}", form=form, seconds=5)
-        self.fetching.addBoth(self.ended)
+        self.fetching.addBoth(self.on_result)
         self.agent.flush()
 
-    def ended(self, result):
+    def on_result(self, result):
         self.result = getattr(result, "value", result)
 
 
 def test_response_has_status_etcd_index_and_body():
-    answer = Asked("/echo", "PUT", "value=a").result
-    assert (answer.status, answer.index) == (200, 17)
-    assert answer.body == b"value=a application/x-www-form-urlencoded"
-    assert Asked("/echo").result.body == b" none"
+    response = PendingFetch("/echo", "PUT", "value=a").result
+    assert (response.status, response.index) == (200, 17)
+    assert response.body == b"value=a application/x-www-form-urlencoded"
+    assert PendingFetch("/echo").result.body == b" none"
 
 
 def test_invalid_etcd_index_header_is_read_as_zero():
-    assert Asked("/odd").result.index == 0
+    assert PendingFetch("/odd").result.index == 0
 
 
 @pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
 def test_a_redirect_is_followed_with_the_same_method_and_form(status):
-    asked = Asked(f"/moved/{status}/echo", "PUT", "value=a")
-    assert asked.result.body == b"value=a application/x-www-form-urlencoded"
-    assert asked.server.seen[-1] == (b"PUT", "/echo")
+    pending = PendingFetch(f"/moved/{status}/echo", "PUT", "value=a")
+    assert pending.result.body == b"value=a application/x-www-form-urlencoded"
+    assert pending.server.seen[-1] == (b"PUT", "/echo")
 
 
 def test_redirect_loop_fails_after_the_limit():
-    asked = Asked("/loop")
-    assert isinstance(asked.result, DiscoveryFailed)
-    assert "too many redirects" in str(asked.result)
-    assert len(asked.server.seen) == REDIRECTS_MAX + 1
+    pending = PendingFetch("/loop")
+    assert isinstance(pending.result, DiscoveryFailed)
+    assert "too many redirects" in str(pending.result)
+    assert len(pending.server.seen) == REDIRECTS_MAX + 1
 
 
 def test_redirect_to_a_non_http_scheme_is_rejected():
-    asked = Asked("/ftp")
-    assert str(asked.result) == "discovery: redirected to ftp://elsewhere/"
+    pending = PendingFetch("/ftp")
+    assert str(pending.result) == "discovery: redirected to ftp://elsewhere/"
 
 
 def test_redirect_to_https_is_rejected_when_using_a_proxy():
@@ -122,8 +122,8 @@ def test_redirect_to_https_is_rejected_when_using_a_proxy():
         or request.setHeader("Location", "https://safe/token")
         or b""
     )
-    asked = Asked("/", server=server, is_proxied=True)
-    assert str(asked.result) == (
+    pending = PendingFetch("/", server=server, is_proxied=True)
+    assert str(pending.result) == (
         "discovery: redirected to https://safe/token, but discovery-proxy does not "
         "support https"
     )
@@ -135,36 +135,36 @@ def test_redirect_to_an_invalid_url_fails_discovery(place):
     server.render = lambda request: (
         request.setResponseCode(302) or request.setHeader("Location", place) or b""
     )
-    asked = Asked("/", server=server)
-    assert isinstance(asked.result, DiscoveryFailed)
+    pending = PendingFetch("/", server=server)
+    assert isinstance(pending.result, DiscoveryFailed)
 
 
 def test_oversized_response_is_rejected():
-    assert len(Asked(f"/long/{BYTES_MAX}").result.body) == BYTES_MAX
-    asked = Asked(f"/long/{BYTES_MAX + 1}")
-    assert isinstance(asked.result, DiscoveryFailed)
-    assert f"larger than {BYTES_MAX} bytes" in str(asked.result)
+    assert len(PendingFetch(f"/long/{BYTES_MAX}").result.body) == BYTES_MAX
+    pending = PendingFetch(f"/long/{BYTES_MAX + 1}")
+    assert isinstance(pending.result, DiscoveryFailed)
+    assert f"larger than {BYTES_MAX} bytes" in str(pending.result)
 
 
 @pytest.mark.parametrize("path", ["/slow", "/half"])
 def test_discovery_request_times_out(path):
-    asked = Asked(path)
-    asked.clock.advance(4.9)
-    assert asked.result is None
-    asked.clock.advance(0.1)
-    assert isinstance(asked.result, TimedOut)
-    assert str(asked.result) == "no response within 5 s"
+    pending = PendingFetch(path)
+    pending.clock.advance(4.9)
+    assert pending.result is None
+    pending.clock.advance(0.1)
+    assert isinstance(pending.result, TimedOut)
+    assert str(pending.result) == "no response within 5 s"
 
 
 @pytest.mark.parametrize("path", ["/slow", "/half"])
 def test_cancelling_aborts_the_request_immediately(path):
-    asked = Asked(path)
-    asked.fetching.cancel()
-    assert isinstance(asked.result, CancelledError)
-    assert asked.clock.getDelayedCalls() == []
+    pending = PendingFetch(path)
+    pending.fetching.cancel()
+    assert isinstance(pending.result, CancelledError)
+    assert pending.clock.getDelayedCalls() == []
 
 
-class Failing:
+class FailingAgent:
     """A fake agent or response that always fails."""
 
     code = 200
@@ -193,7 +193,7 @@ class Failing:
     ],
 )
 def test_connection_failure_is_a_retryable_error(error, body):
-    fetch = HttpFetch(agent=Failing(error, body=body), clock=Clock())
+    fetch = HttpFetch(agent=FailingAgent(error, body=body), clock=Clock())
     found = []
     fetch("GET", "http://d/", seconds=5).addErrback(found.append)
     assert isinstance(found[0].value, Unreachable)
@@ -202,12 +202,12 @@ def test_connection_failure_is_a_retryable_error(error, body):
 
 def test_unexpected_exception_is_propagated():
     found = []
-    fetch = HttpFetch(agent=Failing(TypeError("ours")), clock=Clock())
+    fetch = HttpFetch(agent=FailingAgent(TypeError("ours")), clock=Clock())
     fetch("GET", "http://d/", seconds=5).addErrback(found.append)
     assert isinstance(found[0].value, TypeError)
 
 
-def connecting(proxy):
+def destination_port(proxy):
     """Return the port to which a request connects. All names resolve to one address."""
     reactor = MemoryReactorClock()
     agent = make_agent(reactor, proxy)
@@ -224,7 +224,7 @@ def test_discovery_service_certificate_is_verified_like_a_peer_certificate():
     )
 
 
-class Dialling:
+class HangingConnection:
     """A request to a host that neither accepts nor refuses the connection."""
 
     def __init__(self, proxy, url="http://10.0.0.7:99/a"):
@@ -239,7 +239,7 @@ class Dialling:
 
 @pytest.mark.parametrize("proxy", ["", "http://10.0.0.8:3128"])
 def test_connecting_to_an_unresponsive_host_times_out(proxy):
-    dialling = Dialling(proxy)
+    dialling = HangingConnection(proxy)
     dialling.reactor.advance(4.9)
     assert dialling.outcomes == []
     dialling.reactor.advance(0.1)
@@ -251,7 +251,7 @@ def test_connecting_to_an_unresponsive_host_times_out(proxy):
 
 @pytest.mark.parametrize("proxy", ["", "http://10.0.0.8:3128"])
 def test_connection_attempt_can_be_cancelled(proxy):
-    dialling = Dialling(proxy)
+    dialling = HangingConnection(proxy)
     dialling.fetching.cancel()
     (failure,) = dialling.outcomes
     assert isinstance(failure.value, CancelledError)
@@ -273,6 +273,6 @@ def test_name_resolution_can_be_cancelled():
 
 
 def test_request_connects_to_the_service_or_to_the_configured_proxy():
-    assert connecting("") == 99
-    assert connecting("http://10.0.0.8:3128") == 3128
-    assert connecting("http://10.0.0.8") == 80
+    assert destination_port("") == 99
+    assert destination_port("http://10.0.0.8:3128") == 3128
+    assert destination_port("http://10.0.0.8") == 80

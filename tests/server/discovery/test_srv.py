@@ -21,7 +21,7 @@ TWO = [
 ]
 
 
-class Dns:
+class FakeDns:
     """
     A fake DNS.
 
@@ -34,13 +34,13 @@ class Dns:
         self.silent = set(silent)
 
     def targets(self, name):
-        return self.answer(name, self.services.get(name), "is not known")
+        return self.respond(name, self.services.get(name), "is not known")
 
     def addresses(self, host):
         found = self.hosts.get(host)
-        return self.answer(host, found and frozenset(found), "is unknown")
+        return self.respond(host, found and frozenset(found), "is unknown")
 
-    def answer(self, name, found, otherwise):
+    def respond(self, name, found, otherwise):
         if name in self.silent:
             return fail(Unreachable(f"{name} could not be looked up"))
         return succeed(found) if found else fail(LookupFailed(otherwise))
@@ -56,7 +56,7 @@ def read(text):
     )
 
 
-def asking(
+def start_discovery(
     dns, *, name="me", own=("http://10.0.0.1:2380",), suffix="", look=False, **kw
 ):
     """Start SRV discovery, and return a list that will receive its result."""
@@ -76,70 +76,72 @@ def asking(
     return found
 
 
-def asked(dns, **options):
-    (result,) = asking(dns, **options)
+def run_discovery(dns, **options):
+    (result,) = start_discovery(dns, **options)
     return getattr(result, "value", None) or Members().show(result)
 
 
 def test_own_record_is_matched_by_address_and_peers_are_numbered():
-    assert asked(Dns()) == (
+    assert run_discovery(FakeDns()) == (
         "me=http://infra0.example.com:2380,0=http://infra1.example.com:2380"
     )
-    assert asked(Dns(), own=("http://infra1.example.com:2380",)) == (
+    assert run_discovery(FakeDns(), own=("http://infra1.example.com:2380",)) == (
         "0=http://infra0.example.com:2380,me=http://infra1.example.com:2380"
     )
 
 
 def test_ipv6_addresses_are_normalized_before_comparison():
-    assert asked(Dns(), own=("http://[fd:0::2]:2380",)).startswith("0=http://infra0")
+    assert run_discovery(FakeDns(), own=("http://[fd:0::2]:2380",)).startswith(
+        "0=http://infra0"
+    )
 
 
 def test_srv_target_may_be_an_ip_address():
-    dns = Dns({HTTP: [SrvTarget(0, "fd::7", 1), SrvTarget(0, "localhost", 2)]})
-    assert asked(dns, own=("http://127.0.0.1:2",)) == (
+    dns = FakeDns({HTTP: [SrvTarget(0, "fd::7", 1), SrvTarget(0, "localhost", 2)]})
+    assert run_discovery(dns, own=("http://127.0.0.1:2",)) == (
         "0=http://[fd::7]:1,me=http://localhost:2"
     )
 
 
 def test_own_record_must_match_the_port_too():
-    dns = Dns({HTTP: [SrvTarget(0, "localhost", 1), SrvTarget(0, "localhost", 2)]})
-    assert asked(dns, own=("http://localhost:2",)) == (
+    dns = FakeDns({HTTP: [SrvTarget(0, "localhost", 1), SrvTarget(0, "localhost", 2)]})
+    assert run_discovery(dns, own=("http://localhost:2",)) == (
         "0=http://localhost:1,me=http://localhost:2"
     )
 
 
 def test_peer_numbering_skips_the_own_member_name():
-    assert asked(Dns(), name="0") == (
+    assert run_discovery(FakeDns(), name="0") == (
         "0=http://infra0.example.com:2380,1=http://infra1.example.com:2380"
     )
 
 
 def test_two_own_targets_become_one_member():
     own = ("http://10.0.0.1:2380", "http://10.0.0.2:2380")
-    assert asked(Dns(), own=own) == (
+    assert run_discovery(FakeDns(), own=own) == (
         "me=http://infra0.example.com:2380,me=http://infra1.example.com:2380"
     )
 
 
 def test_discovery_fails_if_no_srv_record_is_for_this_member():
-    error = asked(Dns(), own=("http://10.0.0.9:2380",))
+    error = run_discovery(FakeDns(), own=("http://10.0.0.9:2380",))
     assert isinstance(error, DiscoveryFailed)
     assert str(error) == 'cannot find local etcd member "me" in SRV records'
 
 
 def test_proxy_needs_no_srv_record_of_its_own():
-    assert asked(Dns(), own=("http://nowhere.example:2380",), look=True) == (
-        "0=http://infra0.example.com:2380,1=http://infra1.example.com:2380"
-    )
+    assert run_discovery(
+        FakeDns(), own=("http://nowhere.example:2380",), look=True
+    ) == ("0=http://infra0.example.com:2380,1=http://infra1.example.com:2380")
 
 
 def test_unresolvable_target_still_counts_as_a_member():
-    dns = Dns(hosts={"infra0.example.com": {"10.0.0.1"}})
-    assert asked(dns).endswith("0=http://infra1.example.com:2380")
+    dns = FakeDns(hosts={"infra0.example.com": {"10.0.0.1"}})
+    assert run_discovery(dns).endswith("0=http://infra1.example.com:2380")
 
 
 def test_own_peer_url_must_resolve():
-    error = asked(Dns(), own=("http://nowhere.example:2380",))
+    error = run_discovery(FakeDns(), own=("http://nowhere.example:2380",))
     assert str(error) == (
         "initial-advertise-peer-urls: http://nowhere.example:2380: cannot resolve "
         "nowhere.example: is unknown"
@@ -148,22 +150,22 @@ def test_own_peer_url_must_resolve():
 
 def test_http_and_https_records_are_combined():
     # etcd 3.4.23 drops the http records here, but 3.2 does not.
-    dns = Dns({HTTP: TWO[:1], HTTPS: TWO[1:]})
-    assert asked(dns) == (
+    dns = FakeDns({HTTP: TWO[:1], HTTPS: TWO[1:]})
+    assert run_discovery(dns) == (
         "0=https://infra1.example.com:2380,me=http://infra0.example.com:2380"
     )
 
 
 def test_https_records_yield_valid_members():
-    dns = Dns({HTTP: TWO[:1], HTTPS: TWO[1:]})
-    founders = asked(dns, read=Members().read)
+    dns = FakeDns({HTTP: TWO[:1], HTTPS: TWO[1:]})
+    founders = run_discovery(dns, read=Members().read)
     assert founders == (
         "0=https://infra1.example.com:2380,me=http://infra0.example.com:2380"
     )
 
 
 def test_own_record_must_match_the_advertised_scheme():
-    error = asked(Dns({HTTPS: TWO}))
+    error = run_discovery(FakeDns({HTTPS: TWO}))
     assert str(error) == (
         "bootstrap at https://infra0.example.com:2380 from DNS has scheme mismatch with "
         "expected peer http://10.0.0.1:2380"
@@ -171,7 +173,7 @@ def test_own_record_must_match_the_advertised_scheme():
 
 
 def test_missing_records_report_both_lookup_errors():
-    error = asked(Dns({}))
+    error = run_discovery(FakeDns({}))
     assert str(error) == (
         "error querying DNS SRV records for _etcd-server-ssl: is not known; error "
         "querying DNS SRV records for _etcd-server: is not known"
@@ -179,15 +181,15 @@ def test_missing_records_report_both_lookup_errors():
 
 
 def test_srv_service_name_can_have_a_suffix():
-    dns = Dns({"_etcd-server-blue._tcp.example.com": TWO})
-    assert asked(dns, suffix="blue").startswith("me=http://infra0")
+    dns = FakeDns({"_etcd-server-blue._tcp.example.com": TWO})
+    assert run_discovery(dns, suffix="blue").startswith("me=http://infra0")
 
 
 def test_srv_lookup_is_retried_after_a_timeout():
     # A partial set of records would bootstrap a different cluster than the peers do.
-    dns = Dns({HTTP: TWO[:1], HTTPS: TWO[1:]}, silent={HTTPS})
+    dns = FakeDns({HTTP: TWO[:1], HTTPS: TWO[1:]}, silent={HTTPS})
     clock = Clock()
-    found = asking(dns, clock=clock)
+    found = start_discovery(dns, clock=clock)
     clock.advance(2)  # the retry also times out
     dns.silent.clear()
     assert found == []
@@ -198,9 +200,9 @@ def test_srv_lookup_is_retried_after_a_timeout():
 
 def test_lookup_of_the_own_target_is_retried_after_a_timeout():
     clock = Clock()
-    dns = Dns(silent={"infra0.example.com"})
-    by_address = asking(dns, clock=clock)
-    by_name = asking(dns, own=("http://infra0.example.com:2380",), clock=clock)
+    dns = FakeDns(silent={"infra0.example.com"})
+    by_address = start_discovery(dns, clock=clock)
+    by_name = start_discovery(dns, own=("http://infra0.example.com:2380",), clock=clock)
     assert by_address == by_name == []
     dns.silent.clear()
     clock.advance(2)
@@ -209,26 +211,32 @@ def test_lookup_of_the_own_target_is_retried_after_a_timeout():
 
 
 def test_proxy_does_not_need_the_targets_to_resolve():
-    assert asked(Dns(silent={"infra0.example.com"}), look=True).startswith("0=http://i")
+    assert run_discovery(FakeDns(silent={"infra0.example.com"}), look=True).startswith(
+        "0=http://i"
+    )
 
 
 def test_lookup_timeout_for_another_target_is_ignored():
-    assert asked(Dns(silent={"infra1.example.com"})).startswith("me=http://infra0")
+    assert run_discovery(FakeDns(silent={"infra1.example.com"})).startswith(
+        "me=http://infra0"
+    )
 
 
 def test_number_of_srv_records_is_limited():
     many = [SrvTarget(0, "127.0.0.1", port) for port in range(1, TARGETS_MAX + 2)]
-    error = asked(Dns({HTTP: many}))
+    error = run_discovery(FakeDns({HTTP: many}))
     assert "list 101 members, but at most 100 are allowed" in str(error)
-    assert asked(Dns({HTTP: many[:-1]}), own=("http://127.0.0.1:1",)).startswith("me=")
+    assert run_discovery(
+        FakeDns({HTTP: many[:-1]}), own=("http://127.0.0.1:1",)
+    ).startswith("me=")
 
 
 def test_no_target_is_resolved_if_there_are_too_many_records():
-    many = Dns({HTTP: [TWO[0]] * (TARGETS_MAX + 1)})
+    many = FakeDns({HTTP: [TWO[0]] * (TARGETS_MAX + 1)})
     many.addresses = None
-    assert "list 101 members" in str(asked(many, look=True))
+    assert "list 101 members" in str(run_discovery(many, look=True))
 
 
 def test_target_with_an_invalid_host_name_is_rejected():
-    error = asked(Dns({HTTP: [SrvTarget(0, "a b", 1)]}), look=True)
+    error = run_discovery(FakeDns({HTTP: [SrvTarget(0, "a b", 1)]}), look=True)
     assert "the SRV records of example.com: expected a URL without spaces" in str(error)

@@ -11,7 +11,7 @@ from kvd.server.discovery.failures import ClusterIsFull, DiscoveryFailed, Unreac
 from kvd.server.discovery.registry import WATCH_SECONDS, FetchResponse, Registry
 from kvd.server.discovery.token import REREAD_DELAY_SECONDS, TokenDiscovery
 from kvd.server.options.values import Members
-from tests.server.discovery.service import FOLDER, URL, Service
+from tests.server.discovery.service import TOKEN_PATH, URL, FakeDiscoveryService
 
 A, B, C, D = (f"{name}=http://10.0.0.{n}:2380" for n, name in enumerate("abcd", 1))
 
@@ -34,9 +34,9 @@ class Member:
         self.joining = Deferred.fromCoroutine(
             discovery.observe() if look else discovery.join()
         )
-        self.joining.addBoth(self.ended)
+        self.joining.addBoth(self.on_result)
 
-    def ended(self, result):
+    def on_result(self, result):
         self.result = getattr(result, "value", result)
 
     def pass_seconds(self, seconds):
@@ -55,7 +55,7 @@ class Member:
 
 @pytest.fixture
 def service():
-    return Service(Clock())
+    return FakeDiscoveryService(Clock())
 
 
 @pytest.fixture
@@ -137,7 +137,7 @@ def test_duplicate_member_id_is_rejected(service):
     Member(service)
     assert Member(service).failure == "discovery: found duplicate id"
     # The queried member of the discovery service does not see the registration yet.
-    service.answers = [None, service.answer(200, {"node": {}})]
+    service.answers = [None, service.make_response(200, {"node": {}})]
     assert Member(service).failure == "discovery: found duplicate id"
 
 
@@ -171,14 +171,17 @@ def test_invalid_url_registered_by_a_peer_is_rejected(service, value):
 
 
 def test_missing_size_key_fails_discovery():
-    assert Member(Service(Clock(), None)).failure == "discovery: size key not found"
+    assert (
+        Member(FakeDiscoveryService(Clock(), None)).failure
+        == "discovery: size key not found"
+    )
 
 
 @pytest.mark.parametrize(
     "size", ["", "three", "0", "-1", "+3", "3.0", "1_0", "101", "9" * 30, "٣", "3 "]
 )
 def test_cluster_size_must_be_an_integer_within_bounds(size):
-    one = Member(Service(Clock(), size))
+    one = Member(FakeDiscoveryService(Clock(), size))
     assert one.failure == (
         "discovery: size key is bad: expected a whole number from 1 to 100, got "
         f'"{size.strip()[:200]}"'
@@ -244,7 +247,7 @@ def test_member_waits_until_a_lagging_service_has_its_registration(service):
     service.answers = [None, None, None, before]
     one = Member(service)
     # one watch, then one read
-    assert service.asked[-2:] == [("GET", FOLDER), ("GET", FOLDER)]
+    assert service.asked[-2:] == [("GET", TOKEN_PATH), ("GET", TOKEN_PATH)]
     Member(service, "b2", B)
     Member(service, "c3", C)
     assert one.text == f"{A},{B},{C}"
@@ -271,9 +274,9 @@ def test_peer_registrations_may_be_removed_and_added(service):
 
 def test_registrations_are_read_again_after_a_watch_timeout(service, log_lines):
     one = Member(service)
-    asked = len(service.asked)
+    pending = len(service.asked)
     one.pass_seconds(WATCH_SECONDS + REREAD_DELAY_SECONDS)
-    assert asked < len(service.asked) < asked + 5
+    assert pending < len(service.asked) < pending + 5
     assert sum("1 of 3" in line for line in log_lines) == 2
     Member(service, "b2", B)
     Member(service, "c3", C)
@@ -286,9 +289,9 @@ def test_watch_that_returns_immediately_is_retried_after_a_delay(service):
     for _ in range(10):
         service.answers += [index_cleared, None, None]
     one = Member(service)
-    asked = len(service.asked)
+    pending = len(service.asked)
     one.pass_seconds(5 * REREAD_DELAY_SECONDS)
-    assert len(service.asked) - asked <= 20
+    assert len(service.asked) - pending <= 20
     assert one.result is None
 
 
@@ -296,9 +299,9 @@ def test_cancelling_stops_the_watch_and_further_requests(service):
     one = Member(service)
     one.joining.cancel()
     assert isinstance(one.result, CancelledError)
-    asked = len(service.asked)
+    pending = len(service.asked)
     one.pass_seconds(300)
-    assert len(service.asked) == asked
+    assert len(service.asked) == pending
 
 
 def test_cancelling_stops_the_retry_delay(service):
@@ -353,7 +356,7 @@ def test_etcd_error_from_the_service_is_reported_verbatim(service):
 def test_directories_and_malformed_nodes_are_not_counted_as_members(service):
     service.put("_config/size", "1")
     nodes = [7, {"key": "x", "dir": True}, {"key": 5, "value": 6, "createdIndex": "x"}]
-    odd = service.answer(200, {"node": {"nodes": nodes}})
+    odd = service.make_response(200, {"node": {"nodes": nodes}})
     service.answers = [None, odd]
     # The third node counts, because even an invalid registration takes a slot.
     assert Member(service).failure == "discovery: cluster is full"
@@ -368,14 +371,14 @@ def test_directories_and_malformed_nodes_are_not_counted_as_members(service):
     ],
 )
 def test_token_path_is_normalized(url, path):
-    asked = []
+    pending = []
 
     def fetch(method, url, *, form="", seconds):
-        asked.append(url)
+        pending.append(url)
         return Deferred()
 
     Deferred.fromCoroutine(Registry(url=url, fetch=fetch).size())
-    assert asked == [f"http://d{path}"]
+    assert pending == [f"http://d{path}"]
 
 
 def test_proxy_does_not_register(service):
@@ -414,4 +417,4 @@ def test_service_outage_during_a_watch_is_retried(service):
     assert one.result is None
     one.clock.advance(2)
     assert one.text == f"{A},{B},{C}"
-    assert [each for each, _ in service.asked].count("PUT") == 3
+    assert [item for item, _ in service.asked].count("PUT") == 3

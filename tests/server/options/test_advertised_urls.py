@@ -12,13 +12,13 @@ from kvd.server.options.load import load
 EVERYWHERE = ("http://0.0.0.0:3380",)
 
 
-def reachable(given=(), host="192.0.2.7", **fields):
+def apply_reachable_urls(given=(), host="192.0.2.7", **fields):
     config = attrs.evolve(Config(), **fields)
     return with_reachable_urls(config, given, lambda: host)
 
 
 def test_default_peer_url_is_replaced_by_the_default_route_address():
-    config, (line,) = reachable(name="m1", listen_peer_urls=EVERYWHERE)
+    config, (line,) = apply_reachable_urls(name="m1", listen_peer_urls=EVERYWHERE)
     assert config.initial_advertise_peer_urls == ("http://192.0.2.7:3380",)
     assert config.initial_cluster == (("m1", ("http://192.0.2.7:3380",)),)
     assert config.advertise_client_urls == Config().advertise_client_urls
@@ -29,7 +29,7 @@ def test_default_peer_url_is_replaced_by_the_default_route_address():
 
 
 def test_localhost_client_url_is_replaced_by_the_default_route_address():
-    config, (line,) = reachable(
+    config, (line,) = apply_reachable_urls(
         {"advertise-client-urls"}, listen_client_urls=("http://0.0.0.0:3379",)
     )
     assert config.advertise_client_urls == ("http://192.0.2.7:3379",)
@@ -38,7 +38,7 @@ def test_localhost_client_url_is_replaced_by_the_default_route_address():
 
 
 def test_explicit_initial_cluster_is_not_changed():
-    config, _ = reachable({"initial-cluster"}, listen_peer_urls=EVERYWHERE)
+    config, _ = apply_reachable_urls({"initial-cluster"}, listen_peer_urls=EVERYWHERE)
     assert config.initial_cluster == Config().initial_cluster
 
 
@@ -59,7 +59,7 @@ def test_explicit_advertised_urls_are_not_changed(fields):
 
 
 def test_missing_default_route_causes_a_warning():
-    config, (line,) = reachable(host="", listen_peer_urls=EVERYWHERE)
+    config, (line,) = apply_reachable_urls(host="", listen_peer_urls=EVERYWHERE)
     assert config.initial_advertise_peer_urls == Config().initial_advertise_peer_urls
     assert "localhost, which other machines cannot reach" in line
 

@@ -9,7 +9,7 @@ from kvd.errors import ConfigError
 from kvd.server.options.config_file import BYTES_MAX, parse_config_file
 
 
-def refused(data: bytes) -> str:
+def parse_error(data: bytes) -> str:
     with pytest.raises(ConfigError) as caught:
         parse_config_file(data, "kvd.yml")
     (line,) = caught.value.problems
@@ -134,7 +134,7 @@ def test_a_byte_order_mark_is_skipped():
     ],
 )
 def test_invalid_config_file_gives_a_single_error(data, line):
-    assert refused(data) == line
+    assert parse_error(data) == line
 
 
 @pytest.mark.parametrize(
@@ -147,7 +147,7 @@ def test_invalid_config_file_gives_a_single_error(data, line):
     ],
 )
 def test_yaml_syntax_error_includes_its_position(data, place):
-    assert refused(data).startswith(place)
+    assert parse_error(data).startswith(place)
 
 
 def test_duplicate_and_invalid_keys_are_all_reported():

@@ -6,7 +6,7 @@ import pytest
 from kvd.cli.tap import split_flags
 from kvd.config import DEPRECATED_FIELDS, Config
 from kvd.server.options.table import BY_NAME, DEPRECATED_NAMES
-from tests.server.options.test_load import loaded
+from tests.server.options.test_load import load_config
 
 
 def variable(name):
@@ -14,9 +14,9 @@ def variable(name):
 
 
 SOURCES = {
-    "flag": lambda name: loaded(flags=split_flags([f"--{name}", "4096"])),
-    "file": lambda name: loaded(f"{name}: 4096"),
-    "environment": lambda name: loaded(environ={f"KVD_{variable(name)}": "4096"}),
+    "flag": lambda name: load_config(flags=split_flags([f"--{name}", "4096"])),
+    "file": lambda name: load_config(f"{name}: 4096"),
+    "environment": lambda name: load_config(environ={f"KVD_{variable(name)}": "4096"}),
 }
 
 
@@ -37,7 +37,7 @@ def test_deprecated_name_sets_the_option_and_warns(source, old, current):
 
 @pytest.mark.parametrize("old", DEPRECATED_NAMES)
 def test_etcd_variable_does_not_set_a_deprecated_kvd_option(old):
-    assert loaded(environ={f"ETCD_{variable(old)}": "4096"}).config == Config()
+    assert load_config(environ={f"ETCD_{variable(old)}": "4096"}).config == Config()
 
 
 @pytest.mark.parametrize(("old", "current"), DEPRECATED_FIELDS.items())

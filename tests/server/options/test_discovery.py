@@ -14,7 +14,7 @@ from kvd.server.options.discovery_types import (
     ProxyUrl,
     SrvSuffix,
 )
-from tests.server.options.test_load import loaded, problems
+from tests.server.options.test_load import load_config, problems
 
 TOKEN = "http://d.example:2379/v2/keys/_etcd/registry/1"
 
@@ -122,15 +122,15 @@ def test_multiple_bootstrap_methods_are_rejected(flags, new):
 
 def test_discovery_replaces_the_default_initial_cluster():
     for flag in (("discovery", TOKEN), ("discovery-srv", "example.com")):
-        result = loaded(flags=[flag, ("name", "x")])
+        result = load_config(flags=[flag, ("name", "x")])
         assert result.config.initial_cluster == ()
         assert result.warnings == ()
 
 
 def test_empty_discovery_option_counts_as_unset():
     file = 'discovery: ""\ndiscovery-srv: ""\n'
-    assert loaded(file).config == Config()
-    assert loaded(f"{file}name: x").config.initial_cluster == (
+    assert load_config(file).config == Config()
+    assert load_config(f"{file}name: x").config.initial_cluster == (
         ("x", ("http://localhost:2380",)),
     )
 
@@ -155,7 +155,7 @@ def test_https_discovery_url_with_a_proxy_is_rejected():
     flags = [("discovery", "https://d.example/1"), ("discovery-proxy", "p:1")]
     (line,) = problems(flags=flags)
     assert line.startswith("discovery-proxy: https through a proxy is not supported")
-    assert loaded(flags=[("discovery", TOKEN), flags[1]]).config == attrs.evolve(
+    assert load_config(flags=[("discovery", TOKEN), flags[1]]).config == attrs.evolve(
         Config(), discovery=TOKEN, discovery_proxy="http://p:1", initial_cluster=()
     )
 

@@ -15,10 +15,10 @@ import pytest
 from kvd.cli.tap import split_flags
 from kvd.config import Config
 from kvd.server.options.load import current_option_name
-from tests.server.options.test_load import BESIDE, loaded, problems
+from tests.server.options.test_load import REQUIRED_SETTINGS, load_config, problems
 
 # Supported options, which behave as in etcd.
-TAKEN = """
+SUPPORTED = """
 advertise-client-urls http://127.0.0.1:7
 auth-token jwt,sign-method=RS256,priv-key=k
 auth-token-ttl 7
@@ -97,7 +97,7 @@ watch-progress-notify-interval 7s
 """
 
 # Options that request what kvd always does.
-ANYWAY = """
+ALWAYS_IN_EFFECT = """
 enable-v2 true
 experimental-compact-hash-check-enabled true
 experimental-enable-lease-checkpoint-persist true
@@ -188,7 +188,7 @@ test.outputdir 7
 """
 
 # Options that are rejected, because ignoring them would be unsafe.
-REFUSED = """
+REJECTED = """
 discovery-endpoints x
 discovery-token x
 peer-client-cert-file x
@@ -200,7 +200,7 @@ def rows(block: str) -> list[list[str]]:
     return [line.split(maxsplit=1) for line in block.splitlines() if line]
 
 
-def in_file(text: str) -> str:
+def format_for_file(text: str) -> str:
     """Format a value for etcd's configuration file, where durations are nanoseconds."""
     seconds = re.fullmatch(r"(\d+)s", text)
     if seconds:
@@ -211,50 +211,50 @@ def in_file(text: str) -> str:
 
 def set_in_each_way(name, text):
     """Set the same option as a flag, as an environment variable, and in a file."""
-    others = {"advertise-client-urls": "http://127.0.0.1:9", **BESIDE}
+    others = {"advertise-client-urls": "http://127.0.0.1:9", **REQUIRED_SETTINGS}
     others.pop(current_option_name(name), None)
     beside = list(others.items())
     variable = "ETCD_" + name.upper().replace("-", "_")
     return (
         {"flags": [*split_flags([f"--{name}={text}"]), *beside], "new": False},
         {"environ": {variable: text}, "flags": beside, "new": False},
-        {"file": f"{name}: {in_file(text)}\n", "flags": beside, "new": False},
+        {"file": f"{name}: {format_for_file(text)}\n", "flags": beside, "new": False},
     )
 
 
-def told(result):
+def relevant_warnings(result):
     """Return the warnings, except those about certificates for non-TLS ports."""
     return [line for line in result.warnings if "is HTTP while" not in line]
 
 
-@pytest.mark.parametrize(("name", "text"), rows(TAKEN))
+@pytest.mark.parametrize(("name", "text"), rows(SUPPORTED))
 def test_supported_etcd_option_takes_effect(name, text):
     today = current_option_name(name)
     field = today.replace("-", "_")
     values = set()
     for sources in set_in_each_way(name, text):
-        result = loaded(**sources)
-        assert told(result) == []
+        result = load_config(**sources)
+        assert relevant_warnings(result) == []
         values.add(getattr(result.config, field))
     (value,) = values
     assert value != getattr(Config(), field)
 
 
-@pytest.mark.parametrize(("name", "text"), rows(ANYWAY))
+@pytest.mark.parametrize(("name", "text"), rows(ALWAYS_IN_EFFECT))
 def test_etcd_option_that_matches_kvd_behavior_causes_no_warning(name, text):
     for sources in set_in_each_way(name, text):
-        assert told(loaded(**sources)) == []
+        assert relevant_warnings(load_config(**sources)) == []
 
 
 @pytest.mark.parametrize(("name", "text"), rows(IGNORED))
 def test_ignored_etcd_option_causes_a_warning(name, text):
     for sources in set_in_each_way(name, text):
-        (line,) = told(loaded(**sources))
+        (line,) = relevant_warnings(load_config(**sources))
         assert current_option_name(name) in line
         assert re.match(r"these options are ignored, because|option .* \(\w", line)
 
 
-@pytest.mark.parametrize(("name", "text"), rows(REFUSED))
+@pytest.mark.parametrize(("name", "text"), rows(REJECTED))
 def test_etcd_option_that_is_unsafe_to_ignore_is_rejected(name, text):
     for sources in set_in_each_way(name, text):
         line, *_ = problems(**sources)
@@ -262,7 +262,12 @@ def test_etcd_option_that_is_unsafe_to_ignore_is_rejected(name, text):
 
 
 @pytest.mark.parametrize(
-    "name", [name for name, text in rows(TAKEN + ANYWAY + IGNORED) if text == "true"]
+    "name",
+    [
+        name
+        for name, text in rows(SUPPORTED + ALWAYS_IN_EFFECT + IGNORED)
+        if text == "true"
+    ],
 )
 def test_boolean_etcd_flag_takes_no_separate_argument(name):
     assert split_flags([f"--{name}", "--name", "m1"]) == [

@@ -18,7 +18,7 @@ from kvd.server.options.unsupported_options import (
 from kvd.server.options.values import Boolean, Text
 
 
-def loaded(file="", *, flags=(), environ=None, new=True):
+def load_config(file="", *, flags=(), environ=None, new=True):
     def read_file(path):
         assert path == "kvd.yml"
         return file.encode()
@@ -33,24 +33,24 @@ def loaded(file="", *, flags=(), environ=None, new=True):
 
 def problems(file="", **others):
     with pytest.raises(ConfigError) as caught:
-        loaded(file, **others)
+        load_config(file, **others)
     return list(caught.value.problems)
 
 
 def test_default_config_is_a_single_member_on_localhost():
-    assert loaded().config == Config()
-    assert loaded().warnings == ()
+    assert load_config().config == Config()
+    assert load_config().warnings == ()
 
 
 def test_numeric_duration_in_a_file_is_in_nanoseconds():
     file = "grpc-keepalive-interval: 7200000000000\ngrpc-keepalive-timeout: 7s\n"
-    config = loaded(file).config
+    config = load_config(file).config
     assert config.grpc_keepalive_interval == 7_200_000
     assert config.grpc_keepalive_timeout == 7000
     # Rounded up, because 0 would mean "never".
-    assert loaded("grpc-keepalive-interval: 1").config.grpc_keepalive_interval == 1
+    assert load_config("grpc-keepalive-interval: 1").config.grpc_keepalive_interval == 1
     # In etcd's file, this option is a string and counts hours.
-    config = loaded("auto-compaction-retention: 8").config
+    config = load_config("auto-compaction-retention: 8").config
     assert config.compaction_period_seconds == 8 * 3600
     (line,) = problems(flags=[("grpc-keepalive-interval", "7200000000000")])
     assert "expected a duration such as 5s" in line
@@ -58,7 +58,7 @@ def test_numeric_duration_in_a_file_is_in_nanoseconds():
 
 def test_tls_min_version_must_not_exceed_the_max_version():
     file = "tls-min-version: TLS1.3\n"
-    assert loaded(file).config.tls_min_version == "TLS1.3"
+    assert load_config(file).config.tls_min_version == "TLS1.3"
     (line,) = problems(f"{file}tls-max-version: TLS1.2\n")
     assert line.startswith("tls-min-version: min version (TLS1.3) is greater than max")
 
@@ -79,7 +79,7 @@ def test_empty_file_value_means_unset_if_it_would_be_invalid():
         "auth-token",
         "proxy",
     )
-    result = loaded("".join(f"{name}: ''\n" for name in names))
+    result = load_config("".join(f"{name}: ''\n" for name in names))
     assert (result.config, result.warnings, result.given) == (Config(), (), {})
     assert problems(flags=[("metrics", "")])
     assert problems("metrics: {}")
@@ -87,8 +87,8 @@ def test_empty_file_value_means_unset_if_it_would_be_invalid():
 
 def test_non_utf8_name_is_handled_the_same_from_every_source():
     name = b"/data/\xff".decode("utf-8", "surrogateescape")
-    assert loaded(environ={"KVD_DATA_DIR": name}).config.data_dir == name
-    assert loaded(flags=[("data-dir", name)]).config.data_dir == name
+    assert load_config(environ={"KVD_DATA_DIR": name}).config.data_dir == name
+    assert load_config(flags=[("data-dir", name)]).config.data_dir == name
     for option in ("name", "initial-cluster-token", "log-outputs"):
         (line,) = problems(flags=[(option, name)])
         assert line.startswith(f"{option}: expected ")
@@ -97,7 +97,7 @@ def test_non_utf8_name_is_handled_the_same_from_every_source():
 
 def test_flags_override_environment_which_overrides_file():
     file = "name: file\nsnapshot-count: 1\nmax-wals: 1\nmax-snapshots: 1\n"
-    result = loaded(
+    result = load_config(
         file,
         environ={
             "ETCD_MAX_WALS": "2",
@@ -118,7 +118,9 @@ def test_flags_override_environment_which_overrides_file():
 
 
 def test_empty_variable_counts_as_unset():
-    assert loaded(environ={"ETCD_NAME": "", "KVD_NAME": ""}).config.name == "default"
+    assert (
+        load_config(environ={"ETCD_NAME": "", "KVD_NAME": ""}).config.name == "default"
+    )
 
 
 def test_config_file_can_be_named_in_the_environment():
@@ -155,7 +157,7 @@ def test_unreadable_config_file_gives_a_single_error():
 
 
 def test_defaults_are_derived_from_the_member_name():
-    config = loaded("name: m1").config
+    config = load_config("name: m1").config
     assert config.data_dir == "m1.kvd"
     assert config.initial_cluster == (("m1", ("http://localhost:2380",)),)
 
@@ -423,28 +425,28 @@ def test_conflicting_options_are_rejected(file, said):
 
 def test_equivalent_spellings_of_an_address_match():
     file = "initial-cluster: default=http://[fd:0::1]:1\ninitial-advertise-peer-urls: "
-    assert loaded(file + "http://[fd::1]:1").config.initial_cluster
+    assert load_config(file + "http://[fd::1]:1").config.initial_cluster
 
 
 def test_a_joining_member_needs_no_advertised_urls():
     # The cluster already knows its peer URLs. etcd does not compare them either.
     file = "initial-cluster: default=http://10.0.0.1:1\ninitial-cluster-state: "
-    assert loaded(file + "existing").config.initial_cluster_state == "existing"
+    assert load_config(file + "existing").config.initial_cluster_state == "existing"
     assert any("missing from" in line for line in problems(file + "new"))
 
 
 def test_initial_options_are_not_checked_for_an_existing_member():
     file = "initial-cluster: a=http://127.0.0.1:1\ninitial-cluster-state: existing"
-    assert loaded(file, new=False).config.name == "default"
+    assert load_config(file, new=False).config.name == "default"
 
 
 def test_advertised_host_names_are_not_compared_at_load_time():
-    config = loaded("initial-advertise-peer-urls: http://here.example:2380").config
+    config = load_config("initial-advertise-peer-urls: http://here.example:2380").config
     assert config.initial_advertise_peer_urls == ("http://here.example:2380",)
 
 
 def test_unknown_options_warn_and_suggest_a_similar_name():
-    result = loaded(
+    result = load_config(
         "listen-client-url: x\nzzzzzz: y\ndata_dir: z\n",
         environ={
             "ETCD": "prefix alone",
@@ -467,7 +469,7 @@ def test_unknown_options_warn_and_suggest_a_similar_name():
 
 
 def test_etcd_variables_do_not_set_kvd_only_options():
-    result = loaded(environ={"ETCD_SEGMENT_BYTES": "1"})
+    result = load_config(environ={"ETCD_SEGMENT_BYTES": "1"})
     assert result.config == Config()
     assert result.warnings == (
         (
@@ -475,10 +477,13 @@ def test_etcd_variables_do_not_set_kvd_only_options():
             "an etcd option; set KVD_SEGMENT_BYTES instead"
         ),
     )
-    assert loaded(environ={"KVD_SEGMENT_BYTES": "65536"}).config.segment_bytes == 65536
+    assert (
+        load_config(environ={"KVD_SEGMENT_BYTES": "65536"}).config.segment_bytes
+        == 65536
+    )
 
 
-def other_text(option):
+def non_default_value(option):
     """Return a valid value that changes etcd's behavior, or an empty string."""
     for text in ("something", "true", "false", "7", "7s", "gone", "console"):
         try:
@@ -492,7 +497,7 @@ def other_text(option):
 
 @pytest.mark.parametrize("option", UNSUPPORTED, ids=lambda option: option.name)
 def test_unsupported_options_are_never_silently_ignored(option):
-    text = other_text(option)
+    text = non_default_value(option)
     file = f"{option.name}: {text}"
     if not text:
         assert option.inert == ("", "false", "true")
@@ -500,10 +505,10 @@ def test_unsupported_options_are_never_silently_ignored(option):
         (line,) = problems(file)
         assert line.startswith(f"{option.name}: {option.why}")
     elif option.harmless:
-        (line,) = loaded(file).warnings
+        (line,) = load_config(file).warnings
         assert line == f"these options are {option.why}: {option.name} (kvd.yml:1)"
     else:
-        (line,) = loaded(file).warnings
+        (line,) = load_config(file).warnings
         assert line == (
             f"option {option.name} is not supported and has no effect ({option.why}; "
             "kvd.yml:1)"
@@ -511,7 +516,7 @@ def test_unsupported_options_are_never_silently_ignored(option):
 
 
 def test_one_warning_lists_all_harmless_ignored_options():
-    (line,) = loaded(
+    (line,) = load_config(
         "experimental-compaction-batch-limit: 5",
         flags=[("backend-batch-interval", "1h")],
         environ={"ETCD_BACKEND_BATCH_LIMIT": "9"},
@@ -544,13 +549,13 @@ def test_unsupported_option_value_is_still_validated(file):
 
 
 def test_no_op_values_are_compared_after_parsing():
-    assert loaded("enable-pprof: 'FALSE'\nquota-backend-bytes: 00").warnings == ()
+    assert load_config("enable-pprof: 'FALSE'\nquota-backend-bytes: 00").warnings == ()
 
 
 @pytest.mark.parametrize("option", UNSUPPORTED, ids=lambda option: option.name)
 def test_value_that_matches_kvd_behavior_causes_no_warning(option):
     for text in option.inert:
-        result = loaded(yaml.safe_dump({option.name: text}))
+        result = load_config(yaml.safe_dump({option.name: text}))
         assert result.warnings == ()
         assert result.config == Config()
 
@@ -596,7 +601,7 @@ force-new-cluster: false
 auto-compaction-mode: periodic
 auto-compaction-retention: "1"
 """
-    result = loaded(sample)
+    result = load_config(sample)
     assert result.config == attrs.evolve(
         Config(),
         snapshot_count=10_000,
@@ -614,7 +619,7 @@ def test_tls_restrictions_under_flag_names_in_a_file_are_applied():
 client-transport-security: {client-cert-allowed-hostname: a}
 peer-transport-security: {cert-allowed-cn: b, cert-allowed-hostname: c}
 """
-    config = loaded(file).config
+    config = load_config(file).config
     assert config.client_cert_allowed_hostname == ("a",)
     assert config.peer_cert_allowed_cn == ("b",)
     assert config.peer_cert_allowed_hostname == ("c",)
@@ -625,7 +630,7 @@ def test_json_file_gives_the_same_config_as_yaml():
         '{"name": "m1", "snapshot-count": 7, "pre-vote": false, "cors": ["a", "b"],\n'
         ' "client-transport-security": {"cert-file": null, "auto-tls": false}}'
     )
-    result = loaded(file)
+    result = load_config(file)
     assert result.warnings == ()
     assert result.config.snapshot_count == 7
     assert result.config.cors == ("a", "b")
@@ -633,21 +638,21 @@ def test_json_file_gives_the_same_config_as_yaml():
 
 
 def test_old_option_name_sets_the_current_option():
-    result = loaded(flags=[("log-output", "stdout")])
+    result = load_config(flags=[("log-output", "stdout")])
     assert result.config.log_outputs == ("stdout",)
     assert result.given["log-outputs"].where == "flag --log-output"
     assert closest_option_name("log-outptu") == "log-output"
 
 
 def test_name_and_advertised_url_are_a_sufficient_config():
-    config = loaded(
+    config = load_config(
         "name: m1\ninitial-advertise-peer-urls: http://10.0.0.1:2380"
     ).config
     assert config.initial_cluster == (("m1", ("http://10.0.0.1:2380",)),)
 
 
 def test_three_member_config_from_the_guide_is_accepted():
-    config = loaded(
+    config = load_config(
         """
 name: etcd-1
 data-dir: /data/etcd-1
@@ -688,7 +693,7 @@ def test_every_default_is_a_value_that_the_option_accepts(option):
 
 
 # Additional settings that some options require.
-BESIDE = {
+REQUIRED_SETTINGS = {
     "cert-file": "c",
     "key-file": "k",
     "trusted-ca-file": "a",
@@ -757,15 +762,15 @@ def test_every_option_can_be_set_by_each_source(option):
         text = str(getattr(Config(), option.field) + 1)
     want = option.kind.read(text)
     assert want != getattr(Config(), option.field)
-    base = {"advertise-client-urls": "http://127.0.0.1:9", **BESIDE}
+    base = {"advertise-client-urls": "http://127.0.0.1:9", **REQUIRED_SETTINGS}
     base.pop(option.name, None)
     variable = "KVD_" + option.name.upper().replace("-", "_")
     file = yaml.safe_dump({option.name: text, **base})
     flags = list(base.items())
     for result in (
-        loaded(file, new=False),
-        loaded(flags=flags, environ={variable: text}, new=False),
-        loaded(flags=[(option.name, text), *flags], new=False),
+        load_config(file, new=False),
+        load_config(flags=flags, environ={variable: text}, new=False),
+        load_config(flags=[(option.name, text), *flags], new=False),
     ):
         assert getattr(result.config, option.field) == want
         assert option.name in result.given
@@ -795,7 +800,7 @@ def test_long_or_unprintable_value_is_truncated_and_escaped():
 @pytest.mark.parametrize("mode", ["on", "readonly"])
 def test_a_proxy_needs_no_advertised_urls(mode):
     # As in etcd, a proxy's name need not appear in initial-cluster.
-    config = loaded(
+    config = load_config(
         f"proxy: {mode}\nname: p\nlisten-client-urls: http://127.0.0.1:2380\n"
         "listen-peer-urls: http://127.0.0.1:2380\n"
         "initial-cluster: m=http://10.0.0.1:2380,n=http://10.0.0.1:2380\n"
@@ -826,7 +831,7 @@ def test_proxy_data_directory_needs_no_proxy_option():
 
 
 def test_proxy_timeouts_default_to_etcd_values():
-    config = loaded("proxy: off\n").config
+    config = load_config("proxy: off\n").config
     assert config.proxy_failure_wait == 5000
     assert config.proxy_refresh_interval == 30000
     assert config.proxy_dial_timeout == 1000

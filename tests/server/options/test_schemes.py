@@ -10,13 +10,13 @@ from kvd.server.options.load import load
 from kvd.server.options.schemes import unauthenticated_peer_urls
 
 
-def loaded(*flags):
+def load_flags(*flags):
     return load(flags=flags, environ={}, read_file=lambda _: b"", is_new=lambda _: True)
 
 
-def refusals(*flags):
+def config_errors(*flags):
     with pytest.raises(ConfigError) as caught:
-        loaded(*flags)
+        load_flags(*flags)
     return [line for line in caught.value.problems if not line.startswith("warning")]
 
 
@@ -33,39 +33,41 @@ PAIR = (("cert-file", "c.pem"), ("key-file", "k.pem"))
 
 
 def test_https_needs_a_certificate():
-    (line,) = refusals(*CLIENT)
+    (line,) = config_errors(*CLIENT)
     assert line.startswith(
         "cert-file: TLS key/cert (--cert-file, --key-file) must be provided for client "
         "url https://127.0.0.1:2379 with HTTPS scheme"
     )
-    (line,) = refusals(*PEER)
+    (line,) = config_errors(*PEER)
     assert line.startswith(
         "peer-cert-file: TLS key/cert (--peer-cert-file, --peer-key-file) must be "
         "provided for peer url https://127.0.0.1:2380 with HTTPS scheme"
     )
-    assert loaded(*CLIENT, *PAIR).warnings == ()
-    assert loaded(*CLIENT, ("auto-tls", "true")).config.auto_tls
-    assert loaded(*PEER, ("peer-auto-tls", "true")).config.peer_auto_tls
+    assert load_flags(*CLIENT, *PAIR).warnings == ()
+    assert load_flags(*CLIENT, ("auto-tls", "true")).config.auto_tls
+    assert load_flags(*PEER, ("peer-auto-tls", "true")).config.peer_auto_tls
 
 
 @pytest.mark.parametrize(
     ("given", "missing"), [("cert-file", "key-file"), ("key-file", "cert-file")]
 )
 def test_certificate_and_key_must_be_set_together(given, missing):
-    (line,) = refusals((given, "x.pem"))
+    (line,) = config_errors((given, "x.pem"))
     assert line.startswith(f"{missing}: must be set together with {given}")
 
 
 def test_client_cert_auth_requires_a_trusted_ca():
-    (line,) = refusals(*CLIENT, *PAIR, ("client-cert-auth", "true"))
+    (line,) = config_errors(*CLIENT, *PAIR, ("client-cert-auth", "true"))
     assert line.startswith("trusted-ca-file: must be set when client-cert-auth")
     for option in ("trusted-ca-file", "ca-file"):
-        assert loaded(*CLIENT, *PAIR, ("client-cert-auth", "true"), (option, "a.pem"))
+        assert load_flags(
+            *CLIENT, *PAIR, ("client-cert-auth", "true"), (option, "a.pem")
+        )
 
 
 def test_certificates_with_http_urls_cause_only_a_warning():
     given = (*PAIR, ("client-cert-auth", "true"), ("trusted-ca-file", "a.pem"))
-    files, asking = loaded(*given).warnings
+    files, asking = load_flags(*given).warnings
     assert files == (
         "the scheme of client url http://localhost:2379 is HTTP while key/cert files "
         "are set; this URL does not use TLS"
@@ -113,7 +115,7 @@ peer-transport-security:
     ],
 )
 def test_weak_or_unknown_cipher_suites_are_rejected(suite, why):
-    (line,) = refusals(("cipher-suites", suite))
+    (line,) = config_errors(("cipher-suites", suite))
     assert line.startswith("cipher-suites: ")
     assert why in line
 

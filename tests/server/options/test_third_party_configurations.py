@@ -14,7 +14,7 @@ import pytest
 import yaml
 
 from kvd.cli.tap import split_flags
-from tests.server.options.test_load import loaded, problems
+from tests.server.options.test_load import load_config, problems
 
 SERVER = "--cert-file=/pki/server.crt --key-file=/pki/server.key "
 PEER = "--peer-cert-file=/pki/peer.crt --peer-key-file=/pki/peer.key "
@@ -319,10 +319,10 @@ CASES = (
 def test_etcd_config_is_accepted_or_rejected_with_option_and_reason(case):
     if case.is_fatal:
         lines = problems(**case.sources())
-        (line,) = (each for each in lines if each.startswith(f"{case.is_fatal}: "))
+        (line,) = (item for item in lines if item.startswith(f"{case.is_fatal}: "))
         assert len(line) > len(case.is_fatal) + 40
         return
-    result = loaded(**case.sources())
+    result = load_config(**case.sources())
     assert len(result.warnings) == len(case.told)
     for option in case.told:
         assert any(f"{option} " in line for line in result.warnings)

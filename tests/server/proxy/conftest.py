@@ -25,7 +25,7 @@ NOW_NS = 1_700_000_000 * 10**9
 ONE, TWO, THREE = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3))
 
 
-class Taker:
+class BodyReceiver:
     """Lets a fake member finish or interrupt the protocol that receives its body."""
 
     def __init__(self, protocol) -> None:
@@ -43,19 +43,19 @@ class FakeSource:
     """A fake response body whose chunks the test supplies."""
 
     def __init__(self) -> None:
-        self.taker: Taker | None = None
+        self.taker: BodyReceiver | None = None
         self.said: list[str] = []
         # delivered during deliverBody(); None ends the body
         self.early: list[bytes | None] = []
 
     def deliver(self, protocol) -> None:
-        self.taker = Taker(protocol)
+        self.taker = BodyReceiver(protocol)
         protocol.makeConnection(self)
-        for piece in self.early:
-            if piece is None:
+        for chunk in self.early:
+            if chunk is None:
                 self.taker.ended()
             else:
-                self.taker.piece(piece)
+                self.taker.piece(chunk)
 
     def pauseProducing(self) -> None:
         self.said.append("pause")
@@ -79,7 +79,7 @@ class FakeResponse:
 
 
 @attrs.define
-class Asked:
+class PendingRequest:
     """A pending request from the proxy to a fake member."""
 
     url: str
@@ -116,25 +116,27 @@ class FakeUpstream:
     """A fake ``MemberClient`` that records the requests to members."""
 
     def __init__(self) -> None:
-        self.asked: list[Asked] = []
+        self.asked: list[PendingRequest] = []
 
     def send(self, url: str, question: UpstreamRequest) -> Deferred[FakeResponse]:
-        asked = Asked(url, question, Deferred(lambda _: self._cancel(asked)))
-        self.asked.append(asked)
-        return asked.deferred
+        pending = PendingRequest(
+            url, question, Deferred(lambda _: self._cancel(pending))
+        )
+        self.asked.append(pending)
+        return pending.deferred
 
-    def _cancel(self, asked: Asked) -> None:
+    def _cancel(self, asked: PendingRequest) -> None:
         asked.cancelled = True
 
     def close(self) -> Deferred[None]:
         return succeed(None)
 
     @property
-    def last(self) -> Asked:
+    def last(self) -> PendingRequest:
         return self.asked[-1]
 
 
-class ProxyHouse:
+class ProxyHarness:
     """A proxy port with its endpoints and fake members."""
 
     def __init__(self, *urls: str, **options: object) -> None:
@@ -177,18 +179,18 @@ class ProxyHouse:
     def ask(self, head: str, body: bytes = b"") -> Said:
         """Send a request that the proxy serves itself, and return the response."""
         client = self.send(head, body)
-        (answer,) = read_answers(client.said, [head.split(maxsplit=1)[0]])
-        return answer
+        (response,) = read_answers(client.said, [head.split(maxsplit=1)[0]])
+        return response
 
 
 @pytest.fixture
 def make_house():
-    return ProxyHouse
+    return ProxyHarness
 
 
 @pytest.fixture
-def house() -> ProxyHouse:
-    return ProxyHouse(ONE, TWO, THREE)
+def house() -> ProxyHarness:
+    return ProxyHarness(ONE, TWO, THREE)
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from kvd.server.proxy.client import MemberClient, UpstreamRequest
 from kvd.server.proxy.relay import relay_response
 
 
-class Wire(StringTransport):
+class FakeConnection(StringTransport):
     """A fake connection between the proxy and a member."""
 
     def __init__(self, url: str, clock: Clock) -> None:
@@ -55,15 +55,15 @@ class Wire(StringTransport):
     def answer(self, data: bytes) -> None:
         self.protocol.dataReceived(data)
 
-    def break_off(self) -> None:
+    def disconnect(self) -> None:
         """Close the connection from the member's side."""
         self.end = "broken"
         self.protocol.connectionLost(Failure(error.ConnectionDone()))
 
 
 @implementer(IStreamClientEndpoint)
-class Place:
-    def __init__(self, members: Members, url: str) -> None:
+class FakeEndpoint:
+    def __init__(self, members: FakeMembers, url: str) -> None:
         self.members = members
         self.url = url
 
@@ -76,7 +76,7 @@ class Place:
             return fail(HandshakeError("wrong certificate"))
         if self.url in members.silent:
             return Deferred()
-        wire = Wire(self.url, members.clock)
+        wire = FakeConnection(self.url, members.clock)
         wire.protocol = factory.buildProtocol(None)
         wire.protocol.makeConnection(wire)
         members.wires.append(wire)
@@ -85,12 +85,12 @@ class Place:
         return done
 
 
-class Members:
+class FakeMembers:
     """A set of fake members, and the ``MemberClient`` that connects to them."""
 
     def __init__(self, *, read_seconds: float = 0.0) -> None:
         self.clock = Clock()
-        self.wires: list[Wire] = []
+        self.wires: list[FakeConnection] = []
         self.dialled: list[str] = []
         self.down: set[str] = set()
         self.silent: set[str] = set()
@@ -99,7 +99,7 @@ class Members:
         self.read_seconds = read_seconds
         self.client = MemberClient(
             reactor=self.clock,
-            connect=lambda url: Place(self, url),
+            connect=lambda url: FakeEndpoint(self, url),
             prepare=self.prepared.append,
             dial_seconds=1.0,
             read_seconds=read_seconds,
@@ -116,11 +116,11 @@ class Members:
         )
 
     @property
-    def last(self) -> Wire:
+    def last(self) -> FakeConnection:
         return self.wires[-1]
 
 
-class Taken:
+class RecordingOutlet:
     """A fake ``Outlet`` that records the relayed response body."""
 
     def __init__(self) -> None:

@@ -7,7 +7,7 @@ from twisted.internet.defer import CancelledError
 
 from kvd.net.http_client import HEADER_BYTES_MAX, RequestNotSentError, ResponseLostError
 from kvd.server.proxy.client import IDLE_CONNECTIONS_MAX, IDLE_SECONDS, UpstreamRequest
-from tests.server.proxy.members import Members, Taken
+from tests.server.proxy.members import FakeMembers, RecordingOutlet
 
 URL = "http://10.0.0.1:2379"
 GET = UpstreamRequest(
@@ -36,14 +36,14 @@ def problem(got):
 
 
 def body_of(answered):
-    taken = Taken()
+    taken = RecordingOutlet()
     answered.begin(taken)
     return taken
 
 
 @pytest.fixture
 def members():
-    return Members()
+    return FakeMembers()
 
 
 def test_request_is_sent_to_the_member_unchanged(members):
@@ -90,7 +90,7 @@ def test_close_delimited_body_finishes_normally(members):
     got = results(members.send(URL, GET))
     members.last.answer(b"HTTP/1.0 200 OK\r\n\r\na")
     taken = body_of(got[0])
-    members.last.break_off()
+    members.last.disconnect()
     assert (taken.pieces, taken.end_seen) == ([b"a"], "ended")
 
 
@@ -143,8 +143,8 @@ def test_tls_handshake_failure_is_reported_as_not_sent(members):
 
 
 def test_connection_is_reused(members):
-    for question in (GET, PUT, GET, DELETE):
-        got = results(members.send(URL, question))
+    for request in (GET, PUT, GET, DELETE):
+        got = results(members.send(URL, request))
         members.last.answer(OK)
         body_of(got[0])
     assert len(members.wires) == 1
@@ -190,7 +190,7 @@ def test_a_large_body_does_not_count_as_headers(members):
     assert taken.end_seen == "ended"
 
 
-def used_once(members, question):
+def make_pooled_connection(members, question):
     got = results(members.send(URL, question))
     members.last.answer(OK)
     body_of(got[0])
@@ -200,9 +200,9 @@ def used_once(members, question):
 
 
 def test_read_is_retried_if_the_pooled_connection_was_closed(members):
-    wire = used_once(members, GET)
+    wire = make_pooled_connection(members, GET)
     got = results(members.send(URL, GET))
-    wire.break_off()
+    wire.disconnect()
     assert got == []
     assert len(members.wires) == 2
     assert members.last.said().startswith(b"GET ")
@@ -212,17 +212,17 @@ def test_read_is_retried_if_the_pooled_connection_was_closed(members):
 
 @pytest.mark.parametrize("question", [PUT, DELETE])
 def test_write_is_not_retried_if_the_pooled_connection_was_closed(members, question):
-    wire = used_once(members, question)
+    wire = make_pooled_connection(members, question)
     got = results(members.send(URL, question))
     assert wire.said()
-    wire.break_off()
+    wire.disconnect()
     assert isinstance(problem(got), ResponseLostError)
     assert len(members.wires) == 1
 
 
 def test_closed_pooled_connection_is_not_reused(members):
-    wire = used_once(members, PUT)
-    wire.break_off()
+    wire = make_pooled_connection(members, PUT)
+    wire.disconnect()
     got = results(members.send(URL, PUT))
     assert len(members.wires) == 2
     members.last.answer(OK)
@@ -230,10 +230,10 @@ def test_closed_pooled_connection_is_not_reused(members):
 
 
 def test_idle_connections_are_limited_in_number_and_age(members):
-    asked = [results(members.send(URL, GET)) for _ in range(IDLE_CONNECTIONS_MAX + 5)]
+    pending = [results(members.send(URL, GET)) for _ in range(IDLE_CONNECTIONS_MAX + 5)]
     wires = list(members.wires)
     assert len(wires) == IDLE_CONNECTIONS_MAX + 5
-    for wire, got in zip(wires, asked, strict=True):
+    for wire, got in zip(wires, pending, strict=True):
         wire.answer(OK)
         body_of(got[0])
     ends = [wire.end for wire in wires]
@@ -265,7 +265,7 @@ def test_disconnect_before_the_response_is_reported_as_lost(members, began):
     got = results(members.send(URL, GET))
     if began:
         members.last.answer(began)
-    members.last.break_off()
+    members.last.disconnect()
     assert isinstance(problem(got), ResponseLostError)
 
 
@@ -304,7 +304,7 @@ def test_truncated_body_aborts_the_relay(members, head, log_lines):
     got = results(members.send(URL, GET))
     members.last.answer(b"HTTP/1.1 200 OK\r\n" + head)
     taken = body_of(got[0])
-    members.last.break_off()
+    members.last.disconnect()
     assert taken.pieces == [b"a"]
     assert taken.end_seen == "broken"
     assert log_lines[-1].startswith(
@@ -313,26 +313,26 @@ def test_truncated_body_aborts_the_relay(members, head, log_lines):
 
 
 def test_cancelling_closes_the_connection_without_a_member_failure(members):
-    for question in (GET, PUT):
-        asked = members.send(URL, question)
-        got = results(asked)
-        asked.cancel()
+    for request in (GET, PUT):
+        pending = members.send(URL, request)
+        got = results(pending)
+        pending.cancel()
         assert isinstance(problem(got), CancelledError)
         assert members.last.end == "aborted"
 
 
 def test_cancelling_a_connection_attempt_is_not_a_member_failure(members):
     members.silent.add(URL)
-    asked = members.send(URL, GET)
-    got = results(asked)
-    asked.cancel()
+    pending = members.send(URL, GET)
+    got = results(pending)
+    pending.cancel()
     assert isinstance(problem(got), CancelledError)
 
 
 def test_stopped_body_delivers_no_more_data(members):
     got = results(members.send(URL, GET))
     members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
-    taken = Taken()
+    taken = RecordingOutlet()
     source = got[0].begin(taken)
     source.stop()
     source.stop()
@@ -343,7 +343,7 @@ def test_stopped_body_delivers_no_more_data(members):
 def test_a_paused_body_is_not_read(members):
     got = results(members.send(URL, GET))
     members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
-    taken = Taken()
+    taken = RecordingOutlet()
     source = got[0].begin(taken)
     assert members.last.reading
     taken.blocked = True
@@ -365,9 +365,9 @@ def test_response_may_take_forever_without_a_read_timeout(members):
 
 
 def test_response_that_does_not_start_in_time_is_reported_as_lost():
-    members = Members(read_seconds=2.0)
-    for question in (GET, PUT):
-        got = results(members.send(URL, question))
+    members = FakeMembers(read_seconds=2.0)
+    for request in (GET, PUT):
+        got = results(members.send(URL, request))
         members.clock.advance(2.9)
         assert got == []
         members.clock.advance(0.1)
@@ -377,10 +377,10 @@ def test_response_that_does_not_start_in_time_is_reported_as_lost():
 
 
 def test_idle_body_times_out_unless_it_is_paused(log_lines):
-    members = Members(read_seconds=2.0)
+    members = FakeMembers(read_seconds=2.0)
     got = results(members.send(URL, GET))
     members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
-    taken = Taken()
+    taken = RecordingOutlet()
     source = got[0].begin(taken)
     for _ in range(3):
         members.clock.advance(1.9)
@@ -404,7 +404,7 @@ def test_idle_body_times_out_unless_it_is_paused(log_lines):
 
 
 def test_finished_body_cancels_the_read_timeout():
-    members = Members(read_seconds=2.0)
+    members = FakeMembers(read_seconds=2.0)
     got = results(members.send(URL, GET))
     members.last.answer(OK)
     body_of(got[0])

@@ -13,7 +13,7 @@ PEERS = ("http://p1:2380",)
 LISTED = MemberUrls(("http://p1:2380", "http://p2:2380"), ("http://c1:2379",))
 
 
-class House:
+class RefreshHarness:
     def __init__(self, interval_seconds=30.0):
         self.clock = Clock()
         self.endpoints = Endpoints(
@@ -59,7 +59,7 @@ class House:
 
 
 def test_member_list_updates_the_endpoints_and_peer_urls():
-    house = House().start()
+    house = RefreshHarness().start()
     assert house.first == []
     house.answer()
     assert house.first == [None]
@@ -74,7 +74,7 @@ def test_member_list_updates_the_endpoints_and_peer_urls():
 
 
 def test_refresh_queries_added_members_but_not_removed_ones():
-    house = House().start()
+    house = RefreshHarness().start()
     house.answer()
     house.clock.advance(30)
     house.answer(MemberUrls(("http://p2:2380", "http://p3:2380"), ("http://c3:2379",)))
@@ -85,13 +85,13 @@ def test_refresh_queries_added_members_but_not_removed_ones():
 
 
 def test_unchanged_peer_urls_are_not_saved_again():
-    house = House().start(saved=LISTED.peer_urls)
+    house = RefreshHarness().start(saved=LISTED.peer_urls)
     house.answer()
     assert house.kept == []
 
 
 def test_refresh_runs_every_second_while_there_is_no_endpoint():
-    house = House().start()
+    house = RefreshHarness().start()
     house.fail()
     assert house.first == [None]  # fires even after a failure
     for times in range(2, 5):
@@ -105,7 +105,7 @@ def test_refresh_runs_every_second_while_there_is_no_endpoint():
 
 
 def test_short_refresh_interval_is_used_even_without_endpoints():
-    house = House(interval_seconds=2.0).start()
+    house = RefreshHarness(interval_seconds=2.0).start()
     house.fail()
     house.clock.advance(1.9)
     assert len(house.asked) == 1
@@ -114,7 +114,7 @@ def test_short_refresh_interval_is_used_even_without_endpoints():
 
 
 def test_failed_refresh_keeps_the_endpoints():
-    house = House().start()
+    house = RefreshHarness().start()
     house.answer()
     house.clock.advance(30)
     house.fail()
@@ -128,7 +128,7 @@ def test_failed_refresh_keeps_the_endpoints():
 
 
 def test_invalid_member_urls_are_skipped():
-    house = House().start()
+    house = RefreshHarness().start()
     house.answer(
         MemberUrls(
             ("ftp://p1:2380",), ("https://c1:2379", "unix://c", "http://c2:2379")
@@ -140,7 +140,7 @@ def test_invalid_member_urls_are_skipped():
 
 
 def test_failure_to_save_peer_urls_does_not_stop_the_refresh():
-    house = House(interval_seconds=1.0)
+    house = RefreshHarness(interval_seconds=1.0)
     house.keeping = Deferred()
     house.start()
     house.answer()
@@ -155,7 +155,7 @@ def test_failure_to_save_peer_urls_does_not_stop_the_refresh():
 
 
 def test_unexpected_exception_is_logged_and_refresh_continues(logged_failures):
-    house = House(interval_seconds=1.0).start()
+    house = RefreshHarness(interval_seconds=1.0).start()
     house.question.errback(ZeroDivisionError())
     assert house.first == [None]
     assert logged_failures.pop().check(ZeroDivisionError)
@@ -164,21 +164,21 @@ def test_unexpected_exception_is_logged_and_refresh_continues(logged_failures):
 
 
 def test_stop_cancels_a_refresh_in_flight():
-    house = House().start()
+    house = RefreshHarness().start()
     assert house.stop() == [None]
     assert house.first == [None]
     assert not house.clock.getDelayedCalls()
 
 
 def test_stop_cancels_the_delay_between_refreshes():
-    house = House().start()
+    house = RefreshHarness().start()
     house.answer()
     assert house.stop() == [None]
     assert not house.clock.getDelayedCalls()
 
 
 def test_start_after_stop_does_nothing():
-    house = House()
+    house = RefreshHarness()
     assert house.stop() == [None]
     house.start()
     assert house.first == [None]

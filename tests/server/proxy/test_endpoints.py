@@ -19,37 +19,37 @@ def test_each_refresh_shuffles_the_endpoints():
     def turn(urls):
         urls.reverse()
 
-    made = endpoints(Clock(), shuffle=turn)
-    made.replace(["http://b:1", "http://a:1", "http://b:1"])
-    assert made.available() == ("http://b:1", "http://a:1")
+    instance = endpoints(Clock(), shuffle=turn)
+    instance.replace(["http://b:1", "http://a:1", "http://b:1"])
+    assert instance.available() == ("http://b:1", "http://a:1")
 
 
 def test_failed_endpoint_is_skipped_for_the_failure_wait():
     clock = Clock()
-    made = endpoints(clock)
-    made.replace(["http://a:1", "http://b:1"])
-    made.mark_failed("http://a:1", "refused")
-    assert made.available() == ("http://b:1",)
+    instance = endpoints(clock)
+    instance.replace(["http://a:1", "http://b:1"])
+    instance.mark_failed("http://a:1", "refused")
+    assert instance.available() == ("http://b:1",)
     clock.advance(4.9)
-    made.mark_failed("http://a:1", "again, of a request that was under way")
-    assert made.available() == ("http://b:1",)
+    instance.mark_failed("http://a:1", "again, of a request that was under way")
+    assert instance.available() == ("http://b:1",)
     clock.advance(0.1)
-    assert made.available() == ("http://a:1", "http://b:1")
+    assert instance.available() == ("http://a:1", "http://b:1")
 
 
 def test_refresh_does_not_restore_a_failed_endpoint():
-    made = endpoints(Clock())
-    made.replace(["http://a:1", "http://b:1"])
-    made.mark_failed("http://a:1", "refused")
-    made.replace(["http://a:1", "http://b:1"])
-    assert made.available() == ("http://b:1",)
+    instance = endpoints(Clock())
+    instance.replace(["http://a:1", "http://b:1"])
+    instance.mark_failed("http://a:1", "refused")
+    instance.replace(["http://a:1", "http://b:1"])
+    assert instance.available() == ("http://b:1",)
 
 
 def test_removed_endpoint_loses_its_failure_mark():
-    made = endpoints(Clock())
-    made.replace(["http://a:1"])
-    made.mark_failed("http://a:1", "refused")
-    made.replace(["http://b:1"])
-    made.mark_failed("http://a:1", "refused")
-    made.replace(["http://a:1"])
-    assert made.available() == ("http://a:1",)
+    instance = endpoints(Clock())
+    instance.replace(["http://a:1"])
+    instance.mark_failed("http://a:1", "refused")
+    instance.replace(["http://b:1"])
+    instance.mark_failed("http://a:1", "refused")
+    instance.replace(["http://a:1"])
+    assert instance.available() == ("http://a:1",)

@@ -21,12 +21,12 @@ def message(answer):
 
 def test_request_is_forwarded_unchanged(house):
     house.send(f"PUT /v2/keys/a?prevExist=false\r\n{FORM}X-Mine: 1\r\n", b"value=1")
-    question = house.upstream.last.question
+    request = house.upstream.last.question
     assert house.upstream.last.url == ONE
-    assert question.method == b"PUT"
-    assert question.target == b"/v2/keys/a?prevExist=false"
-    assert question.body == b"value=1"
-    assert dict(question.fields) == {
+    assert request.method == b"PUT"
+    assert request.target == b"/v2/keys/a?prevExist=false"
+    assert request.body == b"value=1"
+    assert dict(request.fields) == {
         b"Host": b"kvd",
         b"Content-Type": b"application/x-www-form-urlencoded",
         b"X-Mine": b"1",
@@ -64,16 +64,16 @@ def test_first_response_is_relayed_regardless_of_status(house, read, status):
     house.upstream.last.answer(
         status, b"body", ((b"Content-Length", b"4"), (b"X-Etcd-Index", b"7")), length=4
     )
-    (answer,) = read(client.said)
-    assert answer.status == status
-    assert answer.headers == [
+    (response,) = read(client.said)
+    assert response.status == status
+    assert response.headers == [
         ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
         ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
         ("Access-Control-Allow-Origin", "*"),
         ("Content-Length", "4"),
         ("X-Etcd-Index", "7"),
     ]
-    assert answer.body == b"body"
+    assert response.body == b"body"
     assert len(house.upstream.asked) == 1
     assert client.end == "open"
 
@@ -93,8 +93,8 @@ def test_any_method_fails_over_after_a_connection_failure(house, method):
     house.send(f"{method} /v2/keys/a")
     house.upstream.last.fail(RequestNotSentError("refused"))
     house.upstream.last.fail(RequestNotSentError("refused"))
-    assert [asked.url for asked in house.upstream.asked] == [ONE, TWO, THREE]
-    assert {asked.question for asked in house.upstream.asked} == {
+    assert [pending.url for pending in house.upstream.asked] == [ONE, TWO, THREE]
+    assert {pending.question for pending in house.upstream.asked} == {
         house.upstream.last.question
     }
     assert house.endpoints.available() == (THREE,)
@@ -107,7 +107,7 @@ def test_read_fails_over_when_the_response_is_lost(house, read, method):
     assert house.endpoints.available() == (TWO, THREE)
     house.upstream.last.answer(200, b"", length=0)
     assert read(client.said, [method])[0].status == 200
-    assert [asked.url for asked in house.upstream.asked] == [ONE, TWO]
+    assert [pending.url for pending in house.upstream.asked] == [ONE, TWO]
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE", "PATCH", "get"])
@@ -115,9 +115,9 @@ def test_write_that_may_have_taken_effect_is_never_retried(house, read, method):
     # etcd's client retried writes that are not idempotent (etcd #18424).
     client = house.send(f"{method} /v2/keys/a")
     house.upstream.last.fail(ResponseLostError("reset"))
-    (answer,) = read(client.said)
-    assert answer.status == 502
-    assert message(answer) == (
+    (response,) = read(client.said)
+    assert response.status == 502
+    assert message(response) == (
         "httpproxy: unable to get response from 1 endpoint(s); the request may have "
         "taken effect"
     )
@@ -126,19 +126,19 @@ def test_write_that_may_have_taken_effect_is_never_retried(house, read, method):
 
 
 def test_no_available_endpoint_gives_503(make_house):
-    answer = make_house().ask("GET /v2/keys/a")
-    assert answer.status == 503
-    assert message(answer) == "httpproxy: zero endpoints currently available"
-    assert answer["Content-Type"] == "application/json"
+    response = make_house().ask("GET /v2/keys/a")
+    assert response.status == 503
+    assert message(response) == "httpproxy: zero endpoints currently available"
+    assert response["Content-Type"] == "application/json"
 
 
 def test_failure_of_all_endpoints_gives_502_and_then_503(house, read):
     client = house.send("PUT /v2/keys/a")
     for _ in range(3):
         house.upstream.last.fail(RequestNotSentError("refused"))
-    (answer,) = read(client.said)
-    assert answer.status == 502
-    assert message(answer) == "httpproxy: unable to get response from 3 endpoint(s)"
+    (response,) = read(client.said)
+    assert response.status == 502
+    assert message(response) == "httpproxy: unable to get response from 3 endpoint(s)"
     assert house.ask("PUT /v2/keys/a").status == 503
 
 
@@ -153,7 +153,7 @@ def test_client_disconnect_cancels_the_forwarded_request(house):
 def test_half_closed_client_does_not_wait_for_a_hung_member(house):
     client = house.connect().send("GET /a HTTP/1.1\r\nHost: kvd\r\n\r\n" * 2)
     client.protocol.readConnectionLost()
-    assert [asked.cancelled for asked in house.upstream.asked] == [True]
+    assert [pending.cancelled for pending in house.upstream.asked] == [True]
     assert client.end == "closed"
     client.lose()
     assert not house.site.connections
@@ -179,9 +179,9 @@ def test_request_body_is_read_completely_before_forwarding(house):
     client.send("5\r\nvalue\r\n")
     assert not house.upstream.asked
     client.send("2\r\n=1\r\n0\r\n\r\n")
-    question = house.upstream.last.question
-    assert question.body == b"value=1"
-    assert b"Transfer-Encoding" not in dict(question.fields)
+    request = house.upstream.last.question
+    assert request.body == b"value=1"
+    assert b"Transfer-Encoding" not in dict(request.fields)
 
 
 def test_any_method_may_have_a_body(house):
@@ -193,12 +193,12 @@ def test_unreadable_request_body_gives_500(house, read):
     client = house.connect().send(
         "PUT /a HTTP/1.1\r\nHost: k\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n"
     )
-    (answer,) = read(client.said)
-    assert answer.status == 500
-    assert message(answer) == (
+    (response,) = read(client.said)
+    assert response.status == 500
+    assert message(response) == (
         "httpproxy: failed to read request body: invalid byte in chunk length"
     )
-    assert answer["Connection"] == "close"
+    assert response["Connection"] == "close"
     assert not house.upstream.asked
 
 
@@ -210,9 +210,9 @@ def test_oversized_body_gives_413_and_is_not_forwarded(make_house, read, chunked
     else:
         data = "Content-Length: 1025\r\n\r\n"
     client = house.connect().send(f"PUT /a HTTP/1.1\r\nHost: k\r\n{data}")
-    (answer,) = read(client.said)
-    assert answer.status == 413
-    assert message(answer) == "httpproxy: request body too large"
+    (response,) = read(client.said)
+    assert response.status == 413
+    assert message(response) == "httpproxy: request body too large"
     assert not house.upstream.asked
 
 
@@ -226,9 +226,9 @@ def test_total_size_of_pending_request_bodies_is_limited(make_house, read):
     house = make_house(ONE, outbox_bytes_max=2000)
     clients = [house.send("PUT /a", b"a" * 1000) for _ in range(3)]
     assert len(house.upstream.asked) == 2
-    (answer,) = read(clients[2].said)
-    assert answer.status == 503
-    assert message(answer) == "httpproxy: too many request bodies"
+    (response,) = read(clients[2].said)
+    assert response.status == 503
+    assert message(response) == "httpproxy: too many request bodies"
     # A response or a client disconnect frees capacity.
     house.upstream.asked[0].answer(200, b"", length=0)
     clients[1].lose()

@@ -29,7 +29,7 @@ class Transport:
         return self.handle
 
 
-def watched(write_milliseconds, wrapped=lambda transport: transport):
+def keepalive_options(write_milliseconds, wrapped=lambda transport: transport):
     with socket.socket() as handle:
         transport = Transport(handle)
         enable_keepalive(wrapped(transport), write_milliseconds=write_milliseconds)
@@ -41,22 +41,22 @@ def watched(write_milliseconds, wrapped=lambda transport: transport):
 
 
 def test_keepalive_probes_and_write_timeout_are_configured():
-    assert watched(5000) == [KEEPALIVE_SECONDS, 5000]
+    assert keepalive_options(5000) == [KEEPALIVE_SECONDS, 5000]
 
 
 def test_zero_write_timeout_keeps_the_system_default():
-    assert watched(0) == [KEEPALIVE_SECONDS, 0]
+    assert keepalive_options(0) == [KEEPALIVE_SECONDS, 0]
 
 
 def test_keepalive_is_enabled_on_the_socket_under_tls():
     def secured(transport):
         factory = TLSMemoryBIOFactory(optionsForClientTLS("kvd"), True, Factory())
-        made = TLSMemoryBIOProtocol(factory, Protocol())
-        made.transport = transport
-        directlyProvides(made, ITCPTransport)
-        return made
+        instance = TLSMemoryBIOProtocol(factory, Protocol())
+        instance.transport = transport
+        directlyProvides(instance, ITCPTransport)
+        return instance
 
-    assert watched(5000, secured) == [KEEPALIVE_SECONDS, 5000]
+    assert keepalive_options(5000, secured) == [KEEPALIVE_SECONDS, 5000]
 
 
 def test_non_tcp_transport_is_ignored():

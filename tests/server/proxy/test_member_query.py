@@ -28,7 +28,7 @@ ETCDS = (
 LISTED = MemberUrls(("http://e1:2380",), ("http://e1:2379",))
 
 
-class House:
+class QueryHarness:
     """A ``MemberQuery`` with fake AMP peers and fake HTTP peers."""
 
     def __init__(self, records=RECORDS):
@@ -60,7 +60,7 @@ class House:
 
 
 def test_kvd_peer_is_queried_over_amp():
-    house = House().fetch_members()
+    house = QueryHarness().fetch_members()
     assert house.result == MemberUrls(
         ("http://m1:2380", "http://m2:2380", "http://m3:2380"),
         ("http://m1:2379", "http://m3:2379", "http://x:2379"),
@@ -71,21 +71,21 @@ def test_kvd_peer_is_queried_over_amp():
 def test_permanent_learner_is_not_used_as_an_endpoint():
     one, _, three = RECORDS
     learner = attrs.evolve(three, learner=True, stays_learner=True)
-    house = House((one, learner)).fetch_members()
+    house = QueryHarness((one, learner)).fetch_members()
     assert house.result == MemberUrls(one.peer_urls + three.peer_urls, one.client_urls)
 
 
 def test_etcd_peer_is_queried_over_http():
-    house = House(()).fetch_members()
-    asked = house.upstream.last
-    assert asked.url == "http://m1:2380"
-    assert (asked.question.method, asked.question.target) == (b"GET", b"/members")
-    asked.answer(200, ETCDS)
+    house = QueryHarness(()).fetch_members()
+    pending = house.upstream.last
+    assert pending.url == "http://m1:2380"
+    assert (pending.question.method, pending.question.target) == (b"GET", b"/members")
+    pending.answer(200, ETCDS)
     assert house.result == LISTED
 
 
 def test_last_successful_protocol_is_tried_first():
-    house = House(()).fetch_members()
+    house = QueryHarness(()).fetch_members()
     house.upstream.last.answer(200, ETCDS)
     connections = len(house.world.network.connections)
     house.fetch_members()
@@ -95,7 +95,7 @@ def test_last_successful_protocol_is_tried_first():
 
 
 def test_query_switches_protocol_after_migration_from_etcd_to_kvd():
-    house = House(()).fetch_members()
+    house = QueryHarness(()).fetch_members()
     house.upstream.last.answer(200, ETCDS)
     for member in house.world.members:
         member.records = RECORDS
@@ -107,7 +107,7 @@ def test_query_switches_protocol_after_migration_from_etcd_to_kvd():
 
 
 def test_query_failure_lists_the_error_of_each_peer():
-    house = House(()).fetch_members()
+    house = QueryHarness(()).fetch_members()
     house.upstream.last.fail(RequestNotSentError("refused"))
     house.upstream.last.answer(404, b"404 page not found\n")
     assert (
@@ -130,13 +130,13 @@ def test_query_failure_lists_the_error_of_each_peer():
     ],
 )
 def test_invalid_member_list_is_an_error(body, said):
-    house = House(()).fetch_members(URLS[:1])
+    house = QueryHarness(()).fetch_members(URLS[:1])
     house.upstream.last.answer(200, body)
     assert said in house.problem
 
 
 def test_oversized_member_list_is_an_error():
-    house = House(()).fetch_members(URLS[:1])
+    house = QueryHarness(()).fetch_members(URLS[:1])
     source = house.upstream.last.answer()
     for _ in range(BYTES_MAX // 65536):
         source.taker.piece(b" " * 65536)
@@ -148,7 +148,7 @@ def test_oversized_member_list_is_an_error():
 
 
 def test_truncated_member_list_is_an_error():
-    house = House(()).fetch_members(URLS[:1])
+    house = QueryHarness(()).fetch_members(URLS[:1])
     source = house.upstream.last.answer()
     source.taker.piece(b"[")
     source.taker.broken("reset")
@@ -156,7 +156,7 @@ def test_truncated_member_list_is_an_error():
 
 
 def test_each_peer_has_its_own_timeout():
-    house = House(()).fetch_members()
+    house = QueryHarness(()).fetch_members()
     house.upstream.last.answer().taker.piece(b"[")
     house.world.run(QUERY_TIMEOUT_SECONDS - 0.1)
     assert len(house.upstream.asked) == 1
@@ -169,7 +169,7 @@ def test_each_peer_has_its_own_timeout():
 
 
 def test_cancelling_aborts_the_query_immediately():
-    house = House(()).fetch_members()
+    house = QueryHarness(()).fetch_members()
     house.question.cancel()
     assert isinstance(house.result, CancelledError)
     assert house.upstream.last.cancelled

@@ -10,20 +10,20 @@ ORIGIN = "Access-Control-Allow-Origin"
 
 
 def test_local_proxy_path_lists_the_endpoints(house, make_house):
-    answer = make_house(ONE, TWO).ask("GET /v2/config/local/proxy")
-    assert answer.status == 200
-    assert answer.body == f'{{"endpoints":["{ONE}","{TWO}"]}}\n'.encode()
-    assert answer["Content-Type"] == "text/plain; charset=utf-8"
-    assert answer[ORIGIN] == "*"
+    response = make_house(ONE, TWO).ask("GET /v2/config/local/proxy")
+    assert response.status == 200
+    assert response.body == f'{{"endpoints":["{ONE}","{TWO}"]}}\n'.encode()
+    assert response["Content-Type"] == "text/plain; charset=utf-8"
+    assert response[ORIGIN] == "*"
     house.endpoints.replace([])
     assert house.ask("GET /v2/config/local/proxy").body == b'{"endpoints":[]}\n'
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE", "HEAD"])
 def test_local_proxy_path_rejects_writes(house, method):
-    answer = house.ask(f"{method} /v2/config/local/proxy")
-    assert answer.status == 405
-    assert answer["Allow"] == "GET"
+    response = house.ask(f"{method} /v2/config/local/proxy")
+    assert response.status == 405
+    assert response["Allow"] == "GET"
     assert not house.upstream.asked
 
 
@@ -35,34 +35,34 @@ def test_other_paths_are_forwarded(house, path):
 
 @pytest.mark.parametrize("path", ["/v2/keys/a", "/nowhere", "/v2/config/local/proxy"])
 def test_options_request_is_served_by_the_proxy(house, path):
-    answer = house.ask(f"OPTIONS {path}")
-    assert (answer.status, answer.body) == (200, b"")
-    assert answer[ORIGIN] == "*"
+    response = house.ask(f"OPTIONS {path}")
+    assert (response.status, response.body) == (200, b"")
+    assert response[ORIGIN] == "*"
     assert not house.upstream.asked
 
 
 def test_options_asterisk_is_served_by_the_proxy(house):
-    answer = house.ask("OPTIONS *")
-    assert answer.status == 200
-    assert answer[ORIGIN] is None
+    response = house.ask("OPTIONS *")
+    assert response.status == 200
+    assert response[ORIGIN] is None
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "OPTIONS"])
 def test_unclean_path_is_redirected_before_other_checks(make_house, method):
     for mode in ("on", "readonly"):
         house = make_house(ONE, proxy=mode)
-        answer = house.ask(f"{method} /v2//keys/a?x=1")
-        assert answer.status == 301
-        assert answer["Location"] == "/v2/keys/a?x=1"
-        assert answer[ORIGIN] is None
+        response = house.ask(f"{method} /v2//keys/a?x=1")
+        assert response.status == 301
+        assert response["Location"] == "/v2/keys/a?x=1"
+        assert response[ORIGIN] is None
         assert not house.upstream.asked
 
 
 def test_connect_method_is_rejected(house, read):
     client = house.connect().send("CONNECT a:1 HTTP/1.1\r\nHost: a:1\r\n\r\n")
-    (answer,) = read(client.said)
-    assert answer.status == 404
-    assert answer[ORIGIN] is None
+    (response,) = read(client.said)
+    assert response.status == 404
+    assert response[ORIGIN] is None
     assert not house.upstream.asked
 
 
@@ -70,12 +70,12 @@ def test_connect_method_is_rejected(house, read):
 def test_read_only_proxy_rejects_everything_but_get(make_house, method):
     house = make_house(ONE, proxy="readonly")
     for path in ("/v2/keys/a", "/v2/config/local/proxy"):
-        answer = house.ask(f"{method} {path}")
-        assert (answer.status, answer.body) == (501, b"")
-        assert [name for name, _ in answer.headers if name != "Content-Length"] == [
+        response = house.ask(f"{method} {path}")
+        assert (response.status, response.body) == (501, b"")
+        assert [name for name, _ in response.headers if name != "Content-Length"] == [
             "Date"
         ]
-        assert (answer["Content-Length"] is None) == (method == "HEAD")
+        assert (response["Content-Length"] is None) == (method == "HEAD")
     assert not house.upstream.asked
 
 
@@ -89,21 +89,21 @@ def test_read_only_proxy_forwards_get(make_house):
 def test_proxy_serves_its_own_metrics_for_any_method_and_mode(make_house, method):
     for mode in ("on", "readonly"):
         house = make_house(ONE, proxy=mode)
-        answer = house.ask(f"{method} /metrics")
-        assert answer.status == 200
-        assert answer.body == (b"" if method == "HEAD" else b"# the page\n")
-        assert answer["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
-        assert answer[ORIGIN] is None
+        response = house.ask(f"{method} /metrics")
+        assert response.status == 200
+        assert response.body == (b"" if method == "HEAD" else b"# the page\n")
+        assert response["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
+        assert response[ORIGIN] is None
         assert not house.upstream.asked
 
 
 def test_cors_headers_come_from_the_proxy_not_the_member(make_house, read):
     house = make_house(ONE, cors=("http://a.example",))
-    for origin, told in (("http://a.example", True), ("http://b.example", False)):
+    for origin, reported in (("http://a.example", True), ("http://b.example", False)):
         client = house.send(f"GET /a\r\nOrigin: {origin}\r\n")
         house.upstream.last.answer(200, b"", length=0)
-        (answer,) = read(client.said)
-        assert answer[ORIGIN] == (origin if told else None)
+        (response,) = read(client.said)
+        assert response[ORIGIN] == (origin if reported else None)
 
 
 def test_same_origin_response_gets_no_cors_headers(make_house, read):
@@ -111,8 +111,8 @@ def test_same_origin_response_gets_no_cors_headers(make_house, read):
     client = house.send("GET /ui/api/me\r\nOrigin: http://b.example\r\n")
     fields = ((b"Cross-Origin-Resource-Policy", b"same-origin"),)
     house.upstream.last.answer(200, b"", fields, length=0)
-    (answer,) = read(client.said)
-    assert answer.headers == [
+    (response,) = read(client.said)
+    assert response.headers == [
         ("Content-Length", "0"),
         ("Cross-Origin-Resource-Policy", "same-origin"),
     ]

@@ -43,7 +43,7 @@ class Process(MemberProcess):
         return self.room
 
 
-class House:
+class ProxyMachine:
     """A fake machine on which a proxy can be started and restarted."""
 
     process_kind = Process
@@ -74,9 +74,9 @@ class House:
         for _ in range(int(seconds / 0.01)):
             self.reactor.advance(0.01)
 
-    def dialled(self):
+    def pending_connections(self):
         """Return the host and port of each pending connection attempt."""
-        return [(each[0], each[1]) for each in self.reactor.tcpClients]
+        return [(tcpclient[0], tcpclient[1]) for tcpclient in self.reactor.tcpClients]
 
     def connect(self):
         """Complete the latest connection attempt, and return its transport."""
@@ -92,7 +92,7 @@ class House:
         factory.clientConnectionFailed(None, Failure(ConnectionDone()))
         self.run()
 
-    def tell_members(self, members=MEMBERS):
+    def send_member_list(self, members=MEMBERS):
         """
         Respond like etcd: fail the AMP query, then send the member list over HTTP.
         """
@@ -130,24 +130,24 @@ class House:
 
 @pytest.fixture
 def house():
-    made = House()
+    instance = ProxyMachine()
 
     def observe(event):
         if str(event.get("log_namespace", "")).startswith("kvd.server.proxy"):
             text = event["log_format"].format(**event)
-            made.lines.append((event["log_level"].name, text))
+            instance.lines.append((event["log_level"].name, text))
 
     globalLogPublisher.addObserver(observe)
-    yield made
+    yield instance
     globalLogPublisher.removeObserver(observe)
 
 
 def test_proxy_fetches_the_member_list_and_then_serves(house):
     house.start(warnings=["option x is odd"], source="kvd.yml")
     assert not house.reactor.ports["127.0.0.1", 2379].reading
-    assert house.dialled() == [("10.0.0.1", 2380)]
+    assert house.pending_connections() == [("10.0.0.1", 2380)]
     assert house.served == []
-    house.tell_members()
+    house.send_member_list()
     assert house.served == [None]
     assert house.process.said == [("prepare", 2), "recovered", "serving"]
     assert house.reactor.ports["127.0.0.1", 2379].reading
@@ -157,7 +157,7 @@ def test_proxy_fetches_the_member_list_and_then_serves(house):
     house.line("info", "peer URLs http://10.0.0.1:2380")
     house.line("info", "ready to serve")
     transport = house.client(GET)
-    assert house.dialled() == [("10.0.0.2", 2379)]
+    assert house.pending_connections() == [("10.0.0.2", 2379)]
     protocol, upstream = house.connect()
     assert upstream.value().startswith(b"GET /v2/keys/a HTTP/1.1\r\n")
     protocol.dataReceived(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
@@ -173,25 +173,25 @@ def test_proxy_serves_and_keeps_retrying_if_no_peer_responds(house):
     assert house.served == [None]
     assert b" 503 Service Unavailable\r\n" in house.client(GET).value()
     house.run(1.1)
-    house.tell_members()
+    house.send_member_list()
     house.client(GET)
-    assert house.dialled() == [("10.0.0.2", 2379)]
+    assert house.pending_connections() == [("10.0.0.2", 2379)]
     house.stop()
 
 
 def test_restarted_proxy_queries_the_saved_peer_urls(house):
-    house.start().tell_members()
+    house.start().send_member_list()
     house.stop()
     house.lines.clear()
     house.start()
     house.line("info", "http://10.0.0.2:2380 (read from the data directory)")
-    assert house.dialled() == [("10.0.0.2", 2380)]
+    assert house.pending_connections() == [("10.0.0.2", 2380)]
     house.stop()
 
 
 def test_peer_urls_can_be_passed_to_the_service(house):
     house.start(peer_urls=["http://10.9.9.9:2380"])
-    assert house.dialled() == [("10.9.9.9", 2380)]
+    assert house.pending_connections() == [("10.9.9.9", 2380)]
     house.stop()
 
 
@@ -212,7 +212,7 @@ def test_client_connections_are_limited_by_process_capacity(house):
 
     house.process_kind = Poor
     house.start()
-    house.tell_members()
+    house.send_member_list()
     metrics = GET.replace(b"/v2/keys/a", b"/metrics")
     assert (
         b'\nkvd_limit{option="connections-max"} 1.0\n' in house.client(metrics).value()
@@ -226,7 +226,7 @@ def test_metrics_report_forwarded_requests(house):
         Config(**{**_fields(CONFIG), "listen_metrics_urls": ("http://[::1]:9",)})
     )
     house.line("warn", "listen-metrics-urls is ignored")
-    house.tell_members()
+    house.send_member_list()
     house.client(GET)
     protocol, _ = house.connect()
     protocol.dataReceived(
@@ -318,12 +318,12 @@ def test_second_stop_waits_for_the_same_shutdown(house):
     stops = [service.stopService(), service.stopService()]
     house.run(6)
     stops.append(service.stopService())
-    assert [each.called for each in stops] == [True, True, True]
+    assert [stop.called for stop in stops] == [True, True, True]
     house.line("info", "stopped")
 
 
 def test_stop_closes_a_watch_and_its_member_connection(house):
-    house.start().tell_members()
+    house.start().send_member_list()
     transport = house.client(GET.replace(b"/a ", b"/a?wait=true "))
     protocol, upstream = house.connect()
     protocol.dataReceived(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -337,7 +337,7 @@ def test_stop_closes_a_watch_and_its_member_connection(house):
 def test_proxy_keeps_running_if_peer_urls_cannot_be_saved(house):
     house.start()
     house.disk.failing_syncs = 1
-    house.tell_members()
+    house.send_member_list()
     assert house.served == [None]
     house.line("error", "cannot save the peer URLs")
     house.stop()
@@ -346,7 +346,7 @@ def test_proxy_keeps_running_if_peer_urls_cannot_be_saved(house):
 NOWHERE = attrs.evolve(CONFIG, initial_cluster=())
 
 
-class Finding:
+class FakeDiscovery:
     """A fake discovery whose result the test supplies."""
 
     def __init__(self):
@@ -359,32 +359,32 @@ class Finding:
 
 
 def test_proxy_finds_the_members_by_discovery(house):
-    find = Finding()
+    find = FakeDiscovery()
     house.start(NOWHERE, find=find)
-    assert house.dialled() == []
+    assert house.pending_connections() == []
     find.told.callback(("http://10.0.0.1:2380",))
     house.run()
-    assert house.dialled() == [("10.0.0.1", 2380)]
-    house.tell_members()
+    assert house.pending_connections() == [("10.0.0.1", 2380)]
+    house.send_member_list()
     assert house.served == [None]
     house.stop()
     # The discovered URLs were saved, so the next start skips discovery.
     house.start(NOWHERE, find=find)
-    assert house.dialled() == [("10.0.0.2", 2380)]
+    assert house.pending_connections() == [("10.0.0.2", 2380)]
     assert find.asked == 1
     house.stop()
 
 
 def test_proxy_with_known_peer_urls_skips_discovery(house):
-    find = Finding()
+    find = FakeDiscovery()
     house.start(find=find)
-    assert house.dialled() == [("10.0.0.1", 2380)]
+    assert house.pending_connections() == [("10.0.0.1", 2380)]
     assert find.asked == 0
     house.stop()
 
 
 def test_proxy_startup_fails_if_discovery_fails(house):
-    find = Finding()
+    find = FakeDiscovery()
     house.start(NOWHERE, find=find)
     find.told.errback(ConfigError(["discovery-srv: nobody"]))
     house.run()
@@ -394,7 +394,7 @@ def test_proxy_startup_fails_if_discovery_fails(house):
 
 
 def test_stop_cancels_discovery(house):
-    house.start(NOWHERE, find=Finding())
+    house.start(NOWHERE, find=FakeDiscovery())
     house.stop()
     assert not any(level == "critical" for level, _ in house.lines)
     assert house.process.said == [("prepare", 2)]
