@@ -135,9 +135,10 @@ class SortedMap(Generic[K, V]):
 
     def count(self, start: K, end: K | None) -> int:
         """
-        Count the keys from ``start`` on that are below ``end``; None: all of them.
+        Count the keys in ``[start, end)``. An ``end`` of None means no upper bound.
 
-        The time depends on changes since the last count, not on what is counted.
+        The cost does not depend on the size of the range. The first count after a
+        change rebuilds an index of run sizes.
         """
         before = self._before
         if before is None:
@@ -197,7 +198,7 @@ class SortedMap(Generic[K, V]):
         return keys, values
 
     def remove_between(self, start: K, end: K | None) -> None:
-        """Remove all keys from ``start`` on that are below ``end``; whole runs at once."""
+        """Remove all keys in ``[start, end)``, dropping whole runs where possible."""
         lasts = self._lasts
         at = bisect_left(lasts, start)
         if at == len(lasts):

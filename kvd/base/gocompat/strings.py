@@ -79,10 +79,11 @@ class MediaTypeError(ValueError):
 
 def unescape(data: bytes, original: bytes = b"") -> bytes:
     """
-    Percent escapes to bytes, in one pass.
+    Decode percent escapes in a single pass.
 
-    :param original: the data as it came, if it is shown otherwise than it is read.
-    :raises BadEscapeError: naming the first bad one.
+    :param original: the input to quote in an error message, if it differs from
+        ``data``.
+    :raises BadEscapeError: for the first malformed escape.
     """
     if _PERCENT not in data:
         return data

@@ -36,9 +36,9 @@ class CallQueue:
 
     def close(self, reason: str = STOPPING) -> None:
         """
-        Refuse all calls that wait or come later; those at the port go on.
+        Reject all queued and future calls. Calls that reached the port continue.
 
-        :param reason: the reason that their clients get.
+        :param reason: the error message for their clients.
         """
         self._close_reason = reason
         waiting, self._waiting = self._waiting, {}

@@ -47,14 +47,14 @@ STOPPED = "the member has stopped"
 @attrs.frozen(kw_only=True)
 class CallRequest:
     """
-    The request of a call: a head and a body that need no parsing any more.
+    The method, target, headers and body of a :class:`Call`, already parsed.
 
-    :ivar target: path and query, escaped.
-    :ivar fields: header fields, without those that say where a body ends.
-    :ivar body: all of it; None if that is more than so many bytes.
-    :ivar prefix: part of the path that an outer server has taken off, escaped.
-    :ivar is_http10: HTTP/1.0.
-    :ivar trusted: true if its ``Host`` is not checked against ``host-whitelist``.
+    :ivar target: the percent-encoded path and query.
+    :ivar fields: the header fields, except those that describe the body's framing.
+    :ivar body: takes a size limit in bytes, and returns the body, or None if it is
+        larger.
+    :ivar prefix: the percent-encoded path prefix that an enclosing site has consumed.
+    :ivar trusted: true to skip checking ``Host`` against ``host-whitelist``.
     :ivar web_request: the original request, if a ``twisted.web`` site received it.
     """
 

@@ -33,20 +33,21 @@ NO_CLIENT = Client()
 
 class Request:
     """
-    One complete request, as a handler gets it.
+    A complete, parsed HTTP request, as passed to a handler.
 
-    :ivar path: decoded and clean, with surrogateescape.
-    :ivar query: query string as sent, with surrogateescape; empty when there is none.
-    :ivar is_http10: HTTP/1.0.
-    :ivar body: the body, if this route reads bodies.
-    :ivar form_problem: reason why the body cannot be read as a form, empty if it can.
-    :ivar form: its fields, if it was so long that it was read before it is answered.
-    :ivar client: its sender.
-    :ivar user: name of the user who was found for it; empty: none, or nobody has looked.
-    :ivar is_open_ended: true if its answer may take for ever, as that of a lock: it is
-        cancelled once the client sends no more, and when the server stops.
+    :ivar path: the normalized path, decoded with ``surrogateescape``.
+    :ivar query: the raw query string, decoded with ``surrogateescape``, or "".
+    :ivar block: the header fields.
+    :ivar body: the body, if the route reads one.
+    :ivar form_problem: why the body cannot be parsed as a form, or "" if it can.
+    :ivar form: the fields of a large form, which is parsed incrementally in advance.
+    :ivar client: the client that sent the request.
+    :ivar user: the authenticated user's name, or "" if there is none yet.
+    :ivar is_open_ended: true if the response may never come, as when waiting for a
+        lock. Such a request is canceled when the client half-closes or the server
+        stops.
     :ivar on_applied: records the request in the audit log, given the state machine's
-        result; None if it needs no such record, or has one already.
+        result. None if no record is needed, or one was already written.
     """
 
     def __init__(
@@ -186,12 +187,12 @@ ResponseObserver: TypeAlias = Callable[[Request, AnyResponse | None], None]
 
 class PendingResponse:
     """
-    An answer that comes in a later turn, for the busiest requests.
+    A lightweight substitute for a Deferred response, used by the busiest routes.
 
-    It does what is needed of a Deferred, at a tenth of the cost: there is one listener, and
-    whoever gives the answer has caught all errors.
+    It costs a tenth as much, because it has a single listener and no error path. The
+    code that delivers the response must handle all errors itself.
 
-    :param on_cancel: called when nobody listens any more.
+    :param on_cancel: called if the listener cancels.
     """
 
     def __init__(self, on_cancel: Callable[[], None]) -> None:

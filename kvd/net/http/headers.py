@@ -56,16 +56,18 @@ HEADERS_TOO_LARGE = "431 Request Header Fields Too Large"
 
 class HeaderBlock(ValueClass):
     """
-    The header fields of one request, parsed and checked.
+    The parsed and validated header fields of one request.
 
-    :ivar length: length of the body as declared, 0 when there is none.
-    :ivar keep_alive: whether an HTTP/1.1 connection stays open afterwards.
-    :ivar keep_alive_http10: whether an HTTP/1.0 client asked to keep it open.
-    :ivar has_ambiguous_framing: framed in two ways at once; answered, then closed.
-    :ivar awaits_continue: the client waits for ``100 Continue``.
-    :ivar expects_other: true if it expects something other than ``100-continue``.
-    :ivar form: whether a body is a form; ``form_problem`` why it cannot be read.
-    :ivar authorization: the client's credentials, unchecked; in no ``repr``.
+    :ivar length: the declared body length, or 0 if there is none.
+    :ivar keep_alive: whether an HTTP/1.1 connection stays open after the response.
+    :ivar keep_alive_http10: whether an HTTP/1.0 client requested keep-alive.
+    :ivar has_ambiguous_framing: true if both ``Content-Length`` and
+        ``Transfer-Encoding`` are present. The connection is closed after the response.
+    :ivar awaits_continue: true if the client is waiting for ``100 Continue``.
+    :ivar expects_other: true if ``Expect`` has a value other than ``100-continue``.
+    :ivar form: whether the body is a URL-encoded form.
+    :ivar form_problem: the error message for an invalid ``Content-Type``, or "".
+    :ivar authorization: the client's unverified credentials, which ``repr`` omits.
     """
 
     __slots__ = (
@@ -138,11 +140,12 @@ class HeaderBlockCache:
 
     def parse(self, block: bytes, is_http10: bool) -> HeaderBlock:
         """
-        Parse and check a header block.
+        Parse and validate a header block, and cache it if possible.
 
-        :param block: all header lines, the last without its line end.
-        :param is_http10: HTTP/1.0, which has no transfer codings and needs no Host.
-        :raises Refusal: for a malformed block, or one with too many fields.
+        :param block: all header lines, without the final line ending.
+        :param is_http10: true for HTTP/1.0, which has no transfer codings and needs no
+            ``Host``.
+        :raises RequestRejected: the block is malformed or has too many fields.
         """
         parsed = _parse_fields(
             _split_fields(block, self._count_max), is_http10=is_http10

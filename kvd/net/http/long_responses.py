@@ -27,13 +27,15 @@ def incremental_response(
     bodiless: bool = False,
 ) -> Deferred[AnyResponse]:
     """
-    Make an answer whose body has many pieces, each in a slice of its own.
+    Build a response from an iterator, rendering one chunk per time slice.
 
-    Go tells the length of a short body and sends a longer one in chunks.
+    As in Go, a short body is sent with ``Content-Length`` and a longer one with chunked
+    encoding.
 
-    :param chunks: may be empty, some of them; each takes a bounded time.
-    :param held_bytes: size of what stays in memory until the last piece is made.
-    :param bodiless: the answer to HEAD.
+    :param chunks: the body. Each chunk must take a bounded time to produce, and may be
+        empty.
+    :param held_bytes: the memory that stays in use until the last chunk is produced.
+    :param bodiless: true for a HEAD request.
     """
 
     def render_first_chunks() -> Generator[None, None, AnyResponse]:

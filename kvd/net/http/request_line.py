@@ -44,15 +44,15 @@ class Http2PrefaceError(NotHttpError):
 
 class RequestLine(ValueClass):
     """
-    The parsed first line of a request.
+    A parsed HTTP request line.
 
-    :ivar path: decoded, with surrogateescape, not yet clean.
-    :ivar clean: whether it is known to be clean already.
-    :ivar query: raw, with surrogateescape.
-    :ivar is_http10: HTTP/1.0.
-    :ivar host: host of an absolute target, which counts instead of the Host field.
-    :ivar secure: true if it came over TLS, which is known to its connection.
-    :ivar prefix: part of the path that an outer server has taken off, escaped.
+    :ivar path: the path, decoded with ``surrogateescape`` but not yet normalized.
+    :ivar clean: true if the path is already known to be normalized.
+    :ivar query: the raw query string, decoded with ``surrogateescape``.
+    :ivar host: the host of an absolute-form target, which overrides the ``Host``
+        header.
+    :ivar secure: true if the request arrived over TLS. The connection sets this.
+    :ivar prefix: the percent-encoded path prefix that an enclosing site has consumed.
     """
 
     __slots__ = (

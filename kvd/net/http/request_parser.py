@@ -242,7 +242,11 @@ class RequestParser:
     def _parse_head(
         self, line: bytes, block: bytes, common_line: RequestLine | None = None
     ) -> ParsedRequest | None:
-        """:param common_line: the line, where it was found to be a usual one."""
+        """
+        Parse a request line and a header block, and route the request.
+
+        :param common_line: the request line, if the fast path has already parsed it.
+        """
         if len(line) > self._settings.request_line_bytes_max:
             raise RequestRejected(HEADERS_TOO_LARGE)
         parsed = common_line or parse_request_line(line, first=self._first)

@@ -124,11 +124,11 @@ class ResponseEncoder:
         connection: bytes,
     ) -> bytes:
         """
-        Encode any response.
+        Encode any complete response.
 
-        :param is_http10: the request was HTTP/1.0.
-        :param bodiless: the request was HEAD.
-        :param connection: the header of that name, empty for none.
+        :param is_http10: true if the request was HTTP/1.0.
+        :param bodiless: true if the request was HEAD.
+        :param connection: the encoded ``Connection`` header, or ``b""``.
         """
         body = response.body
         framing = b""

@@ -32,21 +32,21 @@ _READABLE: Final = 1  # EPOLLIN
 
 class PollSet:
     """
-    Polls the connections of a port; the reactor sees all of them as one reader.
+    Polls the connections of a port, and appears to the reactor as a single reader.
 
-    Twisted's own way costs a small request a fourth of its time: a logging context and
-    several checks for each readable socket, and for each answer two changes to the
-    reactor's poll set and an event, to learn that the socket can be written, which
-    nearly every socket can. Here the readable sockets are read in one loop, and an
-    answer goes to its socket in the same turn. Only a socket that is full goes to the
-    reactor.
+    Twisted's event handling takes a quarter of the time of a small request. It creates
+    a logging context and runs several checks for each readable socket. For each
+    response it modifies its poll set twice and waits for a writable event, although the
+    socket is almost always writable. This class instead reads all ready sockets in one
+    loop, and sends each response in the same reactor iteration. Only a socket whose
+    send buffer is full is handed to the reactor.
 
-    Small answers are sent together, a few at a time: each of them may wake a sleeping
-    client, and that costs the server more than the sending.
+    Small responses are sent in batches, because each send may wake a sleeping client,
+    which costs the server more than the send itself.
 
-    :param poller: the poller, which no other poll set uses.
-    :param read_seconds: time limit for reading in one turn.
-    :ivar iteration: grows with each round of reading or writing.
+    :param poller: an epoll object for the exclusive use of this poll set.
+    :param read_seconds: the time limit for reading per reactor iteration.
+    :ivar iteration: incremented for each round of reading or writing.
     """
 
     def __init__(

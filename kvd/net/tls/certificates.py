@@ -73,12 +73,12 @@ def issue(
     key: ec.EllipticCurvePrivateKey | None = None,
 ) -> CertificateWithKey:
     """
-    Make a certificate for a server, a client or both.
+    Create a certificate for a server, a client or both.
 
-    :param authority: signs it, None: itself.
-    :param hosts: names and addresses that it is for.
-    :param not_before: time from which it is valid; just before ``now`` if nothing is said.
-    :param key: its private key; a new one if nothing is said.
+    :param authority: the CA that signs it, or None to self-sign it.
+    :param hosts: the DNS names and IP addresses for which it is valid.
+    :param not_before: the start of its validity. The default is shortly before ``now``.
+    :param key: its private key. By default, a new key is generated.
     """
     extensions: list[tuple[x509.ExtensionType, bool]] = [
         (x509.BasicConstraints(ca=False, path_length=None), True),

@@ -59,11 +59,13 @@ class InnerFactory(Shape):
 @attrs.frozen(kw_only=True)
 class HandshakePolicy:
     """
-    The limits and callbacks of handshakes.
+    The limits and callbacks that apply to TLS handshakes.
 
-    :ivar check: checks a connection whose certificate OpenSSL accepts.
-    :ivar on_failure: called for each failed handshake with address and reason.
-    :ivar on_success: called with each protocol that has taken its place.
+    :ivar check: runs further checks on a connection whose certificate OpenSSL has
+        accepted.
+    :ivar on_failure: called with the peer's address and the reason when a handshake
+        fails.
+    :ivar on_success: called with the application protocol once it is connected.
     """
 
     clock: IReactorTime

@@ -16,17 +16,20 @@ _FIXTURES: Final = "fixtures"
 @attrs.frozen(kw_only=True)
 class TlsSettings:
     """
-    The TLS options of the clients' or of the peers' port.
+    The TLS options of the client port or the peer port.
 
-    :ivar prefix: beginning of the options' names, for the operator: ``peer-`` or empty.
-    :ivar auto_tls_dir: folder for a certificate of our own making; empty: none is made
-        (``auto-tls``).
-    :ivar client_cert_auth: clients must show a certificate of
-        ``trusted_ca_file``; they must, too, whenever that file is set, as in etcd.
-    :ivar allowed_cn: common names that a client's certificate may have, empty: any.
-    :ivar allowed_hostname: DNS names of which it must be for one, empty: any.
-    :ivar cipher_suites: Go's names; of use with TLS 1.2 only. Empty: our choice.
-    :ivar versions: the oldest and the newest one, as ``TLS1.2``; empty: TLS 1.2, and any.
+    :ivar prefix: the prefix of the option names in error messages, ``peer-`` or "".
+    :ivar auto_tls_dir: the directory for the ``auto-tls`` certificate, or "" if none is
+        generated.
+    :ivar client_cert_auth: true if clients must present a certificate signed by a CA in
+        ``trusted_ca_file``. As in etcd, setting that file also requires one.
+    :ivar allowed_cn: the allowed common names of client certificates. Empty allows any.
+    :ivar allowed_hostname: host names, one of which a client certificate must match.
+        Empty allows any.
+    :ivar cipher_suites: Go's names of the TLS 1.2 suites to enable. Empty selects the
+        defaults.
+    :ivar versions: the minimum and maximum version, such as ``TLS1.2``. Empty strings
+        mean TLS 1.2 and no maximum.
     """
 
     prefix: str = ""
