@@ -18,7 +18,9 @@ def timeline():
 def process_on(timeline, rate=1.0, crashed=lambda: None, after_iteration=lambda: None):
     machine = DriftingClock(timeline, epoch_ns=10**18)
     machine.set_rate(rate)
-    return SimulatedProcess(timeline, machine, crashed=crashed, after_iteration=turned)
+    return SimulatedProcess(
+        timeline, machine, crashed=crashed, after_iteration=after_iteration
+    )
 
 
 def test_calls_of_one_moment_run_in_the_order_they_were_asked_for(timeline):

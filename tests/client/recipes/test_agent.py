@@ -310,7 +310,7 @@ def test_an_answer_whose_body_is_not_read_does_not_count(cluster, registry, netw
     del asked
     network.sent.clear()
     gc.collect()
-    loads = agent._services["web"].balancer._current()
+    loads = agent._services["web"].balancer._current_loads()
     assert [each.in_flight for each in loads] == [0, 0]
 
 
@@ -321,7 +321,7 @@ def test_an_answer_without_a_body_is_complete(cluster, registry, network):
     response.length = 0
     network.last.outcome.callback(response)
     answer = result(asked)
-    loads = agent._services["web"].balancer._current()
+    loads = agent._services["web"].balancer._current_loads()
     assert (answer.code, loads[0].in_flight) == (204, 0)
 
 
