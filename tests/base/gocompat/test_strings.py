@@ -145,16 +145,16 @@ def test_lines_of_a_chunked_body_are_bounded():
 
 def test_usual_header_blocks_are_remembered_but_not_all():
     blocks = HeaderBlockCache(count_max=500)
-    first = blocks.judge(b"Host: a", False)
+    first = blocks.parse(b"Host: a", False)
     assert blocks.known == {b"Host: a": first}
-    blocks.judge(b"Host: b", True)
-    blocks.judge(b"Host: c\nA: b", False)
+    blocks.parse(b"Host: b", True)
+    blocks.parse(b"Host: c\nA: b", False)
     assert len(blocks.known) == 1
     for number in range(3_000):
-        blocks.judge(b"Host: a\r\nX: %d" % number, False)
+        blocks.parse(b"Host: a\r\nX: %d" % number, False)
     assert len(blocks.known) <= 1_024
     size = len(blocks.known)
-    blocks.judge(b"Host: a\r\nX: " + b"x" * 3_000, False)
+    blocks.parse(b"Host: a\r\nX: " + b"x" * 3_000, False)
     assert len(blocks.known) == size
 
 
@@ -162,14 +162,14 @@ def test_a_refused_block_is_refused_again():
     blocks = HeaderBlockCache(count_max=500)
     for _ in range(2):
         with pytest.raises(RequestRejected):
-            blocks.judge(b"Host: a\r\nHost: a", False)
+            blocks.parse(b"Host: a\r\nHost: a", False)
     assert not blocks.known
 
 
 @pytest.mark.parametrize("digits", ["9223372036854775808", "9" * 20])
 def test_a_length_beyond_63_bits_is_refused(digits):
     with pytest.raises(RequestRejected):
-        HeaderBlockCache(count_max=9).judge(
+        HeaderBlockCache(count_max=9).parse(
             f"Host: a\r\nContent-Length: {digits}".encode(), False
         )
 

@@ -216,9 +216,9 @@ def test_a_slow_handshake_is_given_up(certificates):
     protocol = factory.buildProtocol(ADDRESS)
     wire = Wire(protocol, Nobody(), clock)
     clock.advance(4.9)
-    assert not wire.expiry_dates[0][1].disconnecting
+    assert not wire.ends[0][1].disconnecting
     clock.advance(0.2)
-    assert wire.expiry_dates[0][1].disconnecting
+    assert wire.ends[0][1].disconnecting
     wire.end()
     assert list(port._rejections_logged) == ["timed out after 5 seconds"]
     assert heard == []
@@ -242,7 +242,7 @@ def test_of_too_many_handshakes_the_oldest_ends(certificates):
     port = server(certificates, clock, pending_max=2)
     factory = port.accept(Factory.forProtocol(lambda: Echo([])))
     wires = [Wire(factory.buildProtocol(ADDRESS), Nobody(), clock) for _ in range(3)]
-    ended = [wire.expiry_dates[0][1].disconnecting for wire in wires]
+    ended = [wire.ends[0][1].disconnecting for wire in wires]
     assert ended == [True, False, False]
     for wire in wires:
         wire.end()
@@ -256,12 +256,12 @@ def test_many_long_handshakes_find_no_room(certificates):
     wires = [Wire(factory.buildProtocol(ADDRESS), Nobody(), clock) for _ in range(3000)]
     hello = b"\x01" + (100_000).to_bytes(3) + bytes(8000)
     for _ in range(2):
-        assert not any(wire.expiry_dates[0][1].disconnecting for wire in wires)
+        assert not any(wire.ends[0][1].disconnecting for wire in wires)
         for wire in wires:
             record = b"\x16\x03\x01" + len(hello).to_bytes(2) + hello
-            wire.expiry_dates[0][0].dataReceived(record)
+            wire.ends[0][0].dataReceived(record)
         hello = bytes(6000)
-    ended = sum(wire.expiry_dates[0][1].disconnecting for wire in wires)
+    ended = sum(wire.ends[0][1].disconnecting for wire in wires)
     assert 1000 < ended < 3000
     for wire in wires:
         wire.end()
@@ -283,7 +283,7 @@ def test_a_request_that_comes_with_the_end_of_a_handshake_may_be_long(certificat
     endpoint.connect(Factory.forProtocol(Speaker))
     dialled = plain.factory.buildProtocol(ADDRESS)
     wire = Wire(factory.buildProtocol(ADDRESS), dialled, clock)
-    (accepted, below), (_, above) = wire.expiry_dates
+    (accepted, below), (_, above) = wire.ends
     accepted.dataReceived(above.value())
     above.clear()
     dialled.dataReceived(below.value())
@@ -299,7 +299,7 @@ def test_garbage_in_place_of_a_handshake_ends_quietly(certificates):
     port = server(certificates, clock)
     factory = port.accept(Factory.forProtocol(lambda: Echo([])))
     wire = Wire(factory.buildProtocol(ADDRESS), Nobody(), clock)
-    wire.expiry_dates[0][0].dataReceived(b"GET / HTTP/1.1\r\n\r\n")
+    wire.ends[0][0].dataReceived(b"GET / HTTP/1.1\r\n\r\n")
     wire.end()
     assert list(port._rejections_logged) == ["http request"]
     assert not clock.getDelayedCalls()
@@ -331,7 +331,7 @@ def test_cipher_suites_are_honoured_with_tls_1_2(certificates):
     dialling._current.outbound.set_max_proto_version(SSL.TLS1_2_VERSION)
     meeting = Meeting(accepting, dialling)
     assert meeting.said
-    server_end = meeting.wire.expiry_dates[0][0]
+    server_end = meeting.wire.ends[0][0]
     assert server_end.getHandle().get_cipher_name() == "ECDHE-ECDSA-AES256-GCM-SHA384"
 
 
@@ -344,9 +344,9 @@ def test_new_files_count_for_new_connections_and_old_ones_live_on(certificates):
     certificates.add("server", certificates.issue("renewed", hosts=["localhost"]))
     assert accepting.load()
     after = Meeting(accepting, dialling)
-    shown = after.wire.expiry_dates[1][0].getPeerCertificate().to_cryptography()
+    shown = after.wire.ends[1][0].getPeerCertificate().to_cryptography()
     assert shown.subject.rfc4514_string() == "CN=renewed"
-    before.wire.expiry_dates[1][0].wrappedProtocol.transport.write(b"again")
+    before.wire.ends[1][0].wrappedProtocol.transport.write(b"again")
     before.wire.carry()
     assert before.said == [b"echo hello", b"echo again"]
 
@@ -394,7 +394,7 @@ def test_a_client_that_is_revoked_cannot_resume_its_session(certificates):
         certificates.settings("client", trusted_ca_file="ca.pem"), clock
     )
     first = Meeting(accepting, dialling)
-    session = first.wire.expiry_dates[1][0].getHandle().get_session()
+    session = first.wire.ends[1][0].getHandle().get_session()
     assert session is not None
 
     def resuming(host):
@@ -480,7 +480,7 @@ def test_connections_before_the_member_serves_are_closed_silently(certificates):
     accepting = server(certificates)
     dialling = certificates.port(CA_ONLY, Clock())
     meeting = Meeting(accepting, dialling, served=False)
-    assert meeting.wire.expiry_dates[0][1].disconnecting
+    assert meeting.wire.ends[0][1].disconnecting
     meeting.end()
     assert (accepting.accepted, accepting.rejected) == (0, 0)
     assert meeting.heard == []
@@ -493,7 +493,7 @@ def test_handshakes_that_are_under_way_end_with_their_port(certificates):
     factory.doStart()
     wire = Wire(factory.buildProtocol(ADDRESS), Nobody(), clock)
     factory.doStop()
-    assert wire.expiry_dates[0][1].disconnecting
+    assert wire.ends[0][1].disconnecting
     wire.end()
     assert not clock.getDelayedCalls()
     assert port.rejected == 0
@@ -501,7 +501,7 @@ def test_handshakes_that_are_under_way_end_with_their_port(certificates):
 
 def test_a_dialled_member_need_not_answer_a_close(certificates):
     meeting = Meeting(server(certificates), certificates.port(CA_ONLY, Clock()))
-    (_, answered), (client, ours) = meeting.wire.expiry_dates
+    (_, answered), (client, ours) = meeting.wire.ends
     client.wrappedProtocol.transport.loseConnection()
     assert ours.disconnecting
     assert ours.value()  # the goodbye itself
@@ -546,7 +546,7 @@ def test_an_attempt_that_is_cancelled_ends_its_connection(certificates):
     wire = Wire(plain.factory.buildProtocol(ADDRESS), Nobody(), clock)
     attempt.cancel()
     assert outcome == ["CancelledError"]
-    assert wire.expiry_dates[0][1].disconnecting
+    assert wire.ends[0][1].disconnecting
     wire.end()
     assert not clock.getDelayedCalls()
 

@@ -43,7 +43,7 @@ def world():
     made = World()
 
     def observe(event):
-        if event.get("log_namespace") == "kvd.net.tls.rotation.Rotation":
+        if event.get("log_namespace") == "kvd.net.tls.rotation.CertificateReloader":
             line = event["log_format"].format(**event)
             made.lines.append(f"{event['log_level'].name}: {line}")
 

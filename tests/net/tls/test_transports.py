@@ -51,7 +51,7 @@ class Talk:
         self.heard = self.meeting.heard
         self.heard.clear()
         self.meeting.said.clear()
-        (self.server, self.below), (client, _) = self.meeting.wire.expiry_dates
+        (self.server, self.below), (client, _) = self.meeting.wire.ends
         self.client = client.getHandle()
         self.reads = 0
         handle = self.server.getHandle()
@@ -304,7 +304,7 @@ def test_a_client_that_renews_its_keys_all_the_time_is_cut_off(certificates, req
 
 def test_a_server_that_renews_its_keys_all_the_time_is_cut_off(certificates):
     talk = Talk(certificates)
-    dialled, below = talk.meeting.wire.expiry_dates[1]
+    dialled, below = talk.meeting.wire.ends[1]
     below.clear()
     writer = Writer(talk.secrets["SERVER_TRAFFIC_SECRET_0"], sequence=3)
     stream = writer.record(b"late", b"\x17")
@@ -374,6 +374,6 @@ def test_a_closed_connection_is_freed_at_once(talk):
     del talk.server.getHandle().recv  # the test's own
     transport = weakref.ref(talk.server)
     talk.meeting.end()
-    talk.meeting.wire.expiry_dates.clear()
+    talk.meeting.wire.ends.clear()
     talk.server = None
     assert transport() is None

@@ -90,11 +90,11 @@ class Wire:
     def __init__(self, server, client, *clocks):
         self.clocks = clocks
         self.lost = False
-        self.expiry_dates = []
+        self.ends = []
         for protocol in (server, client):
             transport = StringTransport(peerAddress=ADDRESS)
-            self.expiry_dates.append((protocol, transport))
-        for protocol, transport in self.expiry_dates:
+            self.ends.append((protocol, transport))
+        for protocol, transport in self.ends:
             protocol.makeConnection(transport)
 
     def carry(self):
@@ -104,8 +104,8 @@ class Wire:
             for clock in self.clocks:
                 clock.advance(0)  # small writes are joined until the turn is over
             for (_, source), (sink, sink_transport) in (
-                self.expiry_dates,
-                self.expiry_dates[::-1],
+                self.ends,
+                self.ends[::-1],
             ):
                 data = source.value()
                 source.clear()
@@ -118,7 +118,7 @@ class Wire:
         """Tell both that the connection is gone, once either wants it so."""
         if not self.lost:
             self.lost = True
-            for protocol, _ in self.expiry_dates:
+            for protocol, _ in self.ends:
                 protocol.connectionLost(Failure(ConnectionDone()))
 
 
