@@ -259,8 +259,8 @@ class Components:
             ),
             persistence=self.storage,
             is_removed=lambda member_id: member_id in cluster.removed,
-            may_go=lambda: self.raft.is_established,
-            folders=DirectoryIds(
+            is_removal_established=lambda: self.raft.is_established,
+            directory_ids=DirectoryIds(
                 founders=self.folder.founders,
                 begun=True,
                 own_id=settings.member_id,

@@ -54,14 +54,14 @@ class _CopiedFolder:
     def __getattr__(self, name):
         return getattr(self._inner, name)
 
-    def folder(self):
+    def directory_identity(self):
         def known(folder):
             if folder.founders.directory_ids:
                 return folder
             own = dict.fromkeys((1, 2, 3), folder.directory_id)
             return DirectoryIdentity(folder.directory_id, InitialMembers(own))
 
-        return self._inner.folder().addCallback(known)
+        return self._inner.directory_identity().addCallback(known)
 
     reset_directory_identity = folder
 

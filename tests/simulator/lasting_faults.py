@@ -103,7 +103,9 @@ class AvailabilityChecker:
         serving, floor = self._cluster.serving, self._cluster.sizes.disk_floor_bytes
         self._wait(
             "members to see that their disks have room again",
-            lambda: all(run.node.room.fits(floor) for run in serving()),
+            lambda: all(
+                run.node.disk_space.has_space_for_snapshot(floor) for run in serving()
+            ),
         )
         leader = self._cluster.leader()
         if leader is None or leader.cluster.feature_level < _LEVEL:
@@ -139,7 +141,9 @@ class AvailabilityChecker:
             return
         self._wait(
             "members to see that their disks have free space again",
-            lambda: all(run.node.room.fits(floor) for run in runs),
+            lambda: all(
+                run.node.disk_space.has_space_for_snapshot(floor) for run in runs
+            ),
         )
         renewals = {run: ask for run, ask in self._start_lease_clocks() if run in runs}
         self._check_slow_disks(leader, renewals)

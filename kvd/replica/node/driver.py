@@ -482,7 +482,7 @@ class Driver:
         if (
             self._restoring is None
             and self._unfinished is None
-            and self._snapshots.due()
+            and self._snapshots.is_due()
         ):
             members = self.raft.status().configuration
             meta = SnapshotMeta(self.raft.applied_index, self.applied_term, members)

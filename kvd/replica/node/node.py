@@ -255,7 +255,7 @@ class Node:
             self._leader_requests.stop()
 
     def _on_failure(self, failure: Failure) -> None:
-        self.driver.failed(failure)
+        self.driver.on_failure(failure)
 
     def _on_corrupt_state(self, why: str) -> None:
         """

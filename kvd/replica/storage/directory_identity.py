@@ -46,8 +46,8 @@ def encode_directory_identity(identity: DirectoryIdentity) -> bytes:
     """Encode a directory identity as text with a CRC line."""
     founders = identity.founders
     lines = f"kvd {FORMAT_VERSION}\nfolder {identity.directory_id:x}\n" + "".join(
-        f"founder {member_id:x} {folder_id:x}\n"
-        for member_id, folder_id in sorted(founders.directory_ids.items())
+        f"founder {member_id:x} {directory_id:x}\n"
+        for member_id, directory_id in sorted(founders.directory_ids.items())
     )
     if founders.feature_level > FIRST:
         lines += f"level {founders.feature_level}\n"
@@ -61,19 +61,19 @@ def decode_directory_identity(data: bytes) -> DirectoryIdentity:
     :raises ValueError: the data is corrupt.
     """
     problem = "the file with the data directory's ID is corrupt"
-    folder_id, level, folder_ids = 0, FIRST, {}
+    directory_id, level, directory_ids = 0, FIRST, {}
     try:
         for line in data.decode("ascii", "replace").splitlines():
             match line.split():
                 case ["folder", own]:
-                    folder_id = int(own, 16)
+                    directory_id = int(own, 16)
                 case ["founder", member_id, other]:
-                    folder_ids[int(member_id, 16)] = int(other, 16)
+                    directory_ids[int(member_id, 16)] = int(other, 16)
                 case ["level", number]:
                     level = int(number)
     except ValueError:
         raise ValueError(problem) from None
-    identity = DirectoryIdentity(folder_id, InitialMembers(folder_ids, level))
-    if not folder_id or data != encode_directory_identity(identity):
+    identity = DirectoryIdentity(directory_id, InitialMembers(directory_ids, level))
+    if not directory_id or data != encode_directory_identity(identity):
         raise ValueError(problem)
     return identity

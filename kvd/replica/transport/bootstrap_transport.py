@@ -79,8 +79,8 @@ class BootstrapTransport:
             ),
             peers={},
             is_removed=lambda _: False,
-            may_go=lambda: False,
-            folders=self._directory_ids,
+            is_removal_established=lambda: False,
+            directory_ids=self._directory_ids,
             may_lead=lambda _: False,
             facts=lambda: facts,
             deliver=lambda _: None,
@@ -90,8 +90,8 @@ class BootstrapTransport:
     def announce(self, founders: InitialMembers) -> None:
         """Set the initial members and directory IDs that are reported to peers."""
         identity = self._listener.identity
-        folder_id = founders.directory_ids[identity.member_id]
-        self._listener.identity = attrs.evolve(identity, folder_id=folder_id)
+        directory_id = founders.directory_ids[identity.member_id]
+        self._listener.identity = attrs.evolve(identity, directory_id=directory_id)
         self._directory_ids.founders = founders
 
     def start(self) -> None:
@@ -113,7 +113,7 @@ class BootstrapTransport:
             clock=self._clock,
             settings=PeerSettings(),
             identity=self._listener.identity,
-            folder_of=lambda _: UNKNOWN,
+            directory_id_of=lambda _: UNKNOWN,
         )
         for url in self._urls[member_id]:
             try:

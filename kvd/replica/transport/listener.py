@@ -87,8 +87,8 @@ class PeerListener:
     _snapshot_receiver: SnapshotReceiver
     _peers: Mapping[int, Peer]
     _is_removed: Callable[[int], bool]
-    _may_go: Callable[[], bool]
-    _folders: DirectoryIds
+    _is_removal_established: Callable[[], bool]
+    _directory_ids: DirectoryIds
     _may_lead: Callable[[int], bool]
     _facts: Callable[[], ClusterInfo]
     _deliver: Callable[[Message], None]
@@ -183,7 +183,7 @@ class PeerListener:
             # data loss.
             self._bootstrapped(_already_bootstrapped_reason(ours.member_id))
         if self._is_removed(hello.member_id):
-            if self._may_go():
+            if self._is_removal_established():
                 return HelloRejection(
                     RejectionCode.REMOVED,
                     f"member {hello.member_id:x} was removed from the cluster",
@@ -217,11 +217,13 @@ class PeerListener:
     def _has_lost_its_data(self, hello: HelloFields) -> bool:
         """Return whether the sender's directory ID differs from the one on record."""
         if hello.purpose is ConnectionPurpose.FOUNDING:
-            return not self._folders.may_bootstrap(hello.member_id, hello.directory_id)
+            return not self._directory_ids.may_bootstrap(
+                hello.member_id, hello.directory_id
+            )
         return self._has_other_directory_id(hello.member_id, hello.directory_id)
 
-    def _has_other_directory_id(self, member_id: int, folder_id: int) -> bool:
-        return self._folders.id_of(member_id) not in {UNKNOWN, folder_id}
+    def _has_other_directory_id(self, member_id: int, directory_id: int) -> bool:
+        return self._directory_ids.id_of(member_id) not in {UNKNOWN, directory_id}
 
     def _is_recognized(self, hello: HelloFields) -> bool:
         """
@@ -233,9 +235,9 @@ class PeerListener:
         """
         ours = self.identity
         return (
-            self._folders.id_of(hello.member_id) != UNKNOWN
+            self._directory_ids.id_of(hello.member_id) != UNKNOWN
             or hello.expected_directory_id == ours.directory_id
-            or self._folders.published(ours.member_id) == UNKNOWN
+            or self._directory_ids.published(ours.member_id) == UNKNOWN
         )
 
     def _is_remote(self, hello: HelloFields) -> bool:
@@ -278,7 +280,7 @@ class PeerListener:
         """
         Return this member's bootstrap progress, for an initial member that polls it.
         """
-        return BootstrapState(self._folders.founders, self._folders.begun)
+        return BootstrapState(self._directory_ids.founders, self._directory_ids.begun)
 
     def facts(self) -> bytes:
         """Return the encoded member list, for a query from a non-member process."""

@@ -78,12 +78,12 @@ class OutboundConnection(MessageConnection):
         settings: PeerSettings,
         identity: PeerIdentity,
         expected: int,
-        expected_folder: int,
+        expected_directory_id: int,
         purpose: ConnectionPurpose,
     ) -> None:
         super().__init__(clock=clock, settings=settings, identity=identity)
         self._expected = expected
-        self._expected_directory_id = expected_folder
+        self._expected_directory_id = expected_directory_id
         self.directory_id = 0
         self.bootstrap_state = BootstrapState(InitialMembers({}), begun=False)
         self.purpose = purpose
@@ -240,7 +240,7 @@ class Dialer:
     _clock: IReactorTime
     _settings: PeerSettings
     _identity: PeerIdentity
-    _folder_of: Callable[[int], int]
+    _directory_id_of: Callable[[int], int]
 
     def dial(
         self, url: str, *, expected: int, purpose: ConnectionPurpose
@@ -259,7 +259,7 @@ class Dialer:
                 settings=self._settings,
                 identity=self._identity,
                 expected=expected,
-                expected_folder=self._folder_of(expected),
+                expected_directory_id=self._directory_id_of(expected),
                 purpose=purpose,
             )
 

@@ -62,7 +62,7 @@ class Peer:
 
     member_id: int
     urls: tuple[str, ...]
-    _dialler: Dialer
+    _dialer: Dialer
     _clock: IReactorTime
     _random: Callable[[], float]
     _settings: PeerSettings
@@ -123,9 +123,9 @@ class Peer:
         else:
             self.dial_now()
 
-    def check_directory_id(self, folder_id: int) -> None:
+    def check_directory_id(self, directory_id: int) -> None:
         """Disconnect if the peer's handshake had a different data directory ID."""
-        if self.connection is not None and self.connection.directory_id != folder_id:
+        if self.connection is not None and self.connection.directory_id != directory_id:
             self.connection.drop(DIRECTORY_CHANGED_REASON)
 
     def dial_now(self) -> None:
@@ -162,7 +162,7 @@ class Peer:
             self._on_dial_failed(Failure(PeerError("the member has no peer URLs")))
             return
         self.url = self.urls[self._failures % len(self.urls)]
-        attempt = self._attempt = self._dialler.dial(
+        attempt = self._attempt = self._dialer.dial(
             self.url, expected=self.member_id, purpose=ConnectionPurpose.MESSAGES
         )
         attempt.addCallbacks(self._on_connected, self._on_dial_failed)

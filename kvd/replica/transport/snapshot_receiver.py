@@ -51,7 +51,7 @@ class SnapshotStream:
     size: int
     _ready: Deferred[None]
     _delivered: Callable[[InstallSnapshot], None]
-    _without_room: Callable[[SnapshotStream, InsufficientDiskSpace], None]
+    _on_no_space: Callable[[SnapshotStream, InsufficientDiskSpace], None]
     _clock: IReactorTime
     _settings: PeerSettings
 
@@ -211,7 +211,7 @@ class SnapshotStream:
         self._busy = False
         if isinstance(failure.value, InsufficientDiskSpace):
             self._finished = True
-            self._without_room(self, failure.value)
+            self._on_no_space(self, failure.value)
             why = f"the receiver does not have enough disk space: {failure.value}"
             if not response.called:
                 response.errback(Declined(printable(why)))
@@ -284,7 +284,7 @@ class SnapshotReceiver:
             size=size,
             ready=completion_of(self._disk_free),
             delivered=self._on_snapshot_durable,
-            without_room=self._without_room,
+            on_no_space=self._on_no_space,
             clock=self._clock,
             settings=self._settings,
         )
@@ -307,7 +307,7 @@ class SnapshotReceiver:
             self.abort_transfer(self._current[0], "this member is stopping")
         return completion_of(self._disk_free)
 
-    def _without_room(self, stream: SnapshotStream, why: InsufficientDiskSpace) -> None:
+    def _on_no_space(self, stream: SnapshotStream, why: InsufficientDiskSpace) -> None:
         """
         Log that the leader's snapshot does not fit on the disk, once for all retries.
         """

@@ -61,8 +61,8 @@ class AmpTransport:
         identity: PeerIdentity,
         persistence: Persistence,
         is_removed: Callable[[int], bool],
-        may_go: Callable[[], bool],
-        folders: DirectoryIds,
+        is_removal_established: Callable[[], bool],
+        directory_ids: DirectoryIds,
         may_lead: Callable[[int], bool],
         facts: Callable[[], ClusterInfo],
         settings: PeerSettings | None = None,
@@ -71,7 +71,7 @@ class AmpTransport:
         self._after_reading = after_reading
         self._random = random
         self._identity = identity
-        self._directory_ids = folders
+        self._directory_ids = directory_ids
         self._persistence = persistence
         self._settings = settings if settings is not None else PeerSettings()
         self._dialer = Dialer(
@@ -79,7 +79,7 @@ class AmpTransport:
             clock=clock,
             settings=self._settings,
             identity=self._identity,
-            folder_of=folders.id_of,
+            directory_id_of=directory_ids.id_of,
         )
         self._snapshot_receiver = SnapshotReceiver(
             persistence=persistence,
@@ -104,8 +104,8 @@ class AmpTransport:
             snapshot_receiver=self._snapshot_receiver,
             peers=self._peers,
             is_removed=is_removed,
-            may_go=may_go,
-            folders=folders,
+            is_removal_established=is_removal_established,
+            directory_ids=directory_ids,
             may_lead=may_lead,
             facts=facts,
             deliver=self._deliver,
@@ -197,13 +197,13 @@ class AmpTransport:
             peer = self._peers.get(member_id)
             if peer is not None:
                 peer.set_urls(urls)
-                if folder_id := self._directory_ids.id_of(member_id):
-                    peer.check_directory_id(folder_id)
+                if directory_id := self._directory_ids.id_of(member_id):
+                    peer.check_directory_id(directory_id)
                 continue
             peer = self._peers[member_id] = Peer(
                 member_id=member_id,
                 urls=urls,
-                dialler=self._dialer,
+                dialer=self._dialer,
                 clock=self._clock,
                 random=self._random,
                 settings=self._settings,

@@ -119,7 +119,7 @@ class Bootstrap:
         if self._config.force_new_cluster:
             raise ConfigError([*bootstrap_problems(self._config, {})])
         if recovered.identity is not None:
-            directory = await opened.persistence.folder()
+            directory = await opened.persistence.directory_identity()
             if (
                 not directory.founders.directory_ids
             ):  # it joined, but has received nothing from the leader yet
@@ -327,7 +327,7 @@ class Bootstrap:
         This prevents a member that has lost its data from bootstrapping again.
         """
         own = identity.member_id
-        directory = await persistence.folder()
+        directory = await persistence.directory_identity()
         # Keep the stored directory ID only if peers may already rely on it. Any other
         # ID may have been cloned with a machine image.
         is_known = directory.founders.directory_ids.get(own) == directory.directory_id

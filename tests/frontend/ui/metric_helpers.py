@@ -95,7 +95,7 @@ def metrics(node):
     status = node.status()
     found = {
         ("kvd_out_of_space", ()): float(status.out_of_space),
-        ("kvd_disk_free_bytes", ()): float(node.room.free_bytes or 0),
+        ("kvd_disk_free_bytes", ()): float(node.disk_space.free_bytes or 0),
         ("kvd_watches", ()): 4.0,
     }
     for each in status.raft.progress:

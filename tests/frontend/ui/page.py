@@ -32,7 +32,7 @@ def add_page(port: Port) -> ChangeHistory:
     """Have a port serve the page; for the cluster's no figures are sampled."""
     member = port.member
     member.driver = SimpleNamespace(is_restoring=False)
-    member.room = SimpleNamespace(free_bytes=1 << 30)
+    member.disk_space = SimpleNamespace(free_bytes=1 << 30)
     member.call_peer = lambda *_: fail(PeerError("this is the only member"))
     page = WebUi(
         member=port.site.member,

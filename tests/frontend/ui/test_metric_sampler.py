@@ -25,7 +25,7 @@ class Sampled:
         self.lags = {2: 0, 3: 0}
         self.connected = frozenset({2, 3})
         self.role, self.leader = Role.LEADER, 1
-        self.room = SimpleNamespace(free_bytes=9)
+        self.disk_space = SimpleNamespace(free_bytes=9)
         self.snapshots = SimpleNamespace(newest=None, newest_bytes=14)
         self.learners = frozenset({3})
         self.callbacks = []

@@ -167,7 +167,7 @@ def apply_is_atomic(make_machines, make) -> None:
 
 
 class AppliesWhateverComes(Applier):
-    def _check_next(self, index):
+    def _check_next_index(self, index):
         pass
 
 
@@ -269,9 +269,9 @@ class StampsWithItsOwnCount(Applier):
 
     count = 0
 
-    def _request(self, index, data):
+    def _apply_request(self, index, data):
         self.count += 1
-        outcome = super()._request(index, data)
+        outcome = super()._apply_request(index, data)
         if self.count % 1_000 == 0:
             sync = Command(Op.SYNC, "", expiration_ns=NOW + self.count * SECOND // 100)
             body = encode_command(sync)

@@ -180,7 +180,7 @@ class Network:
 
         def arrive() -> None:
             if passes(back=False):
-                target.node.asked(kind, body).addBoth(leave)
+                target.node.rpc_received(kind, body).addBoth(leave)
             else:
                 leave(PeerError("lost"))
 
@@ -224,7 +224,7 @@ class Link:
     def flush(self):
         pass
 
-    def ask(self, member_id, kind, body):
+    def call_member(self, member_id, kind, body):
         return self.network.ask(self.member_id, member_id, kind, body)
 
     def set_peers(self, peer_urls):
@@ -276,7 +276,7 @@ class One:
                 client_urls=(f"http://client-{self.member_id}:2379",),
                 cluster_version="3.4.0",
                 # Small snapshots take several turns, too, so that a test can come between.
-                **{"snapshot_piece_bytes": 0, **self.settings},
+                **{"snapshot_write_bytes": 0, **self.settings},
             ),
             raft=raft,
             applier=self.applier,

@@ -145,7 +145,7 @@ def test_a_member_cannot_answer_in_the_name_of_others():
     liar = world.followers[1]
     for _ in range(3):
         ask(leader)
-        world.run_until(lambda: victim.node.comparison._own)
+        world.run_until(lambda: victim.node.comparison._own_checksum)
         question = victim.applier.checksums.request_index
         body = encode_checksum_report(question, b"x" * 16)
         proposals = tuple(
@@ -158,7 +158,7 @@ def test_a_member_cannot_answer_in_the_name_of_others():
         message = Propose(leader.member_id, liar.member_id, 0, proposals)
         leader.node.received(message)
         world.run(2.0)
-        told = victim.applier.checksums.answers
+        told = victim.applier.checksums.by_member
         assert told[leader.member_id] != b"x" * 16
     assert [one.fatal for one in world.all()] == [[], [], []]
 

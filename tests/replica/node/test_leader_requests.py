@@ -91,7 +91,7 @@ def test_a_fault_of_the_leader_is_logged_there(logged_failures):
 def test_an_unknown_kind_and_another_member_are_refused():
     world = World(3).start()
     for one, why in ((world.leader, "does not support"), (world.followers[0], "lead")):
-        assert why in str(world.result(one.node.asked(b"what", b"")))
+        assert why in str(world.result(one.node.rpc_received(b"what", b"")))
 
 
 def test_any_member_answers_questions_that_are_for_any():
@@ -120,9 +120,11 @@ def requests():
 
 
 def test_requests_that_wait_are_limited(requests):
-    answers = [requests.ask("who", b"") for _ in range(PENDING_MAX)]
+    answers = [requests.call_leader("who", b"") for _ in range(PENDING_MAX)]
     refused = []
-    requests.ask("who", b"").addErrback(lambda failure: refused.append(failure.value))
+    requests.call_leader("who", b"").addErrback(
+        lambda failure: refused.append(failure.value)
+    )
     assert refused[0].reason is UnavailableReason.TOO_MANY_REQUESTS
     answers[0].addErrback(lambda _: None).cancel()
     assert len(requests) == PENDING_MAX - 1
@@ -130,14 +132,16 @@ def test_requests_that_wait_are_limited(requests):
     assert len(requests) == 0
     for each in answers[1:]:
         each.addErrback(lambda failure: refused.append(failure.value))
-    requests.ask("who", b"").addErrback(lambda failure: refused.append(failure.value))
+    requests.call_leader("who", b"").addErrback(
+        lambda failure: refused.append(failure.value)
+    )
     assert {each.reason for each in refused[1:]} == {UnavailableReason.STOPPED}
     assert len(refused) == PENDING_MAX + 1
 
 
 @pytest.mark.parametrize("end", ["stop", "time-out"])
 def test_who_gets_no_answer_may_give_up_others(requests, end):
-    first, second, third = (requests.ask("who", b"") for _ in "123")
+    first, second, third = (requests.call_leader("who", b"") for _ in "123")
     failures = []
     first.addErrback(lambda _: second.cancel())
     for each in (second, third):

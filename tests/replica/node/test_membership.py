@@ -195,10 +195,10 @@ def test_a_member_that_joined_again_with_an_empty_disk_stops():
 
 def test_a_member_that_joined_again_stops_also_after_it_was_sent_entries():
     # What its first life published of itself is applied only then.
-    world = World(3, folder_id=7).start()
+    world = World(3, directory_id=7).start()
     one = world.followers[0]
     one.stop()
-    one.settings = {"folder_id": 8}
+    one.settings = {"directory_id": 8}
     cut_off(world, one)
     one.start()
     one.node.bootstrapped(LOST)
@@ -211,7 +211,7 @@ def test_a_member_that_joined_again_stops_also_after_it_was_sent_entries():
 
 
 def test_a_member_whose_folder_is_in_the_log_goes_on_whoever_disowns_it():
-    world = World(3, folder_id=7).start()
+    world = World(3, directory_id=7).start()
     world[2].node.bootstrapped(LOST)
     assert world[2].fatal == []
     assert isinstance(world.result(put(world[2], "/a", "1")), AppliedResult)

@@ -817,7 +817,7 @@ def test_a_snapshot_is_written_faster_than_the_log_grows():
 def test_chunks_of_a_snapshot_are_written_together_while_they_are_quick(
     chunk_seconds, chunks_in_piece
 ):
-    world = World(1, snapshot_piece_bytes=8_000).start()
+    world = World(1, snapshot_write_bytes=8_000).start()
     snapshots = world[1].node.snapshots
 
     def chunks():
@@ -825,7 +825,7 @@ def test_chunks_of_a_snapshot_are_written_together_while_they_are_quick(
             world.clock.rightNow += chunk_seconds
             yield bytes(1_000)
 
-    assert len(snapshots._partial_events(chunks(), 0)) == chunks_in_piece * 1_000
+    assert len(snapshots._next_batch(chunks(), 0)) == chunks_in_piece * 1_000
 
 
 def test_a_leader_sends_entries_before_it_hands_them_to_its_own_disk():

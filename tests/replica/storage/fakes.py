@@ -187,7 +187,7 @@ class FakeDisk:
     def place(self, path):
         folder, _, name = path.rpartition("/")
         if folder and folder not in self.folders:
-            raise FileNotFoundError(errno.ENOENT, "No such folder", folder)
+            raise FileNotFoundError(errno.ENOENT, "No such directory", folder)
         return self.folders[folder or "/"], name
 
     def inode(self, path):
@@ -252,13 +252,13 @@ class FakeDisk:
                 self.folders[new + path.removeprefix(old)] = self.folders.pop(path)
 
     def remove_directory(self, path):
-        self.called("remove_folder", path)
+        self.called("remove_directory", path)
         self.check_empty(path)
         del self.folders[path]
 
     def check_empty(self, path):
         if path not in self.folders:
-            raise FileNotFoundError(errno.ENOENT, "No such folder", path)
+            raise FileNotFoundError(errno.ENOENT, "No such directory", path)
         inner = [each for each in self.folders if each.startswith(path + "/")]
         if inner or self.folders[path].names:
             raise OSError(errno.ENOTEMPTY, "Directory not empty", path)
@@ -276,7 +276,7 @@ class FakeDisk:
     def list(self, folder):
         self.before_look()
         if folder not in self.folders:
-            raise FileNotFoundError(errno.ENOENT, "No such folder", folder)
+            raise FileNotFoundError(errno.ENOENT, "No such directory", folder)
         return sorted(self.folders[folder].names)
 
     def make_directory(self, path, mode=0o700):
@@ -286,7 +286,7 @@ class FakeDisk:
             self.folders.setdefault("/" + "/".join(parts[:depth]), Folder())
 
     def sync_directory(self, path):
-        self.called("sync_folder", path)
+        self.called("sync_directory", path)
         self.folders[path].sync()
 
     def lock(self, path):

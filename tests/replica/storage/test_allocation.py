@@ -159,7 +159,7 @@ def test_a_segment_is_cut_to_its_records_before_it_is_sealed():
         ("sync", "wal"),
         ("close", "wal"),
         ("rename", "wal"),
-        ("sync_folder", "wal"),
+        ("sync_directory", "wal"),
         ("allocate", "wal"),
         ("append", "wal"),
         ("sync", "wal"),

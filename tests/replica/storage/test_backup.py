@@ -137,7 +137,7 @@ def test_member_backup_and_backup_of_the_backup_have_one_checksum():
 
 
 def test_log_folders_of_their_own_on_both_sides():
-    machine = with_log(wal_folder="/log")
+    machine = with_log(wal_dir="/log")
     back_up_machine(machine, wal="/backup-log")
     other = restored(machine, wal="/backup-log")
     assert len(other.recovered.entries) == 10
@@ -249,7 +249,7 @@ def test_what_is_no_members_folder_is_refused():
     with pytest.raises(StorageError, match=f"^{WAL}: the WAL is missing"):
         back_up_machine(machine)
     del machine.disk.folders[WAL]
-    with pytest.raises(StorageError, match=f"^{WAL}: No such folder"):
+    with pytest.raises(StorageError, match=f"^{WAL}: No such directory"):
         back_up_machine(machine)
     machine.disk.failing["read"] = OSError(errno.EACCES, "Permission denied")
     with pytest.raises(StorageError, match="identity: Permission denied"):
@@ -257,14 +257,14 @@ def test_what_is_no_members_folder_is_refused():
     assert leftovers(machine) == []
 
 
-@pytest.mark.parametrize("call", ["read", "hold"])
+@pytest.mark.parametrize("call", ["read", "open_for_reading"])
 def test_a_disk_that_does_not_answer_is_an_error_not_an_end(monkeypatch, call):
     machine = with_log()
 
     def fail(*_):
         raise OSError(errno.EIO, "Input/output error")
 
-    for name in ("hold",) if call == "hold" else ():
+    for name in ("open_for_reading",) if call == "open_for_reading" else ():
         monkeypatch.setattr(machine.disk, name, fail, raising=True)
     if call == "read":
         real = machine.disk.open_for_reading
@@ -323,14 +323,14 @@ def test_what_vanished_is_looked_for_anew():
 
 def test_a_member_that_never_rests_is_given_up(monkeypatch):
     machine = with_log()
-    real, tries = LiveView.take, []
+    real, tries = LiveView.open_files, []
 
     def flicker(self):
         tries.append(1)
         real(self)
         raise StorageError(f"trouble {len(tries)}")
 
-    monkeypatch.setattr(LiveView, "take", flicker)
+    monkeypatch.setattr(LiveView, "open_files", flicker)
     with pytest.raises(StorageError, match="trouble 100"):
         back_up_machine(machine)
     assert machine.disk.holding == 0
@@ -502,7 +502,9 @@ def test_a_power_cut_leaves_a_whole_backup_or_an_unfinished_one(wal):
     assert cut_at == total
 
 
-@pytest.mark.parametrize("call", ["create", "append", "sync", "sync_folder", "rename"])
+@pytest.mark.parametrize(
+    "call", ["create", "append", "sync", "sync_directory", "rename"]
+)
 @pytest.mark.parametrize("wal", ["", "/backup-log"])
 def test_a_disk_that_refuses_leaves_nothing_half_written(call, wal):
     machine = with_log()

@@ -46,7 +46,7 @@ ENDS = {"crash": crash, "crash when idle": seal, "clean stop": Machine.close}
 def member(last_save, **settings):
     """Return a member with two snapshots, several segments and a replaced entry."""
     machine = Machine(**{"segment_bytes": 300, "wals_keep": 0} | settings).open()
-    machine.do(machine.persistence.folder())
+    machine.do(machine.persistence.directory_identity())
     for index in range(1, 7):
         machine.save(state(commit=index - 1), entries(index, index))
         if index in {3, 5}:
@@ -73,7 +73,7 @@ def clone(machine):
 def started(machine):
     """Start a member, and return all entries, the term and the vote."""
     found = machine.look()
-    machine.do(machine.persistence.folder())
+    machine.do(machine.persistence.directory_identity())
     content = machine.read_snapshot()[1] if found.snapshot else b""
     hard_state = found.hard_state
     return content + history(found.entries), hard_state.term, hard_state.vote

@@ -228,7 +228,7 @@ class Troubled:
         "append",
         "sync",
         "rename",
-        "sync_folder",
+        "sync_directory",
         "create",
         "remove",
         "truncate",
@@ -345,7 +345,7 @@ def cut_unsynced(self):
 
 
 def sync_no_folder(self, path):
-    self.called("sync_folder", path)
+    self.called("sync_directory", path)
 
 
 def replay_nothing_replaced(self, save):
@@ -361,11 +361,11 @@ resume, adopt, cut = Wal.resume, WalReplay._adopt_next_segment, Wal.cut
 
 PLANTED = [
     (Wal, "resume", resume_unsynced),
-    (WalReplay, "_adopt", adopt_unsynced),
+    (WalReplay, "_adopt_next_segment", adopt_unsynced),
     (Wal, "cut", cut_unsynced),
     (FakeFile, "sync", no_sync),
-    (FakeDisk, "sync_folder", sync_no_folder),
-    (WalReplay, "_collect", replay_nothing_replaced),
+    (FakeDisk, "sync_directory", sync_no_folder),
+    (WalReplay, "_collect_entries", replay_nothing_replaced),
     (LogState, "_advance_hard_state", forget_the_vote),
 ]
 

@@ -39,7 +39,7 @@ def test_data_dir_lock():
 
 
 def test_a_log_folder_of_its_own_is_locked_too():
-    machine = Machine(wal_folder="/log").open()
+    machine = Machine(wal_dir="/log").open()
     machine.save(state(), entries(1, 1))
     assert machine.disk.list("/log") == [f"{0:016x}-{1:016x}.wal", "lock"]
     machine.disk.inode("/log/lock").data.clear()
@@ -168,25 +168,28 @@ def test_an_error_of_the_system_names_its_file():
 
 def test_a_data_folder_keeps_its_id_and_another_has_another():
     machine = Machine().open()
-    folder = machine.do(machine.persistence.folder())
+    folder = machine.do(machine.persistence.directory_identity())
     assert folder.directory_id
     assert folder.founders == InitialMembers({})
     founders = InitialMembers({3: folder.directory_id, 9: 0xAB}, 4)
     machine.do(machine.persistence.save_initial_members(founders))
     machine.reopen()
-    again = machine.do(machine.persistence.folder())
+    again = machine.do(machine.persistence.directory_identity())
     assert again == DirectoryIdentity(folder.directory_id, founders)
     new = machine.do(machine.persistence.reset_directory_identity())
     assert new.directory_id != folder.directory_id
     assert (
-        machine.do(machine.persistence.folder())
+        machine.do(machine.persistence.directory_identity())
         == new
         == DirectoryIdentity(new.directory_id)
     )
     other = Machine()
     other.random.seed(2)
     other.open()
-    assert other.do(other.persistence.folder()).directory_id != folder.directory_id
+    assert (
+        other.do(other.persistence.directory_identity()).directory_id
+        != folder.directory_id
+    )
 
 
 def test_a_folder_is_text_and_any_damage_of_it_is_noticed():
@@ -209,9 +212,9 @@ def test_a_folder_is_text_and_any_damage_of_it_is_noticed():
             ):
                 decode_directory_identity(other)
     machine = Machine().open()
-    machine.do(machine.persistence.folder())
+    machine.do(machine.persistence.directory_identity())
     machine.disk.inode("/data/member/folder").data[-3:] = b"xx\n"
     with pytest.raises(
         StorageError, match="/data/member/folder: the file with the data directory's ID"
     ):
-        machine.do(machine.persistence.folder())
+        machine.do(machine.persistence.directory_identity())

@@ -458,7 +458,7 @@ def test_a_storage_on_a_real_file_system(tmp_path, disk):
         "ahead_bytes": 1 << 20,
         "snapshots_keep": 1,
         "wals_keep": 1,
-        "wal_folder": str(tmp_path / "w"),
+        "wal_dir": str(tmp_path / "w"),
     }
     persistence, _, worker = opened(tmp_path, **settings)
     for index in range(1, 101):

@@ -23,8 +23,8 @@ def with_files(files):
     return disk
 
 
-def refusal(disk, wal_folder=""):
-    settings = StorageSettings(data_dir="/data", wal_dir=wal_folder)
+def refusal(disk, wal_dir=""):
+    settings = StorageSettings(data_dir="/data", wal_dir=wal_dir)
     folders, calls = set(disk.folders), len(disk.calls)
     with pytest.raises(StorageError, match="this is etcd data") as caught:
         DataDir(disk, settings).open()

@@ -117,7 +117,9 @@ def test_a_storage_that_goes_on_after_a_failure_is_noticed(monkeypatch):
         check_fsync_failure()
 
 
-@pytest.mark.parametrize("call", ["append", "sync", "rename", "sync_folder", "create"])
+@pytest.mark.parametrize(
+    "call", ["append", "sync", "rename", "sync_directory", "create"]
+)
 def test_any_failing_call_of_a_snapshot_is_final(call):
     machine = started()
     machine.disk.failing = {call: EIO}
@@ -133,7 +135,7 @@ def test_any_failing_call_of_a_snapshot_is_final(call):
 
 
 def test_any_failing_call_of_a_new_segment_is_final():
-    for call in ("append", "sync", "rename", "sync_folder", "create"):
+    for call in ("append", "sync", "rename", "sync_directory", "create"):
         machine = started(segment_bytes=1)
         machine.disk.failing = {call: EIO}
         refused(machine, machine.persistence.save(None, entries(4, 4), None))
@@ -486,7 +488,7 @@ def test_a_hard_state_behind_its_entries_is_noticed(monkeypatch):
 
 
 def test_free_bytes_are_those_of_the_fuller_file_system(monkeypatch):
-    machine = Machine(wal_folder="/log").open()
+    machine = Machine(wal_dir="/log").open()
     free = {"/data": 10, "/log": 20}
     monkeypatch.setattr(machine.disk, "free_bytes", free.__getitem__)
     assert machine.do(machine.persistence.free_bytes()) == 10

@@ -45,18 +45,18 @@ def check_folder_syncs():
     first, second, third = segment(0, 1), segment(1, 4), segment(2, 5)
     initialise = calls(machine, machine.open)
     assert initialise == [
-        ("sync_folder", FOLDER),
+        ("sync_directory", FOLDER),
         ("create", first + ".tmp"),
         ("append", first + ".tmp"),
         ("sync", first + ".tmp"),
-        ("sync_folder", WAL),
+        ("sync_directory", WAL),
         ("rename", first),
-        ("sync_folder", WAL),
+        ("sync_directory", WAL),
         ("create", f"{MEMBER}/identity.tmp"),
         ("append", f"{MEMBER}/identity.tmp"),
         ("sync", f"{MEMBER}/identity.tmp"),
         ("rename", f"{MEMBER}/identity"),
-        ("sync_folder", MEMBER),
+        ("sync_directory", MEMBER),
     ]
     assert calls(machine, lambda: machine.save(state(), entries(1, 3))) == [
         ("append", first),
@@ -66,11 +66,11 @@ def check_folder_syncs():
         ("create", second + ".tmp"),
         ("append", second + ".tmp"),
         ("sync", second + ".tmp"),
-        ("sync_folder", WAL),
+        ("sync_directory", WAL),
         ("append", first),
         ("sync", first),
         ("rename", second),
-        ("sync_folder", WAL),
+        ("sync_directory", WAL),
         ("append", second),
         ("sync", second),
     ]
@@ -81,7 +81,7 @@ def check_folder_syncs():
         ("append", snap(2, "1.tmp")),
         ("sync", snap(2, "1.tmp")),
         ("rename", snap(2)),
-        ("sync_folder", SNAP),
+        ("sync_directory", SNAP),
         *cut(second, third),
         ("append", third),
         ("sync", third),
@@ -93,16 +93,16 @@ def check_folder_syncs():
         ("append", snap(3, "2.tmp")),
         ("sync", snap(3, "2.tmp")),
         ("rename", snap(3)),
-        ("sync_folder", SNAP),
+        ("sync_directory", SNAP),
         *cut(third, fourth),
         ("append", fourth),
         ("sync", fourth),
         ("remove", snap(2)),
-        ("sync_folder", SNAP),
+        ("sync_directory", SNAP),
     ]
     assert calls(machine, lambda: machine.do(machine.persistence.compact(3))) == [
         ("remove", first),
-        ("sync_folder", WAL),
+        ("sync_directory", WAL),
     ]
 
 
@@ -111,11 +111,11 @@ def cut(old, new):
         ("create", new + ".tmp"),
         ("append", new + ".tmp"),
         ("sync", new + ".tmp"),
-        ("sync_folder", WAL),
+        ("sync_directory", WAL),
         ("append", old),
         ("sync", old),
         ("rename", new),
-        ("sync_folder", WAL),
+        ("sync_directory", WAL),
     ]
 
 
@@ -142,10 +142,10 @@ def test_names_that_a_process_left_unsynced_are_synced_at_the_next_start():
     (path,) = machine.segments()
     synced = calls(machine, machine.reopen)
     assert synced[:4] == [
-        ("sync_folder", FOLDER),
-        ("sync_folder", MEMBER),
-        ("sync_folder", SNAP),
-        ("sync_folder", WAL),
+        ("sync_directory", FOLDER),
+        ("sync_directory", MEMBER),
+        ("sync_directory", SNAP),
+        ("sync_directory", WAL),
     ]
     assert synced[4:-1] == [("sync", path), ("append", path), ("sync", path)]
     assert synced[-1] == ("create", f"{WAL}/{0:016x}-{187:016x}.seal.tmp")

@@ -293,7 +293,7 @@ def test_a_strange_file_in_the_log_refuses_to_start(name):
 
 
 def test_a_log_may_lie_where_a_disk_is_mounted():
-    machine = Machine(wal_folder="/wal")
+    machine = Machine(wal_dir="/wal")
     machine.disk.make_directory("/wal")
     machine.disk.create("/wal/lost+found")
     machine.open()
@@ -719,7 +719,7 @@ def test_other_errors_of_the_disk_stop_the_start():
     with pytest.raises(StorageError) as caught:
         machine.open()
     assert caught.value.path == machine.segments()[0]
-    machine.disk.failing = {"sync_folder": EIO}
+    machine.disk.failing = {"sync_directory": EIO}
     with pytest.raises(StorageError):
         machine.open()
     assert machine.disk.locks == set()

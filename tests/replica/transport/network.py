@@ -323,7 +323,7 @@ class Disk:
         return self.later(forgotten, may_fail=False)
 
 
-def folder_of(member_id):
+def directory_id_of(member_id):
     """The id of the data folder that a member has in these tests."""
     return 0xF0 + member_id
 
@@ -340,7 +340,7 @@ class Member:
         self.url = f"http://m{member_id}:2380"
         self.disk = Disk(network.clock)
         self.removed_ids = set()
-        self.may_go = True
+        self.is_removal_established = True
         self.founders = {}  # folder ids with which the cluster was founded
         self._cluster = ClusterMachine()  # with those who have published themselves
         self.records = ()
@@ -353,11 +353,11 @@ class Member:
             clock=network.clock,
             after_reading=AfterReading(network.clock),
             random=random or (lambda: 0.5),
-            identity=PeerIdentity(member_id, cluster_id, folder_of(member_id)),
+            identity=PeerIdentity(member_id, cluster_id, directory_id_of(member_id)),
             persistence=self.disk,
             is_removed=self.removed_ids.__contains__,
-            may_go=lambda: self.may_go,
-            folders=DirectoryIds(
+            is_removal_established=lambda: self.is_removal_established,
+            directory_ids=DirectoryIds(
                 founders=InitialMembers(self.founders, FEATURE_LEVEL),
                 begun=True,
                 own_id=member_id,
@@ -377,14 +377,14 @@ class Member:
         change = ConfigChange(ChangeKind.ADD_VOTER, member_id, encode_record(record))
         self._cluster.change(change)
 
-    def publishes(self, member_id, folder_id):
+    def publishes(self, member_id, directory_id):
         """This member has applied what another one, or itself, says of itself."""
         urls = (f"http://m{member_id}:2379",)
         self._add(member_id)
-        body = encode_publish(member_id, f"m{member_id}", urls, folder_id)
+        body = encode_publish(member_id, f"m{member_id}", urls, directory_id)
         self._cluster.apply(index=1, time_ns=0, body=body)
 
-    def folder_of(self, member_id):
+    def directory_id_of(self, member_id):
         """The id that a member knows for another one's folder."""
         return self.transport._directory_ids.id_of(member_id)
 

@@ -13,10 +13,10 @@ from kvd.replica.transport.member_query import query_members
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PeerIdentity
 from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, InitialMembers
-from tests.replica.transport.network import FEATURE_LEVEL, World, folder_of
+from tests.replica.transport.network import FEATURE_LEVEL, World, directory_id_of
 from tests.replica.transport.test_hello import Raw
 
-FOUNDERS = {1: folder_of(1), 2: folder_of(2)}
+FOUNDERS = {1: directory_id_of(1), 2: directory_id_of(2)}
 
 
 def url_of(member_id):
@@ -26,16 +26,18 @@ def url_of(member_id):
 def alone(member_id, level=4):
     """The answer of a founder before it has heard of all others."""
     return BootstrapState(
-        InitialMembers({member_id: folder_of(member_id)}, level), begun=False
+        InitialMembers({member_id: directory_id_of(member_id)}, level), begun=False
     )
 
 
-def founder(world, member_id, *, folder_id=None, cluster_id=0xC1, urls=()):
+def founder(world, member_id, *, directory_id=None, cluster_id=0xC1, urls=()):
     """A member without data, on its peer port."""
     new_connection = BootstrapTransport(
         connect=world.network.endpoint,
         clock=world.clock,
-        identity=PeerIdentity(member_id, cluster_id, folder_id or folder_of(member_id)),
+        identity=PeerIdentity(
+            member_id, cluster_id, directory_id or directory_id_of(member_id)
+        ),
         urls={1: (url_of(1),), 2: urls or (url_of(2),)},
         founders=alone(member_id).founders,
         persistence=None,  # of use only for who takes a snapshot
@@ -77,7 +79,7 @@ def test_a_founder_is_asked_with_the_folder_that_it_told_last():
     world, _ = begun(founders={1: 0xF7})
     one = founder(world, 1)
     assert isinstance(said(world, one.query_state(2)), DataLost)
-    one.announce(InitialMembers({1: 0xF7, 2: folder_of(2)}, 4))
+    one.announce(InitialMembers({1: 0xF7, 2: directory_id_of(2)}, 4))
     assert said(world, one.query_state(2)).begun
 
 
@@ -109,7 +111,7 @@ def test_a_founder_of_an_older_release_says_its_folder_alone(monkeypatch):
 
 def test_a_member_with_another_folder_than_at_the_founding_has_lost_its_data(log_lines):
     world, _ = begun()
-    answer = said(world, founder(world, 1, folder_id=7).query_state(2))
+    answer = said(world, founder(world, 1, directory_id=7).query_state(2))
     assert isinstance(answer, DataLost)
     assert "member 1 has already been bootstrapped" in str(answer)
     assert any(
@@ -126,7 +128,7 @@ def test_a_founder_that_answers_every_process_would_be_noticed(monkeypatch):
 
 def test_a_member_that_has_published_itself_took_part_whatever_its_folder():
     world, second = begun()
-    second.publishes(1, folder_of(1))
+    second.publishes(1, directory_id_of(1))
     assert isinstance(said(world, founder(world, 1).query_state(2)), DataLost)
 
 
@@ -205,10 +207,10 @@ class MemberAt:
 def test_a_question_carries_no_messages_and_replaces_no_connection():
     world = World().start()
     one, two = world.members
-    one.founders[2] = folder_of(2)
+    one.founders[2] = directory_id_of(2)
     vote = RequestVote(1, 2, 9, 5, 5, False, True)
     box = batch_box(frame(encode_message(vote)))
-    asked = Raw(world, one).hello(purpose=b"founding", folder=folder_of(2))
+    asked = Raw(world, one).hello(purpose=b"founding", folder=directory_id_of(2))
     assert asked.answer()["refusal"] == b""
     assert asked.write(box).ended
     assert one.messages == []

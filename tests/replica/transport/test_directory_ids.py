@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from kvd.raft.messages import Heartbeat
 from kvd.replica.transport.commands import ConnectionPurpose
 from kvd.replica.transport.inbound_connection import HelloFields
-from tests.replica.transport.network import World, folder_of
+from tests.replica.transport.network import World, directory_id_of
 from tests.replica.transport.test_hello import Raw
 
 
@@ -15,7 +15,7 @@ def known():
     world = World()
     for member in world.members:
         for other in world.members:
-            member.publishes(other.member_id, folder_of(other.member_id))
+            member.publishes(other.member_id, directory_id_of(other.member_id))
     return world.start()
 
 
@@ -29,12 +29,12 @@ def test_members_that_know_each_others_folders_talk():
 def test_a_stranger_under_the_id_of_a_member_is_refused():
     world = known()
     one = world.members[0]
-    for folder in (None, 0, folder_of(3)):
+    for folder in (None, 0, directory_id_of(3)):
         raw = Raw(world, one).hello(folder=folder)
         answer = raw.answer()
         assert answer["refusal"] == b"bootstrapped"
         assert answer["folder"] is None, "it would learn to say it elsewhere"
-    assert not Raw(world, one).hello(folder=folder_of(2)).ended
+    assert not Raw(world, one).hello(folder=directory_id_of(2)).ended
 
 
 def test_a_stranger_under_an_id_of_which_no_folder_is_known_must_know_ours():
@@ -42,7 +42,7 @@ def test_a_stranger_under_an_id_of_which_no_folder_is_known_must_know_ours():
     one = world.members[0]
     one.leader = 0  # then others than the members known here are heard, too
     assert Raw(world, one).hello(member=7).answer()["refusal"] == b"stranger"
-    assert not Raw(world, one).hello(member=7, expected_folder=folder_of(1)).ended
+    assert not Raw(world, one).hello(member=7, expected_folder=directory_id_of(1)).ended
 
 
 def test_the_folder_of_an_unpublished_member_is_unknown():
@@ -56,7 +56,7 @@ def test_a_member_that_is_not_recognised_is_dialled_at_once():
     one.knows(two).transport.start()
     factory = world.network.listening.pop(two.url)
     world.run(60)
-    one.publishes(1, folder_of(1))
+    one.publishes(1, directory_id_of(1))
     world.network.listening[two.url] = factory
     two.knows(one).transport.start()
     world.run(0.01)
@@ -72,7 +72,7 @@ def test_a_member_that_turns_out_to_have_another_folder_is_let_go():
     world = World().start()
     one, two = world.members
     assert one.transport.connected() == {2}
-    one.publishes(2, folder_of(9))
+    one.publishes(2, directory_id_of(9))
     one.knows(two)
     world.run(3)
     assert one.transport.connected() == frozenset()
@@ -85,7 +85,7 @@ def test_a_member_that_is_dialled_as_the_owner_of_another_folder_is_told():
     # It joined again while nobody answered, so it knows of nobody who could refuse it.
     world = World()
     one, two = world.members
-    one.publishes(2, folder_of(9))
+    one.publishes(2, directory_id_of(9))
     one.knows(two).transport.start()
     two.transport.start()
     world.run(3)
@@ -98,7 +98,7 @@ def judged(judge, by, *, expected_folder):
         by.member_id,
         judge.member_id,
         ConnectionPurpose.MESSAGES,
-        folder_of(by.member_id),
+        directory_id_of(by.member_id),
         expected_folder,
     )
     return judge.transport._listener.check_hello(hello) is None
@@ -116,7 +116,7 @@ def test_of_two_members_one_can_always_connect(log, one_applied, two_applied):
     for member, applied in ((one, one_applied), (two, two_applied)):
         member.knows(one, two)
         for each in log[:applied]:
-            member.publishes(each, folder_of(each))
-    assert judged(one, two, expected_folder=two.folder_of(1)) or judged(
-        two, one, expected_folder=one.folder_of(2)
+            member.publishes(each, directory_id_of(each))
+    assert judged(one, two, expected_folder=two.directory_id_of(1)) or judged(
+        two, one, expected_folder=one.directory_id_of(2)
     )

@@ -26,17 +26,17 @@ def test_a_question_is_answered_in_both_directions():
     world, one, two = connected()
     two.events.rpc_received = lambda kind, body: succeed(kind + b" " + body)
     one.events.rpc_received = lambda kind, body: succeed(body * 2)
-    assert outcome(world, one.transport.ask(2, b"echo", b"x")) == b"echo x"
-    assert outcome(world, two.transport.ask(1, b"twice", b"y")) == b"yy"
+    assert outcome(world, one.transport.call_member(2, b"echo", b"x")) == b"echo x"
+    assert outcome(world, two.transport.call_member(1, b"twice", b"y")) == b"yy"
 
 
 def test_the_longest_question_and_the_longest_answer_pass():
     world, one, two = connected()
     two.events.rpc_received = lambda _, body: succeed(body)
     longest = bytes(QUESTION_BYTES_MAX)
-    assert outcome(world, one.transport.ask(2, b"echo", longest)) == longest
+    assert outcome(world, one.transport.call_member(2, b"echo", longest)) == longest
     two.events.rpc_received = lambda _, body: succeed(body + b"!")
-    refusal = outcome(world, one.transport.ask(2, b"echo", longest))
+    refusal = outcome(world, one.transport.call_member(2, b"echo", longest))
     assert "too large" in str(refusal)
     assert one.transport.connected() == {2}
 
@@ -44,7 +44,7 @@ def test_the_longest_question_and_the_longest_answer_pass():
 def test_a_question_that_is_not_answered_now_costs_no_connection():
     world, one, two = connected()
     two.events.rpc_received = lambda *_: fail(PeerError("this member does not lead"))
-    refusal = outcome(world, one.transport.ask(2, b"lease", b""))
+    refusal = outcome(world, one.transport.call_member(2, b"lease", b""))
     assert isinstance(refusal, PeerError)
     assert "does not lead" in str(refusal)
     assert one.transport.connected() == {2}
@@ -57,12 +57,12 @@ def test_without_a_connection_of_our_own_the_question_goes_on_the_other_members(
     world.start()
     two.events.rpc_received = lambda _, body: succeed(body)
     assert one.transport.connected() == frozenset()
-    assert outcome(world, one.transport.ask(2, b"echo", b"back")) == b"back"
+    assert outcome(world, one.transport.call_member(2, b"echo", b"back")) == b"back"
 
 
 def test_without_any_connection_it_fails_in_a_later_turn():
     world, one, _ = connected()
-    answer = one.transport.ask(9, b"echo", b"")
+    answer = one.transport.call_member(9, b"echo", b"")
     assert not answer.called
     assert "no connection" in str(outcome(world, answer))
 
@@ -70,7 +70,7 @@ def test_without_any_connection_it_fails_in_a_later_turn():
 def test_a_lost_connection_fails_what_was_asked_on_it():
     world, one, two = connected()
     two.events.rpc_received = lambda *_: Deferred()
-    answer = one.transport.ask(2, b"echo", b"")
+    answer = one.transport.call_member(2, b"echo", b"")
     world.streams(one, two)[0][0].protocol.drop("a cut")
     assert isinstance(outcome(world, answer), PeerError)
 
@@ -80,7 +80,7 @@ def test_an_answer_without_sense_fails_the_question_and_ends_the_connection():
     two.events.rpc_received = lambda *_: succeed(b"")
     server = world.streams(one, two)[0][1].protocol
     server.sendBox = lambda sent: server.transport.write(box(_answer=sent[b"_answer"]))
-    answer = one.transport.ask(2, b"echo", b"")
+    answer = one.transport.call_member(2, b"echo", b"")
     assert "malformed AMP message" in str(outcome(world, answer))
     assert server.closed
 
@@ -89,7 +89,7 @@ def test_an_answer_without_sense_fails_the_question_and_ends_the_connection():
 def test_a_refusal_of_any_length_and_text_arrives(reason):
     world, one, two = connected()
     two.events.rpc_received = lambda *_: fail(PeerError(reason))
-    refusal = outcome(world, one.transport.ask(2, b"echo", b""))
+    refusal = outcome(world, one.transport.call_member(2, b"echo", b""))
     assert str(refusal)[0] == reason[0].replace("\udcff", "?")
     assert one.transport.connected() == {2}
 
@@ -103,20 +103,22 @@ def test_questions_without_an_answer_are_limited_on_both_sides():
         return waiting[-1]
 
     two.events.rpc_received = later
-    asked = [one.transport.ask(2, b"", b"") for _ in range(QUESTIONS_IN_FLIGHT_MAX)]
+    asked = [
+        one.transport.call_member(2, b"", b"") for _ in range(QUESTIONS_IN_FLIGHT_MAX)
+    ]
     asked[0].addErrback(lambda _: None).cancel()  # it still costs the other side
-    assert "too many" in str(outcome(world, one.transport.ask(2, b"", b"")))
+    assert "too many" in str(outcome(world, one.transport.call_member(2, b"", b"")))
     assert len(waiting) == QUESTIONS_IN_FLIGHT_MAX
     waiting[0].callback(b"")
     world.run(0.01)
-    last = one.transport.ask(2, b"", b"")
+    last = one.transport.call_member(2, b"", b"")
     world.run(0.01)
     assert len(waiting) == QUESTIONS_IN_FLIGHT_MAX + 1
     # A member that asks all the same breaks the protocol.
     connection = world.streams(one, two)[0][0].protocol
     connection._outbound_rpcs = 0
     world.run(0)
-    refused = one.transport.ask(2, b"", b"")
+    refused = one.transport.call_member(2, b"", b"")
     assert "connection" in str(outcome(world, refused))
     for each in (*asked[1:], last):
         each.addErrback(lambda _: None)
@@ -129,7 +131,7 @@ def test_a_member_that_reads_no_answers_is_cut_off():
     client.reading = False
     for _ in range(UNREAD_MAX + 10):
         client.protocol._outbound_rpcs = 0
-        one.transport.ask(2, b"", b"").addErrback(lambda _: None)
+        one.transport.call_member(2, b"", b"").addErrback(lambda _: None)
         world.run(0)
     world.run(0.01)
     assert server.lost
@@ -140,7 +142,7 @@ def test_a_member_of_an_older_release_is_not_asked(monkeypatch):
     monkeypatch.setattr("kvd.replica.transport.inbound_connection.PROTOCOL_VERSION", 2)
     world, one, _ = connected()
     assert one.transport.connected() == {2}
-    refusal = outcome(world, one.transport.ask(2, b"echo", b""))
+    refusal = outcome(world, one.transport.call_member(2, b"echo", b""))
     assert "release" in str(refusal)
     assert one.transport.connected() == {2}
 
@@ -150,7 +152,7 @@ def test_questions_belong_on_connections_for_messages(purpose):
     world, one, two = connected()
     server = world.streams(one, two)[0][1].protocol
     server.purpose = purpose
-    answer = one.transport.ask(2, b"", b"")
+    answer = one.transport.call_member(2, b"", b"")
     assert isinstance(outcome(world, answer), PeerError)
 
 
@@ -158,7 +160,9 @@ def test_a_stopping_member_and_one_that_is_not_known_answer_nothing():
     world, one, two = connected()
     two.events.rpc_received = lambda _, body: succeed(body)
     two.transport._running = False
-    assert "stopping" in str(outcome(world, one.transport.ask(2, b"", b"")))
+    assert "stopping" in str(outcome(world, one.transport.call_member(2, b"", b"")))
     two.transport._running = True
     two.transport._peers.clear()
-    assert "not a known member" in str(outcome(world, one.transport.ask(2, b"", b"")))
+    assert "not a known member" in str(
+        outcome(world, one.transport.call_member(2, b"", b""))
+    )

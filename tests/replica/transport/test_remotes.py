@@ -20,7 +20,7 @@ from kvd.replica.transport.listener import REMOTES_MAX, PeerListener
 from kvd.replica.transport.message_connection import UNREAD_MAX
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PeerSettings
-from tests.replica.transport.network import BUFFER_BYTES, META, World, folder_of
+from tests.replica.transport.network import BUFFER_BYTES, META, World, directory_id_of
 from tests.replica.transport.test_hello import Raw
 
 NOBODY = 0
@@ -135,7 +135,7 @@ def test_a_removed_member_is_told_so_only_when_it_may_go():
     world = World(3).start()
     one, two, three = world.members
     one.removed_ids |= {2, 3}
-    one.may_go = False
+    one.is_removal_established = False
     one.transport.set_peers({2: (two.url,)})
     world.run(3)
     assert two.events.removals == three.events.removals == []
@@ -144,7 +144,7 @@ def test_a_removed_member_is_told_so_only_when_it_may_go():
     assert 1 not in three.transport.connected()
     founding = Raw(world, one).hello(member=2, expected=1, purpose=b"founding")
     assert founding.answer()["refusal"] == RejectionCode.STRANGER.value
-    one.may_go = True
+    one.is_removal_established = True
     one.transport.set_peers({})
     world.run(3)
     for removed in (two, three):
@@ -193,9 +193,9 @@ def test_one_that_dialled_takes_messages_of_the_other_alone():
 def test_a_question_about_the_past_is_not_answered_with_messages():
     world = World().start()
     one, two = world.members
-    two.founders[1] = folder_of(1)
+    two.founders[1] = directory_id_of(1)
     found = []
-    one.transport._dialler.dial(
+    one.transport._dialer.dial(
         two.url, expected=2, purpose=ConnectionPurpose.FOUNDING
     ).addCallback(found.append)
     world.run(0.01)

@@ -32,7 +32,7 @@ def test_requests_responses_and_errors_have_the_bytes_of_release_1_0():
     client.written.clear()
     server.written.clear()
     client.protocol.callRemote(Ping)
-    client.protocol.tell(Received, size=1)  # uses no tag
+    client.protocol.send_one_way(Received, size=1)  # uses no tag
     client.protocol.callRemote(Question, kind=b"k", body=b"b")
     client.protocol.callRemote(Question, kind=b"k", body=b"").addErrback(lambda _: None)
     world.run(0.001)
@@ -73,7 +73,7 @@ def test_any_error_box_reaches_a_caller_that_adds_its_errback_late(fields, messa
 
 def test_a_bug_in_a_responder_is_logged_and_drops_the_connection(logged_failures):
     world, _two, client, server = connected()
-    server.protocol.question_received = lambda *_: 1 / 0
+    server.protocol.rpc_received = lambda *_: 1 / 0
     server.written.clear()
     failures = []
     client.protocol.callRemote(Question, kind=b"", body=b"").addErrback(failures.append)

@@ -320,7 +320,7 @@ def test_a_receiver_that_checks_nothing_would_be_noticed(monkeypatch):
         self._end_response = response
         self._advance()
 
-    monkeypatch.setattr(SnapshotStream, "end", end)
+    monkeypatch.setattr(SnapshotStream, "finish_transfer", end)
     with pytest.raises(AssertionError):
         test_a_stream_that_breaks_the_rules_ends_and_leaves_nothing(
             [start_box(), chunk_box(b"0123456780"), end_box(GOOD)]

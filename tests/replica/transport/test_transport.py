@@ -159,7 +159,7 @@ def test_two_connections_one_peer_keep_order():
     world.run(0.01)
     stuck = bytes(client.buffer)
     assert stuck
-    client.protocol.drop("the dialler gave it up")
+    client.protocol.drop("the dialer gave it up")
     world.run(1)
     assert len(world.streams(one, two)) == 2
     one.transport.send([heartbeat(4)])
@@ -563,7 +563,7 @@ def test_an_endpoint_that_fails_in_its_own_way_is_a_failed_attempt(log_lines):
         def connect(self, factory):
             return fail(OSError("no route"))
 
-    one.transport._dialler._connect = lambda url: Broken()
+    one.transport._dialer._connect = lambda url: Broken()
     one.knows(two).transport.start()
     world.run(1)
     assert any("OSError: no route" in line for line in log_lines)
