@@ -852,7 +852,7 @@ def test_empty_directory_gets_a_new_id_at_each_start(house):
         content = house.disk.read(
             "/data/member/folder", 0, DIRECTORY_IDENTITY_BYTES_MAX
         )
-        assert not decode_directory_identity(content).founders.directory_ids
+        assert not decode_directory_identity(content).initial_members.directory_ids
         ids.append(decode_directory_identity(content).directory_id)
     assert ids[0] != ids[1]
 

@@ -56,7 +56,7 @@ class _CopiedFolder:
 
     def directory_identity(self):
         def known(folder):
-            if folder.founders.directory_ids:
+            if folder.initial_members.directory_ids:
                 return folder
             own = dict.fromkeys((1, 2, 3), folder.directory_id)
             return DirectoryIdentity(folder.directory_id, InitialMembers(own))

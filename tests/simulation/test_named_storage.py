@@ -227,7 +227,7 @@ def test_restart_with_initial_cluster_state_new_keeps_data():
     world.settle()
     index = leader.v2.index
     for machine in world.cluster.machines.values():
-        assert machine.founders
+        assert machine.initial_members
         world.cluster.kill(machine)
     leader = world.lead()
     world.settle()

@@ -73,7 +73,7 @@ class CheckedCluster(SimulatedCluster):
         super().__init__(seed, members, sizes=sizes, parts=parts or Parts())
         founders = tuple(record_of(member_id) for member_id in self.machines)
         for machine in self.machines.values():
-            machine.founders = founders
+            machine.initial_members = founders
         self.ports: dict[int, PeerPort] = {}
         self.counts: Counter[str] = Counter()
         if beside is not None:
@@ -294,7 +294,7 @@ class CheckedCluster(SimulatedCluster):
             self.destroy(run.machine)
         elif isinstance(error, DataLost) and self._has_removed(run.member_id):
             self.left(run, str(error))  # it was removed before its first start
-        elif isinstance(error, ConfigError) and not run.machine.founders:
+        elif isinstance(error, ConfigError) and not run.machine.initial_members:
             self.note(f"not joined {run.member_id}: {error}")
             self.counts["not_joined"] += 1
             self._end_process(run.machine)

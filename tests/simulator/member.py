@@ -77,7 +77,7 @@ class OperatedMachine(Machine):
     A machine whose address, disk and kvd release an operator can change.
 
     :ivar addresses: the peer URLs at which it listens. Other members may have old ones.
-    :ivar founders: the records of the initial members, or empty if this member joins
+    :ivar initial_members: the records of the initial members, or empty if this member joins
         later.
     :ivar disks: the number of disks that it has had. It may rejoin only with the first.
     :ivar has_lost_its_data: it lost its disk after joining, and must not participate
@@ -94,7 +94,7 @@ class OperatedMachine(Machine):
     def __init__(self, member_id: int, cluster: CheckedCluster) -> None:
         super().__init__(member_id, cluster)
         self.addresses = set(record_of(member_id).peer_urls)
-        self.founders: tuple[MemberRecord, ...] = ()
+        self.initial_members: tuple[MemberRecord, ...] = ()
         self._seed = cluster.seed
         self._make_disk = cluster.parts.disk
         self.image: FaultyDisk | None = None
@@ -147,13 +147,13 @@ class OperatedMachine(Machine):
         """
         kept = self.options
         if kept is not None and not (
-            self.founders or self.forced or kept.force_new_cluster
+            self.initial_members or self.forced or kept.force_new_cluster
         ):
             return kept
         name = name_of(self.member_id)
         known = {
             self._configured_name(record.member_id): record.peer_urls
-            for record in (self.founders or members)
+            for record in (self.initial_members or members)
         }
         if self.addresses.isdisjoint(known.get(name, ())):
             known[name] = record_of(self.member_id).peer_urls
@@ -161,7 +161,7 @@ class OperatedMachine(Machine):
             name=name,
             advertise_client_urls=(f"http://client-{self.member_id}:2379",),
             initial_cluster=tuple(known.items())[:: 1 if self.member_id % 2 else -1],
-            initial_cluster_state="new" if self.founders else "existing",
+            initial_cluster_state="new" if self.initial_members else "existing",
             initial_advertise_peer_urls=known[name],
             force_new_cluster=self.forced,
         )
@@ -245,7 +245,7 @@ class CheckedRun(Run):
             identity.member_id, identity.cluster_id, self.directory_id
         )
         self._directories = DirectoryIds(
-            founders=self._folder.founders,
+            founders=self._folder.initial_members,
             begun=True,
             own_id=identity.member_id,
             cluster=self.cluster,

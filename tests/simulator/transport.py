@@ -64,7 +64,7 @@ class DialingTransport(SimulatedTransport):
                 if refusal := target.rejection_reason(self._member_id):
                     self.owner.events.removed(peer, refusal)
                 elif refusal := target.replaced_disk_reason(self.owner.hello_for(peer)):
-                    self.owner.events.bootstrapped(refusal)
+                    self.owner.events.on_already_bootstrapped(refusal)
 
     def _urls(self, member_id: int) -> tuple[str, ...]:
         known = self.peers.get(member_id)

@@ -188,7 +188,7 @@ class TransportEvents(Protocol):
     def removed(self, member_id: int, reason: str) -> None:
         """Report a peer's claim that this member was removed from the cluster."""
 
-    def bootstrapped(self, reason: str) -> None:
+    def on_already_bootstrapped(self, reason: str) -> None:
         """
         Report a peer's claim that this member once had a different data directory.
         """

@@ -29,13 +29,20 @@ class _PendingRequest:
         known.
     """
 
-    __slots__ = ("answer", "last_attempt_at", "attempt", "started_at", "body", "kind")
+    __slots__ = (
+        "handle_rpc",
+        "last_attempt_at",
+        "attempt",
+        "started_at",
+        "body",
+        "kind",
+    )
 
     def __init__(self, kind: str, body: bytes, started_at: float) -> None:
         self.kind: Final = kind
         self.body: Final = body
         self.started_at: Final = started_at
-        self.answer: Deferred[bytes] = Deferred()
+        self.handle_rpc: Deferred[bytes] = Deferred()
         self.last_attempt_at = started_at
         self.attempt: Deferred[bytes] | None = None
 
@@ -86,7 +93,7 @@ class LeaderRequests:
         if any_role:
             self._any_role.add(kind)
 
-    def answer(self, kind: str, body: bytes) -> Deferred[bytes]:
+    def handle_rpc(self, kind: str, body: bytes) -> Deferred[bytes]:
         """
         Dispatch an RPC from a peer or from this member to its handler.
 
@@ -112,7 +119,7 @@ class LeaderRequests:
         pending = _PendingRequest(kind, body, self._now())
         self._pending[pending] = None
         result: Deferred[bytes] = Deferred(lambda _: self._remove_request(pending))
-        pending.answer = result
+        pending.handle_rpc = result
         self._send_attempt(pending)
         return result
 
@@ -150,7 +157,7 @@ class LeaderRequests:
             return
         pending.last_attempt_at = self._now()
         if leader == self._member_id:
-            attempt = self.answer(pending.kind, pending.body)
+            attempt = self.handle_rpc(pending.kind, pending.body)
         else:
             attempt = self._transport.call_leader(
                 leader, pending.kind.encode(), pending.body
@@ -167,7 +174,7 @@ class LeaderRequests:
         if pending.attempt is attempt:
             pending.attempt = None
             self._remove_request(pending)
-            pending.answer.callback(response)
+            pending.handle_rpc.callback(response)
 
     def _on_attempt_failed(
         self, pending: _PendingRequest, attempt: Deferred[bytes], _: Failure
@@ -187,7 +194,7 @@ class LeaderRequests:
         """Fail a request, unless another request's errback has already canceled it."""
         if pending in self._pending:
             self._remove_request(pending)
-            pending.answer.errback(Unavailable(reason, may_take_effect=True))
+            pending.handle_rpc.errback(Unavailable(reason, may_take_effect=True))
 
     def _remove_request(self, pending: _PendingRequest) -> None:
         self._pending.pop(pending, None)

@@ -670,7 +670,7 @@ class Node:
 
     def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         """Dispatch an RPC from a peer to its registered handler."""
-        return self._leader_requests.answer(kind.decode("ascii", "replace"), body)
+        return self._leader_requests.handle_rpc(kind.decode("ascii", "replace"), body)
 
     def unreachable(self, member_id: int) -> None:
         """Notify the Raft core that messages to a peer were lost."""
@@ -689,7 +689,7 @@ class Node:
         """Handle a peer's report that this member was removed from the cluster."""
         self._membership.removal_reported(member_id, reason)
 
-    def bootstrapped(self, reason: str) -> None:
+    def on_already_bootstrapped(self, reason: str) -> None:
         """
         Handle a peer's report that this member once had a different data directory.
 

@@ -39,18 +39,18 @@ class DirectoryIdentity:
     """
 
     directory_id: int
-    founders: InitialMembers = attrs.field(factory=lambda: InitialMembers({}))
+    initial_members: InitialMembers = attrs.field(factory=lambda: InitialMembers({}))
 
 
 def encode_directory_identity(identity: DirectoryIdentity) -> bytes:
     """Encode a directory identity as text with a CRC line."""
-    founders = identity.founders
+    initial_members = identity.initial_members
     lines = f"kvd {FORMAT_VERSION}\nfolder {identity.directory_id:x}\n" + "".join(
         f"founder {member_id:x} {directory_id:x}\n"
-        for member_id, directory_id in sorted(founders.directory_ids.items())
+        for member_id, directory_id in sorted(initial_members.directory_ids.items())
     )
-    if founders.feature_level > FIRST:
-        lines += f"level {founders.feature_level}\n"
+    if initial_members.feature_level > FIRST:
+        lines += f"level {initial_members.feature_level}\n"
     return f"{lines}crc32 {crc32(lines.encode()):08x}\n".encode()
 
 

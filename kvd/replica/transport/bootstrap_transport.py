@@ -92,7 +92,7 @@ class BootstrapTransport:
         identity = self._listener.identity
         directory_id = founders.directory_ids[identity.member_id]
         self._listener.identity = attrs.evolve(identity, directory_id=directory_id)
-        self._directory_ids.founders = founders
+        self._directory_ids.initial_members = founders
 
     def start(self) -> None:
         """Start accepting peer connections."""

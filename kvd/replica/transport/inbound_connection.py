@@ -263,11 +263,11 @@ class InboundConnection(MessageConnection):
         bootstrap_fields: dict[str, object] = {}
         if problem is None and self.purpose is ConnectionPurpose.FOUNDING:
             state = self._listener.bootstrap_state()
-            ids = encode_initial_members(state.founders.directory_ids)
-            # Older releases take any response with ``founders`` to mean that bootstrap
+            ids = encode_initial_members(state.initial_members.directory_ids)
+            # Older releases take any response with ``initial_members`` to mean that bootstrap
             # is done.
             bootstrap_fields = {"founders": ids} if state.begun else {"known": ids}
-            bootstrap_fields["level"] = state.founders.feature_level
+            bootstrap_fields["level"] = state.initial_members.feature_level
         return {
             "version": version,
             "cluster": self._identity.cluster_id,

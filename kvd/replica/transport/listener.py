@@ -280,7 +280,9 @@ class PeerListener:
         """
         Return this member's bootstrap progress, for an initial member that polls it.
         """
-        return BootstrapState(self._directory_ids.founders, self._directory_ids.begun)
+        return BootstrapState(
+            self._directory_ids.initial_members, self._directory_ids.begun
+        )
 
     def facts(self) -> bytes:
         """Return the encoded member list, for a query from a non-member process."""

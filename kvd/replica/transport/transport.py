@@ -271,7 +271,7 @@ class AmpTransport:
 
     def _report_bootstrapped(self, reason: str) -> None:
         if self._running and self._events is not None:
-            self._events.bootstrapped(reason)
+            self._events.on_already_bootstrapped(reason)
 
     def _deliver(self, message: Message) -> None:
         if self._running and self._events is not None:

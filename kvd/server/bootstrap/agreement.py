@@ -92,10 +92,11 @@ class BootstrapAgreement:
             states = await self._query_all_peers(unreachable)
             for state in states.values():
                 if state.begun:
-                    await self._persist(state.founders)
-                    return state.founders
+                    await self._persist(state.initial_members)
+                    return state.initial_members
             if not unreachable and all(
-                state.founders == self._bootstrap_list for state in states.values()
+                state.initial_members == self._bootstrap_list
+                for state in states.values()
             ):
                 return self._bootstrap_list
             merged = self._merge_lists(states)
@@ -121,12 +122,12 @@ class BootstrapAgreement:
         directory_ids: dict[int, int] = {}
         feature_level = self._bootstrap_list.feature_level
         for state in states.values():
-            feature_level = min(feature_level, state.founders.feature_level)
-            for member_id, directory_id in state.founders.directory_ids.items():
+            feature_level = min(feature_level, state.initial_members.feature_level)
+            for member_id, directory_id in state.initial_members.directory_ids.items():
                 known = directory_ids.get(member_id, UNKNOWN)
                 directory_ids[member_id] = max(directory_id, known)
         for member_id, state in states.items():
-            directory_ids[member_id] = state.founders.directory_ids.get(
+            directory_ids[member_id] = state.initial_members.directory_ids.get(
                 member_id, UNKNOWN
             )
         directory_ids[self._member_id] = self._directory_id

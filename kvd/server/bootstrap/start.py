@@ -121,7 +121,7 @@ class Bootstrap:
         if recovered.identity is not None:
             directory = await opened.persistence.directory_identity()
             if (
-                not directory.founders.directory_ids
+                not directory.initial_members.directory_ids
             ):  # it joined, but has received nothing from the leader yet
                 return await self._join(opened)
         if not self._config.initial_cluster:
@@ -330,12 +330,14 @@ class Bootstrap:
         directory = await persistence.directory_identity()
         # Keep the stored directory ID only if peers may already rely on it. Any other
         # ID may have been cloned with a machine image.
-        is_known = directory.founders.directory_ids.get(own) == directory.directory_id
+        is_known = (
+            directory.initial_members.directory_ids.get(own) == directory.directory_id
+        )
         if not is_known:
             directory = await persistence.reset_directory_identity()
         if len(members) == 1:
             if is_known:  # stopped earlier, before writing its first entries
-                return directory.founders
+                return directory.initial_members
             own_list = InitialMembers(
                 {own: directory.directory_id}, self._feature_level_max
             )

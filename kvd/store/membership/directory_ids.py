@@ -36,11 +36,11 @@ class BootstrapState:
     """
     The answer of a founder to another one.
 
-    :ivar founders: the founders that it knows, at first itself alone.
+    :ivar initial_members: the founders that it knows, at first itself alone.
     :ivar begun: true if it takes part in the cluster already.
     """
 
-    founders: InitialMembers
+    initial_members: InitialMembers
     begun: bool
 
 
@@ -48,7 +48,7 @@ class DirectoryIds:
     """
     The folder ids of the members, as far as this member knows them.
 
-    :ivar founders: the founders of the cluster, or of the one that is to be founded.
+    :ivar initial_members: the founders of the cluster, or of the one that is to be founded.
     :ivar begun: true if this member takes part in the cluster, or is about to.
     :param own_id: id of this member.
     :param cluster: the members, as of the applied log.
@@ -62,14 +62,14 @@ class DirectoryIds:
         own_id: int,
         cluster: ClusterMachine,
     ) -> None:
-        self.founders = founders
+        self.initial_members = founders
         self.begun = begun
         self._own_id = own_id
         self._cluster = cluster
 
     def id_of(self, member_id: int) -> int:
         """The id of a member's data folder, or ``UNKNOWN``."""
-        initial_id = self.founders.directory_ids.get(member_id, UNKNOWN)
+        initial_id = self.initial_members.directory_ids.get(member_id, UNKNOWN)
         return self.published(member_id) or initial_id
 
     def published(self, member_id: int) -> int:
@@ -98,4 +98,7 @@ class DirectoryIds:
             return True
         record = self._cluster.member(member_id)
         has_run = record is not None and bool(record.client_urls)
-        return self.founders.directory_ids.get(member_id) == folder_id and not has_run
+        return (
+            self.initial_members.directory_ids.get(member_id) == folder_id
+            and not has_run
+        )

@@ -144,8 +144,8 @@ def apply_is_atomic(make_machines, make) -> None:
     """Restore and replay from any point; the wrong position is never accepted."""
     reference = make_machines(make)
     reference.bootstrap()
-    for turn in range(6):
-        reference.set("/k", f"{turn}")
+    for step in range(6):
+        reference.set("/k", f"{step}")
     log = reference.log
     for crash in range(len(log) + 1):
         before = make_machines(make)
@@ -166,7 +166,7 @@ def apply_is_atomic(make_machines, make) -> None:
         assert after.digest() == reference.digest()
 
 
-class AppliesWhateverComes(Applier):
+class ApplierWithoutIndexCheck(Applier):
     def _check_next_index(self, index):
         pass
 
@@ -184,7 +184,7 @@ class ForgetsAppliedIndex(Applier):
 
 def test_no_duplicate_or_skipped_apply_after_crash(make_machines):
     apply_is_atomic(make_machines, Applier)
-    for mutant in (AppliesWhateverComes, ForgetsAppliedIndex):
+    for mutant in (ApplierWithoutIndexCheck, ForgetsAppliedIndex):
         with pytest.raises((AssertionError, InvariantViolated, pytest.fail.Exception)):
             apply_is_atomic(make_machines, mutant)
 
@@ -203,47 +203,47 @@ print(hashlib.sha256(snapshot).hexdigest())
 """
 
 
-def a_long_log(machines: Machines) -> list[object]:
+def apply_long_history(machines: Machines) -> list[object]:
     """TTLs, in-order keys, removals and failures, with a watcher of it all."""
-    told: list[object] = []
+    events: list[object] = []
     machines.bootstrap(3)
-    machines.v2.watch("/", recursive=True, stream=True, since=0, callback=told.append)
-    for turn in range(3_000):
-        name = f"/d{turn % 7}/k{turn * 7919 % 1_400}"
-        instant = NOW + turn % 50 * SECOND if turn % 3 == 0 else None
-        machines.set(name, f"{turn}", expiration_ns=instant)
-        if turn % 10 == 0:
+    machines.v2.watch("/", recursive=True, stream=True, since=0, callback=events.append)
+    for step in range(3_000):
+        name = f"/d{step % 7}/k{step * 7919 % 1_400}"
+        instant = NOW + step % 50 * SECOND if step % 3 == 0 else None
+        machines.set(name, f"{step}", expiration_ns=instant)
+        if step % 10 == 0:
             post = Command(Op.CREATE_IN_ORDER, "/q", expiration_ns=instant)
             machines.request("v2", encode_command(post))
-        if turn % 100 == 99:
-            some_auth(machines, turn)
-        if turn % 250 == 249:
-            sync = Command(Op.SYNC, "", expiration_ns=NOW + turn // 80 * SECOND)
+        if step % 100 == 99:
+            apply_auth_changes(machines, step)
+        if step % 250 == 249:
+            sync = Command(Op.SYNC, "", expiration_ns=NOW + step // 80 * SECOND)
             machines.request("v2", encode_command(sync))
-            delete = Command(Op.DELETE, f"/d{turn % 5}", recursive=True)
+            delete = Command(Op.DELETE, f"/d{step % 5}", recursive=True)
             machines.request("v2", encode_command(delete))
-    return told
+    return events
 
 
-def some_auth(machines: Machines, turn: int) -> None:
+def apply_auth_changes(machines: Machines, step: int) -> None:
     """Users and roles come and go, the switch is on now and then."""
     root = Principal("root", machines.auth.index)
-    if turn == 99:
+    if step == 99:
         machines.authorise(PutUser("root", "hash"))
-    machines.authorise(PutUser(f"u{turn % 7}", f"{turn}", roles=("b", "a")), by=root)
-    patterns = Permissions((f"/d{turn % 7}/*",), None)
-    machines.authorise(PutRole(f"r{turn % 5}", grant=patterns), by=root)
-    machines.authorise(PutRole(f"r{turn % 5}", patterns), by=root)
-    machines.authorise(RemoveRole(f"r{turn % 3}"), by=root)
-    machines.authorise(SetAuthEnabled(turn % 200 == 99), by=root)
+    machines.authorise(PutUser(f"u{step % 7}", f"{step}", roles=("b", "a")), by=root)
+    patterns = Permissions((f"/d{step % 7}/*",), None)
+    machines.authorise(PutRole(f"r{step % 5}", grant=patterns), by=root)
+    machines.authorise(PutRole(f"r{step % 5}", patterns), by=root)
+    machines.authorise(RemoveRole(f"r{step % 3}"), by=root)
+    machines.authorise(SetAuthEnabled(step % 200 == 99), by=root)
     # While it is on, a guest may, and a user whom nobody knows may not.
-    by = Principal(("", "nobody")[turn % 400 == 99], machines.auth.index - 1)
-    machines.set("/d1/by", f"{turn}", by=by)
+    by = Principal(("", "nobody")[step % 400 == 99], machines.auth.index - 1)
+    machines.set("/d1/by", f"{step}", by=by)
 
 
 def replay_is_deterministic(make_machines, make) -> None:
     reference = make_machines(make)
-    a_long_log(reference)
+    apply_long_history(reference)
     log = reference.log
     for restart in (0, 17, 1_500, len(log)):
         again = make_machines(make)
@@ -264,7 +264,7 @@ def replay_is_deterministic(make_machines, make) -> None:
             assert hits[0] == hits[1]
 
 
-class StampsWithItsOwnCount(Applier):
+class NondeterministicApplier(Applier):
     """Time taken from something that a restart does not bring back."""
 
     count = 0
@@ -283,7 +283,7 @@ class StampsWithItsOwnCount(Applier):
 def test_replay_is_deterministic(make_machines):
     replay_is_deterministic(make_machines, Applier)
     with pytest.raises(AssertionError):
-        replay_is_deterministic(make_machines, StampsWithItsOwnCount)
+        replay_is_deterministic(make_machines, NondeterministicApplier)
 
 
 @pytest.mark.slow
@@ -313,10 +313,10 @@ def test_a_snapshot_brings_back_all_machines(machines):
     machines.change(ConfigChange(ChangeKind.REMOVE, machines.record(0).member_id))
     again = machines.restarted()
     assert again.digest() == machines.digest()
-    refused = again.change(
+    rejected = again.change(
         ConfigChange(ChangeKind.REMOVE, machines.record(0).member_id)
     )
-    assert isinstance(refused.value, RejectedChange)
+    assert isinstance(rejected.value, RejectedChange)
 
 
 def test_a_snapshot_of_before_authentication_has_no_users_and_the_switch_off(machines):
@@ -358,8 +358,8 @@ def test_the_first_auth_write_costs_five_of_the_stores_steps_and_others_one(mach
 
 
 def test_a_removal_in_vain_makes_etcds_folders_all_the_same(machines):
-    refused = machines.authorise(RemoveRole("r")).value
-    assert refused == AuthRejection(404, "auth: Role r doesn't exist.")
+    rejected = machines.authorise(RemoveRole("r")).value
+    assert rejected == AuthRejection(404, "auth: Role r doesn't exist.")
     assert machines.v2.index == 4
     assert machines.v2.stats.deletes_fail == 1
     assert (machines.auth.written, machines.auth.index) == (True, 0)
@@ -378,7 +378,7 @@ def test_auth_decided_at_log_index(make_machines):
     index = machines.auth.index
     ann, root = Principal("ann", index), Principal("root", index)
 
-    def refused(path: str, by: Principal | None) -> bool:
+    def rejected(path: str, by: Principal | None) -> bool:
         value = machines.set(path, "1", by=by).value
         if isinstance(value, RequestError):
             assert (value.code, value.cause, value.index) == (
@@ -389,29 +389,29 @@ def test_auth_decided_at_log_index(make_machines):
             return True
         return False
 
-    assert not refused("/a/k", ann)
-    assert refused("/a/k", None)  # let in before there was a switch
+    assert not rejected("/a/k", ann)
+    assert rejected("/a/k", None)  # let in before there was a switch
     revoke = PutUser("ann", revoke=("r",))
     machines.authorise(revoke, by=root)
     # Another member let them in before it knew of the revocation.
-    assert refused("/a/k", ann)
-    assert not refused("/a/k", root)
+    assert rejected("/a/k", ann)
+    assert not rejected("/a/k", root)
     machines.authorise(PutUser("ann", grant=("r",)), by=root)
-    assert not refused("/a/k", ann)
-    assert refused("/b", ann)
-    assert refused("/a", ann)
+    assert not rejected("/a/k", ann)
+    assert rejected("/b", ann)
+    assert rejected("/a", ann)
     # Whoever knew the old password is nobody, also if the name exists again.
     machines.authorise(PutUser("ann", "new"), by=root)
-    assert refused("/a/k", ann)
-    assert not refused("/a/k", Principal("ann", machines.auth.index))
+    assert rejected("/a/k", ann)
+    assert not rejected("/a/k", Principal("ann", machines.auth.index))
     # Expiry asks nobody; and a root that is none any more cannot turn it off.
     sync = encode_command(Command(Op.SYNC, "", expiration_ns=NOW))
     assert machines.request("v2", sync).value == ()
-    refusal = AuthRejection(401, "Insufficient credentials")
-    assert machines.authorise(SetAuthEnabled(False), by=ann).value == refusal
-    assert machines.authorise(SetAuthEnabled(False)).value == refusal
+    rejection = AuthRejection(401, "Insufficient credentials")
+    assert machines.authorise(SetAuthEnabled(False), by=ann).value == rejection
+    assert machines.authorise(SetAuthEnabled(False)).value == rejection
     machines.authorise(PutUser("root", "new"), by=root)
-    assert machines.authorise(SetAuthEnabled(False), by=root).value == refusal
+    assert machines.authorise(SetAuthEnabled(False), by=root).value == rejection
 
 
 @pytest.mark.parametrize(
@@ -423,13 +423,13 @@ def test_a_write_is_judged_by_the_path_as_it_was_sent(machines, path, slash, pat
     machines.authorise(PutRole("guest", Permissions(None, (pattern,))))
     machines.authorise(SetAuthEnabled(True))
 
-    def answer(slash: bool) -> object:
+    def result_of_post(slash: bool) -> object:
         post = Command(Op.CREATE_IN_ORDER, path, by=GUEST, slash=slash)
         return machines.request("v2", encode_command(post)).value
 
     # The root's pattern is empty, and an empty pattern is none.
-    assert isinstance(answer(slash), RequestError) is (pattern == "")
-    assert isinstance(answer(not slash), RequestError)
+    assert isinstance(result_of_post(slash), RequestError) is (pattern == "")
+    assert isinstance(result_of_post(not slash), RequestError)
 
 
 def test_a_snapshot_shows_the_moment_of_its_capture(machines):

@@ -21,7 +21,7 @@ from tests.store.v2.states import state_of
 from tests.turns import TURN_MAX_MS, longest_turn_ms
 
 
-def finished(checking):
+def run_checksum(checking):
     while True:
         try:
             next(checking)
@@ -29,13 +29,13 @@ def finished(checking):
             return done.value
 
 
-def asked(machines):
+def request_checksum(machines):
     """The checksum that a question brings about."""
     machines.request(NAME, CHECK_REQUEST)
-    return finished(machines.applier.checksums.checking)
+    return run_checksum(machines.applier.checksums.checking)
 
 
-def filled(count=20, order=1):
+def machines_with_keys(count=20, order=1):
     """The same state, whatever the order in which its keys came."""
     machines = Machines()
     machines.bootstrap(3)
@@ -48,16 +48,16 @@ def filled(count=20, order=1):
 
 
 def test_a_checksum_does_not_depend_on_the_order_in_memory():
-    one, other = filled(), filled(order=-1)
+    one, other = machines_with_keys(), machines_with_keys(order=-1)
     assert list(one.applier.snapshot()) != list(other.applier.snapshot())
-    assert asked(one) == asked(other)
+    assert request_checksum(one) == request_checksum(other)
 
 
 def test_a_checksum_is_the_same_after_a_restore_from_a_snapshot():
-    machines = filled(BUCKET_MAX)
+    machines = machines_with_keys(BUCKET_MAX)
     restored = machines.restarted()
     assert list(machines.applier.snapshot()) != list(restored.applier.snapshot())
-    assert asked(machines) == asked(restored)
+    assert request_checksum(machines) == request_checksum(restored)
 
 
 def test_a_checksum_does_not_depend_on_chains_of_directories():
@@ -69,9 +69,13 @@ def test_a_checksum_does_not_depend_on_chains_of_directories():
     for name in path.split("/"):  # each becomes a directory of its own
         above.put(name, below := above.get(name).clone(above.epoch))
         above = below
-    assert asked(machines) == asked(other) == asked(machines.restarted())
+    assert (
+        request_checksum(machines)
+        == request_checksum(other)
+        == request_checksum(machines.restarted())
+    )
     machines.set(f"/{path[:9]}/fork", "y")
-    assert asked(machines) == asked(machines.restarted())
+    assert request_checksum(machines) == request_checksum(machines.restarted())
 
 
 def test_a_checksum_leaves_out_the_history_and_the_counters():
@@ -82,7 +86,7 @@ def test_a_checksum_leaves_out_the_history_and_the_counters():
             machine.apply(index=1, time_ns=1, body=body)
     other.get("/a", recursive=True, sorted=True)
     assert state_of(one) != state_of(other)
-    assert finished(one.checking()) == finished(other.checking())
+    assert run_checksum(one.checking()) == run_checksum(other.checking())
 
 
 @pytest.mark.parametrize(
@@ -98,44 +102,44 @@ def test_a_checksum_leaves_out_the_history_and_the_counters():
     ],
 )
 def test_every_part_of_the_state_counts(change):
-    machines = filled()
-    before = asked(machines)
+    machines = machines_with_keys()
+    before = request_checksum(machines)
     change(machines)
-    assert asked(machines) != before
+    assert request_checksum(machines) != before
 
 
 @settings(max_examples=60, deadline=None)
 @given(number=st.integers(0, 19), bit=st.integers(0, 30 * 8 - 1))
 def test_a_flipped_bit_changes_it(number, bit):
-    machines = filled()
-    before = asked(machines)
-    folder = machines.v2._store.root.get("a")
-    node = bytearray(folder.get(f"new{number}"))
+    machines = machines_with_keys()
+    before = request_checksum(machines)
+    directory = machines.v2._store.root.get("a")
+    node = bytearray(directory.get(f"new{number}"))
     node[bit // 8] ^= 1 << bit % 8
-    folder.put(f"new{number}", bytes(node))
-    assert asked(machines) != before
+    directory.put(f"new{number}", bytes(node))
+    assert request_checksum(machines) != before
 
 
 def test_two_values_that_changed_places_change_it():
-    machines = filled()
-    folder = machines.v2._store.root.get("a")
-    folder.put("one", b"1" * 30)
-    folder.put("two", b"2" * 30)
-    before = asked(machines)
-    folder.put("one", b"2" * 30)
-    folder.put("two", b"1" * 30)
-    assert asked(machines) != before
+    machines = machines_with_keys()
+    directory = machines.v2._store.root.get("a")
+    directory.put("one", b"1" * 30)
+    directory.put("two", b"2" * 30)
+    before = request_checksum(machines)
+    directory.put("one", b"2" * 30)
+    directory.put("two", b"1" * 30)
+    assert request_checksum(machines) != before
 
 
 def test_a_checksum_is_of_the_moment_of_the_question():
-    machines = filled()
-    before = asked(machines)
+    machines = machines_with_keys()
+    before = request_checksum(machines)
     machines.request(NAME, CHECK_REQUEST)
     checking = machines.applier.checksums.checking
     machines.set("/a/3", "later")
     machines.set("/new/3", "later")
     machines.authorise(PutUser("x", "hash"))
-    assert finished(checking) == before
+    assert run_checksum(checking) == before
 
 
 def test_a_step_is_short_however_large_nodes_are(monkeypatch):
@@ -169,35 +173,35 @@ def test_a_turn_stays_short_with_many_keys_and_with_the_largest_values():
 # -- what is told -----------------------------------------------------------------------
 
 
-def answer(machines, member_id, question, told=b"c" * 16):
+def report_checksum(machines, member_id, request_index, checksum_value=b"c" * 16):
     machines.applier.checksums.apply(
         index=0,
         member_id=member_id,
-        body=encode_checksum_report(question, told),
+        body=encode_checksum_report(request_index, checksum_value),
         machines=(),
     )
 
 
 def test_answers_to_the_newest_question_are_kept_one_for_each_member():
-    machines = filled()
+    machines = machines_with_keys()
     machines.request(NAME, CHECK_REQUEST)
     sums = machines.applier.checksums
     first = machines.applier.applied_index
     assert sums.request_index == first
-    answer(machines, 1, first)
-    answer(machines, 2, first)
-    answer(machines, 2, first, b"d" * 16)
-    answer(machines, 3, first - 1)
+    report_checksum(machines, 1, first)
+    report_checksum(machines, 2, first)
+    report_checksum(machines, 2, first, b"d" * 16)
+    report_checksum(machines, 3, first - 1)
     assert sums.by_member == {1: b"c" * 16, 2: b"d" * 16}
     machines.request(NAME, encode_checksum_report(first, b"e" * 16))
     assert sums.by_member[1] == b"e" * 16, "its entry says whose it is"
     machines.request(NAME, CHECK_REQUEST)
-    answer(machines, 1, first)
+    report_checksum(machines, 1, first)
     assert sums.by_member == {}
 
 
 def test_questions_of_an_earlier_life_are_none():
-    machines = filled()
+    machines = machines_with_keys()
     sums = machines.applier.checksums
     sums.ignore_through = machines.applier.applied_index + 1
     machines.request(NAME, CHECK_REQUEST)
@@ -211,7 +215,7 @@ def test_questions_of_an_earlier_life_are_none():
     [b"", b"\x02\x01", b"\x01\x03", b"\x02" + encode_checksum_report(1, b"c" * 16)[1:]],
 )
 def test_what_another_version_says_changes_nothing(body):
-    machines = filled()
+    machines = machines_with_keys()
     machines.request(NAME, CHECK_REQUEST)
     sums = machines.applier.checksums
     sums.request_index = 1
@@ -220,11 +224,13 @@ def test_what_another_version_says_changes_nothing(body):
 
 
 def test_a_state_that_is_replaced_was_never_asked_about():
-    machines = filled()
+    machines = machines_with_keys()
     machines.request(NAME, CHECK_REQUEST)
     sums = machines.applier.checksums
     sums.mismatch_seen = True
-    run_to_completion(machines.applier.restoring(list(filled().applier.snapshot())))()
+    run_to_completion(
+        machines.applier.restoring(list(machines_with_keys().applier.snapshot()))
+    )()
     assert (sums.request_index, sums.checking, sums.mismatch_seen) == (0, None, False)
 
 
@@ -233,7 +239,7 @@ def test_these_checksums_are_the_format():
     machines = Machines()
     machines.bootstrap(1)
     machines.set("/a/b", "c")
-    assert asked(machines).hex() == "a542b37f11f7d7a5ad1d9b922bf6efd4"
+    assert request_checksum(machines).hex() == "a542b37f11f7d7a5ad1d9b922bf6efd4"
     assert CHECK_REQUEST.hex() == "0101"
     assert (
         encode_checksum_report(7, b"c" * 16).hex()

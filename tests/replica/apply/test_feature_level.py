@@ -16,7 +16,7 @@ from kvd.store.state_machine import Section, run_to_completion
 from .conftest import NOW, Machines
 
 
-class Later:
+class NewerMachine:
     """A machine from level 2 on; from 3 on it takes long requests, and says so."""
 
     name = "later"
@@ -61,19 +61,19 @@ class Later:
         return replace
 
 
-class Release(Machines):
+class ReleaseMachines(Machines):
     """The machines of a release that can apply up to a feature level."""
 
     def __init__(self, known):
         super().__init__()
         self.known = known
         self.cluster = ClusterMachine(feature_level_max=known)
-        self.later = Later()
+        self.later = NewerMachine()
         more = [self.later] if known > 1 else []
         self.applier = Applier([self.auth, self.v2, *more], self.cluster)
 
     def restarted(self, known=0):
-        other = Release(known or self.known)
+        other = ReleaseMachines(known or self.known)
         run_to_completion(other.applier.restoring(list(self.applier.snapshot())))()
         return other
 
@@ -92,17 +92,17 @@ class Release(Machines):
 
 @pytest.fixture
 def old():
-    return Release(1)
+    return ReleaseMachines(1)
 
 
 @pytest.fixture
 def new():
-    return Release(3)
+    return ReleaseMachines(3)
 
 
-def both(one, other, machine, body):
+def apply_on_both(one, other, machine, body):
     """The outcome, which must be the same."""
-    values = {repr(each.request(machine, body).value) for each in (one, other)}
+    values = {repr(machines.request(machine, body).value) for machines in (one, other)}
     assert len(values) == 1
     return values.pop()
 
@@ -118,7 +118,7 @@ def level(machines, known, to):
 def test_below_its_level_a_machine_is_unknown_to_the_releases_that_have_it(old, new):
     for machines in (old, new):
         machines.bootstrap(2)
-    assert "unknown state machine 'later'" in both(old, new, "later", b"x")
+    assert "unknown state machine 'later'" in apply_on_both(old, new, "later", b"x")
     assert new.everything() == old.everything()
     assert list(new.applier.snapshot()) == list(old.applier.snapshot())
     assert new.checksum() == old.checksum()
@@ -168,7 +168,7 @@ def test_an_old_member_stops_before_the_raise_and_a_newer_release_goes_on(old, n
     before, index = old.digest(), old.applier.applied_index
     for record in new.cluster.members():
         body = encode_publish(record.member_id, "", (), feature_level=3)
-        assert both(old, new, "cluster", body)
+        assert apply_on_both(old, new, "cluster", body)
         index += 1
     before = old.digest()
     body = encode_level(2)
@@ -213,7 +213,7 @@ def test_a_snapshot_from_above_its_level_leaves_an_old_member_as_it_is(old, new)
 
 def test_another_machine_is_no_matter_of_levels(new):
     """An unknown section at a level that is known is damage."""
-    other = Release(3)
+    other = ReleaseMachines(3)
     other.later.name = "other"
     other.applier = Applier([other.later], other.cluster)
     other.bootstrap(1)

@@ -153,7 +153,7 @@ class Network:
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
-        self.members: dict[int, One] = {}
+        self.members: dict[int, FakeMember] = {}
         self.cut: set[tuple[int, int]] = set()
         self.lost: Callable[[object], bool] = lambda message: False
 
@@ -195,7 +195,7 @@ class Network:
         self.clock.callLater(0.0005, arrive)
         return answer
 
-    def _arrive(self, target: One, message) -> None:
+    def _arrive(self, target: FakeMember, message) -> None:
         if not target.running:
             if isinstance(message, InstallSnapshot):
                 source = self.members[message.sender]
@@ -210,7 +210,7 @@ class Network:
         target.node.received(message)
 
 
-class Link:
+class FakeTransport:
     """One member's Transport."""
 
     def __init__(self, network: Network, member_id: int) -> None:
@@ -240,7 +240,7 @@ class Link:
         )
 
 
-class One:
+class FakeMember:
     """A member with a life that may end and begin again on the same disk."""
 
     def __init__(self, world: World, member_id: int, **settings) -> None:
@@ -253,7 +253,7 @@ class One:
         self.fatal: list[BaseException] = []
         self.removed: list[str] = []
 
-    def start(self) -> One:
+    def start(self) -> FakeMember:
         world, disk = self.world, self.disk
         self.v2 = V2()
         self.cluster = ClusterMachine(feature_level_max=self.feature_level_max)
@@ -267,7 +267,7 @@ class One:
             entries=[disk.entries[i] for i in sorted(disk.entries) if i >= first],
             randbelow=lambda n: (self.member_id * 3 + world.draw()) % n,
         )
-        self.link = Link(world.network, self.member_id)
+        self.link = FakeTransport(world.network, self.member_id)
         context = NodeContext(
             settings=NodeSettings(
                 member_id=self.member_id,
@@ -319,7 +319,7 @@ class World:
         ]
         hard_state, entries = bootstrap_log(records)
         for record in records:
-            one = One(self, record.member_id, **settings)
+            one = FakeMember(self, record.member_id, **settings)
             one.disk.hard_state = hard_state
             one.disk.entries = {entry.index: entry for entry in entries}
             self.network.members[record.member_id] = one
@@ -328,10 +328,10 @@ class World:
         self._draws += 1
         return self._draws * 7
 
-    def __getitem__(self, member_id: int) -> One:
+    def __getitem__(self, member_id: int) -> FakeMember:
         return self.network.members[member_id]
 
-    def all(self) -> list[One]:
+    def all(self) -> list[FakeMember]:
         return list(self.network.members.values())
 
     def start(self) -> World:
@@ -341,12 +341,12 @@ class World:
         return self
 
     @property
-    def leader(self) -> One:
+    def leader(self) -> FakeMember:
         leaders = [o for o in self.all() if o.running and o.node.is_leader]
         return max(leaders, key=lambda one: one.node.status().raft.term)
 
     @property
-    def followers(self) -> list[One]:
+    def followers(self) -> list[FakeMember]:
         leader = self.leader
         return [o for o in self.all() if o.running and o is not leader]
 

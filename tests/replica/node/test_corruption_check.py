@@ -16,7 +16,7 @@ LONG_PERIOD = (
 )  # for tests that wait until a comparison is given up
 
 
-def filled(count, **settings):
+def cluster_with_keys(count, **settings):
     settings.setdefault("state_check_seconds", PERIOD)
     world = World(count, **settings).start()
     for number in range(20):
@@ -25,7 +25,7 @@ def filled(count, **settings):
     return world
 
 
-def flip(one):
+def flip_bit(one):
     """A bit in the memory of one member."""
     root = one.v2._store.root
     node = bytearray(root.get("k7"))
@@ -33,7 +33,7 @@ def flip(one):
     root.put("k7", bytes(node))
 
 
-def ask(one):
+def request_check(one):
     one.node._submit(NAME, CHECK_REQUEST)
 
 
@@ -46,7 +46,7 @@ def errors(log_lines):
 
 
 def test_members_that_agree_say_nothing(log_lines):
-    world = filled(3)
+    world = cluster_with_keys(3)
     assert all(one.node.comparison.index == 0 for one in world.all())
     world.run(PERIOD + 1)
     found = {one.node.comparison.index for one in world.all()}
@@ -64,45 +64,45 @@ def test_members_that_agree_say_nothing(log_lines):
 def test_a_member_that_differs_from_two_others_stops_after_a_second_comparison(
     role, log_lines
 ):
-    world = filled(3)
-    odd = world.leader if role == "leader" else world.followers[0]
-    flip(odd)
-    ask(odd)
+    world = cluster_with_keys(3)
+    corrupt = world.leader if role == "leader" else world.followers[0]
+    flip_bit(corrupt)
+    request_check(corrupt)
     world.run(2.0)
-    (error,) = odd.fatal
+    (error,) = corrupt.fatal
     assert isinstance(error, StateDiverged)
     assert "2 of 3 voting members agree on a different checksum" in str(error)
-    assert odd.disk.quarantined == f"{error} (docs/recovery.rst, Inconsistent data)"
-    told = "\n".join(errors(log_lines))
+    assert corrupt.disk.quarantined == f"{error} (docs/recovery.rst, Inconsistent data)"
+    reported = "\n".join(errors(log_lines))
     assert (
         "is corrupt: 2 of 3 voting members agree on a different checksum; repeating the "
         "corruption check to confirm"
-    ) in told
-    others = [one for one in world.all() if one is not odd]
+    ) in reported
+    others = [one for one in world.all() if one is not corrupt]
     for one in others:
         assert one.fatal == []
-        assert differing(one)[odd.member_id]
-    named = f"the data of member {odd.member_id:x} at Raft index"
-    assert told.count(named) == 4, "twice by each of the others"
-    odd.running = False
+        assert differing(one)[corrupt.member_id]
+    named = f"the data of member {corrupt.member_id:x} at Raft index"
+    assert reported.count(named) == 4, "twice by each of the others"
+    corrupt.running = False
     world.run(3.0)
     world.result(put(world.leader, "/a", "goes on"))
     world.run(PERIOD + 1)
-    assert differing(others[0]) == {odd.member_id: True, others[1].member_id: False}
+    assert differing(others[0]) == {corrupt.member_id: True, others[1].member_id: False}
 
 
-def miscounted():
+def wrong_checksum():
     yield
     return b"x" * 16
 
 
 def test_a_checksum_that_was_wrong_once_stops_no_member():
     """It may be the sum that was wrong, and not the state."""
-    world = filled(3)
+    world = cluster_with_keys(3)
     one = world.followers[0]
-    ask(one)
+    request_check(one)
     world.run_until(lambda: one.applier.checksums.checking is not None)
-    one.applier.checksums.checking = miscounted()
+    one.applier.checksums.checking = wrong_checksum()
     world.run(5.0)
     assert one.fatal == []
     assert not one.applier.checksums.mismatch_seen
@@ -110,44 +110,44 @@ def test_a_checksum_that_was_wrong_once_stops_no_member():
 
 
 def test_two_members_only_say_that_they_differ(log_lines):
-    world = filled(2, state_check_seconds=LONG_PERIOD)
-    flip(world[1])
-    ask(world[1])
+    world = cluster_with_keys(2, state_check_seconds=LONG_PERIOD)
+    flip_bit(world[1])
+    request_check(world[1])
     world.run(REPORT_TIMEOUT_SECONDS - 1)
     assert errors(log_lines) == []
     world.run(3 * REPORT_TIMEOUT_SECONDS)
     assert len(errors(log_lines)) == 2
-    assert all("no majority agrees on one version" in each for each in log_lines[-2:])
+    assert all("no majority agrees on one version" in line for line in log_lines[-2:])
     assert [one.fatal for one in world.all()] == [[], []]
     assert differing(world[1]) == {2: True}
     assert differing(world[2]) == {1: True}
 
 
 def test_one_of_three_does_not_stop_while_another_is_away(log_lines):
-    world = filled(3, state_check_seconds=LONG_PERIOD)
-    away, odd = world.followers
+    world = cluster_with_keys(3, state_check_seconds=LONG_PERIOD)
+    away, corrupt = world.followers
     away.stop()
-    flip(odd)
-    ask(world.leader)
+    flip_bit(corrupt)
+    request_check(world.leader)
     world.run(3 * REPORT_TIMEOUT_SECONDS)
-    assert odd.fatal == []
+    assert corrupt.fatal == []
     assert len(errors(log_lines)) == 2
     away.start()
     world.run(LONG_PERIOD + 10)
-    assert isinstance(odd.fatal[0], StateDiverged)
+    assert isinstance(corrupt.fatal[0], StateDiverged)
     assert away.fatal == []
 
 
 def test_a_member_cannot_answer_in_the_name_of_others():
     """Answers in the name of the majority, on the connection of one member."""
-    world = filled(3)
+    world = cluster_with_keys(3)
     leader, victim = world.leader, world.followers[0]
     liar = world.followers[1]
     for _ in range(3):
-        ask(leader)
+        request_check(leader)
         world.run_until(lambda: victim.node.comparison._own_checksum)
-        question = victim.applier.checksums.request_index
-        body = encode_checksum_report(question, b"x" * 16)
+        request_index = victim.applier.checksums.request_index
+        body = encode_checksum_report(request_index, b"x" * 16)
         proposals = tuple(
             (
                 EntryKind.NORMAL,
@@ -158,79 +158,79 @@ def test_a_member_cannot_answer_in_the_name_of_others():
         message = Propose(leader.member_id, liar.member_id, 0, proposals)
         leader.node.received(message)
         world.run(2.0)
-        told = victim.applier.checksums.by_member
-        assert told[leader.member_id] != b"x" * 16
+        reported = victim.applier.checksums.by_member
+        assert reported[leader.member_id] != b"x" * 16
     assert [one.fatal for one in world.all()] == [[], [], []]
 
 
 def test_what_was_judged_in_an_earlier_life_is_not_judged_again():
-    world = filled(3)
-    odd = world.followers[0]
-    flip(odd)
-    ask(odd)
+    world = cluster_with_keys(3)
+    corrupt = world.followers[0]
+    flip_bit(corrupt)
+    request_check(corrupt)
     world.run(2.0)
-    assert odd.fatal
-    odd.stop()
-    odd.fatal.clear()
-    odd.start()  # an operator said so; its state comes from the log, and is right
+    assert corrupt.fatal
+    corrupt.stop()
+    corrupt.fatal.clear()
+    corrupt.start()  # an operator said so; its state comes from the log, and is right
     world.run(30.0)
-    assert odd.fatal == []
-    ask(odd)
+    assert corrupt.fatal == []
+    request_check(corrupt)
     world.run(2.0)
-    assert odd.fatal == []
-    assert not any(differing(odd).values())
+    assert corrupt.fatal == []
+    assert not any(differing(corrupt).values())
     assert not any(differing(world.leader).values())
 
 
 def test_the_comparison_can_be_switched_off():
-    world = filled(3, state_check_seconds=0.0)
+    world = cluster_with_keys(3, state_check_seconds=0.0)
     world.run(2 * PERIOD)
     assert world[1].node.comparison.index == 0
 
 
 def test_a_single_member_compares_nothing():
-    world = filled(1)
+    world = cluster_with_keys(1)
     before = world[1].node.applied_index
     world.run(2 * PERIOD)
     assert world[1].node.applied_index == before
 
 
 def test_a_newer_question_ends_the_work_on_the_last_one():
-    world = filled(1)
+    world = cluster_with_keys(1)
     one = world[1]
     for number in range(8000):
         one.v2._store.root.put(f"more{number}", b"x" * 30)
-    ask(one)
+    request_check(one)
     world.run(0.12)
     first = one.applier.checksums.request_index
-    ask(one)
+    request_check(one)
     world.run(1.0)
     assert one.node.comparison.index > first
-    ask(one)
+    request_check(one)
     world.run(0.12)
     one.stop()
     world.run(1.0)
 
 
 def test_a_state_that_cannot_be_walked_through_stops_the_member(logged_failures):
-    world = filled(1)
+    world = cluster_with_keys(1)
     one = world[1]
     one.v2._store.root.put("broken", None)
-    ask(one)
+    request_check(one)
     world.run(1.0)
     assert isinstance(one.fatal[0], TypeError)
     logged_failures.clear()
 
 
 def test_it_stops_also_when_the_disk_cannot_take_a_note_of_it():
-    world = filled(3)
-    odd = world.followers[0]
-    flip(odd)
-    ask(odd)
-    world.run_until(lambda: odd.applier.checksums.mismatch_seen)
-    odd.disk.quarantine = lambda why: odd.disk.later(None).addCallback(_fail)
+    world = cluster_with_keys(3)
+    corrupt = world.followers[0]
+    flip_bit(corrupt)
+    request_check(corrupt)
+    world.run_until(lambda: corrupt.applier.checksums.mismatch_seen)
+    corrupt.disk.quarantine = lambda why: corrupt.disk.later(None).addCallback(_fail)
     world.run(2.0)
-    assert isinstance(odd.fatal[0], StateDiverged)
+    assert isinstance(corrupt.fatal[0], StateDiverged)
 
 
 def _fail(_):

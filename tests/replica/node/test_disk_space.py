@@ -33,7 +33,7 @@ from kvd.store.v2.auth_codec import (
 )
 from kvd.store.v2.commands import Command, Op, Principal, encode_command
 
-from .fakes import One, World
+from .fakes import FakeMember, World
 from .test_node import learner_9, put
 
 FLOOR = 64 << 20
@@ -123,7 +123,7 @@ def test_every_kind_of_proposal_has_a_row_and_every_row_a_kind():
 )
 def test_a_proposal_passes_as_long_as_its_row_says(machine, kind, body):
     least = REQUIRED_SPACE_BY_PROPOSAL[machine, kind]
-    room = DiskSpaceGuard(FLOOR)
+    guard = DiskSpaceGuard(FLOOR)
     data = encode_request(Envelope(machine, RequestId(2, 7), 0, body))
     entry = EntryKind.CHANGE if machine == MEMBERSHIP else EntryKind.NORMAL
     for free, passing in (
@@ -132,17 +132,17 @@ def test_a_proposal_passes_as_long_as_its_row_says(machine, kind, body):
         (FLOOR // 2 - 1, {RequiredSpace.QUARTER, RequiredSpace.NOTHING}),
         (FLOOR // 4 - 1, {RequiredSpace.NOTHING}),
     ):
-        room.record_free_space(free)
+        guard.record_free_space(free)
         passes = least in passing
-        assert room.try_reserve_entry(entry, data) is passes
-        room.record_free_space(free)
+        assert guard.try_reserve_entry(entry, data) is passes
+        guard.record_free_space(free)
         if passes:
-            room.reserve(machine, body)
+            guard.reserve(machine, body)
             continue
-        with pytest.raises(Unavailable) as refused:
-            room.reserve(machine, body)
-        assert not refused.value.may_take_effect
-        assert refused.value.reason is (
+        with pytest.raises(Unavailable) as rejected:
+            guard.reserve(machine, body)
+        assert not rejected.value.may_take_effect
+        assert rejected.value.reason is (
             UnavailableReason.NO_SPACE
             if least is RequiredSpace.FLOOR
             else UnavailableReason.DISK_FULL
@@ -166,9 +166,9 @@ def test_what_the_table_does_not_know_is_what_clients_add(machine, body):
 
 
 def test_a_forwarded_request_that_cannot_be_read_finds_no_room():
-    room = DiskSpaceGuard(FLOOR)
-    room.record_free_space(FLOOR - 1)
-    assert not room.try_reserve_entry(EntryKind.NORMAL, b"")
+    guard = DiskSpaceGuard(FLOOR)
+    guard.record_free_space(FLOOR - 1)
+    assert not guard.try_reserve_entry(EntryKind.NORMAL, b"")
 
 
 def test_a_key_that_is_swapped_for_its_own_value_is_refreshed():
@@ -189,58 +189,58 @@ def test_a_put_inside_of_a_branch_of_a_branch_is_a_put():
 
 def test_what_is_proposed_between_two_checks_is_counted():
     """So a fast client does not fill the disk before the next one."""
-    room = DiskSpaceGuard(FLOOR)
-    room.record_free_space(FLOOR + (1 << 20))
+    guard = DiskSpaceGuard(FLOOR)
+    guard.record_free_space(FLOOR + (1 << 20))
     put_ = pb.Request(put=pb.PutRequest(value=b"v" * 100_000)).SerializeToString()
     logins = 0
     with pytest.raises(Unavailable):
         for _ in range(20):
-            room.reserve("v3", put_)
-    assert not room.is_low, "the next check will say so"
+            guard.reserve("v3", put_)
+    assert not guard.is_low, "the next check will say so"
     with pytest.raises(Unavailable):
         while True:
-            room.reserve("v3", request_of("issue_token"))
+            guard.reserve("v3", request_of("issue_token"))
             logins += 1
     assert 10_000 < logins < FLOOR // 2 // 100
-    room.record_free_space(FLOOR)
-    room.reserve("v3", put_)
+    guard.record_free_space(FLOOR)
+    guard.reserve("v3", put_)
 
 
 def test_a_snapshot_leaves_the_floor_free_and_below_it_a_quarter():
-    room = DiskSpaceGuard(FLOOR)
-    room.record_free_space(FLOOR + 10)
-    assert (room.has_space_for_snapshot(10), room.has_space_for_snapshot(11)) == (
+    guard = DiskSpaceGuard(FLOOR)
+    guard.record_free_space(FLOOR + 10)
+    assert (guard.has_space_for_snapshot(10), guard.has_space_for_snapshot(11)) == (
         True,
         False,
     )
-    room.record_free_space(FLOOR - 1)
+    guard.record_free_space(FLOOR - 1)
     size = FLOOR * 3 // 4 - 1
     assert (
-        room.has_space_for_snapshot(size),
-        room.has_space_for_snapshot(size + 1),
+        guard.has_space_for_snapshot(size),
+        guard.has_space_for_snapshot(size + 1),
     ) == (True, False)
 
 
 def test_a_floor_of_many_gigabytes_leaves_members_what_they_need():
-    room = DiskSpaceGuard(1 << 50)
-    room.record_free_space(1 << 30)
-    assert room.is_low
-    room.reserve("v3", request_of("issue_token"))
-    room.record_free_space(FLOOR // 2 - 1)
+    guard = DiskSpaceGuard(1 << 50)
+    guard.record_free_space(1 << 30)
+    assert guard.is_low
+    guard.reserve("v3", request_of("issue_token"))
+    guard.record_free_space(FLOOR // 2 - 1)
     with pytest.raises(Unavailable):
-        room.reserve("v3", request_of("issue_token"))
+        guard.reserve("v3", request_of("issue_token"))
 
 
 # -- whole members -----------------------------------------------------------------
 
 
-def fill(world: World, free: int = FLOOR - 1) -> None:
+def set_free_space(world: World, free: int = FLOOR - 1) -> None:
     for one in world.all():
         one.disk.free = free
     world.run(1.5)
 
 
-def delete(one: One):
+def delete(one: FakeMember):
     return one.node.propose("v2", encode_command(Command(Op.DELETE, "/a")))
 
 
@@ -248,7 +248,7 @@ def delete(one: One):
 def test_members_that_are_started_anew_serve_although_all_disks_are_full(free):
     world = World(3).start()
     world.result(put(world.leader, "/a", "1"))
-    fill(world, free)
+    set_free_space(world, free)
     for one in world.all():
         one.stop()
     world.start()  # it waits until all of them are ready
@@ -260,29 +260,29 @@ def test_members_that_are_started_anew_serve_although_all_disks_are_full(free):
 def test_where_all_disks_are_nearly_full_a_new_member_with_room_gets_a_vote_and_leads():
     world = World(1).start()
     world.result(put(world[1], "/a", "1"))
-    fill(world)
+    set_free_space(world)
     record, change = learner_9()
     assert world.result(world[1].node.reconfigure(change)).value == record
-    roomy = world.network.members[9] = One(world, 9)
-    roomy.remotes = world[1].cluster.members()
-    roomy.start()
-    world.run_until(lambda: world.leader is roomy)
-    assert isinstance(world.result(put(roomy, "/a", "2")), AppliedResult)
+    spacious = world.network.members[9] = FakeMember(world, 9)
+    spacious.remotes = world[1].cluster.members()
+    spacious.start()
+    world.run_until(lambda: world.leader is spacious)
+    assert isinstance(world.result(put(spacious, "/a", "2")), AppliedResult)
 
 
 def test_what_makes_room_passes_through_every_member():
     world = World(3).start()
     for one in world.all():
         world.result(put(world.leader, "/a", "1"))
-        fill(world)
+        set_free_space(world)
         assert world.result(put(one, "/b", "1")).reason is UnavailableReason.NO_SPACE
         assert world.result(delete(one)).value.action == "delete"
-        fill(world, 1 << 40)
+        set_free_space(world, 1 << 40)
 
 
 def test_below_half_of_the_floor_nothing_of_clients_passes():
     world = World(3).start()
-    fill(world, FLOOR // 2 - 1)
+    set_free_space(world, FLOOR // 2 - 1)
     for one in world.all():
         assert world.result(delete(one)).reason is UnavailableReason.DISK_FULL
     change = ConfigChange(ChangeKind.REMOVE, world.followers[0].member_id)
@@ -293,15 +293,15 @@ def test_below_half_of_the_floor_nothing_of_clients_passes():
 
 def test_a_leader_without_room_refuses_a_forwarded_membership_change():
     world = World(3).start()
-    leader, asker = world.leader, world.followers[0]
+    leader, follower = world.leader, world.followers[0]
     leader.node.disk_space.record_free_space(0)
-    refused = world.result(asker.node.reconfigure(learner_9()[1]))
-    assert str(refused) == "the leader is low on disk space"
+    rejected = world.result(follower.node.reconfigure(learner_9()[1]))
+    assert str(rejected) == "the leader is low on disk space"
 
 
 def test_a_leader_submits_nothing_for_which_there_is_no_room():
     world = World(1).start()
     one = world[1]
-    fill(world)
+    set_free_space(world)
     assert not one.node.submit_as_leader("v3", [checkpoint(MARKED)])
     assert one.node.submit_as_leader("v3", [request_of("lease_revoke")])

@@ -13,14 +13,16 @@ from tests.replica.node.fakes import World
 from tests.replica.node.test_node import value_or_none
 
 
-def answering(world, answer=lambda one, body: succeed(b"%d " % one.member_id + body)):
+def with_leader_rpc(
+    world, answer=lambda one, body: succeed(b"%d " % one.member_id + body)
+):
     for one in world.all():
         one.node.register_leader_rpc("who", lambda body, one=one: answer(one, body))
     return world
 
 
 def test_every_member_gets_the_leaders_answer():
-    world = answering(World(3).start())
+    world = with_leader_rpc(World(3).start())
     leader = world.leader.member_id
     for one in world.all():
         answer = world.result(one.node.call_leader("who", b"leads"))
@@ -28,10 +30,10 @@ def test_every_member_gets_the_leaders_answer():
 
 
 def test_a_request_waits_for_a_leader():
-    world = answering(World(3).start())
+    world = with_leader_rpc(World(3).start())
     leader, (one, other) = world.leader, world.followers
-    for each in (leader, other):
-        each.stop()
+    for member in (leader, other):
+        member.stop()
     world.run_until(lambda: one.node.status().leader == 0)
     answer = one.node.call_leader("who", b"")
     other.start()
@@ -46,7 +48,7 @@ def test_a_request_to_a_leader_that_is_lost_goes_to_the_next():
         answers.append(one.member_id)
         return Deferred() if len(answers) == 1 else succeed(b"done")
 
-    world = answering(World(3).start(), never)
+    world = with_leader_rpc(World(3).start(), never)
     one, leader = world.followers[0], world.leader
     answer = one.node.call_leader("who", b"")
     world.run(0.01)
@@ -62,13 +64,13 @@ def test_a_request_that_failed_is_tried_again_after_a_while():
         times.append(world.clock.seconds())
         return succeed(body) if len(times) == 2 else fail(PeerError("not yet"))
 
-    world = answering(World(3).start(), second_time)
+    world = with_leader_rpc(World(3).start(), second_time)
     assert world.result(world.followers[0].node.call_leader("who", b"x")) == b"x"
     assert 0.5 <= times[1] - times[0] < 0.7
 
 
 def test_without_an_answer_it_times_out_and_frees_its_place():
-    world = answering(World(3).start(), lambda *_: Deferred())
+    world = with_leader_rpc(World(3).start(), lambda *_: Deferred())
     one = world.followers[0]
     began = world.clock.seconds()
     error = world.result(one.node.call_leader("who", b""))
@@ -81,7 +83,7 @@ def test_a_fault_of_the_leader_is_logged_there(logged_failures):
     def broken(*_):
         raise ZeroDivisionError
 
-    world = answering(World(1, request_timeout_seconds=0.4).start(), broken)
+    world = with_leader_rpc(World(1, request_timeout_seconds=0.4).start(), broken)
     error = world.result(world[1].node.call_leader("who", b""))
     assert error.reason is UnavailableReason.TIMED_OUT
     assert {failure.type for failure in logged_failures} == {ZeroDivisionError}
@@ -97,9 +99,9 @@ def test_an_unknown_kind_and_another_member_are_refused():
 def test_any_member_answers_questions_that_are_for_any():
     world = World(3).start()
     leader, (one, other) = world.leader, world.followers
-    for each in world.all():
-        each.node.register_peer_rpc(
-            "how", lambda body, each=each: succeed(b"well " + body)
+    for member in world.all():
+        member.node.register_peer_rpc(
+            "how", lambda body, member=member: succeed(b"well " + body)
         )
     for asking, asked in ((leader, one), (one, other), (other, leader)):
         answer = asking.node.call_peer(asked.member_id, "how", b"now")
@@ -121,22 +123,22 @@ def requests():
 
 def test_requests_that_wait_are_limited(requests):
     answers = [requests.call_leader("who", b"") for _ in range(PENDING_MAX)]
-    refused = []
+    errors = []
     requests.call_leader("who", b"").addErrback(
-        lambda failure: refused.append(failure.value)
+        lambda failure: errors.append(failure.value)
     )
-    assert refused[0].reason is UnavailableReason.TOO_MANY_REQUESTS
+    assert errors[0].reason is UnavailableReason.TOO_MANY_REQUESTS
     answers[0].addErrback(lambda _: None).cancel()
     assert len(requests) == PENDING_MAX - 1
     requests.stop()
     assert len(requests) == 0
-    for each in answers[1:]:
-        each.addErrback(lambda failure: refused.append(failure.value))
+    for member in answers[1:]:
+        member.addErrback(lambda failure: errors.append(failure.value))
     requests.call_leader("who", b"").addErrback(
-        lambda failure: refused.append(failure.value)
+        lambda failure: errors.append(failure.value)
     )
-    assert {each.reason for each in refused[1:]} == {UnavailableReason.STOPPED}
-    assert len(refused) == PENDING_MAX + 1
+    assert {member.reason for member in errors[1:]} == {UnavailableReason.STOPPED}
+    assert len(errors) == PENDING_MAX + 1
 
 
 @pytest.mark.parametrize("end", ["stop", "time-out"])
@@ -144,8 +146,8 @@ def test_who_gets_no_answer_may_give_up_others(requests, end):
     first, second, third = (requests.call_leader("who", b"") for _ in "123")
     failures = []
     first.addErrback(lambda _: second.cancel())
-    for each in (second, third):
-        each.addErrback(lambda failure: failures.append(failure.type))
+    for member in (second, third):
+        member.addErrback(lambda failure: failures.append(failure.type))
     if end == "stop":
         requests.stop()
     else:

@@ -13,7 +13,7 @@ from kvd.store.v2.commands import Command, Op, encode_command
 from .fakes import World
 
 FULL = 0
-ROOM = 1 << 40
+PLENTY = 1 << 40
 
 
 def status_of(*progress):
@@ -67,7 +67,7 @@ def test_a_member_without_room_leads_after_a_stop_and_not_after_a_full_disk():
     assert choose_successor(status_of()) == 0
 
 
-def changes_of(world):
+def record_leader_changes(world):
     """The leaders, as member 1 hears of them."""
     leaders = []
     world[1].node.on_leader_changed(leaders.append)
@@ -80,7 +80,7 @@ def put(one, path="/k"):
 
 def test_where_no_disk_has_room_the_leader_stays_and_says_so_once(log_lines):
     world = World(3).start()
-    leader, changes = world.leader, changes_of(world)
+    leader, changes = world.leader, record_leader_changes(world)
     stays = "warn cannot transfer leadership, because no other member"
 
     def said():
@@ -94,7 +94,7 @@ def test_where_no_disk_has_room_the_leader_stays_and_says_so_once(log_lines):
         assert changes == []
         assert said() == times, "once each time that the disks are full"
         for one in world.all():
-            one.disk.free = ROOM
+            one.disk.free = PLENTY
         world.run(3.0)
     assert isinstance(world.result(put(leader)), AppliedResult)
 
@@ -106,7 +106,7 @@ def test_a_leader_makes_way_as_soon_as_another_member_has_room():
         one.disk.free = FULL
     world.run(20.0)
     assert world.leader is leader
-    roomy.disk.free = ROOM
+    roomy.disk.free = PLENTY
     world.run(3.0)
     assert world.leader is roomy
     assert isinstance(world.result(put(roomy)), AppliedResult)
@@ -114,12 +114,12 @@ def test_a_leader_makes_way_as_soon_as_another_member_has_room():
 
 def test_a_leader_with_a_stuck_disk_stays_where_the_others_are_stuck(log_lines):
     world = World(3).start()
-    leader, changes = world.leader, changes_of(world)
+    leader, changes = world.leader, record_leader_changes(world)
     for one in world.all():
         one.disk.sync_seconds = 10_000.0
-    answer = put(leader)
+    result = put(leader)
     world.run(60.0)
-    assert world.result(answer).may_take_effect
+    assert world.result(result).may_take_effect
     assert world.leader is leader
     assert changes == []
     stuck = [line for line in log_lines if "has been in progress for" in line]
@@ -152,7 +152,7 @@ def test_a_handover_under_way_is_not_diverted_by_a_full_disk():
 
 def test_a_full_leader_that_is_elected_again_makes_way_again_after_a_while():
     world = World(3).start()
-    leader, changes = world.leader, changes_of(world)
+    leader, changes = world.leader, record_leader_changes(world)
     leader.disk.free = FULL
     world.run(3.0)
     roomy = world.leader

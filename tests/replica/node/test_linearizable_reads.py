@@ -6,7 +6,7 @@ from kvd.errors import Unavailable, UnavailableReason
 from kvd.replica.node.linearizable_reads import LinearizableReads
 
 
-class Core:
+class FakeRaftCore:
     """Records contexts; says no while there is no leader."""
 
     def __init__(self) -> None:
@@ -20,12 +20,12 @@ class Core:
 
 
 @pytest.fixture
-def core() -> Core:
-    return Core()
+def core() -> FakeRaftCore:
+    return FakeRaftCore()
 
 
 @pytest.fixture
-def reads(core: Core) -> LinearizableReads:
+def reads(core: FakeRaftCore) -> LinearizableReads:
     return LinearizableReads(core.start_round, pending_max=3)
 
 
@@ -50,13 +50,13 @@ def test_reads_of_one_turn_share_a_round(core, reads):
 
 def test_read_waits_for_apply(core, reads):
     """R24."""
-    answer = reads.wait(now=0.0)
+    read_result = reads.wait(now=0.0)
     reads.start_round(now=0.0)
     reads.confirm(1, 5)
     release(reads, 4)
-    assert not answer.called
+    assert not read_result.called
     release(reads, 6)
-    assert result(answer) == 6
+    assert result(read_result) == 6
 
 
 def test_reads_for_which_time_is_short_are_left_for_the_next_turn(core, reads):
@@ -71,17 +71,17 @@ def test_reads_for_which_time_is_short_are_left_for_the_next_turn(core, reads):
 
 def test_read_index_retry_takes_new_index(core, reads):
     """R22: a late answer to the first round must not answer the retried read."""
-    answer = reads.wait(now=0.0)
+    read_result = reads.wait(now=0.0)
     reads.start_round(now=0.0)
     reads.retry(requested_before=0.5)
     reads.start_round(now=0.5)
     assert core.asked == [1, 2]
     reads.confirm(1, 3)
     release(reads, 100)
-    assert not answer.called
+    assert not read_result.called
     reads.confirm(2, 7)
     release(reads, 100)
-    assert result(answer) == 100
+    assert result(read_result) == 100
 
 
 def test_a_round_still_young_is_not_retried(core, reads):
@@ -93,7 +93,7 @@ def test_a_round_still_young_is_not_retried(core, reads):
 
 def test_read_index_dropped_on_leader_change(core, reads):
     """R23: the owner asks again, in a new round."""
-    answer = reads.wait(now=0.0)
+    read_result = reads.wait(now=0.0)
     reads.start_round(now=0.0)
     reads.drop(1)
     reads.drop(1)
@@ -101,7 +101,7 @@ def test_read_index_dropped_on_leader_change(core, reads):
     reads.start_round(now=0.0)
     reads.confirm(2, 1)
     release(reads, 1)
-    assert result(answer) == 1
+    assert result(read_result) == 1
 
 
 def test_without_a_leader_reads_wait_and_then_ask(core, reads):
@@ -132,8 +132,8 @@ def test_late_reads_expire_wherever_they_wait(core, reads):
     reads.start_round(now=0.0)
     gathering = reads.wait(now=0.0)
     reads.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
-    for answer in (confirmed, asked, gathering):
-        assert result(answer).value.reason is UnavailableReason.TIMED_OUT
+    for read_result in (confirmed, asked, gathering):
+        assert result(read_result).value.reason is UnavailableReason.TIMED_OUT
     assert len(reads) == 0
 
 
@@ -150,8 +150,8 @@ def test_young_reads_survive_an_expiry(core, reads):
 
 def test_cancelled_reads_free_their_place(core, reads):
     answers = [reads.wait(now=0.0) for _ in range(3)]
-    for answer in answers:
-        answer.addErrback(lambda _: None)
+    for read_result in answers:
+        read_result.addErrback(lambda _: None)
     answers[0].cancel()
     reads.start_round(now=0.0)
     answers[1].cancel()
@@ -165,17 +165,17 @@ def test_cancelled_reads_free_their_place(core, reads):
 
 def test_a_release_below_every_index_answers_nobody(core, reads):
     release(reads, 1)
-    answer = reads.wait(now=0.0)
+    read_result = reads.wait(now=0.0)
     reads.start_round(now=0.0)
     reads.confirm(1, 10)
     release(reads, 2)
-    assert not answer.called
+    assert not read_result.called
 
 
 def test_stopping_fails_every_read(core, reads):
-    answer = reads.wait(now=0.0)
+    read_result = reads.wait(now=0.0)
     reads.stop()
-    assert result(answer).value.reason is UnavailableReason.STOPPED
+    assert result(read_result).value.reason is UnavailableReason.STOPPED
 
 
 def test_a_leadership_confirmation_overtakes_reads_that_wait_for_apply(core, reads):

@@ -14,17 +14,17 @@ from kvd.replica.node.membership import (
 )
 from kvd.store.membership.codec import encode_record
 
-from .fakes import One, World
+from .fakes import FakeMember, World
 from .test_node import put
 
 TICK_SECONDS = 0.1
 
 
-def remove(world: World, one: One):
+def remove(world: World, one: FakeMember):
     return world.leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, one.member_id))
 
 
-def told(one: One, *others: One, times: int = 1) -> list[str]:
+def report_removal(one: FakeMember, *others: FakeMember, times: int = 1) -> list[str]:
     """The log lines that come of being told that it was removed."""
     with capturedLogs() as events:
         for _ in range(times):
@@ -33,7 +33,7 @@ def told(one: One, *others: One, times: int = 1) -> list[str]:
     return [formatEvent(event) for event in events]
 
 
-def cut_off(world: World, one: One) -> None:
+def isolate(world: World, one: FakeMember) -> None:
     for other in world.all():
         if other is not one:
             world.network.cut |= {
@@ -49,7 +49,7 @@ def test_one_report_does_not_stop_a_member_of_a_majority():
     forced = next(one for one in world.followers if one is not follower)
     forced.stop()
     for one in (leader, follower):
-        lines = told(one, forced, times=3 * REPORTS_BEFORE_LOG)
+        lines = report_removal(one, forced, times=3 * REPORTS_BEFORE_LOG)
         assert one.removed == []
         assert len(lines) == 1
         assert "Two clusters share one ID" in lines[0]
@@ -60,43 +60,43 @@ def test_one_report_does_not_stop_a_member_of_a_majority():
 def test_a_member_without_a_leader_needs_more_than_one_report_of_its_removal():
     world = World(3).start()
     one, *others = world.all()
-    cut_off(world, one)
+    isolate(world, one)
     world.run(3.0)
-    lines = told(one, others[0], times=2 * REPORTS_BEFORE_LOG)
+    lines = report_removal(one, others[0], times=2 * REPORTS_BEFORE_LOG)
     assert one.removed == []
     assert len(lines) == 1
     assert "2 of 3 voting members have not confirmed this" in lines[0]
-    told(one, others[1])
+    report_removal(one, others[1])
     assert one.removed == ["it is gone"]
 
 
 def test_a_member_that_accepts_us_again_reports_no_removal_any_more():
     world = World(3).start()
     one, *others = world.all()
-    cut_off(world, one)
-    told(one, others[0])
+    isolate(world, one)
+    report_removal(one, others[0])
     world.network.cut.clear()
-    told(one, others[1])
+    report_removal(one, others[1])
     assert one.removed == []
 
 
 def test_a_member_that_knows_no_voters_believes_the_first_report():
     world = World(1)
-    newcomer = world.network.members[2] = One(world, 2).start()
-    told(newcomer, world[1])
+    newcomer = world.network.members[2] = FakeMember(world, 2).start()
+    report_removal(newcomer, world[1])
     assert newcomer.removed == ["it is gone"]
 
 
 def test_a_newcomer_believes_a_majority_of_those_it_was_told_of():
     # Its log says nothing yet, and one of them was started with force-new-cluster.
     world = World(3).start()
-    newcomer = world.network.members[4] = One(world, 4)
+    newcomer = world.network.members[4] = FakeMember(world, 4)
     newcomer.remotes = world.leader.cluster.members()
     newcomer.start()
-    cut_off(world, newcomer)
-    told(newcomer, world[1], times=3)
+    isolate(world, newcomer)
+    report_removal(newcomer, world[1], times=3)
     assert newcomer.removed == []
-    told(newcomer, world[2])
+    report_removal(newcomer, world[2])
     assert newcomer.removed == ["it is gone"]
 
 
@@ -104,42 +104,42 @@ def test_a_newcomer_believes_a_majority_of_those_it_was_told_of():
 def test_a_newcomer_does_not_count_the_voters_of_the_time_before_it(was_told):
     # Of two voters one is no majority; with the newcomer they are three.
     world = World(2).start()
-    newcomer = world.network.members[3] = One(world, 3)
+    newcomer = world.network.members[3] = FakeMember(world, 3)
     members = world.leader.cluster.members()
     if was_told:
         newcomer.remotes = (*members, attrs.evolve(members[0], member_id=3))
     newcomer.start()
-    cut_off(world, newcomer)
+    isolate(world, newcomer)
     newcomer.node.driver.raft.configuration = (
         world.leader.node.driver.raft.configuration
     )
-    told(newcomer, world[1], times=3)
+    report_removal(newcomer, world[1], times=3)
     assert newcomer.removed == []
-    told(newcomer, world[2])
+    report_removal(newcomer, world[2])
     assert newcomer.removed == ["it is gone"]
 
 
 def test_a_newcomer_counts_the_learners_that_it_was_told_of():
     # They may have their votes by now; of the two voters alone one is no majority.
     world = World(2).start()
-    newcomer = world.network.members[3] = One(world, 3)
+    newcomer = world.network.members[3] = FakeMember(world, 3)
     members = world.leader.cluster.members()
     learners = [attrs.evolve(members[0], member_id=n, learner=True) for n in (3, 4)]
     newcomer.remotes = (*members, *learners)
     newcomer.start()
-    cut_off(world, newcomer)
-    told(newcomer, world[1], times=3)
+    isolate(world, newcomer)
+    report_removal(newcomer, world[1], times=3)
     assert newcomer.removed == []
-    told(newcomer, world[2])
+    report_removal(newcomer, world[2])
     assert newcomer.removed == ["it is gone"]
 
 
 def test_a_newcomer_counts_itself_although_its_list_is_older_than_it():
     world = World(2).start()
-    newcomer = world.network.members[3] = One(world, 3)
+    newcomer = world.network.members[3] = FakeMember(world, 3)
     newcomer.remotes = world.leader.cluster.members()
-    cut_off(world, newcomer.start())
-    told(newcomer, world[1], times=3)
+    isolate(world, newcomer.start())
+    report_removal(newcomer, world[1], times=3)
     assert newcomer.removed == []
 
 
@@ -154,26 +154,26 @@ def test_a_learner_counts_itself_since_it_may_have_been_promoted():
     )
     change = ConfigChange(ChangeKind.ADD_LEARNER, 3, encode_record(record))
     world.result(world.leader.node.reconfigure(change))
-    learner = world.network.members[3] = One(world, 3)
+    learner = world.network.members[3] = FakeMember(world, 3)
     learner.remotes = world.leader.cluster.members()
     learner.start()
     world.run(1.0)
     assert learner.cluster.member(3).learner
-    cut_off(world, learner)
-    told(learner, world[1], times=3)
+    isolate(world, learner)
+    report_removal(learner, world[1], times=3)
     assert learner.removed == []
-    told(learner, world[2])
+    report_removal(learner, world[2])
     assert learner.removed == ["it is gone"]
 
 
 def test_a_newcomer_dials_all_whose_report_it_counts_on():
     # Its log ends at a time at which the cluster had one member.
     world = World(3).start()
-    newcomer = world.network.members[4] = One(world, 4)
+    newcomer = world.network.members[4] = FakeMember(world, 4)
     newcomer.remotes = world.leader.cluster.members()
     newcomer.disk.entries = {1: world[1].disk.entries[1]}
     newcomer.disk.hard_state = HardState(term=1, commit=1)
-    cut_off(world, newcomer.start())
+    isolate(world, newcomer.start())
     newcomer.node.driver.raft.established = 1  # former members are dialled no more
     world.run(1.0)
     assert [each.member_id for each in newcomer.cluster.members()] == [1]
@@ -185,8 +185,8 @@ LOST = "member 2 has already been bootstrapped"
 
 def test_a_member_that_joined_again_with_an_empty_disk_stops():
     # Those it asked did not know of its first life; those who do never talk to it.
-    newcomer = One(World(1).start(), 2).start()
-    newcomer.node.bootstrapped(LOST)
+    newcomer = FakeMember(World(1).start(), 2).start()
+    newcomer.node.on_already_bootstrapped(LOST)
     (error,) = newcomer.fatal
     assert str(error).startswith(
         f"{LOST}, but this member has no data. Check that data-dir"
@@ -199,20 +199,20 @@ def test_a_member_that_joined_again_stops_also_after_it_was_sent_entries():
     one = world.followers[0]
     one.stop()
     one.settings = {"directory_id": 8}
-    cut_off(world, one)
+    isolate(world, one)
     one.start()
-    one.node.bootstrapped(LOST)
+    one.node.on_already_bootstrapped(LOST)
     world.run(1.0)
-    one.node.bootstrapped(LOST)
+    one.node.on_already_bootstrapped(LOST)
     assert one.fatal == []  # what it published may come into force in a moment
     world.run(1.0)
-    one.node.bootstrapped(LOST)
+    one.node.on_already_bootstrapped(LOST)
     assert [str(error).partition(",")[0] for error in one.fatal] == [LOST]
 
 
 def test_a_member_whose_folder_is_in_the_log_goes_on_whoever_disowns_it():
     world = World(3, directory_id=7).start()
-    world[2].node.bootstrapped(LOST)
+    world[2].node.on_already_bootstrapped(LOST)
     assert world[2].fatal == []
     assert isinstance(world.result(put(world[2], "/a", "1")), AppliedResult)
 
@@ -232,10 +232,10 @@ def test_a_removed_member_votes_on_until_it_is_told_that_it_may_go():
     assert f"it will exit once the remaining members ({rest}) confirm" in line
     assert victim.removed == []
     for asked in (put(victim, "/a", "1"), victim.node.read_index()):
-        refusal = world.result(asked)
-        assert isinstance(refusal, Unavailable)
-        assert not refusal.may_take_effect
-    told(victim, world.leader)
+        error = world.result(asked)
+        assert isinstance(error, Unavailable)
+        assert not error.may_take_effect
+    report_removal(victim, world.leader)
     assert victim.removed == ["it is gone"]
 
 
@@ -243,26 +243,26 @@ def test_a_member_that_is_asked_for_its_own_removal_answers_before_it_goes():
     world = World(3).start()
     victim = world.followers[0]
     change = ConfigChange(ChangeKind.REMOVE, victim.member_id)
-    answer = victim.node.reconfigure(change)
+    result = victim.node.reconfigure(change)
     world.run(1.0)
-    assert not answer.called, "it does not hear from the others that it may go"
-    told(victim, world.leader)
-    assert isinstance(world.result(answer), AppliedResult)
+    assert not result.called, "it does not hear from the others that it may go"
+    report_removal(victim, world.leader)
+    assert isinstance(world.result(result), AppliedResult)
 
 
 def test_a_removal_is_answered_when_the_disks_of_the_others_know():
     world = World(3).start()
     victim, slow = world.followers
     slow.disk.sync_seconds = 0.4
-    answer = remove(world, victim)
+    result = remove(world, victim)
     world.run(0.6)
     leader = world.leader
     assert leader.node.status().raft.configuration.voters == {
         leader.member_id,
         slow.member_id,
     }
-    assert not answer.called, "one that loses power would need the vote of the removed"
-    assert isinstance(world.result(answer, seconds=1.0), AppliedResult)
+    assert not result.called, "one that loses power would need the vote of the removed"
+    assert isinstance(world.result(result, seconds=1.0), AppliedResult)
 
 
 def test_a_leader_that_is_removed_and_stopped_waits_until_it_may_go():
@@ -270,13 +270,13 @@ def test_a_leader_that_is_removed_and_stopped_waits_until_it_may_go():
     leader, followers = world.leader, world.followers
     for follower in followers:
         follower.disk.sync_seconds = 0.1
-    answer = remove(world, leader)
+    result = remove(world, leader)
     world.run(0.001)
     handed = leader.node.transfer_leadership(leader.node.successor())
     world.run(0.1)
     assert not handed.called
     assert world.result(handed) is True
-    assert isinstance(world.result(answer), AppliedResult)
+    assert isinstance(world.result(result), AppliedResult)
     leader.stop()
     world.run_until(lambda: any(one.node.is_leader for one in followers), seconds=0.9)
 
@@ -296,7 +296,7 @@ def test_a_write_at_a_follower_outlives_the_removal_of_the_leader():
         assert isinstance(world.result(write, seconds=30.0), AppliedResult)
 
 
-def missed(world: World, ticks: int) -> list[str]:
+def no_quorum_warnings(world: World, ticks: int) -> list[str]:
     """Log lines about a missing majority in so many ticks."""
     with capturedLogs() as events:
         world.run(ticks * TICK_SECONDS)
@@ -309,26 +309,26 @@ def test_a_lost_majority_is_told_with_the_step_that_loses_least():
     _, second, third = world.all()
     second.stop()
     third.stop()
-    (line,) = missed(world, LEADERLESS_TICKS + 50)
+    (line,) = no_quorum_warnings(world, LEADERLESS_TICKS + 50)
     assert "1 of 3 voting members are reachable, but 2 are needed" in line
     assert "Start m2 at http://peer-2:2380, m3 at http://peer-3:2380." in line
     assert line.endswith(
         "restart the most up-to-date member on its own data directory with "
         "--force-new-cluster (docs/recovery.rst, Majority failure)"
     )
-    assert len(missed(world, REPEAT_TICKS)) == 1
+    assert len(no_quorum_warnings(world, REPEAT_TICKS)) == 1
     second.start()
-    assert missed(world, 2 * REPEAT_TICKS) == []
+    assert no_quorum_warnings(world, 2 * REPEAT_TICKS) == []
 
 
 def test_a_new_member_without_a_log_misses_no_voter():
     world = World(1)
-    world.network.members[2] = One(world, 2).start()
-    assert missed(world, 2 * LEADERLESS_TICKS) == []
+    world.network.members[2] = FakeMember(world, 2).start()
+    assert no_quorum_warnings(world, 2 * LEADERLESS_TICKS) == []
 
 
 def test_an_election_that_takes_long_is_no_lost_majority():
     world = World(3).start()
     world.network.lost = lambda message: isinstance(message, RequestVote)
     world.leader.stop()
-    assert missed(world, 2 * LEADERLESS_TICKS) == []
+    assert no_quorum_warnings(world, 2 * LEADERLESS_TICKS) == []

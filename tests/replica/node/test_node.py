@@ -46,15 +46,15 @@ from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import IncrementalApply
 from kvd.store.v2.commands import Command, Op, encode_command
-from tests.replica.node.fakes import SYNC_SECONDS, One, World
+from tests.replica.node.fakes import SYNC_SECONDS, FakeMember, World
 from tests.store.v2.states import state_of
 
 
-def put(one: One, path: str, value: str):
+def put(one: FakeMember, path: str, value: str):
     return one.node.propose("v2", encode_command(Command(Op.SET, path, value)))
 
 
-def value_of(one: One, path: str) -> str:
+def value_of(one: FakeMember, path: str) -> str:
     return one.v2.get(path, recursive=False, sorted=False).node.value
 
 
@@ -92,8 +92,8 @@ def test_a_write_through_a_follower_does_not_wait_for_a_heartbeat():
 def test_many_writes_share_a_sync():
     world = World(1).start()
     before = world[1].disk.saves
-    answers = [put(world[1], f"/k{n}", "v") for n in range(100)]
-    world.result(answers[-1])
+    pending = [put(world[1], f"/k{n}", "v") for n in range(100)]
+    world.result(pending[-1])
     assert world[1].disk.saves - before < 5
 
 
@@ -197,8 +197,8 @@ def test_writes_wait_a_second_for_watchers_and_no_longer():
         world.step()
     told_then = []
     for _ in range(2):
-        answers = [put(one, "/b", str(number)) for number in range(600)]
-        while not answers[-1].called:
+        pending = [put(one, "/b", str(number)) for number in range(600)]
+        while not pending[-1].called:
             world.step()
         told_then.append(len(told))
     assert 1000 <= told_then[0] <= 3000
@@ -218,12 +218,12 @@ def test_many_reads_are_answered_in_several_turns():
     world = World(1).start()
     answered = []
 
-    def answer(index):
+    def result(index):
         answered.append(index)
         world.clock.rightNow += READS_SECONDS / 2
 
     for _ in range(20):
-        world[1].node.read_index().addCallback(answer)
+        world[1].node.read_index().addCallback(result)
     while len(answered) < 20:
         before = len(answered)
         world.step()
@@ -262,12 +262,12 @@ def test_writes_without_quorum_time_out_as_unknown():
     leader = world.leader
     for one in world.followers:
         one.stop()
-    began = world.clock.seconds()
+    started_at = world.clock.seconds()
     error = world.result(put(leader, "/a", "1"))
     assert isinstance(error, Unavailable)
     assert error.may_take_effect
     assert error.reason is UnavailableReason.TIMED_OUT
-    assert 6.9 < world.clock.seconds() - began < 7.3
+    assert 6.9 < world.clock.seconds() - started_at < 7.3
 
 
 def test_without_a_leader_a_write_waits_and_then_certainly_has_no_effect():
@@ -288,11 +288,11 @@ def test_a_write_that_waited_for_a_leader_is_carried_out():
     world.leader.stop()
     other.stop()
     world.run(3.0)
-    answer = put(follower, "/a", "1")
+    result = put(follower, "/a", "1")
     world.run(1.0)
-    assert not answer.called
+    assert not result.called
     other.start()
-    assert isinstance(world.result(answer), AppliedResult)
+    assert isinstance(world.result(result), AppliedResult)
 
 
 def test_a_timeout_over_a_leader_failure_says_so():
@@ -300,9 +300,9 @@ def test_a_timeout_over_a_leader_failure_says_so():
     follower = world.followers[0]
     leader = world.leader
     world.network.lost = lambda message: isinstance(message, Propose)
-    answer = put(follower, "/a", "1")
+    result = put(follower, "/a", "1")
     leader.stop()
-    error = world.result(answer)
+    error = world.result(result)
     assert error.reason is UnavailableReason.LEADER_FAILURE
 
 
@@ -403,11 +403,11 @@ def test_waiting_reads_do_not_keep_a_leader_from_confirming_its_leadership():
 
 def test_too_many_waiting_requests_are_refused_at_once():
     world = World(1, proposals_pending_max=2).start()
-    answers = [put(world[1], "/a", "1") for _ in range(3)]
-    assert world.result(answers[2]).reason is UnavailableReason.TOO_MANY_REQUESTS
+    pending = [put(world[1], "/a", "1") for _ in range(3)]
+    assert world.result(pending[2]).reason is UnavailableReason.TOO_MANY_REQUESTS
     reads = [world[1].node.read_index() for _ in range(3)]
     assert world.result(reads[2]).reason is UnavailableReason.TOO_MANY_REQUESTS
-    assert isinstance(world.result(answers[0]), AppliedResult)
+    assert isinstance(world.result(pending[0]), AppliedResult)
     change = ConfigChange(ChangeKind.REMOVE, 9)
     put(world[1], "/a", "1")
     put(world[1], "/a", "1")
@@ -548,25 +548,25 @@ def test_a_leader_whose_disk_is_stuck_makes_way():
     world = World(3).start()
     leader = world.leader
     leader.disk.sync_seconds = 6.0
-    answer = put(leader, "/a", "1")
+    result = put(leader, "/a", "1")
     world.run(6.5)
     assert world.leader is leader
-    assert isinstance(world.result(answer), AppliedResult)
+    assert isinstance(world.result(result), AppliedResult)
     leader.disk.sync_seconds = 10_000.0
-    answer = put(leader, "/a", "2")
+    result = put(leader, "/a", "2")
     world.run(9.5)
     assert world.leader is not leader
     for one in world.followers:
         if one is not leader:
             assert isinstance(world.result(put(one, "/a", "3")), AppliedResult)
-    assert world.result(answer).may_take_effect
+    assert world.result(result).may_take_effect
 
 
 def test_a_single_member_keeps_its_leadership():
     world = World(1).start()
     world[1].disk.sync_seconds = 20.0
-    answer = put(world[1], "/a", "1")
-    assert world.result(answer, 10.0).may_take_effect
+    result = put(world[1], "/a", "1")
+    assert world.result(result, 10.0).may_take_effect
     world.run(20.0)
     assert world[1].node.is_leader
     assert isinstance(world.result(world[1].node.read_index()), int)
@@ -714,7 +714,7 @@ def test_entries_before_a_snapshot_stay_in_memory_for_other_members(count, kept)
     assert world.leader.disk.snapshot[0].index - first + 1 == kept
 
 
-def memory_of(one: One) -> int:
+def log_bytes_in_memory(one: FakeMember) -> int:
     """Bytes of the entries that the log in memory has."""
     log = one.node._raft.log
     return log.bytes_between(log.offset, log.last)
@@ -728,7 +728,7 @@ def test_large_entries_make_a_snapshot_and_are_forgotten():
     assert one.disk.writers == 0
     for _ in range(20):
         world.result(put(one, "/k", "x" * 40_000))
-        assert memory_of(one) < 1_000_000
+        assert log_bytes_in_memory(one) < 1_000_000
     world.run(1.0)
     assert one.disk.writers > 1
     last, first = one.node.applied_index, one.node.status().raft.first_index
@@ -755,7 +755,7 @@ def test_snapshots_of_a_large_store_are_rare():
         world.result(put(one, f"/{n}", "x" * 10_000))
     made = one.disk.writers
     assert made < 20, "a snapshot each time that the store is half as large again"
-    assert memory_of(one) < len(one.disk.snapshot[1])
+    assert log_bytes_in_memory(one) < len(one.disk.snapshot[1])
     for n in range(400):
         world.result(put(one, f"/{n}", "y" * 10_000))
     assert 1 <= one.disk.writers - made <= 3
@@ -805,10 +805,10 @@ def test_a_snapshot_is_written_faster_than_the_log_grows():
     made = one.disk.writers
     while one.disk.writers == made:
         world.result(put(one, "/k", "x" * 300_000))
-    before, first = memory_of(one), one.disk.snapshot[0]
+    before, first = log_bytes_in_memory(one), one.disk.snapshot[0]
     while one.disk.snapshot[0] == first:
         world.result(put(one, "/k", "x" * 300_000))
-    assert memory_of(one) - before < len(one.disk.snapshot[1]) + 600_000
+    assert log_bytes_in_memory(one) - before < len(one.disk.snapshot[1]) + 600_000
 
 
 @pytest.mark.parametrize(
@@ -913,7 +913,7 @@ def test_what_can_be_read_of_a_running_node():
     assert leader.node.snapshots.newest_since is None
 
 
-def far_behind() -> tuple[World, One]:
+def follower_restoring_snapshot() -> tuple[World, FakeMember]:
     """A world in which somebody is sent a snapshot, at the moment when it has come."""
     world = World(3, snapshot_count=20, catchup_entries=5).start()
     leader, follower = world.leader, world.followers[0]
@@ -929,7 +929,7 @@ def far_behind() -> tuple[World, One]:
 
 
 def test_a_member_does_other_things_while_it_restores():
-    world, follower = far_behind()
+    world, follower = follower_restoring_snapshot()
     turns = 0
     while follower.node.driver.is_restoring:
         assert value_or_none(follower, "/last") is None
@@ -942,7 +942,7 @@ def test_a_member_does_other_things_while_it_restores():
 
 
 def test_a_member_that_is_stopped_while_it_restores_gives_it_up():
-    world, follower = far_behind()
+    world, follower = follower_restoring_snapshot()
     restored = follower.node.driver
     for _ in range(3):
         world.step()
@@ -963,7 +963,7 @@ def test_requests_that_were_given_up_on_are_counted():
     assert leader.node.reads.expired == 1
 
 
-def value_or_none(one: One, path: str) -> str | None:
+def value_or_none(one: FakeMember, path: str) -> str | None:
     try:
         return value_of(one, path)
     except RequestError:
@@ -1002,7 +1002,7 @@ def test_a_forwarded_write_waits_for_the_handover_and_happens_once():
     world.run(0.01)
     handover = leader.node.transfer_leadership(target.member_id)
     command = Command(Op.CREATE_IN_ORDER, "/queue", "job")
-    answer = follower.node.propose("v2", encode_command(command))
+    result = follower.node.propose("v2", encode_command(command))
     world.run(0.05)
     assert not handover.called
     assert leader.node.proposals.has_outgoing
@@ -1010,7 +1010,7 @@ def test_a_forwarded_write_waits_for_the_handover_and_happens_once():
     leader.node.received(Propose(leader.member_id, 2, 0, ((EntryKind.CHANGE, change),)))
     assert world.result(handover) is True
     leader.stop()
-    assert isinstance(world.result(answer, seconds=3.0), AppliedResult)
+    assert isinstance(world.result(result, seconds=3.0), AppliedResult)
     world.run(1.0)
     queue = target.v2.get("/queue", recursive=False, sorted=True).node.nodes
     assert len(list(queue)) == 1
@@ -1050,7 +1050,7 @@ def test_a_learner_joins_and_is_promoted_by_the_leader():
     world.run(3.0)
     assert leader.node.status().raft.configuration.learners == {9}
     index = leader.v2.index
-    newcomer = One(world, 9)
+    newcomer = FakeMember(world, 9)
     world.network.members[9] = newcomer
     newcomer.start()
     world.run_until(
@@ -1073,7 +1073,7 @@ def test_a_learner_without_client_urls_is_not_promoted():
     world.network.lost = lambda message: (
         isinstance(message, Propose) and message.sender == 9
     )
-    newcomer = One(world, 9)
+    newcomer = FakeMember(world, 9)
     world.network.members[9] = newcomer
     newcomer.start()
     world.run(5.0)
@@ -1093,9 +1093,9 @@ def test_a_member_that_is_to_stay_a_learner_votes_once_somebody_promotes_it():
     assert world.result(leader.node.reconfigure(change)).value == record
     promotion = ConfigChange(ChangeKind.ADD_VOTER, 9)
     # One that never started (T35) could still come back with an empty disk, and vote.
-    refusal = world.result(leader.node.reconfigure(promotion))
-    assert str(refusal) == ChangeRejection.NOT_CAUGHT_UP.value
-    newcomer = world.network.members[9] = One(world, 9).start()
+    rejection = world.result(leader.node.reconfigure(promotion))
+    assert str(rejection) == ChangeRejection.NOT_CAUGHT_UP.value
+    newcomer = world.network.members[9] = FakeMember(world, 9).start()
     world.run_until(lambda: leader.cluster.member(9).client_urls)
     world.run(5.0)
     assert newcomer.node.applied_index == leader.node.applied_index
@@ -1108,7 +1108,7 @@ def test_a_learner_serves_like_any_member():
     world = World(3, promote_learners=False).start()
     _, change = learner_9()
     world.result(world.leader.node.reconfigure(change))
-    newcomer = One(world, 9, promote_learners=False)
+    newcomer = FakeMember(world, 9, promote_learners=False)
     world.network.members[9] = newcomer
     newcomer.start()
     world.run_until(lambda: newcomer.node.status().ready_to_serve)
@@ -1131,10 +1131,10 @@ def test_a_promotion_that_is_refused_is_tried_again():
         settings=SimpleNamespace(election_seconds=1.0),
     )
     promotion = LearnerPromoter(
-        context, lambda change: (asked.append(change), answers[len(asked) - 1])[1]
+        context, lambda change: (asked.append(change), pending[len(asked) - 1])[1]
     )
     first: Deferred = Deferred()
-    answers = [
+    pending = [
         first,
         fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True)),
         succeed(AppliedResult(1, 1, None)),
@@ -1161,16 +1161,16 @@ def test_a_change_that_the_leader_refuses_is_refused_at_its_asker():
     world = World(3).start()
     one, two = world.followers
     _, change = learner_9()
-    answers = [
+    pending = [
         one.node.reconfigure(change),
         two.node.reconfigure(ConfigChange(ChangeKind.REMOVE, 77)),
     ]
-    began = world.clock.seconds()
-    results = [world.result(answer) for answer in answers]
-    assert world.clock.seconds() - began < 1.0
-    (refused,) = [each for each in results if not isinstance(each, AppliedResult)]
-    assert isinstance(refused, ReconfigurationRejected)
-    assert "another membership change" in str(refused)
+    started_at = world.clock.seconds()
+    results = [world.result(result) for result in pending]
+    assert world.clock.seconds() - started_at < 1.0
+    (rejected,) = [each for each in results if not isinstance(each, AppliedResult)]
+    assert isinstance(rejected, ReconfigurationRejected)
+    assert "another membership change" in str(rejected)
 
 
 def test_a_change_during_a_handover_is_refused_at_its_asker():
@@ -1181,9 +1181,9 @@ def test_a_change_during_a_handover_is_refused_at_its_asker():
     world.run(0.01)
     leader.node.transfer_leadership(target.member_id)
     _, change = learner_9()
-    refused = world.result(asker.node.reconfigure(change))
-    assert isinstance(refused, ReconfigurationRejected)
-    assert "transferred" in str(refused)
+    rejected = world.result(asker.node.reconfigure(change))
+    assert isinstance(rejected, ReconfigurationRejected)
+    assert "transferred" in str(rejected)
 
 
 def test_a_repetition_of_a_refused_change_is_refused_for_ever():
@@ -1206,13 +1206,13 @@ def test_a_repetition_of_a_refused_change_is_refused_for_ever():
 def test_a_refusal_of_nothing_is_the_peers_mistake():
     world = World(1).start()
     change = encode_change(ConfigChange(ChangeKind.REMOVE, 9, b"short"))
-    refused = ChangeRejected(1, 2, 0, ChangeRejection.PENDING, change)
+    rejected = ChangeRejected(1, 2, 0, ChangeRejection.PENDING, change)
     with pytest.raises(PeerError):
-        world[1].node.received(refused)
+        world[1].node.received(rejected)
     # One for somebody else, or for a request that is over, is none of our business.
     for request_id in (RequestId(2, 1), RequestId(1, 1)):
         tagged = tag_change(ConfigChange(ChangeKind.REMOVE, 9), request_id)
-        world[1].node.received(refused._replace(change=encode_change(tagged)))
+        world[1].node.received(rejected._replace(change=encode_change(tagged)))
 
 
 def test_one_config_change_in_flight():
@@ -1308,15 +1308,15 @@ def test_when_ready_fires_once_published():
 
 def test_stopping_waits_for_the_disk_and_tells_the_waiters():
     world = World(1).start()
-    answer = put(world[1], "/a", "1")
+    result = put(world[1], "/a", "1")
     world.clock.advance(0)
     stopped = world[1].node.stop()
-    assert world.result(answer).reason is UnavailableReason.STOPPED
+    assert world.result(result).reason is UnavailableReason.STOPPED
     assert not stopped.called
     world.result(stopped)
 
 
-def writing_a_snapshot(write_seconds):
+def member_writing_snapshot(write_seconds):
     """A lone member whose second snapshot has begun."""
     world = World(1, snapshot_count=5).start()
     one = world[1]
@@ -1331,7 +1331,7 @@ def writing_a_snapshot(write_seconds):
 
 
 def test_a_stop_finishes_the_snapshot_that_is_being_written():
-    world, one, before = writing_a_snapshot(write_seconds=0.1)
+    world, one, before = member_writing_snapshot(write_seconds=0.1)
     world.result(one.node.stop())
     assert one.disk.aborted == 0
     assert one.disk.snapshot[0].index > before
@@ -1341,17 +1341,17 @@ def test_a_stop_finishes_the_snapshot_that_is_being_written():
 
 
 def test_a_stop_gives_a_snapshot_up_that_takes_too_long():
-    world, one, before = writing_a_snapshot(write_seconds=FINISH_SECONDS + 1)
-    began = world.clock.seconds()
+    world, one, before = member_writing_snapshot(write_seconds=FINISH_SECONDS + 1)
+    started_at = world.clock.seconds()
     world.result(one.node.stop())
-    assert world.clock.seconds() - began < FINISH_SECONDS + 1.1
+    assert world.clock.seconds() - started_at < FINISH_SECONDS + 1.1
     assert one.disk.aborted == 1
     assert one.disk.snapshot[0].index == before
     assert one.fatal == []
 
 
 def test_a_member_that_has_failed_writes_no_snapshot():
-    world, one, before = writing_a_snapshot(write_seconds=0.1)
+    world, one, before = member_writing_snapshot(write_seconds=0.1)
     one.node.driver.fail(StorageError("the disk is gone"))
     world.result(one.node.stop())
     assert one.disk.aborted == 1
@@ -1377,8 +1377,8 @@ def test_a_slow_disk_does_not_stop_the_heartbeats():
     leader = world.leader
     term = leader.node.status().raft.term
     leader.disk.sync_seconds = 2.0
-    answer = put(leader, "/a", "1")
-    assert isinstance(world.result(answer), AppliedResult)
+    result = put(leader, "/a", "1")
+    assert isinstance(world.result(result), AppliedResult)
     world.run(3.0)
     assert world.leader is leader
     assert leader.node.status().raft.term == term
@@ -1419,8 +1419,8 @@ def test_a_request_that_takes_many_turns_delays_no_heartbeat():
         return IncrementalApply(slow(body))
 
     leader.v2.apply = long_once
-    answers = [put(leader, "/a", "1"), put(leader, "/a", "2")]
-    done = [world.result(answer).value for answer in answers]
+    pending = [put(leader, "/a", "1"), put(leader, "/a", "2")]
+    done = [world.result(result).value for result in pending]
     assert [(event.node.value, event.prev) for event in done[:1]] == [("1", None)]
     assert done[1].prev.value == "1", "in the order of the log"
     assert leader.node.is_leader
@@ -1438,7 +1438,7 @@ class Listener:
         self.told.append(error.reason)
 
 
-def propose_for(one: One, listener: Listener, value: str) -> int:
+def propose_for(one: FakeMember, listener: Listener, value: str) -> int:
     body = encode_command(Command(Op.SET, "/a", value))
     return one.node.propose_with_listener(listener, "v2", body)
 

@@ -11,7 +11,7 @@ from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.proposals import BATCH_BYTES_MAX, OBSERVERS_MAX, ProposalTracker
 
 
-def make(pending_max: int = 10, bytes_max: int = 100) -> ProposalTracker:
+def make_tracker(pending_max: int = 10, bytes_max: int = 100) -> ProposalTracker:
     return ProposalTracker(
         member_id=7,
         sequence_start=100,
@@ -28,13 +28,13 @@ def failure_of(deferred: Deferred) -> Exception:
 
 
 def test_ids_are_ours_and_rise():
-    proposals = make()
+    proposals = make_tracker()
     assert proposals.next_id() == RequestId(7, 101)
     assert proposals.next_id() == RequestId(7, 102)
 
 
 def test_a_request_leaves_the_outbox_once():
-    proposals = make()
+    proposals = make_tracker()
     for data in (b"a", b"b", b"c"):
         proposals.put(proposals.next_id(), data, now=0.0)
     assert proposals.peek_batch() == [b"a", b"b", b"c"]
@@ -45,7 +45,7 @@ def test_a_request_leaves_the_outbox_once():
 
 
 def test_a_batch_is_bounded_but_never_empty():
-    proposals = make()
+    proposals = make_tracker()
     big = bytes(BATCH_BYTES_MAX + 1)
     proposals.put(proposals.next_id(), big, now=0.0)
     proposals.put(proposals.next_id(), b"x", now=0.0)
@@ -54,7 +54,7 @@ def test_a_batch_is_bounded_but_never_empty():
 
 def test_a_batch_of_small_requests_is_a_message_that_the_leader_reads():
     """Those of callers that have given up stay, so there may be more of them than may wait."""
-    proposals = make()
+    proposals = make_tracker()
     for _ in range(ENTRIES_MAX + 1):
         proposals.put(proposals.next_id(), b"x", now=0.0)
     batch = tuple((EntryKind.NORMAL, data) for data in proposals.peek_batch())
@@ -65,39 +65,39 @@ def test_a_batch_of_small_requests_is_a_message_that_the_leader_reads():
 
 
 def test_the_waiter_gets_what_was_applied():
-    proposals = make()
+    proposals = make_tracker()
     request_id = proposals.next_id()
-    answer = proposals.wait(request_id, now=0.0)
+    result = proposals.wait(request_id, now=0.0)
     proposals.resolve(request_id, AppliedResult(5, 2, "value"))
     got = []
-    answer.addCallback(got.append)
+    result.addCallback(got.append)
     assert got == [AppliedResult(5, 2, "value")]
     assert len(proposals) == 0
 
 
 def test_another_members_request_answers_no_waiter():
-    proposals = make()
+    proposals = make_tracker()
     request_id = proposals.next_id()
-    answer = proposals.wait(request_id, now=0.0)
+    result = proposals.wait(request_id, now=0.0)
     proposals.resolve(RequestId(8, request_id.sequence), AppliedResult(5, 2, None))
-    assert not answer.called
+    assert not result.called
     assert len(proposals) == 1
 
 
 def test_cancelling_frees_the_place_but_takes_nothing_back():
-    proposals = make(pending_max=1)
+    proposals = make_tracker(pending_max=1)
     request_id = proposals.next_id()
-    answer = proposals.wait(request_id, now=0.0)
+    result = proposals.wait(request_id, now=0.0)
     proposals.put(request_id, b"data", now=0.0)
-    answer.addErrback(lambda _: None)
-    answer.cancel()
+    result.addErrback(lambda _: None)
+    result.cancel()
     assert len(proposals) == 0
     assert proposals.peek_batch() == [b"data"]
     proposals.resolve(request_id, AppliedResult(1, 1, None))
 
 
 def test_beyond_the_limit_a_request_is_refused():
-    proposals = make(pending_max=1)
+    proposals = make_tracker(pending_max=1)
     proposals.wait(proposals.next_id(), now=0.0)
     with pytest.raises(Unavailable) as caught:
         proposals.wait(proposals.next_id(), now=0.0)
@@ -107,7 +107,7 @@ def test_beyond_the_limit_a_request_is_refused():
 
 def test_lost_proposal_answers_unknown_not_failure():
     """R27: what the core has taken may still commit."""
-    proposals = make()
+    proposals = make_tracker()
     taken, kept = proposals.next_id(), proposals.next_id()
     first = proposals.wait(taken, now=0.0)
     second = proposals.wait(kept, now=1.0)
@@ -124,7 +124,7 @@ def test_lost_proposal_answers_unknown_not_failure():
 
 def test_requests_without_a_waiter_leave_the_outbox_in_time():
     # A forwarded request, and one whose client has gone; a leader may come after hours.
-    proposals = make()
+    proposals = make_tracker()
     proposals.hold(Propose(7, 1, 0, ((EntryKind.NORMAL, b"held"),)), now=1.0)
     left = proposals.next_id()
     proposals.wait(left, now=2.0).addErrback(lambda _: None).cancel()
@@ -138,7 +138,7 @@ def test_requests_without_a_waiter_leave_the_outbox_in_time():
 
 
 def test_a_callback_may_ask_again_while_requests_expire():
-    proposals = make()
+    proposals = make_tracker()
     first_id = proposals.next_id()
     first = proposals.wait(first_id, now=0.0)
     second = proposals.wait(proposals.next_id(), now=0.0)
@@ -149,7 +149,7 @@ def test_a_callback_may_ask_again_while_requests_expire():
 
 
 def test_the_outbox_is_bounded_in_bytes_however_requests_leave_it():
-    proposals = make(bytes_max=10)
+    proposals = make_tracker(bytes_max=10)
     assert proposals.has_capacity(1000), "one of any size while it is empty"
     ids = [proposals.next_id() for _ in range(4)]
     for request_id in ids:
@@ -174,7 +174,7 @@ def test_the_outbox_is_bounded_in_bytes_however_requests_leave_it():
 
 
 def test_stopping_fails_every_waiter():
-    proposals = make()
+    proposals = make_tracker()
     sent, unsent = proposals.next_id(), proposals.next_id()
     first = proposals.wait(sent, now=0.0)
     second = proposals.wait(unsent, now=0.0)
@@ -187,7 +187,7 @@ def test_stopping_fails_every_waiter():
 
 
 def test_a_waiter_may_give_up_others_when_it_fails():
-    proposals = make()
+    proposals = make_tracker()
     first, second, third = (proposals.wait(proposals.next_id(), now=0) for _ in "123")
     first.addErrback(lambda _: second.cancel())
     proposals.stop()
@@ -196,19 +196,19 @@ def test_a_waiter_may_give_up_others_when_it_fails():
 
 
 def test_a_request_refused_at_once_tells_its_waiter():
-    proposals = make()
+    proposals = make_tracker()
     request_id = proposals.next_id()
-    answer = proposals.wait(request_id, now=0.0)
+    result = proposals.wait(request_id, now=0.0)
     proposals.reject(
         request_id, Unavailable(UnavailableReason.NO_SPACE, may_take_effect=False)
     )
-    assert failure_of(answer).reason is UnavailableReason.NO_SPACE
+    assert failure_of(result).reason is UnavailableReason.NO_SPACE
     proposals.reject(
         request_id, Unavailable(UnavailableReason.NO_SPACE, may_take_effect=False)
     )
 
 
-def observed(proposals, results):
+def propose_with_observer(proposals, results):
     """Propose a request whose observer appends to a list; returns its ID and waiter."""
     request_id = proposals.next_id()
     waiter = proposals.wait(request_id, now=0.0).addErrback(lambda _: None)
@@ -223,9 +223,9 @@ def time_out(proposals):
 
 @pytest.mark.parametrize("interruption", ["none", "cancel", "timeout"])
 def test_an_observer_gets_the_result_once_whatever_became_of_the_waiter(interruption):
-    proposals, results = make(), []
-    request_id, waiter = observed(proposals, results)
-    observed(proposals, results)
+    proposals, results = make_tracker(), []
+    request_id, waiter = propose_with_observer(proposals, results)
+    propose_with_observer(proposals, results)
     proposals.drop_batch(2)
     waiter.addCallback(lambda applied: applied and results.append("waiter"))
     if interruption == "cancel":
@@ -240,8 +240,8 @@ def test_an_observer_gets_the_result_once_whatever_became_of_the_waiter(interrup
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_the_observer_of_a_request_that_was_never_sent_is_dropped(is_cancelled):
-    proposals = make()
-    _, waiter = observed(proposals, [])
+    proposals = make_tracker()
+    _, waiter = propose_with_observer(proposals, [])
     if is_cancelled:
         waiter.cancel()
     time_out(proposals)
@@ -249,7 +249,7 @@ def test_the_observer_of_a_request_that_was_never_sent_is_dropped(is_cancelled):
 
 
 def test_observers_of_lost_proposals_do_not_accumulate():
-    proposals, results = make(), []
+    proposals, results = make_tracker(), []
     request_ids = [proposals.next_id() for _ in range(OBSERVERS_MAX + 1)]
     for request_id in request_ids:
         proposals.observe(request_id, results.append)

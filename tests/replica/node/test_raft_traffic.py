@@ -9,7 +9,9 @@ def append(to: int, *indexes: int) -> AppendEntries:
     return AppendEntries(to, 1, 1, 0, 0, entries, 0)
 
 
-def answer(sender: int, index: int, *, rejected: bool = False) -> AppendResponse:
+def append_response(
+    sender: int, index: int, *, rejected: bool = False
+) -> AppendResponse:
     return AppendResponse(1, sender, 1, index, rejected, 0, 0)
 
 
@@ -46,9 +48,9 @@ def test_latency_is_from_sending_to_the_answer_that_covers_it():
     traffic = RaftTraffic()
     traffic.sent([append(2, 5, 6)], now=1.0)
     traffic.sent([append(2, 7)], now=1.1)
-    traffic.received(answer(2, 5), now=1.2)
+    traffic.received(append_response(2, 5), now=1.2)
     assert traffic.followers == {}
-    traffic.received(answer(2, 6), now=1.5)
+    traffic.received(append_response(2, 6), now=1.5)
     assert traffic.followers[2].current == 500.0
     assert traffic.sent_appends.count == 2
 
@@ -56,10 +58,10 @@ def test_latency_is_from_sending_to_the_answer_that_covers_it():
 def test_a_rejection_and_a_loss_measure_nothing():
     traffic = RaftTraffic()
     traffic.sent([append(2, 5)], now=1.0)
-    traffic.received(answer(2, 5, rejected=True), now=2.0)
+    traffic.received(append_response(2, 5, rejected=True), now=2.0)
     traffic.sent([append(2, 5)], now=3.0)
     traffic.failed(2)
-    traffic.received(answer(2, 5), now=4.0)
+    traffic.received(append_response(2, 5), now=4.0)
     assert traffic.followers[2].success == 0
     assert traffic.followers[2].fail == 1
 

@@ -21,9 +21,9 @@ from kvd.raft.messages import (
 from kvd.replica.storage.open import Identity, StorageSettings, open_storage
 
 SECTOR = 512
-FOLDER = "/data"
-WAL = f"{FOLDER}/member/wal"
-SNAP = f"{FOLDER}/member/snap"
+DATA_DIR = "/data"
+WAL = f"{DATA_DIR}/member/wal"
+SNAP = f"{DATA_DIR}/member/snap"
 IDENTITY = Identity(member_id=0x8E9E05C52164694D, cluster_id=0xCDF818194E3A8C32)
 THREE = Configuration(voters=frozenset({1, 2, 3}), learners=frozenset({9}))
 
@@ -44,7 +44,7 @@ class Inode:
         self.allocated = 0
 
 
-class Folder:
+class FakeDirectory:
     def __init__(self):
         self.names = {}
         self.durable = {}
@@ -77,11 +77,13 @@ class FakeFile:
     def append(self, data):
         self.disk.called("append", self.path)
         inode = self.inode
-        room = max(self.disk.capacity - self.disk.used, 0) + len(inode.data) - self.at
-        end = self.at + min(len(data), room)
-        inode.data[self.at : end] = data[:room]
+        free_space = (
+            max(self.disk.capacity - self.disk.used, 0) + len(inode.data) - self.at
+        )
+        end = self.at + min(len(data), free_space)
+        inode.data[self.at : end] = data[:free_space]
         self.at = end
-        if len(data) > room:
+        if len(data) > free_space:
             raise OSError(errno.ENOSPC, "No space left on device")
         self.disk.cut_after_write()
 
@@ -118,7 +120,7 @@ class FakeHeldFile:
         return len(self.inode.data)
 
     def read(self, offset, size):
-        self.disk.before_look()
+        self.disk.before_read()
         if "read" in self.disk.failing:
             raise self.disk.failing["read"]
         return bytes(self.inode.data[offset : offset + size])
@@ -146,11 +148,11 @@ class FakeDisk:
     :ivar calls: what was called, with its path.
     :ivar holding: how many files are held open.
     :ivar allocates: False for a file system that cannot allocate space ahead.
-    :ivar before_look: called before each listing, and before a file is held, or read then.
+    :ivar before_read: called before each listing, and before a file is held, or read then.
     """
 
     def __init__(self):
-        self.folders = {"/": Folder()}
+        self.folders = {"/": FakeDirectory()}
         self.locks = set()
         self.calls = []
         self.cut_at = -1
@@ -158,14 +160,14 @@ class FakeDisk:
         self.capacity = 1 << 40
         self.holding = 0
         self.allocates = True
-        self.before_look = lambda: None
+        self.before_read = lambda: None
 
     @property
     def used(self):
         return sum(
             len(inode.data)
-            for folder in self.folders.values()
-            for inode in folder.names.values()
+            for directory in self.folders.values()
+            for inode in directory.names.values()
         )
 
     def called(self, call, path):
@@ -185,26 +187,26 @@ class FakeDisk:
         self.cut_at -= 1
 
     def place(self, path):
-        folder, _, name = path.rpartition("/")
-        if folder and folder not in self.folders:
-            raise FileNotFoundError(errno.ENOENT, "No such directory", folder)
-        return self.folders[folder or "/"], name
+        directory, _, name = path.rpartition("/")
+        if directory and directory not in self.folders:
+            raise FileNotFoundError(errno.ENOENT, "No such directory", directory)
+        return self.folders[directory or "/"], name
 
     def inode(self, path):
-        folder, name = self.place(path)
-        if name not in folder.names:
+        directory, name = self.place(path)
+        if name not in directory.names:
             raise FileNotFoundError(errno.ENOENT, "No such file", path)
-        return folder.names[name]
+        return directory.names[name]
 
     # -- Disk -----------------------------------------------------------------
 
     def create(self, path):
         self.called("create", path)
-        folder, name = self.place(path)
-        if name in folder.names:
+        directory, name = self.place(path)
+        if name in directory.names:
             raise FileExistsError(errno.EEXIST, "File exists", path)
         inode = Inode()
-        folder.change({name: inode})
+        directory.change({name: inode})
         return FakeFile(self, inode, path)
 
     def append_to(self, path):
@@ -232,19 +234,19 @@ class FakeDisk:
         self.inode(path)
 
     def open_for_reading(self, path):
-        self.before_look()
+        self.before_read()
         return FakeHeldFile(self, self.inode(path))
 
     def rename(self, old, new):
         self.called("rename", new)
         if old in self.folders:
-            self.rename_folder(old, new)
+            self.rename_directory(old, new)
             return
         inode = self.inode(old)
-        folder, name = self.place(old)
-        folder.change({name: None, self.place(new)[1]: inode})
+        directory, name = self.place(old)
+        directory.change({name: None, self.place(new)[1]: inode})
 
-    def rename_folder(self, old, new):
+    def rename_directory(self, old, new):
         if new in self.folders:
             self.check_empty(new)
         for path in list(self.folders):
@@ -266,24 +268,24 @@ class FakeDisk:
     def remove(self, path):
         self.called("remove", path)
         self.inode(path)
-        folder, name = self.place(path)
-        folder.change({name: None})
+        directory, name = self.place(path)
+        directory.change({name: None})
 
     def exists(self, path):
         parent, _, name = path.rpartition("/")
         return parent in self.folders and name in self.folders[parent].names
 
-    def list(self, folder):
-        self.before_look()
-        if folder not in self.folders:
-            raise FileNotFoundError(errno.ENOENT, "No such directory", folder)
-        return sorted(self.folders[folder].names)
+    def list(self, directory):
+        self.before_read()
+        if directory not in self.folders:
+            raise FileNotFoundError(errno.ENOENT, "No such directory", directory)
+        return sorted(self.folders[directory].names)
 
     def make_directory(self, path, mode=0o700):
         assert mode == 0o700
         parts = path.strip("/").split("/")
         for depth in range(1, len(parts) + 1):
-            self.folders.setdefault("/" + "/".join(parts[:depth]), Folder())
+            self.folders.setdefault("/" + "/".join(parts[:depth]), FakeDirectory())
 
     def sync_directory(self, path):
         self.called("sync_directory", path)
@@ -293,29 +295,29 @@ class FakeDisk:
         if path in self.locks:
             raise BlockingIOError(errno.EAGAIN, "locked", path)
         self.locks.add(path)
-        folder, name = self.place(path)
-        if name not in folder.names:
+        directory, name = self.place(path)
+        if name not in directory.names:
             inode = Inode()
             inode.data += b"4242\n"
-            folder.change({name: inode})
+            directory.change({name: inode})
         return FakeLock(self, path)
 
-    def free_bytes(self, folder):
+    def free_bytes(self, directory):
         if "free_bytes" in self.failing:
             raise self.failing["free_bytes"]
-        assert folder in self.folders
+        assert directory in self.folders
         return self.capacity - self.used
 
     # -- what happens to it -----------------------------------------------------
 
     def power_cut(self, random):
-        for folder in self.folders.values():
-            for step in folder.steps:
+        for directory in self.folders.values():
+            for step in directory.steps:
                 if random.randrange(2):
-                    change(folder.durable, step)
-            folder.names = dict(folder.durable)
-            folder.steps.clear()
-            for inode in folder.names.values():
+                    change(directory.durable, step)
+            directory.names = dict(directory.durable)
+            directory.steps.clear()
+            for inode in directory.names.values():
                 tear(inode, random)
         self.restart()
 
@@ -351,11 +353,11 @@ class FakeWorker:
         self.call_with_callback(done.callback, job)
         return done
 
-    def call_with_callback(self, told, job):
+    def call_with_callback(self, callback, job):
         if self.stopped:
-            told(Failure(StorageError("the storage is closed")))
+            callback(Failure(StorageError("the storage is closed")))
         else:
-            self.jobs.append((job, told))
+            self.jobs.append((job, callback))
 
     def stop(self):
         self.stopped = True
@@ -364,12 +366,12 @@ class FakeWorker:
         return done
 
     def run_one(self):
-        job, told = self.jobs.popleft()
+        job, callback = self.jobs.popleft()
         try:
             result = job()
         except Exception:
             result = Failure()
-        told(result)
+        callback(result)
 
     def finish(self, deferred):
         """Run jobs until it fires; its result, or its failure raised."""
@@ -382,13 +384,13 @@ class FakeWorker:
         return results[0]
 
 
-class Machine:
+class StorageFixture:
     """A disk, and the storage of one member on it, which can be opened again."""
 
     def __init__(self, disk=None, **settings):
         self.disk = disk or FakeDisk()
         self.settings = StorageSettings(
-            data_dir=FOLDER,
+            data_dir=DATA_DIR,
             **{"segment_bytes": 1 << 30, "snapshots_keep": 5, "wals_keep": 1}
             | settings,
         )

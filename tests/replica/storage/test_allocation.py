@@ -8,7 +8,7 @@ import pytest
 from kvd.errors import StorageError
 from kvd.replica.storage import segments
 from kvd.replica.storage.records import SEGMENT_HEADER_BYTES
-from tests.replica.storage.fakes import SECTOR, Machine, entries, state
+from tests.replica.storage.fakes import SECTOR, StorageFixture, entries, state
 
 AHEAD = 500
 
@@ -18,9 +18,9 @@ def end(machine):
     return SEGMENT_HEADER_BYTES + machine.persistence.log.written_bytes
 
 
-def written(**settings):
+def preallocated_wal(**settings):
     """A log of three saves with space behind them, where each begins, and their end."""
-    machine = Machine(**{"ahead_bytes": AHEAD} | settings).open()
+    machine = StorageFixture(**{"ahead_bytes": AHEAD} | settings).open()
     starts = [end(machine)]
     for index in (1, 2, 3):
         machine.save(state(commit=index - 1), entries(index, index))
@@ -28,7 +28,7 @@ def written(**settings):
     return machine, machine.segments()[0], starts
 
 
-def check_kept(machine, last):
+def check_recovers(machine, last):
     """All entries up to that index are there, and the log goes on."""
     machine.reopen()
     assert machine.recovered.entries == entries(1, last)
@@ -37,7 +37,7 @@ def check_kept(machine, last):
     assert machine.recovered.entries == entries(1, last + 1)
 
 
-def check_refused(machine, path, offset):
+def check_startup_fails(machine, path, offset):
     machine.disk.restart()
     before = bytes(machine.bytes_of(path))
     with pytest.raises(StorageError) as caught:
@@ -56,23 +56,23 @@ def calls(machine, action):
 
 
 def test_unused_space_is_the_end_of_the_log_and_no_damage():
-    machine, path, starts = written()
+    machine, path, starts = preallocated_wal()
     assert not any(machine.bytes_of(path)[starts[-1] :])
     assert len(machine.bytes_of(path)) > starts[-1]
     machine.reopen()
     assert machine.recovered.notes == ()
-    check_kept(machine, 3)
+    check_recovers(machine, 3)
     assert machine.segments() == [path]
 
 
 def test_any_sectors_of_the_last_record_may_be_missing():
     """Later ones may have reached the disk, and earlier ones not."""
-    machine, path, starts = written()
+    machine, path, starts = preallocated_wal()
     whole = bytes(machine.bytes_of(path))
     first, last = starts[-2:]
     edges = [first, *range((first // SECTOR + 1) * SECTOR, last, SECTOR), last]
     for arrived in product((True, False), repeat=len(edges) - 1):
-        machine, _, _ = written()
+        machine, _, _ = preallocated_wal()
         data = bytearray(whole)
         for (at, upto), there in zip(pairwise(edges), arrived, strict=True):
             if not there:
@@ -80,67 +80,67 @@ def test_any_sectors_of_the_last_record_may_be_missing():
         machine.set_bytes(path, data)
         machine.reopen()
         assert len(machine.recovered.notes) == (bytes(data) != whole and any(arrived))
-        check_kept(machine, 3 if bytes(data) == whole else 2)
+        check_recovers(machine, 3 if bytes(data) == whole else 2)
 
 
-def check_damage_is_no_end():
-    machine, path, starts = written()
+def check_corruption_is_rejected():
+    machine, path, starts = preallocated_wal()
     whole = bytes(machine.bytes_of(path))
     for start, upto in pairwise(starts[:-1]):
         for at in range(start, upto):
             machine.set_bytes(path, whole[:at] + b"\xff" + whole[at + 1 :])
-            check_refused(machine, path, start)
+            check_startup_fails(machine, path, start)
         for at in range(start, upto, 8):
             zeros = bytes(upto - at)
             machine.set_bytes(path, whole[:at] + zeros + whole[upto:])
-            check_refused(machine, path, start)
+            check_startup_fails(machine, path, start)
 
 
 def test_damage_and_zeros_before_a_good_record_are_no_end():
-    check_damage_is_no_end()
+    check_corruption_is_rejected()
 
 
 def test_zeros_that_are_taken_for_the_end_at_once_are_noticed(monkeypatch):
     monkeypatch.setattr(segments, "is_unused", lambda *_: True)
     with pytest.raises((AssertionError, pytest.fail.Exception)):
-        check_damage_is_no_end()
+        check_corruption_is_rejected()
 
 
 def test_a_corrupt_body_is_rejected_whatever_follows_it():
-    machine, path, starts = written()
+    machine, path, starts = preallocated_wal()
     whole = bytearray(machine.bytes_of(path))
     whole[starts[-1] - 1] ^= 1
     for at in (starts[-1], starts[-1] + 100, len(whole) - 1):
         data = whole.copy()
         data[at] = 1
         machine.set_bytes(path, data)
-        check_refused(machine, path, starts[-2])
+        check_startup_fails(machine, path, starts[-2])
     machine.set_bytes(path, whole)
-    check_refused(machine, path, starts[-2])
+    check_startup_fails(machine, path, starts[-2])
 
 
 def test_zeros_are_looked_through_to_the_end_of_a_long_file():
-    machine, path, starts = written()
+    machine, path, starts = preallocated_wal()
     machine.bytes_of(path)[starts[-1] - 1] ^= 1
     machine.bytes_of(path).extend(bytes(3_000_000) + b"\1")
-    check_refused(machine, path, starts[-2])
+    check_startup_fails(machine, path, starts[-2])
 
 
 def test_a_segment_before_the_last_has_no_unused_space():
-    machine, path, starts = written(segment_bytes=300)
+    machine, path, starts = preallocated_wal(segment_bytes=300)
     machine.save(None, entries(4, 4))
     assert len(machine.segments()) == 2
     size = len(machine.bytes_of(path))
     assert size > starts[-1]
     machine.bytes_of(path).extend(bytes(10))
-    check_refused(machine, path, size)
+    check_startup_fails(machine, path, size)
 
 
 # -- when it is allocated, and given back ---------------------------------------------------
 
 
 def test_space_is_allocated_before_a_record_that_would_not_fit():
-    machine = Machine(ahead_bytes=AHEAD).open()
+    machine = StorageFixture(ahead_bytes=AHEAD).open()
     save = [("append", "wal"), ("sync", "wal")]
     allocate = ("allocate", "wal")
     assert calls(machine, lambda: machine.save(state())) == [allocate, *save]
@@ -150,7 +150,7 @@ def test_space_is_allocated_before_a_record_that_would_not_fit():
 
 
 def test_a_segment_is_cut_to_its_records_before_it_is_sealed():
-    machine, _, _ = written(segment_bytes=300)
+    machine, _, _ = preallocated_wal(segment_bytes=300)
     made = calls(machine, lambda: machine.save(None, entries(4, 4)))
     at = made.index(("trim", "wal"))
     assert ("sync", "tmp") in made[:at]
@@ -164,41 +164,41 @@ def test_a_segment_is_cut_to_its_records_before_it_is_sealed():
         ("append", "wal"),
         ("sync", "wal"),
     ]
-    check_kept(machine, 4)
+    check_recovers(machine, 4)
 
 
 def test_a_clean_end_leaves_no_unused_space():
     """So that a kvd without this rule reads it, too."""
-    machine, path, _ = written()
+    machine, path, _ = preallocated_wal()
     machine.close()
     assert len(machine.bytes_of(path)) == end(machine)
-    check_kept(machine, 3)
+    check_recovers(machine, 3)
 
 
 def test_a_file_system_that_cannot_allocate_is_asked_once_a_segment():
-    machine = Machine(ahead_bytes=AHEAD, segment_bytes=300)
+    machine = StorageFixture(ahead_bytes=AHEAD, segment_bytes=300)
     machine.disk.allocates = False
     machine.open()
     for index in range(1, 11):
         machine.save(state(), entries(index, index))
     asked = [path for call, path in machine.disk.calls if call == "allocate"]
     assert asked == machine.segments()
-    check_kept(machine, 10)
+    check_recovers(machine, 10)
 
 
 def test_a_disk_too_full_to_allocate_takes_records_while_they_fit():
-    machine = Machine(ahead_bytes=AHEAD).open()
+    machine = StorageFixture(ahead_bytes=AHEAD).open()
     machine.disk.capacity = machine.disk.used + AHEAD // 2
     machine.save(state(), entries(1, 1))
     machine.save(state(), entries(2, 2))
     with pytest.raises(StorageError, match="No space left"):
         machine.save(state(), entries(3, 9))
     machine.disk.capacity = 1 << 40
-    check_kept(machine, 2)
+    check_recovers(machine, 2)
 
 
 def test_an_allocation_that_fails_otherwise_is_final():
-    machine = Machine(ahead_bytes=AHEAD).open()
+    machine = StorageFixture(ahead_bytes=AHEAD).open()
     machine.disk.failing = {"allocate": OSError(errno.EIO, "Input/output error")}
     for expected in ("Input/output error", "after an earlier failure"):
         with pytest.raises(StorageError, match=expected):

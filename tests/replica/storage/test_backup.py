@@ -23,15 +23,15 @@ from tests.replica.storage.fakes import (
     SNAP,
     WAL,
     FakeDisk,
-    Machine,
     PowerCut,
+    StorageFixture,
     entries,
     entry,
     meta_at,
     seeded,
     state,
 )
-from tests.replica.storage.test_crash_model import Life
+from tests.replica.storage.test_crash_model import RandomWorkload
 
 TARGET = "/backups/one"
 NEW = Identity(member_id=0x1234, cluster_id=0x5678)
@@ -62,7 +62,7 @@ def back_up_machine(machine, *, target=TARGET, wal="", pause=lambda _: None, **g
 
 def restored(machine, target=TARGET, wal=""):
     """A storage opened on the backup, as a member's start does it."""
-    other = Machine(machine.disk)
+    other = StorageFixture(machine.disk)
     other.settings = StorageSettings(data_dir=target, wal_dir=wal)
     other.look()
     other.content = other.read_snapshot()[1] if other.recovered.snapshot else b""
@@ -71,7 +71,9 @@ def restored(machine, target=TARGET, wal=""):
 
 
 def with_log(**given):
-    machine = Machine(segment_bytes=300, snapshots_keep=0, wals_keep=0, **given).open()
+    machine = StorageFixture(
+        segment_bytes=300, snapshots_keep=0, wals_keep=0, **given
+    ).open()
     for index in range(1, 11):
         machine.save(state(term=2, commit=index - 1), [entry(index, 2)])
     return machine
@@ -234,7 +236,7 @@ def test_a_seal_promises_a_segment_that_must_be_there():
 
 
 def test_what_is_no_members_folder_is_refused():
-    machine = Machine()
+    machine = StorageFixture()
     with pytest.raises(StorageError, match=r"^/data: no member data found"):
         back_up_machine(machine)
     machine.open()
@@ -296,7 +298,7 @@ def test_files_of_another_name_stop_it():
 
 
 def test_what_vanished_is_looked_for_anew():
-    machine = Machine(segment_bytes=1, snapshots_keep=1, wals_keep=1).open()
+    machine = StorageFixture(segment_bytes=1, snapshots_keep=1, wals_keep=1).open()
     machine.save(state(term=2), [entry(1, 2)])
     looks = []
 
@@ -304,17 +306,17 @@ def test_what_vanished_is_looked_for_anew():
         looks.append(1)
         if len(looks) in {2, 5}:  # between the listing of snapshots and holding one
             index = len(looks)
-            machine.disk.before_look = lambda: None
+            machine.disk.before_read = lambda: None
             for each in range(index, index + 3):
                 last = machine.persistence._wal.state.last_index
                 machine.save(state(term=2, commit=last), [entry(last + 1, 2)])
                 machine.write_snapshot(meta_at(last, 2), b"%d" % each)
                 machine.do(machine.persistence.compact(last))
-            machine.disk.before_look = work
+            machine.disk.before_read = work
 
     machine.save(state(term=2, commit=1), [entry(2, 2)])
     machine.write_snapshot(meta_at(1, 2), b"1")
-    machine.disk.before_look = work
+    machine.disk.before_read = work
     pauses = []
     done, _ = back_up_machine(machine, pause=pauses.append)
     assert pauses == [contents_module.PAUSE_SECONDS]
@@ -339,13 +341,13 @@ def test_a_member_that_never_rests_is_given_up(monkeypatch):
 def check_live(seed, segment_bytes, ahead_bytes=0):
     """A life goes on at every look that the backup takes at the disk."""
     random = seeded(seed)
-    machine = Machine(
+    machine = StorageFixture(
         segment_bytes=segment_bytes,
         ahead_bytes=ahead_bytes,
         snapshots_keep=random.choice([0, 1, 2]),
         wals_keep=random.choice([0, 1, 2]),
     ).open()
-    life = Life(random, machine)
+    life = RandomWorkload(random, machine)
     for _ in range(random.randrange(30)):
         life.step()
     if not life.model.last:
@@ -361,9 +363,9 @@ def check_live(seed, segment_bytes, ahead_bytes=0):
                 models.append(life.model.copy())
             working.clear()
 
-    machine.disk.before_look = work
+    machine.disk.before_read = work
     done, _ = back_up_machine(machine)
-    machine.disk.before_look = lambda: None
+    machine.disk.before_read = lambda: None
     other = restored(machine)
     found = other.recovered
     index = found.snapshot.index if found.snapshot else 0
@@ -602,7 +604,7 @@ def test_a_snapshot_that_became_shorter_is_not_copied():
 
 def test_records_written_into_allocated_space_meanwhile_are_no_damage():
     """The member saves whenever the backup reads, and it needs no second attempt."""
-    machine = Machine(ahead_bytes=1 << 20).open()
+    machine = StorageFixture(ahead_bytes=1 << 20).open()
     machine.save(state(), entries(1, 100))
 
     def save():
@@ -610,7 +612,7 @@ def test_records_written_into_allocated_space_meanwhile_are_no_damage():
         machine.save(state(), entries(last + 1, last + 1))
         machine.save(state(), entries(last + 2, last + 2))
 
-    machine.disk.before_look = save
+    machine.disk.before_read = save
     attempts = []
     done, _ = back_up_machine(machine, pause=attempts.append)
     assert attempts == []

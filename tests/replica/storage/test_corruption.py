@@ -15,7 +15,7 @@ from kvd.replica.storage.tail import flipped_bit
 from tests.replica.storage.fakes import (
     SECTOR,
     WAL,
-    Machine,
+    StorageFixture,
     entries,
     entry,
     meta_at,
@@ -40,12 +40,12 @@ def crash(machine):
     """Leave the last save unsealed."""
 
 
-ENDS = {"crash": crash, "crash when idle": seal, "clean stop": Machine.close}
+ENDS = {"crash": crash, "crash when idle": seal, "clean stop": StorageFixture.close}
 
 
 def member(last_save, **settings):
     """Return a member with two snapshots, several segments and a replaced entry."""
-    machine = Machine(**{"segment_bytes": 300, "wals_keep": 0} | settings).open()
+    machine = StorageFixture(**{"segment_bytes": 300, "wals_keep": 0} | settings).open()
     machine.do(machine.persistence.directory_identity())
     for index in range(1, 7):
         machine.save(state(commit=index - 1), entries(index, index))
@@ -64,7 +64,7 @@ def history(log):
 
 def clone(machine):
     """Return a stopped machine with a copy of the files."""
-    other = Machine()
+    other = StorageFixture()
     other.settings = machine.settings
     other.disk.folders = copy.deepcopy(machine.disk.folders)
     return other
@@ -140,7 +140,7 @@ def test_a_bit_flip_around_an_empty_last_segment_loses_nothing():
 
 def with_last_record_at(start, save):
     """Return a crashed member, and the path and end of its unsealed last record."""
-    machine = Machine(ahead_bytes=4 * SECTOR).open()
+    machine = StorageFixture(ahead_bytes=4 * SECTOR).open()
     overhead = SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES + 50
     machine.save(state(), [entry(1, data=b"x" * (start - overhead))])
     (path,) = machine.segments()
@@ -193,7 +193,7 @@ def test_what_looks_torn_is_rejected_once_the_tail_is_sealed(end, fill):
     machine = member(LAST_SAVES["entry"], segment_bytes=1 << 20)
     (path,) = machine.segments()
     starts = offsets(machine.bytes_of(path))
-    ENDS.get(end, Machine.reopen)(machine)
+    ENDS.get(end, StorageFixture.reopen)(machine)
     for at in (SEGMENT_HEADER_BYTES, SECTOR, starts[-2], starts[-1] - 1):
         other = clone(machine)
         data = other.bytes_of(path)
@@ -226,7 +226,7 @@ def corrupt_value(machine, index):
 
 def with_snapshot(index, *, last):
     """Return a stopped member whose only vote precedes the snapshot."""
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.save(state(4, vote=9))
     for number in range(1, last + 1):
         machine.save(None, entries(number, number, term=4))
@@ -271,7 +271,7 @@ def test_a_corrupt_record_after_the_snapshot_blocks_a_start(index):
 
 def test_a_covered_record_with_the_only_copy_of_a_vote_blocks_a_start():
     """kvd 1.0 did not restate the hard state after a snapshot."""
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.save(state(4, vote=9), entries(1, 1, term=4))
     machine.save(None, entries(2, 3, term=4))
     machine.persistence.mark = lambda meta: None
@@ -283,7 +283,7 @@ def test_a_covered_record_with_the_only_copy_of_a_vote_blocks_a_start():
 
 @pytest.mark.parametrize("segment_bytes", [1, 1 << 20])
 def test_a_corrupt_record_that_replaced_entries_blocks_a_start(segment_bytes):
-    machine = Machine(segment_bytes=segment_bytes).open()
+    machine = StorageFixture(segment_bytes=segment_bytes).open()
     machine.save(state(1), entries(1, 3))
     machine.save(state(2), entries(3, 3, term=2))
     machine.save(state(2, commit=3), entries(4, 4, term=2))
@@ -294,7 +294,7 @@ def test_a_corrupt_record_that_replaced_entries_blocks_a_start(segment_bytes):
 
 @pytest.mark.parametrize("is_adopted", [False, True])
 def test_a_received_snapshot_covers_records_once_it_has_reset_the_log(is_adopted):
-    machine = Machine().open()
+    machine = StorageFixture().open()
     for index in (1, 2, 3):
         machine.save(state(), entries(index, index))
     meta = meta_at(2, term=2)

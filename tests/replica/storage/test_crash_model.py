@@ -16,8 +16,8 @@ from tests.replica.storage.fakes import (
     IDENTITY,
     FakeDisk,
     FakeFile,
-    Machine,
     PowerCut,
+    StorageFixture,
     entry,
     meta_at,
     seeded,
@@ -55,7 +55,7 @@ class Model:
         return list(zip(self.terms[skip:], self.data[skip:], strict=True))
 
 
-class Life:
+class RandomWorkload:
     """Draws operations, applies them to a storage and to the model."""
 
     def __init__(self, random, machine):
@@ -167,19 +167,19 @@ class Life:
         return found.hard_state == expected and got == model.after(snapshot)
 
 
-def live(seed, steps, cut_at):
+def run_with_power_failures(seed, steps, cut_at):
     random = seeded(seed)
-    machine = Machine(
+    machine = StorageFixture(
         segment_bytes=random.choice([1, 300, 1 << 20]),
         ahead_bytes=random.choice([0, 100, 1000]),
         snapshots_keep=random.choice([0, 1, 2]),
         wals_keep=random.choice([0, 1, 2]),
     ).open()
-    life = Life(random, machine)
+    workload = RandomWorkload(random, machine)
     machine.disk.cut_at = cut_at
     for _ in range(steps):
         try:
-            life.step()
+            workload.step()
         except PowerCut:
             if random.randrange(2):
                 machine.disk.power_cut(random)
@@ -193,17 +193,17 @@ def live(seed, steps, cut_at):
                 machine.disk.power_cut(random)
                 machine.open()
             assert machine.recovered.identity == IDENTITY
-            life.check()
+            workload.check()
             machine.disk.cut_at = random.randrange(60)
     machine.disk.restart()
     machine.open()
-    life.check()
+    workload.check()
     newest = machine.recovered.snapshot
     if newest is not None:
         meta, content = machine.read_snapshot()
         assert meta == newest
         assert content in {b"own %d" % meta.index, b"received %d" % meta.index}
-    return life
+    return workload
 
 
 @settings(
@@ -218,10 +218,10 @@ def live(seed, steps, cut_at):
 )
 @pytest.mark.slow
 def test_what_was_acknowledged_survives_a_power_cut_at_any_call(seed, steps, cut_at):
-    live(seed, steps, cut_at)
+    run_with_power_failures(seed, steps, cut_at)
 
 
-class Troubled:
+class FaultInjector:
     """A disk that fills up, fails a call or loses power, again and again."""
 
     CALLS = (
@@ -241,10 +241,10 @@ class Troubled:
         self.random = random
 
     @property
-    def well(self):
+    def is_healthy(self):
         return not self.disk.failing and self.disk.capacity == 1 << 40
 
-    def strike(self):
+    def inject_fault(self):
         disk, random = self.disk, self.random
         choice = random.randrange(3)
         if choice == 0:
@@ -255,7 +255,7 @@ class Troubled:
             error = OSError(errno.EIO, "Input/output error")
             disk.failing = {random.choice(self.CALLS): error}
 
-    def mend(self):
+    def clear_faults(self):
         self.disk.capacity = 1 << 40
         if self.random.randrange(2):
             self.disk.power_cut(self.random)
@@ -269,37 +269,37 @@ class Troubled:
         except PowerCut:
             return False
         except (KvdError, OSError):
-            if self.well:
+            if self.is_healthy:
                 raise
             return False
         return True
 
 
-def struggle(seed, steps):
+def run_with_disk_faults(seed, steps):
     random = seeded(seed)
-    machine = Machine(
+    machine = StorageFixture(
         segment_bytes=random.choice([1, 300, 1 << 20]),
         ahead_bytes=random.choice([0, 100, 1000]),
         snapshots_keep=random.choice([0, 1, 2]),
         wals_keep=random.choice([0, 1, 2]),
         floor_bytes=random.choice([0, 200]),
     ).open()
-    life = Life(random, machine)
-    troubled = Troubled(machine.disk, random)
+    workload = RandomWorkload(random, machine)
+    injector = FaultInjector(machine.disk, random)
     for _ in range(steps):
         if random.randrange(5) == 0:
-            troubled.strike()
-        if troubled.survived(life.step):
+            injector.inject_fault()
+        if injector.survived(workload.step):
             continue
-        troubled.mend()
+        injector.clear_faults()
         for _ in range(3):
-            troubled.strike()
-            if troubled.survived(machine.open):
+            injector.inject_fault()
+            if injector.survived(machine.open):
                 break
-            troubled.mend()
+            injector.clear_faults()
         else:
             machine.open()
-        life.check()
+        workload.check()
 
 
 @settings(
@@ -310,7 +310,7 @@ def struggle(seed, steps):
 @given(seed=st.integers(0, 1 << 32), steps=st.integers(1, 40))
 @pytest.mark.slow
 def test_what_was_acknowledged_survives_whatever_the_disk_does(seed, steps):
-    struggle(seed, steps)
+    run_with_disk_faults(seed, steps)
 
 
 def no_sync(self):
@@ -344,7 +344,7 @@ def cut_unsynced(self):
         FakeFile.sync = sync
 
 
-def sync_no_folder(self, path):
+def skip_directory_sync(self, path):
     self.called("sync_directory", path)
 
 
@@ -364,7 +364,7 @@ PLANTED = [
     (WalReplay, "_adopt_next_segment", adopt_unsynced),
     (Wal, "cut", cut_unsynced),
     (FakeFile, "sync", no_sync),
-    (FakeDisk, "sync_directory", sync_no_folder),
+    (FakeDisk, "sync_directory", skip_directory_sync),
     (WalReplay, "_collect_entries", replay_nothing_replaced),
     (LogState, "_advance_hard_state", forget_the_vote),
 ]
@@ -377,4 +377,4 @@ def test_random_lives_notice_a_planted_bug(monkeypatch, owner, name, bug):
     monkeypatch.setattr(owner, name, bug)
     with pytest.raises((AssertionError, KvdError, OSError)):
         for seed in range(600):
-            live(seed, 20, seed % 100)
+            run_with_power_failures(seed, 20, seed % 100)

@@ -20,41 +20,47 @@ from kvd.replica.storage.directory_identity import (
     encode_directory_identity,
 )
 from kvd.store.membership.directory_ids import InitialMembers
-from tests.replica.storage.fakes import IDENTITY, FakeDisk, Machine, entries, state
+from tests.replica.storage.fakes import (
+    IDENTITY,
+    FakeDisk,
+    StorageFixture,
+    entries,
+    state,
+)
 
 IDS = st.integers(0, 2**64 - 1)
 
 
 def test_data_dir_lock():
-    machine = Machine().open()
+    machine = StorageFixture().open()
     with pytest.raises(StorageError) as caught:
-        Machine(machine.disk).open()
+        StorageFixture(machine.disk).open()
     assert caught.value.path == "/data/lock"
     assert "the directory is in use by another kvd (process 4242)" in str(caught.value)
     # It did not disturb the first, which lets go when it ends.
     machine.save(state(), entries(1, 1))
     machine.close()
-    other = Machine(machine.disk).open()
+    other = StorageFixture(machine.disk).open()
     assert len(other.recovered.entries) == 1
 
 
 def test_a_log_folder_of_its_own_is_locked_too():
-    machine = Machine(wal_dir="/log").open()
+    machine = StorageFixture(wal_dir="/log").open()
     machine.save(state(), entries(1, 1))
     assert machine.disk.list("/log") == [f"{0:016x}-{1:016x}.wal", "lock"]
     machine.disk.inode("/log/lock").data.clear()
     settings = StorageSettings(data_dir="/other", wal_dir="/log")
-    folders = DataDir(machine.disk, settings)
+    data_dir = DataDir(machine.disk, settings)
     with pytest.raises(StorageError) as caught:
-        folders.open()
+        data_dir.open()
     assert str(caught.value) == "/log/lock: the directory is in use by another kvd"
-    folders.release()
+    data_dir.release()
     machine.reopen()
     assert len(machine.recovered.entries) == 1
 
 
 def test_a_folder_under_quarantine_is_used_by_no_start_and_no_backup():
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.save(state(), entries(1, 3))
     machine.do(machine.persistence.quarantine("the state at log index 3 is wrong"))
     machine.close()
@@ -70,35 +76,35 @@ def test_a_folder_under_quarantine_is_used_by_no_start_and_no_backup():
 
 def test_an_unfinished_identity_is_written_anew():
     disk = FakeDisk()
-    folders = DataDir(disk, StorageSettings(data_dir="/data"))
-    assert folders.open() is None
-    disk.create(folders.identity_path + ".tmp")
-    folders.write_identity(Identity(3, 4))
-    folders.release()
-    assert folders.open() == Identity(3, 4)
+    data_dir = DataDir(disk, StorageSettings(data_dir="/data"))
+    assert data_dir.open() is None
+    disk.create(data_dir.identity_path + ".tmp")
+    data_dir.write_identity(Identity(3, 4))
+    data_dir.release()
+    assert data_dir.open() == Identity(3, 4)
 
 
 def test_a_registration_is_known_again_and_no_other():
     disk = FakeDisk()
-    folders = DataDir(disk, StorageSettings(data_dir="/data"))
-    folders.open()
-    assert not folders.has_registration("1 at x")
-    folders.write_registration("2 at x")
-    assert not folders.has_registration("1 at x")
-    disk.create(folders.discovery_path + ".tmp")
-    folders.write_registration("1 at x")
-    assert folders.has_registration("1 at x")
+    data_dir = DataDir(disk, StorageSettings(data_dir="/data"))
+    data_dir.open()
+    assert not data_dir.has_registration("1 at x")
+    data_dir.write_registration("2 at x")
+    assert not data_dir.has_registration("1 at x")
+    disk.create(data_dir.discovery_path + ".tmp")
+    data_dir.write_registration("1 at x")
+    assert data_dir.has_registration("1 at x")
     for other in ("1 at ", "1 at xx", "1 at y", ""):
-        assert not folders.has_registration(other)
+        assert not data_dir.has_registration(other)
     # docs/design/disk-format
     data = bytes(disk.inode("/data/member/discovery").data)
     assert data == b"kvd 1\nregistered 1 at x\n"
-    folders.release()
-    assert folders.open() is None  # it is still nobody's
+    data_dir.release()
+    assert data_dir.open() is None  # it is still nobody's
 
 
 def test_a_registration_is_there_before_a_member_is_made():
-    machine = Machine()
+    machine = StorageFixture()
     assert machine.look().identity is None
     assert not machine.do(machine.persistence.has_registered("1 at x"))
     machine.do(machine.persistence.register("1 at x"))
@@ -116,7 +122,7 @@ def test_an_identity_comes_back(member, cluster):
 
 
 def test_a_backup_is_told_from_a_member_until_it_is_claimed():
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.save(state(), entries(1, 1))
     machine.close()
     path = "/data/member/identity"
@@ -167,51 +173,53 @@ def test_an_error_of_the_system_names_its_file():
 
 
 def test_a_data_folder_keeps_its_id_and_another_has_another():
-    machine = Machine().open()
-    folder = machine.do(machine.persistence.directory_identity())
-    assert folder.directory_id
-    assert folder.founders == InitialMembers({})
-    founders = InitialMembers({3: folder.directory_id, 9: 0xAB}, 4)
+    machine = StorageFixture().open()
+    identity = machine.do(machine.persistence.directory_identity())
+    assert identity.directory_id
+    assert identity.initial_members == InitialMembers({})
+    founders = InitialMembers({3: identity.directory_id, 9: 0xAB}, 4)
     machine.do(machine.persistence.save_initial_members(founders))
     machine.reopen()
     again = machine.do(machine.persistence.directory_identity())
-    assert again == DirectoryIdentity(folder.directory_id, founders)
+    assert again == DirectoryIdentity(identity.directory_id, founders)
     new = machine.do(machine.persistence.reset_directory_identity())
-    assert new.directory_id != folder.directory_id
+    assert new.directory_id != identity.directory_id
     assert (
         machine.do(machine.persistence.directory_identity())
         == new
         == DirectoryIdentity(new.directory_id)
     )
-    other = Machine()
+    other = StorageFixture()
     other.random.seed(2)
     other.open()
     assert (
         other.do(other.persistence.directory_identity()).directory_id
-        != folder.directory_id
+        != identity.directory_id
     )
 
 
 def test_a_folder_is_text_and_any_damage_of_it_is_noticed():
     founders = InitialMembers({9: 0xE1, 3: 0x5C0F9D7A1B2E3D4F})
-    folder = DirectoryIdentity(0x5C0F9D7A1B2E3D4F, founders)
-    data = encode_directory_identity(folder)
+    identity = DirectoryIdentity(0x5C0F9D7A1B2E3D4F, founders)
+    data = encode_directory_identity(identity)
     assert data == (
         b"kvd 1\nfolder 5c0f9d7a1b2e3d4f\nfounder 3 5c0f9d7a1b2e3d4f\nfounder 9 e1\n"
         b"crc32 2aad2b63\n"
     )
-    assert decode_directory_identity(data) == folder
-    folder = attrs.evolve(folder, founders=attrs.evolve(founders, feature_level=4))
-    data = encode_directory_identity(folder)
+    assert decode_directory_identity(data) == identity
+    identity = attrs.evolve(
+        identity, initial_members=attrs.evolve(founders, feature_level=4)
+    )
+    data = encode_directory_identity(identity)
     assert b"founder 9 e1\nlevel 4\ncrc32 " in data
-    assert decode_directory_identity(data) == folder
+    assert decode_directory_identity(data) == identity
     for at in range(len(data)):
         for other in (data[:at], data[:at] + b"x" + data[at + 1 :]):
             with pytest.raises(
                 ValueError, match="the file with the data directory's ID is corrupt"
             ):
                 decode_directory_identity(other)
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.do(machine.persistence.directory_identity())
     machine.disk.inode("/data/member/folder").data[-3:] = b"xx\n"
     with pytest.raises(

@@ -7,7 +7,7 @@ import pytest
 from kvd.errors import StorageError
 from kvd.replica.storage.backup import back_up
 from kvd.replica.storage.data_dir import DataDir, StorageSettings
-from tests.replica.storage.fakes import FakeDisk, Machine, entries, state
+from tests.replica.storage.fakes import FakeDisk, StorageFixture, entries, state
 
 # The beginnings of two logs of etcd 3.4.23's: a new one, and a later segment.
 FIRST = bytes.fromhex("0400000000000084080410000000000020")
@@ -23,7 +23,7 @@ def with_files(files):
     return disk
 
 
-def refusal(disk, wal_dir=""):
+def rejected_path(disk, wal_dir=""):
     settings = StorageSettings(data_dir="/data", wal_dir=wal_dir)
     folders, calls = set(disk.folders), len(disk.calls)
     with pytest.raises(StorageError, match="this is etcd data") as caught:
@@ -49,20 +49,23 @@ def refusal(disk, wal_dir=""):
 @pytest.mark.parametrize("head", [FIRST, LATER])
 def test_a_log_of_etcds_is_recognized(head):
     path = f"/data/member/wal/{NAME}"
-    assert refusal(with_files({path: head})) == path
+    assert rejected_path(with_files({path: head})) == path
 
 
 def test_a_database_of_etcds_is_recognized_whose_log_lies_elsewhere():
-    assert refusal(with_files({"/data/member/snap/db": b"x"})) == "/data/member/snap/db"
+    assert (
+        rejected_path(with_files({"/data/member/snap/db": b"x"}))
+        == "/data/member/snap/db"
+    )
 
 
 def test_a_log_folder_of_etcds_is_recognized():
     path = f"/log/{NAME}"
-    assert refusal(with_files({"/log/0.tmp": b"", path: FIRST}), "/log") == path
+    assert rejected_path(with_files({"/log/0.tmp": b"", path: FIRST}), "/log") == path
 
 
 def test_a_member_is_not_kept_from_its_data_by_a_database_beside_it():
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.save(state(), entries(1, 1))
     machine.disk.create("/data/member/snap/db")
     machine.reopen()

@@ -15,8 +15,8 @@ from tests.replica.storage.fakes import (
     SNAP,
     WAL,
     FakeDisk,
-    Machine,
     PowerCut,
+    StorageFixture,
     entries,
     entry,
     meta_at,
@@ -28,12 +28,12 @@ EIO = OSError(errno.EIO, "Input/output error")
 
 
 def started(**settings):
-    machine = Machine(**settings).open()
+    machine = StorageFixture(**settings).open()
     machine.save(state(), entries(1, 3))
     return machine
 
 
-def refused(machine, deferred):
+def storage_error_of(machine, deferred):
     with pytest.raises(StorageError) as caught:
         machine.do(deferred)
     return caught.value
@@ -41,24 +41,24 @@ def refused(machine, deferred):
 
 def test_the_callback_of_a_save_is_told_that_it_is_durable_or_why_not():
     machine = started()
-    told = []
-    machine.persistence.save_with_callback(told.append, state(), entries(4, 4), None)
-    assert told == []
+    results = []
+    machine.persistence.save_with_callback(results.append, state(), entries(4, 4), None)
+    assert results == []
     machine.worker.run_one()
-    assert told == [None]
+    assert results == [None]
     assert machine.disk.calls[-1][0] == "sync"
 
     machine.disk.failing["sync"] = EIO
-    machine.persistence.save_with_callback(told.append, state(), entries(5, 5), None)
+    machine.persistence.save_with_callback(results.append, state(), entries(5, 5), None)
     machine.worker.run_one()
-    assert told[1].check(StorageError)
+    assert results[1].check(StorageError)
     assert machine.persistence.load.jobs == 0
     del machine.disk.failing["sync"]
     later = machine.persistence.save(state(), entries(5, 5), None)
-    assert "after an earlier failure" in str(refused(machine, later))
+    assert "after an earlier failure" in str(storage_error_of(machine, later))
 
 
-def everything(machine):
+def all_storage_calls(machine):
     """Every call that a member may make."""
     persistence = machine.persistence
     yield lambda: persistence.save(state(), (), None)
@@ -80,14 +80,16 @@ def check_fsync_failure():
     size = len(machine.bytes_of(path))
     machine.disk.failing = {"sync": EIO}
     machine.disk.calls.clear()
-    error = refused(machine, machine.persistence.save(None, entries(4, 4), None))
+    error = storage_error_of(
+        machine, machine.persistence.save(None, entries(4, 4), None)
+    )
     assert (error.path, error.offset) == (path, size)
     assert "Input/output error" in error.problem
     assert machine.disk.calls == [("append", path), ("sync failed", path)]
     machine.disk.failing = {}
     machine.disk.calls.clear()
-    for call in everything(machine):
-        assert "Input/output error" in str(refused(machine, call()))
+    for call in all_storage_calls(machine):
+        assert "Input/output error" in str(storage_error_of(machine, call()))
     machine.close()
     assert machine.disk.calls == []
 
@@ -124,13 +126,13 @@ def test_any_failing_call_of_a_snapshot_is_final(call):
     machine = started()
     machine.disk.failing = {call: EIO}
     writer = machine.persistence.create_snapshot(meta_at(2))
-    error = refused(machine, writer.commit())
+    error = storage_error_of(machine, writer.commit())
     assert "Input/output error" in str(error)
     machine.disk.failing = {}
-    refused(machine, machine.persistence.save(state(), (), None))
+    storage_error_of(machine, machine.persistence.save(state(), (), None))
     machine.do(writer.abort())
     machine.reopen()
-    assert [each.index for each in machine.recovered.entries][-1] == 3
+    assert [item.index for item in machine.recovered.entries][-1] == 3
     assert [n for n in machine.disk.list(SNAP) if n.endswith(".tmp")] == []
 
 
@@ -138,11 +140,11 @@ def test_any_failing_call_of_a_new_segment_is_final():
     for call in ("append", "sync", "rename", "sync_directory", "create"):
         machine = started(segment_bytes=1)
         machine.disk.failing = {call: EIO}
-        refused(machine, machine.persistence.save(None, entries(4, 4), None))
+        storage_error_of(machine, machine.persistence.save(None, entries(4, 4), None))
         machine.disk.failing = {}
-        refused(machine, machine.persistence.save(None, entries(4, 4), None))
+        storage_error_of(machine, machine.persistence.save(None, entries(4, 4), None))
         machine.reopen()
-        assert [each.index for each in machine.recovered.entries] == [1, 2, 3]
+        assert [item.index for item in machine.recovered.entries] == [1, 2, 3]
         machine.save(None, entries(4, 4))
 
 
@@ -150,7 +152,9 @@ def test_an_error_of_our_own_is_final_too():
     machine = started()
     with pytest.raises(InvariantViolated):
         machine.save(None, entries(7, 7))
-    assert "gap" in str(refused(machine, machine.persistence.save(None, (), None)))
+    assert "gap" in str(
+        storage_error_of(machine, machine.persistence.save(None, (), None))
+    )
 
 
 def test_a_log_that_was_never_begun_takes_nothing():
@@ -160,7 +164,7 @@ def test_a_log_that_was_never_begun_takes_nothing():
 
 
 def test_syncs_bytes_and_jobs_are_counted():
-    machine = Machine()
+    machine = StorageFixture()
     machine.look()
     assert machine.persistence.log is None
     machine = started()
@@ -181,12 +185,14 @@ def test_syncs_bytes_and_jobs_are_counted():
 def test_an_error_without_words_is_final_too():
     machine = started()
     machine.disk.failing = {"free_bytes": OSError()}
-    assert "failed" in str(refused(machine, machine.persistence.free_bytes()))
+    assert "failed" in str(storage_error_of(machine, machine.persistence.free_bytes()))
     machine = started()
     machine.disk.failing = {"free_bytes": ValueError()}
     with pytest.raises(ValueError):
         machine.do(machine.persistence.free_bytes())
-    assert "ValueError()" in str(refused(machine, machine.persistence.free_bytes()))
+    assert "ValueError()" in str(
+        storage_error_of(machine, machine.persistence.free_bytes())
+    )
 
 
 # -- S07 ----------------------------------------------------------------------------
@@ -196,21 +202,21 @@ def check_enospc_in_save():
     machine = started()
     (path,) = machine.segments()
     used = machine.disk.used
-    for room in range(len(machine.bytes_of(path))):
+    for free_space in range(len(machine.bytes_of(path))):
         machine = started()
-        machine.disk.capacity = used + room
+        machine.disk.capacity = used + free_space
         saving = machine.persistence.save(None, (entry(4, data=b"x" * 5000),), None)
-        error = refused(machine, saving)
+        error = storage_error_of(machine, saving)
         assert error.path == path
         assert "No space left" in error.problem
-        refused(machine, machine.persistence.save(None, (), None))
+        storage_error_of(machine, machine.persistence.save(None, (), None))
         machine.close()
         machine.disk.capacity = 1 << 40
         machine.reopen()
-        assert [each.index for each in machine.recovered.entries] == [1, 2, 3]
+        assert [item.index for item in machine.recovered.entries] == [1, 2, 3]
         machine.save(None, entries(4, 4))
         machine.reopen()
-        assert [each.index for each in machine.recovered.entries] == [1, 2, 3, 4]
+        assert [item.index for item in machine.recovered.entries] == [1, 2, 3, 4]
 
 
 def check_enospc_behind_snapshot():
@@ -219,17 +225,17 @@ def check_enospc_behind_snapshot():
     used = machine.disk.used
     machine.write_snapshot(meta_at(2), b"z" * 100)
     size = len(machine.bytes_of(f"{SNAP}/{2:016x}-{1:016x}.snap"))
-    for room in range(size, machine.disk.used - used, 7):
+    for free_space in range(size, machine.disk.used - used, 7):
         machine = started()
-        machine.disk.capacity = used + room
+        machine.disk.capacity = used + free_space
         with pytest.raises(StorageError):
             machine.write_snapshot(meta_at(2), b"z" * 100)
-        refused(machine, machine.persistence.save(None, (), None))
+        storage_error_of(machine, machine.persistence.save(None, (), None))
         machine.disk.capacity = 1 << 40
         machine.reopen()
         found = machine.recovered
         first = found.snapshot.index + 1 if found.snapshot else 1
-        assert [each.index for each in found.entries] == list(range(first, 4))
+        assert [item.index for item in found.entries] == list(range(first, 4))
         machine.write_snapshot(meta_at(3), b"z" * 100)
         assert machine.read_snapshot() == (meta_at(3), b"z" * 100)
 
@@ -245,16 +251,16 @@ def check_enospc_in_repair():
     used = torn().disk.used
     machine = torn()
     machine.look()
-    for room in range(machine.disk.used - used):
+    for free_space in range(machine.disk.used - used):
         machine = torn()
-        machine.disk.capacity = used - 4 + room
+        machine.disk.capacity = used - 4 + free_space
         with pytest.raises(StorageError) as caught:
             machine.open()
         assert "No space left" in str(caught.value)
         assert machine.disk.locks == set()
         machine.disk.capacity = 1 << 40
         machine.reopen()
-        assert [each.index for each in machine.recovered.entries] == [1, 2, 3]
+        assert [item.index for item in machine.recovered.entries] == [1, 2, 3]
         machine.save(None, entries(4, 4))
 
 
@@ -271,9 +277,9 @@ def test_a_snapshot_without_room_leaves_nothing_and_stops_no_save(received):
     used = machine.disk.used
     machine.write_snapshot(meta_at(2), content)
     size = len(machine.bytes_of(f"{SNAP}/{2:016x}-{1:016x}.snap"))
-    for room in range(size):
+    for free_space in range(size):
         machine = started()
-        machine.disk.capacity = used + room
+        machine.disk.capacity = used + free_space
         with pytest.raises(InsufficientDiskSpace):
             machine.write_snapshot(meta_at(9), content, received=received)
         assert machine.persistence.is_out_of_space
@@ -437,7 +443,7 @@ def check_single_node():
                 pass
             machine.disk.power_cut(seeded(seed))
             machine.open()
-            got = [each.index for each in machine.recovered.entries]
+            got = [item.index for item in machine.recovered.entries]
             assert got in (list(range(1, acked + 1)), list(range(1, acked + 2)))
 
 
@@ -455,14 +461,14 @@ def test_a_single_node_that_answers_before_its_sync_is_noticed(monkeypatch):
 
 
 def check_hard_state_order():
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.save(state(term=1, vote=1), entries(1, 2))
     (path,) = machine.segments()
     before = len(machine.bytes_of(path))
     machine.save(state(term=5, vote=3, commit=2), entries(3, 4, term=5))
     data = bytes(machine.bytes_of(path))
     for end in range(before, len(data) + 1):
-        other = Machine().open()
+        other = StorageFixture().open()
         other.set_bytes(path, data[:end])
         other.reopen()
         found = other.recovered
@@ -488,7 +494,7 @@ def test_a_hard_state_behind_its_entries_is_noticed(monkeypatch):
 
 
 def test_free_bytes_are_those_of_the_fuller_file_system(monkeypatch):
-    machine = Machine(wal_dir="/log").open()
+    machine = StorageFixture(wal_dir="/log").open()
     free = {"/data": 10, "/log": 20}
     monkeypatch.setattr(machine.disk, "free_bytes", free.__getitem__)
     assert machine.do(machine.persistence.free_bytes()) == 10

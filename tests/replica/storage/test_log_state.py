@@ -9,38 +9,44 @@ from kvd.replica.storage.records import SaveRecord, SnapshotMark
 from tests.replica.storage.fakes import entries, state
 
 
-def at_ten():
+def log_with_ten_entries():
     """Ten entries of term 2, six of them committed, a vote for 3."""
     log = LogState(HardState(), last_index=0, last_term=0)
     log.advance(SaveRecord(state(2, 3, 6), entries(1, 10, term=2), None))
     return log
 
 
-def refused(save, why):
+def assert_rejected(save, why):
     with pytest.raises(InvariantViolated, match=why):
-        at_ten().advance(save)
+        log_with_ten_entries().advance(save)
 
 
 def test_promises_are_not_taken_back():
-    refused(SaveRecord(state(1, 0, 6), (), None), "current term decreased")
-    refused(SaveRecord(state(2, 4, 6), (), None), "vote twice")
-    refused(SaveRecord(state(2, 0, 6), (), None), "vote twice")
-    refused(SaveRecord(state(2, 3, 5), (), None), "commit index decreased")
-    refused(SaveRecord(state(2, 3, 11), (), None), "beyond the end of the Raft log")
-    refused(SaveRecord(None, entries(12, 12, term=2), None), "gap")
-    refused(SaveRecord(None, entries(6, 6, term=2), None), "overwrite committed")
-    refused(SaveRecord(None, entries(11, 11, term=1), None), "entry's term is lower")
-    refused(
+    assert_rejected(SaveRecord(state(1, 0, 6), (), None), "current term decreased")
+    assert_rejected(SaveRecord(state(2, 4, 6), (), None), "vote twice")
+    assert_rejected(SaveRecord(state(2, 0, 6), (), None), "vote twice")
+    assert_rejected(SaveRecord(state(2, 3, 5), (), None), "commit index decreased")
+    assert_rejected(
+        SaveRecord(state(2, 3, 11), (), None), "beyond the end of the Raft log"
+    )
+    assert_rejected(SaveRecord(None, entries(12, 12, term=2), None), "gap")
+    assert_rejected(
+        SaveRecord(None, entries(6, 6, term=2), None), "overwrite committed"
+    )
+    assert_rejected(
+        SaveRecord(None, entries(11, 11, term=1), None), "entry's term is lower"
+    )
+    assert_rejected(
         SaveRecord(None, entries(11, 11, term=3), None), "higher than the current term"
     )
-    refused(
+    assert_rejected(
         SaveRecord(None, (), SnapshotMark(6, 2, resets=True)),
         "newer than the commit index",
     )
 
 
 def test_saves_that_a_log_accepts():
-    log = at_ten()
+    log = log_with_ten_entries()
     log.advance(SaveRecord(state(3, 5, 8), entries(9, 9, term=3), None))
     assert (log.last_index, log.last_term) == (9, 3)
     log.advance(SaveRecord(state(4, 0, 8), (), None))

@@ -8,19 +8,19 @@ from kvd.errors import InvariantViolated, StorageError
 from kvd.replica.storage.persistence import SnapshotFileWriter, Storage
 from kvd.replica.storage.snapshots import SnapshotDraft
 from tests.replica.storage.fakes import (
-    FOLDER,
+    DATA_DIR,
     SNAP,
     WAL,
     FakeDisk,
-    Machine,
     PowerCut,
+    StorageFixture,
     entries,
     meta_at,
     seeded,
     state,
 )
 
-MEMBER = f"{FOLDER}/member"
+MEMBER = f"{DATA_DIR}/member"
 
 
 def calls(machine, action):
@@ -40,12 +40,12 @@ def snap(index, suffix="snap"):
 # -- S09 ----------------------------------------------------------------------------
 
 
-def check_folder_syncs():
-    machine = Machine(segment_bytes=1, snapshots_keep=1)
+def check_directory_syncs():
+    machine = StorageFixture(segment_bytes=1, snapshots_keep=1)
     first, second, third = segment(0, 1), segment(1, 4), segment(2, 5)
     initialise = calls(machine, machine.open)
     assert initialise == [
-        ("sync_directory", FOLDER),
+        ("sync_directory", DATA_DIR),
         ("create", first + ".tmp"),
         ("append", first + ".tmp"),
         ("sync", first + ".tmp"),
@@ -120,29 +120,29 @@ def cut(old, new):
 
 
 def test_directory_fsync_on_create_rename_unlink():
-    check_folder_syncs()
+    check_directory_syncs()
 
 
-@pytest.mark.parametrize("folder", [WAL, SNAP, MEMBER, FOLDER])
-def test_a_folder_that_is_not_synced_is_noticed(monkeypatch, folder):
+@pytest.mark.parametrize("directory", [WAL, SNAP, MEMBER, DATA_DIR])
+def test_a_folder_that_is_not_synced_is_noticed(monkeypatch, directory):
     real = FakeDisk.sync_directory
 
     def forgetful(self, path):
-        if path != folder:
+        if path != directory:
             real(self, path)
 
     monkeypatch.setattr(FakeDisk, "sync_directory", forgetful)
     with pytest.raises(AssertionError):
-        check_folder_syncs()
+        check_directory_syncs()
 
 
 def test_names_that_a_process_left_unsynced_are_synced_at_the_next_start():
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.save(state(), entries(1, 1))
     (path,) = machine.segments()
     synced = calls(machine, machine.reopen)
     assert synced[:4] == [
-        ("sync_directory", FOLDER),
+        ("sync_directory", DATA_DIR),
         ("sync_directory", MEMBER),
         ("sync_directory", SNAP),
         ("sync_directory", WAL),
@@ -155,7 +155,7 @@ def test_names_that_a_process_left_unsynced_are_synced_at_the_next_start():
 
 
 def with_log():
-    machine = Machine(segment_bytes=150, snapshots_keep=1).open()
+    machine = StorageFixture(segment_bytes=150, snapshots_keep=1).open()
     for index in range(1, 7):
         machine.save(state(commit=index), entries(index, index))
     machine.write_snapshot(meta_at(2), b"old")

@@ -20,13 +20,13 @@ from kvd.replica.storage.records import (
     encode_segment_header,
 )
 from tests.replica.storage.fakes import (
-    FOLDER,
+    DATA_DIR,
     IDENTITY,
     SNAP,
     WAL,
     FakeDisk,
-    Machine,
     PowerCut,
+    StorageFixture,
     as_version_1,
     entries,
     entry,
@@ -38,7 +38,7 @@ from tests.replica.storage.fakes import (
 EIO = OSError(errno.EIO, "Input/output error")
 
 
-def refused(machine):
+def startup_error(machine):
     machine.disk.restart()
     with pytest.raises(StorageError) as caught:
         machine.open()
@@ -48,11 +48,11 @@ def refused(machine):
 
 
 def indexes(machine):
-    return [each.index for each in machine.recovered.entries]
+    return [item.index for item in machine.recovered.entries]
 
 
 def with_log(last=6, **settings):
-    machine = Machine(**settings).open()
+    machine = StorageFixture(**settings).open()
     for index in range(1, last + 1):
         machine.save(state(commit=index), entries(index, index))
     return machine
@@ -63,18 +63,18 @@ def snap(index, term=1, suffix="snap"):
 
 
 def test_a_fresh_folder_has_nothing_and_is_made_once():
-    machine = Machine()
+    machine = StorageFixture()
     found = machine.look()
     assert found == recovery.RecoveredState(None)
     with pytest.raises(InvariantViolated):
         machine.save(state())
-    machine = Machine().open()
+    machine = StorageFixture().open()
     with pytest.raises(InvariantViolated):
         machine.do(machine.persistence.initialize(IDENTITY))
 
 
 def test_everything_comes_back_as_it_was_saved():
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.save(state(term=2, vote=7), (entry(1), entry(2, 2, b"")))
     machine.save(None, (entry(3, 2, b"x" * 70_000),))
     machine.save(state(term=2, vote=7, commit=1))
@@ -118,13 +118,13 @@ def test_restart_with_state_new_keeps_data():
 
 
 def test_a_start_that_was_cut_short_while_making_the_member_is_fresh_again():
-    machine = Machine()
+    machine = StorageFixture()
     machine.disk.cut_at = 1 << 30
     machine.open()
     total = (1 << 30) - machine.disk.cut_at
     for cut_at in range(total + 1):
         for seed in range(8):
-            machine = Machine()
+            machine = StorageFixture()
             machine.disk.cut_at = cut_at
             try:
                 machine.open()
@@ -175,7 +175,7 @@ def test_whole_segments_are_kept_as_configured():
 
 
 def test_a_segment_whose_entries_were_replaced_goes_with_its_highest_index():
-    machine = Machine(segment_bytes=1).open()
+    machine = StorageFixture(segment_bytes=1).open()
     machine.save(state(), entries(1, 9))
     machine.save(state(term=2, commit=4), entries(5, 5, term=2))
     machine.write_snapshot(meta_at(4))
@@ -190,7 +190,7 @@ def test_a_missing_segment_refuses_to_start(missing):
     machine = with_log(4, segment_bytes=1)
     path = machine.segments()[missing]
     machine.disk.remove(path)
-    error = refused(machine)
+    error = startup_error(machine)
     if missing == -1:
         assert error.path == path
         assert "missing" in str(error)
@@ -205,7 +205,7 @@ def test_a_missing_segment_refuses_to_start(missing):
 def test_a_missing_log_refuses_to_start():
     machine = with_log(1)
     machine.disk.remove(machine.segments()[0])
-    assert refused(machine).path == WAL
+    assert startup_error(machine).path == WAL
 
 
 def test_a_sealed_segment_whose_follower_has_no_name_yet_goes_on():
@@ -225,7 +225,7 @@ def test_a_sealed_segment_whose_follower_has_no_name_yet_goes_on():
     assert indexes(machine) == [1, 2]
 
 
-def of_version_1(monkeypatch, last=6, **settings):
+def version_1_wal(monkeypatch, last=6, **settings):
     """A log as it was written before segments had random bytes."""
 
     def encode(header):
@@ -243,7 +243,7 @@ def versions(machine):
 
 def test_a_log_of_version_1_goes_on_in_a_segment_of_its_own(monkeypatch):
     for segment_bytes, before in ((1 << 20, [1]), (1, [1] * 6)):
-        machine = of_version_1(monkeypatch, segment_bytes=segment_bytes)
+        machine = version_1_wal(monkeypatch, segment_bytes=segment_bytes)
         assert versions(machine) == before
         for last in (6, 7, 8):
             machine.reopen()
@@ -255,7 +255,7 @@ def test_a_log_of_version_1_goes_on_in_a_segment_of_its_own(monkeypatch):
 
 
 def test_a_torn_end_of_version_1_is_cut(monkeypatch):
-    machine = of_version_1(monkeypatch)
+    machine = version_1_wal(monkeypatch)
     (path,) = machine.segments()
     machine.set_bytes(path, machine.bytes_of(path)[:-3])
     machine.reopen()
@@ -267,7 +267,7 @@ def test_a_torn_end_of_version_1_is_cut(monkeypatch):
 def test_the_power_may_go_while_a_log_of_version_1_goes_on(monkeypatch):
     for cut_at in range(12):
         for seed in range(4):
-            machine = of_version_1(monkeypatch, last=2)
+            machine = version_1_wal(monkeypatch, last=2)
             machine.disk.restart()
             machine.disk.cut_at = cut_at
             with contextlib.suppress(PowerCut):
@@ -279,8 +279,8 @@ def test_the_power_may_go_while_a_log_of_version_1_goes_on(monkeypatch):
 
 
 def test_a_start_of_version_1_that_was_cut_short_is_fresh(monkeypatch):
-    machine = of_version_1(monkeypatch, last=0)
-    machine.disk.remove(f"{FOLDER}/member/identity")
+    machine = version_1_wal(monkeypatch, last=0)
+    machine.disk.remove(f"{DATA_DIR}/member/identity")
     machine.reopen()
     assert versions(machine) == [2]
 
@@ -289,11 +289,11 @@ def test_a_start_of_version_1_that_was_cut_short_is_fresh(monkeypatch):
 def test_a_strange_file_in_the_log_refuses_to_start(name):
     machine = with_log(1)
     machine.disk.create(f"{WAL}/{name}")
-    assert "unexpected file in the WAL directory" in str(refused(machine))
+    assert "unexpected file in the WAL directory" in str(startup_error(machine))
 
 
 def test_a_log_may_lie_where_a_disk_is_mounted():
-    machine = Machine(wal_dir="/wal")
+    machine = StorageFixture(wal_dir="/wal")
     machine.disk.make_directory("/wal")
     machine.disk.create("/wal/lost+found")
     machine.open()
@@ -320,7 +320,7 @@ def test_data_behind_a_seal_refuses_to_start():
     first = machine.segments()[0]
     size = len(machine.bytes_of(first))
     machine.disk.inode(first).data += b"\0"
-    error = refused(machine)
+    error = startup_error(machine)
     assert (error.path, error.offset) == (first, size)
 
 
@@ -367,7 +367,7 @@ def test_snapshot_newer_than_log_on_start():
 
 
 def test_a_snapshot_that_replaces_a_conflicting_end_of_the_log():
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.save(state(commit=2), entries(1, 9))
     meta = meta_at(5, term=2)
     received(machine, meta)
@@ -379,7 +379,7 @@ def test_a_snapshot_that_replaces_a_conflicting_end_of_the_log():
 
 
 def test_a_received_snapshot_that_the_log_already_reaches_leaves_the_log():
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.save(state(commit=2), entries(1, 9))
     received(machine, meta_at(5))
     machine.disk.rename(snap(5, 1, "received"), snap(5))
@@ -394,7 +394,7 @@ def test_two_committed_stories_refuse_to_start():
     received(machine, meta_at(5, term=2))
     machine.disk.rename(snap(5, 2, "received"), snap(5, 2))
     machine.disk.sync_directory(SNAP)
-    assert "last entry (index 5, term 2)" in str(refused(machine))
+    assert "last entry (index 5, term 2)" in str(startup_error(machine))
 
 
 def test_a_log_that_ends_before_our_own_snapshot_refuses_to_start():
@@ -405,7 +405,7 @@ def test_a_log_that_ends_before_our_own_snapshot_refuses_to_start():
     machine.save(state(commit=6), entries(5, 6))
     machine.write_snapshot(meta_at(6))
     machine.set_bytes(path, before)
-    assert "the WAL ends at index 4" in str(refused(machine))
+    assert "the WAL ends at index 4" in str(startup_error(machine))
 
 
 def test_an_installed_snapshot_voids_the_log_before_it():
@@ -436,7 +436,7 @@ def test_a_save_that_names_a_missing_snapshot_stops_the_storage():
         machine.save(state(commit=9), (), meta_at(9))
 
 
-def damage(machine, path):
+def corrupt_file(machine, path):
     machine.bytes_of(path)[-30] ^= 1
 
 
@@ -444,7 +444,7 @@ def test_the_newest_snapshot_that_checks_out_is_taken():
     machine = with_log(6)
     machine.write_snapshot(meta_at(2), b"two")
     machine.write_snapshot(meta_at(4), b"four" * 20)
-    damage(machine, snap(4))
+    corrupt_file(machine, snap(4))
     machine.reopen()
     assert machine.recovered.snapshot == meta_at(2)
     assert indexes(machine) == [3, 4, 5, 6]
@@ -456,14 +456,14 @@ def test_the_newest_snapshot_that_checks_out_is_taken():
     machine.reopen()
     assert machine.recovered.notes == (second,), "it is read and told once"
     assert machine.read_snapshot() == (meta_at(2), b"two")
-    damage(machine, snap(2))
+    corrupt_file(machine, snap(2))
     machine.reopen()
     assert machine.recovered.snapshot is None
     assert indexes(machine) == [1, 2, 3, 4, 5, 6]
     machine.write_snapshot(meta_at(4), b"again")
     machine.reopen()
     assert machine.read_snapshot() == (meta_at(4), b"again")
-    damage(machine, snap(4))
+    corrupt_file(machine, snap(4))
     machine.reopen()
     assert [n for n in machine.disk.list(SNAP) if "snap" in n] == [
         snap(2, suffix="snap.damaged").rpartition("/")[2],
@@ -477,7 +477,7 @@ def test_the_power_may_go_while_a_damaged_snapshot_is_set_aside():
             machine = with_log(6)
             machine.write_snapshot(meta_at(2), b"two")
             machine.write_snapshot(meta_at(4), b"four")
-            damage(machine, snap(4))
+            corrupt_file(machine, snap(4))
             machine.disk.restart()
             machine.disk.cut_at = cut_at
             with contextlib.suppress(PowerCut):
@@ -493,12 +493,12 @@ def test_without_the_snapshot_that_the_log_rests_on_there_is_no_start():
     machine = with_log(6, segment_bytes=1)
     machine.write_snapshot(meta_at(5))
     machine.do(machine.persistence.compact(5))
-    damage(machine, snap(5))
-    error = refused(machine)
+    corrupt_file(machine, snap(5))
+    error = startup_error(machine)
     assert "the WAL starts at index" in str(error)
     assert "ends at index 0" in str(error)
     # Whatever spoilt it may have been the reading: then the next start finds it whole.
-    damage(machine, snap(5))
+    corrupt_file(machine, snap(5))
     machine.reopen()
     assert machine.recovered.snapshot == meta_at(5)
 
@@ -508,12 +508,12 @@ def test_without_an_installed_snapshot_there_is_no_start():
     machine.write_snapshot(meta_at(4))
     received(machine, meta_at(50))
     machine.save(state(commit=50), (), meta_at(50))
-    damage(machine, snap(50))
-    error = refused(machine)
+    corrupt_file(machine, snap(50))
+    error = startup_error(machine)
     assert "depends on the snapshot at index 50" in str(error)
 
 
-def spoilt(**change):
+def error_with_changed_header(**change):
     """A start over the segment of a log with one thing in its header changed."""
     machine = with_log(2)
     (path,) = machine.segments()
@@ -521,7 +521,7 @@ def spoilt(**change):
     header, _ = decode_segment_header(data[:SEGMENT_HEADER_BYTES])
     new, _ = encode_segment_header(attrs.evolve(header, **change))
     machine.set_bytes(path, new + data[SEGMENT_HEADER_BYTES:])
-    return refused(machine)
+    return startup_error(machine)
 
 
 # -- S13 ----------------------------------------------------------------------------
@@ -573,7 +573,7 @@ def test_entries_that_the_snapshot_already_has_are_noticed(monkeypatch):
 # -- S18 ----------------------------------------------------------------------------
 
 
-def with_body(type_, body):
+def error_with_last_record(type_, body):
     """A log that ends in a record that is whole and says this."""
     machine = with_log(2)
     (path,) = machine.segments()
@@ -590,19 +590,27 @@ def with_body(type_, body):
         body=body,
     )
     machine.set_bytes(path, data + record)
-    error = refused(machine)
+    error = startup_error(machine)
     assert (error.path, error.offset) == (path, len(data))
     return str(error)
 
 
 def test_wrong_or_future_format_refused():
-    assert "unknown WAL record type 7" in with_body(7, b"")
-    assert "unknown flags 0x80" in with_body(RecordType.SAVE, b"\x80" + bytes(12))
-    assert "cannot decode the body" in with_body(RecordType.SAVE, b"")
-    assert "belongs to member 7 of cluster" in str(spoilt(member_id=7))
-    assert f"member {IDENTITY.member_id:x} of cluster 5" in str(spoilt(cluster_id=5))
-    assert "does not match its file name" in str(spoilt(sequence=1))
-    assert "does not match its file name" in str(spoilt(first_index=2))
+    assert "unknown WAL record type 7" in error_with_last_record(7, b"")
+    assert "unknown flags 0x80" in error_with_last_record(
+        RecordType.SAVE, b"\x80" + bytes(12)
+    )
+    assert "cannot decode the body" in error_with_last_record(RecordType.SAVE, b"")
+    assert "belongs to member 7 of cluster" in str(
+        error_with_changed_header(member_id=7)
+    )
+    assert f"member {IDENTITY.member_id:x} of cluster 5" in str(
+        error_with_changed_header(cluster_id=5)
+    )
+    assert "does not match its file name" in str(error_with_changed_header(sequence=1))
+    assert "does not match its file name" in str(
+        error_with_changed_header(first_index=2)
+    )
     # Another header salts other records: none of these are its own.
     machine = with_log(2)
     (path,) = machine.segments()
@@ -617,7 +625,7 @@ def test_wrong_or_future_format_refused():
     ):
         machine = with_log(2)
         machine.set_bytes(path, data)
-        error = refused(machine)
+        error = startup_error(machine)
         assert error.path == path
         assert error.offset == 0
         assert why in str(error)
@@ -631,18 +639,18 @@ def test_a_snapshot_of_another_format_or_member_is_refused():
     future = good[:8] + struct.pack("<I", 9) + good[12 : length - 4]
     future += struct.pack("<I", crc32(future)) + good[length:]
     machine.set_bytes(snap(3), future)
-    error = refused(machine)
+    error = startup_error(machine)
     assert error.path == snap(3)
     assert "format version 9" in str(error)
     head = bytearray(good[: length - 4])
     head[16] ^= 1
     other = bytes(head) + struct.pack("<I", crc32(bytes(head))) + good[length:]
     machine.set_bytes(snap(3), other)
-    assert "this snapshot belongs to member" in str(refused(machine))
+    assert "this snapshot belongs to member" in str(startup_error(machine))
 
 
 def test_a_future_or_foreign_identity_is_refused():
-    path = f"{FOLDER}/member/identity"
+    path = f"{DATA_DIR}/member/identity"
     for data, why in (
         (b"kvd 2\nmember 1\n", "format version 2"),
         (b"etcd\n", "not a kvd data directory"),
@@ -652,7 +660,7 @@ def test_a_future_or_foreign_identity_is_refused():
     ):
         machine = with_log(1)
         machine.set_bytes(path, data)
-        error = refused(machine)
+        error = startup_error(machine)
         assert error.path == path
         assert why in str(error)
 
@@ -660,14 +668,14 @@ def test_a_future_or_foreign_identity_is_refused():
 def test_a_log_or_a_snapshot_without_an_identity_is_refused():
     machine = with_log(3)
     machine.write_snapshot(meta_at(2))
-    machine.disk.remove(f"{FOLDER}/member/identity")
-    assert refused(machine).path == snap(2)
+    machine.disk.remove(f"{DATA_DIR}/member/identity")
+    assert startup_error(machine).path == snap(2)
     machine.disk.remove(snap(2))
-    assert refused(machine).path == machine.segments()[0]
+    assert startup_error(machine).path == machine.segments()[0]
     machine.disk.remove(machine.segments()[0])
     # Another program's, which has names of its own for what is temporary.
     machine.disk.create(f"{WAL}/0.tmp")
-    assert refused(machine).path == f"{WAL}/0.tmp"
+    assert startup_error(machine).path == f"{WAL}/0.tmp"
     assert machine.disk.exists(f"{WAL}/0.tmp")
 
 
@@ -693,7 +701,7 @@ def test_read_error_is_not_end_of_log():
     for at in (0, 50, SEGMENT_HEADER_BYTES, size // 2, size - 1):
         machine = with_log(6)
         failing_reads(machine, path, at)
-        error = refused(machine)
+        error = startup_error(machine)
         assert error.path == path
         assert 0 <= error.offset <= at
         assert "Input/output error" in str(error)
@@ -708,7 +716,7 @@ def test_a_read_error_in_a_snapshot_is_not_damage():
     machine.write_snapshot(meta_at(4))
     for at in (0, len(machine.bytes_of(snap(4))) - 25):
         failing_reads(machine, snap(4), at)
-        assert refused(machine).path == snap(4)
+        assert startup_error(machine).path == snap(4)
         machine.disk.read = FakeDisk.read.__get__(machine.disk)
 
 
@@ -732,5 +740,5 @@ def test_a_file_that_shrinks_while_it_is_read_stops_the_start():
     machine.disk.read = lambda name, offset, size: real(name, offset, size)[
         : 20 if name == path else None
     ]
-    error = refused(machine)
+    error = startup_error(machine)
     assert (error.path, error.problem) == (path, "the file is truncated")

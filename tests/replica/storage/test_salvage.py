@@ -8,12 +8,12 @@ from kvd.errors import StorageError
 from kvd.raft.messages import EntryKind
 from kvd.replica.storage.salvage import read_intact
 from tests.replica.storage.fakes import (
-    FOLDER,
+    DATA_DIR,
     IDENTITY,
     SNAP,
     WAL,
     FakeHeldFile,
-    Machine,
+    StorageFixture,
     entries,
     entry,
     meta_at,
@@ -87,7 +87,7 @@ def test_a_corrected_bit_is_reported():
 
 
 def test_the_loss_of_the_bootstrap_entries_is_reported():
-    machine = Machine().open()
+    machine = StorageFixture().open()
     for index in (1, 2):
         machine.save(state(), entries(index, index))
     corrupt_value(machine, 1)
@@ -119,7 +119,7 @@ def test_records_are_read_although_the_start_of_their_segment_is_gone():
 
 
 def test_missing_and_unreadable_segments_and_foreign_files_are_tolerated():
-    machine = Machine(segment_bytes=1).open()
+    machine = StorageFixture(segment_bytes=1).open()
     for index in range(1, 6):
         machine.save(state(commit=index), entries(index, index))
     _, second, _, fourth, _ = machine.segments()
@@ -131,7 +131,7 @@ def test_missing_and_unreadable_segments_and_foreign_files_are_tolerated():
 
 
 def test_entries_that_a_lost_record_may_have_replaced_are_not_continued():
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.save(state(1), entries(1, 3))
     machine.save(state(2), entries(3, 3, term=2))
     machine.save(state(2), entries(4, 4, term=2))
@@ -141,7 +141,7 @@ def test_entries_that_a_lost_record_may_have_replaced_are_not_continued():
 
 @pytest.mark.parametrize("is_marked", [False, True])
 def test_entries_that_a_received_snapshot_replaced_are_left_out(is_marked):
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.save(state(), entries(1, 5))
     meta = meta_at(3, term=2)
     machine.write_snapshot(meta, received=True)
@@ -154,7 +154,7 @@ def test_entries_that_a_received_snapshot_replaced_are_left_out(is_marked):
 
 def test_a_snapshot_of_another_member_is_not_used():
     machine, _, _ = with_snapshot(3, last=5)
-    other = Machine()
+    other = StorageFixture()
     other.look()
     other.do(other.persistence.initialize(type(IDENTITY)(1, 2)))
     other.save(state(), entries(1, 4))
@@ -165,7 +165,7 @@ def test_a_snapshot_of_another_member_is_not_used():
 
 
 def test_a_bad_block_loses_only_its_own_records(monkeypatch):
-    machine = Machine().open()
+    machine = StorageFixture().open()
     for index in range(1, 6):
         machine.save(state(), [entry(index, data=b"v" * 3000)])
     read = FakeHeldFile.read
@@ -187,12 +187,12 @@ def test_a_bad_block_loses_only_its_own_records(monkeypatch):
 
 
 def test_errors_say_why_nothing_was_salvaged():
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.save(state(), entries(1, 1))
     corrupt_value(machine, 1)
     with pytest.raises(StorageError, match="first log entry is lost; try --skip"):
         salvage(machine)
-    machine.set_bytes(f"{FOLDER}/member/identity", b"")
+    machine.set_bytes(f"{DATA_DIR}/member/identity", b"")
     machine.set_bytes(machine.segments()[0], b"")
     with pytest.raises(StorageError, match="identity"):
         salvage(machine)

@@ -17,7 +17,14 @@ from kvd.replica.storage.snapshots import (
     load_snapshot_file,
     verify_snapshot_content,
 )
-from tests.replica.storage.fakes import IDENTITY, SNAP, Machine, entries, meta_at, state
+from tests.replica.storage.fakes import (
+    IDENTITY,
+    SNAP,
+    StorageFixture,
+    entries,
+    meta_at,
+    state,
+)
 
 U64 = st.integers(0, 2**64 - 1)
 METAS = st.builds(
@@ -33,7 +40,7 @@ METAS = st.builds(
 
 
 def with_log(**settings):
-    machine = Machine(**settings).open()
+    machine = StorageFixture(**settings).open()
     machine.save(state(commit=9), entries(1, 9))
     return machine
 
@@ -123,7 +130,7 @@ def test_every_damaged_byte_and_every_cut_is_found():
 @pytest.mark.parametrize(("keep", "kept"), [(0, 2), (1, 1), (5, 2), (10_000, 2)])
 def test_at_most_two_large_snapshots_are_kept(monkeypatch, keep, kept):
     monkeypatch.setattr("kvd.replica.storage.snapshots.KEPT_BYTES_MAX", 25)
-    machine = Machine(snapshots_keep=keep).open()
+    machine = StorageFixture(snapshots_keep=keep).open()
     machine.save(state(commit=6), entries(1, 6))
     for index in range(1, 7):
         machine.write_snapshot(meta_at(index), b"x" * 20)
@@ -294,6 +301,6 @@ def test_closing_twice_and_using_it_afterwards():
     machine.close()
     with pytest.raises(StorageError, match="closed"):
         machine.save(state(commit=9))
-    machine = Machine()
+    machine = StorageFixture()
     machine.look()
     machine.close()

@@ -25,7 +25,7 @@ from tests.replica.storage.fakes import (
     IDENTITY,
     SECTOR,
     WAL,
-    Machine,
+    StorageFixture,
     entries,
     entry,
     seeded,
@@ -36,9 +36,9 @@ from tests.simulator.disks import FaultyDisk
 SAVES = 4  # after the first, which has one entry, each has two
 
 
-def written():
+def unclosed_wal():
     """A log of some saves, never closed; the machine, its file and record offsets."""
-    machine = Machine().open()
+    machine = StorageFixture().open()
     machine.save(state(term=1), entries(1, 1))
     for number in range(SAVES):
         first = 2 + 2 * number
@@ -68,7 +68,7 @@ def indexes(machine):
     return [each.index for each in machine.recovered.entries]
 
 
-def check_goes_on(machine, last):
+def check_wal_accepts_writes(machine, last):
     """After a cut the log takes new entries, and they come back."""
     commit = machine.recovered.hard_state.commit
     machine.save(state(2, commit=commit), (entry(last + 1, 2), entry(last + 2, 2)))
@@ -77,7 +77,7 @@ def check_goes_on(machine, last):
     assert machine.recovered.notes == ()
 
 
-def check_cut(machine, path, last, offset):
+def check_truncated(machine, path, last, offset):
     """
     The end was cut at the offset, up to that index everything is there. A note says so
     unless there were only zeros.
@@ -87,10 +87,10 @@ def check_cut(machine, path, last, offset):
     assert indexes(machine) == list(range(1, last + 1))
     notes = [note.partition(" to discard")[0] for note in machine.recovered.notes]
     assert notes == [f"{path}: truncated at offset {offset}"] * torn
-    check_goes_on(machine, last)
+    check_wal_accepts_writes(machine, last)
 
 
-def check_refused(machine, path, offset=None):
+def check_startup_fails(machine, path, offset=None):
     machine.disk.restart()
     before = {name: bytes(machine.bytes_of(name)) for name in machine.segments()}
     with pytest.raises(StorageError) as caught:
@@ -108,20 +108,20 @@ def check_refused(machine, path, offset=None):
 
 
 def check_torn_tail():
-    _, path, starts = written()
+    _, path, starts = unclosed_wal()
     for kept, start, end in zip((5, 7), starts[-3:], starts[-2:], strict=False):
         for cut in range(start + 1, end):
-            machine, _, _ = written()
+            machine, _, _ = unclosed_wal()
             data = machine.bytes_of(path)
             machine.set_bytes(path, data[:cut])
-            check_cut(machine, path, kept, start)
+            check_truncated(machine, path, kept, start)
 
 
 def check_torn_tail_at_record_ends():
-    machine, path, starts = written()
+    machine, path, starts = unclosed_wal()
     data = bytes(machine.bytes_of(path))
     for number, start in enumerate(starts):
-        machine, _, _ = written()
+        machine, _, _ = unclosed_wal()
         machine.set_bytes(path, data[:start])
         machine.reopen()
         assert machine.recovered.notes == ()
@@ -147,23 +147,23 @@ def test_torn_tail_taken_as_valid_is_noticed(monkeypatch):
 
 
 def check_mid_log_corruption():
-    machine, path, starts = written()
+    machine, path, starts = unclosed_wal()
     good = bytes(machine.bytes_of(path))
     for start, end in pairwise(starts[:-1]):
         for at in range(start, end):
-            machine, _, _ = written()
+            machine, _, _ = unclosed_wal()
             bad = bytearray(good)
             bad[at] ^= 0x10
             machine.set_bytes(path, bad)
-            check_refused(machine, path, start)
+            check_startup_fails(machine, path, start)
 
 
 def check_lost_header_before_the_end():
-    machine, path, starts = written()
+    machine, path, starts = unclosed_wal()
     start = starts[-3]
     zeros = bytes(RECORD_HEADER_BYTES)
     machine.bytes_of(path)[start : start + RECORD_HEADER_BYTES] = zeros
-    check_refused(machine, path, start)
+    check_startup_fails(machine, path, start)
 
 
 def test_mid_log_corruption_refuses_to_start():
@@ -179,21 +179,21 @@ def test_a_tail_rule_that_does_not_look_behind_the_bad_record_is_noticed(monkeyp
 
 def test_damage_before_the_mark_of_a_start_refuses_to_start():
     """The record that a start writes proves what it has read and synced."""
-    machine, path, starts = written()
+    machine, path, starts = unclosed_wal()
     machine.reopen()
     for at in range(starts[-2], starts[-1]):
         bad = bytearray(machine.bytes_of(path))
         bad[at] ^= 1
-        other, _, _ = written()
+        other, _, _ = unclosed_wal()
         other.set_bytes(path, bad)
-        check_refused(other, path, starts[-2])
+        check_startup_fails(other, path, starts[-2])
 
 
 def test_damage_before_the_mark_of_a_clean_end_refuses_to_start():
-    machine, path, starts = written()
+    machine, path, starts = unclosed_wal()
     machine.close()
     machine.bytes_of(path)[starts[-1] - 1] ^= 1
-    check_refused(machine, path, starts[-2])
+    check_startup_fails(machine, path, starts[-2])
 
 
 @pytest.mark.parametrize("ahead_bytes", [0, 1000])
@@ -202,7 +202,7 @@ def test_a_record_whose_sync_failed_is_read_from_the_disk(ahead_bytes):
     kept = set()
     for seed in range(40):
         disk = FaultyDisk(seeded(seed))
-        machine = Machine(disk, ahead_bytes=ahead_bytes).open()
+        machine = StorageFixture(disk, ahead_bytes=ahead_bytes).open()
         machine.save(state(), entries(1, 1))
         disk.failing_syncs = 1
         with pytest.raises(StorageError):
@@ -220,15 +220,15 @@ def test_a_record_whose_sync_failed_is_read_from_the_disk(ahead_bytes):
 
 def test_a_whole_record_with_a_bad_body_and_bytes_behind_it_is_damage():
     """Nothing is written behind a record before that record was synced."""
-    machine, path, starts = written()
+    machine, path, starts = unclosed_wal()
     data = machine.bytes_of(path)
     data[starts[-1] - 1] ^= 1
     data += b"\1"
-    check_refused(machine, path, starts[-2])
+    check_startup_fails(machine, path, starts[-2])
 
 
 def test_damage_in_a_segment_that_is_not_the_last_refuses_to_start():
-    machine = Machine(segment_bytes=1).open()
+    machine = StorageFixture(segment_bytes=1).open()
     machine.save(state(), entries(1, 1))
     machine.save(state(), entries(2, 2))
     first, _ = machine.segments()
@@ -238,13 +238,13 @@ def test_damage_in_a_segment_that_is_not_the_last_refuses_to_start():
         len(data) - RECORD_HEADER_BYTES - 1,
         SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES,
     ):
-        other = Machine(segment_bytes=1).open()
+        other = StorageFixture(segment_bytes=1).open()
         other.save(state(), entries(1, 1))
         other.save(state(), entries(2, 2))
         other.bytes_of(first)[at] ^= 1
-        check_refused(other, first)
+        check_startup_fails(other, first)
     machine.set_bytes(first, data[:-RECORD_HEADER_BYTES])
-    check_refused(machine, first, len(data) - RECORD_HEADER_BYTES)
+    check_startup_fails(machine, first, len(data) - RECORD_HEADER_BYTES)
 
 
 # -- what a client can write ----------------------------------------------------------
@@ -252,7 +252,7 @@ def test_damage_in_a_segment_that_is_not_the_last_refuses_to_start():
 
 def with_value(value):
     """A log whose last record holds a client's value, and where that record begins."""
-    machine, path, starts = written()
+    machine, path, starts = unclosed_wal()
     machine.save(state(term=1, commit=9), (entry(10, data=value),))
     return machine, path, starts[-1]
 
@@ -293,12 +293,12 @@ def check_torn_value(value, *, lost=0):
         torn = bytearray(whole[:-missing])
         torn[start : start + lost] = bytes(min(lost, len(torn) - start))
         machine.set_bytes(path, torn)
-        check_cut(machine, path, 9, start)
+        check_truncated(machine, path, 9, start)
 
 
 def test_a_record_header_in_a_clients_value_is_no_proof_of_damage():
     """Not even one with the right salt, as a copy of the log itself has them."""
-    machine, path, starts = written()
+    machine, path, starts = unclosed_wal()
     good = bytes(machine.bytes_of(path))
     salt, _ = salt_and_chain(good, starts)
     check_torn_value(forged(salt, 0) + b"x" * 200)
@@ -307,7 +307,7 @@ def test_a_record_header_in_a_clients_value_is_no_proof_of_damage():
 
 @pytest.mark.slow
 def test_a_header_in_a_value_is_no_damage_behind_a_lost_header_either():
-    machine, path, starts = written()
+    machine, path, starts = unclosed_wal()
     good = bytes(machine.bytes_of(path))
     salt, _ = salt_and_chain(good, starts)
     check_torn_value(forged(salt, 0) + b"x" * 200, lost=SECTOR)
@@ -329,7 +329,7 @@ def test_two_segments_never_have_one_salt():
     """A folder that was lost and begun anew may lie where the old one was."""
     salts = set()
     for seed in range(20):
-        machine = Machine()
+        machine = StorageFixture()
         machine.random = seeded(seed)
         machine.open()
         (path,) = machine.segments()
@@ -357,7 +357,7 @@ def tails(machine, data, starts):
         previous=chain,
         body=b"x" * 1000,
     )
-    stranger = Machine().open()
+    stranger = StorageFixture().open()
     stranger.save(state(term=3), entries(1, 30, term=3))
     old = bytes(stranger.bytes_of(stranger.segments()[0]))
     old = old.replace(struct.pack("<I", salt), b"\1\2\3\4")
@@ -374,12 +374,12 @@ def tails(machine, data, starts):
 
 
 def check_zero_and_garbage_tail():
-    machine, path, starts = written()
+    machine, path, starts = unclosed_wal()
     good = bytes(machine.bytes_of(path))
     for tail in tails(machine, good, starts):
-        machine, _, _ = written()
+        machine, _, _ = unclosed_wal()
         machine.set_bytes(path, good + tail)
-        check_cut(machine, path, 9, starts[-1])
+        check_truncated(machine, path, 9, starts[-1])
 
 
 def test_zero_and_garbage_tail():
@@ -398,7 +398,7 @@ def test_a_length_that_is_believed_beyond_the_file_is_noticed(monkeypatch):
 
 def test_a_record_in_a_far_window_is_found():
     """The look behind a bad record goes through the whole file, across windows."""
-    machine, path, _ = written()
+    machine, path, _ = unclosed_wal()
     data = bytearray(machine.bytes_of(path))
     _, salt = decode_segment_header(bytes(data[:SEGMENT_HEADER_BYTES]))
     for distance in range((1 << 20) - 40, (1 << 20) + 4, 3):
@@ -416,7 +416,7 @@ def test_a_record_in_a_far_window_is_found():
 
 def check_stale_records():
     """Records of an older segment lie, position and all, right behind the end."""
-    machine = Machine(segment_bytes=250).open()
+    machine = StorageFixture(segment_bytes=250).open()
     machine.save(state(), entries(1, 3))
     machine.save(state(), entries(4, 6))
     machine.save(state(commit=1), entries(7, 7))
@@ -428,15 +428,15 @@ def check_stale_records():
     machine.bytes_of(path).extend(old_data[starts[-1] :])
     last_old = old_data[offsets(old_data)[1] :]
     same_place = bytes(machine.bytes_of(path)[: starts[1]]) + last_old
-    check_cut(machine, path, 8, starts[-1])
+    check_truncated(machine, path, 8, starts[-1])
     for index in (4, 5):
         assert [each.term for each in machine.recovered.entries if each.index == index]
-    other = Machine(segment_bytes=250).open()
+    other = StorageFixture(segment_bytes=250).open()
     other.save(state(), entries(1, 3))
     other.save(state(), entries(4, 6))
     other.save(state(commit=1), entries(7, 7))
     other.set_bytes(path, same_place)
-    check_cut(other, path, 7, starts[1])
+    check_truncated(other, path, 7, starts[1])
 
 
 def test_stale_records_of_reused_space_not_replayed():
@@ -459,7 +459,7 @@ def test_records_without_a_salt_are_noticed(monkeypatch):
 
 def votes():
     """Records that say only who was voted for; each looks fine in any place."""
-    machine = Machine().open()
+    machine = StorageFixture().open()
     for term in (1, 2, 3, 4):
         machine.save(state(term=term, vote=term))
     (path,) = machine.segments()
@@ -486,7 +486,7 @@ def check_order():
     ):
         machine, path, head, pieces = votes()
         machine.set_bytes(path, head + b"".join(spoil(pieces)))
-        check_refused(machine, path)
+        check_startup_fails(machine, path)
 
 
 def check_header_is_covered():
@@ -497,7 +497,7 @@ def check_header_is_covered():
         bad = bytearray(pieces[1])
         bad[at] ^= 0xFF
         machine.set_bytes(path, head + pieces[0] + bytes(bad) + pieces[2] + pieces[3])
-        check_refused(machine, path, len(head) + len(pieces[0]))
+        check_startup_fails(machine, path, len(head) + len(pieces[0]))
 
 
 def test_crc_covers_header_and_order():
@@ -530,19 +530,19 @@ def test_a_header_outside_the_checksum_is_noticed(monkeypatch):
 
 
 def test_segments_that_changed_places_refuse_to_start():
-    machine = Machine(segment_bytes=1).open()
+    machine = StorageFixture(segment_bytes=1).open()
     for index in range(1, 5):
         machine.save(state(), entries(index, index))
     _, second, third, _ = machine.segments()
     two, three = bytes(machine.bytes_of(second)), bytes(machine.bytes_of(third))
     machine.set_bytes(second, three)
     machine.set_bytes(third, two)
-    check_refused(machine, second, 0)
+    check_startup_fails(machine, second, 0)
 
 
 def test_a_segment_of_another_history_refuses_to_start():
     """The same member, sequence and first index, but not what followed here."""
-    machines = [Machine(segment_bytes=1).open() for _ in range(2)]
+    machines = [StorageFixture(segment_bytes=1).open() for _ in range(2)]
     for number, machine in enumerate(machines):
         machine.save(state(), (entry(1, data=b"%d" % number),))
         machine.save(state(), entries(2, 2))
@@ -550,5 +550,5 @@ def test_a_segment_of_another_history_refuses_to_start():
     one, other = machines
     _, second, _ = one.segments()
     one.set_bytes(second, other.bytes_of(second))
-    check_refused(one, second, 0)
+    check_startup_fails(one, second, 0)
     assert one.segments()[0].startswith(WAL)

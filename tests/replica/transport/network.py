@@ -189,7 +189,7 @@ class Events:
         self.unreachable_ids = []
         self.snapshots = []
         self.removals = []
-        self.lost_folders = []
+        self.bootstrapped_reports = []
 
     def received(self, message):
         self.messages.append(message)
@@ -203,8 +203,8 @@ class Events:
     def removed(self, member_id, reason):
         self.removals.append((member_id, reason))
 
-    def bootstrapped(self, reason):
-        self.lost_folders.append(reason)
+    def on_already_bootstrapped(self, reason):
+        self.bootstrapped_reports.append(reason)
 
 
 class Writer:
@@ -341,7 +341,7 @@ class Member:
         self.disk = Disk(network.clock)
         self.removed_ids = set()
         self.is_removal_established = True
-        self.founders = {}  # folder ids with which the cluster was founded
+        self.initial_members = {}  # folder ids with which the cluster was founded
         self._cluster = ClusterMachine()  # with those who have published themselves
         self.records = ()
         self.applied = 0
@@ -358,7 +358,7 @@ class Member:
             is_removed=self.removed_ids.__contains__,
             is_removal_established=lambda: self.is_removal_established,
             directory_ids=DirectoryIds(
-                founders=InitialMembers(self.founders, FEATURE_LEVEL),
+                founders=InitialMembers(self.initial_members, FEATURE_LEVEL),
                 begun=True,
                 own_id=member_id,
                 cluster=self._cluster,
@@ -377,7 +377,7 @@ class Member:
         change = ConfigChange(ChangeKind.ADD_VOTER, member_id, encode_record(record))
         self._cluster.change(change)
 
-    def publishes(self, member_id, directory_id):
+    def apply_publish(self, member_id, directory_id):
         """This member has applied what another one, or itself, says of itself."""
         urls = (f"http://m{member_id}:2379",)
         self._add(member_id)
@@ -388,7 +388,7 @@ class Member:
         """The id that a member knows for another one's folder."""
         return self.transport._directory_ids.id_of(member_id)
 
-    def knows(self, *members):
+    def set_known_peers(self, *members):
         self.transport.set_peers({each.member_id: (each.url,) for each in members})
         return self
 
@@ -410,7 +410,7 @@ class World:
 
     def start(self):
         for member in self.members:
-            member.knows(*self.members)
+            member.set_known_peers(*self.members)
             member.transport.start()
         self.run(0.01)
         return self

@@ -14,23 +14,25 @@ from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PeerIdentity
 from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, InitialMembers
 from tests.replica.transport.network import FEATURE_LEVEL, World, directory_id_of
-from tests.replica.transport.test_hello import Raw
+from tests.replica.transport.test_hello import RawPeerClient
 
-FOUNDERS = {1: directory_id_of(1), 2: directory_id_of(2)}
+INITIAL_MEMBERS = {1: directory_id_of(1), 2: directory_id_of(2)}
 
 
 def url_of(member_id):
     return f"http://m{member_id}:2380"
 
 
-def alone(member_id, level=4):
+def state_without_peers(member_id, level=4):
     """The answer of a founder before it has heard of all others."""
     return BootstrapState(
         InitialMembers({member_id: directory_id_of(member_id)}, level), begun=False
     )
 
 
-def founder(world, member_id, *, directory_id=None, cluster_id=0xC1, urls=()):
+def bootstrapping_member(
+    world, member_id, *, directory_id=None, cluster_id=0xC1, urls=()
+):
     """A member without data, on its peer port."""
     new_connection = BootstrapTransport(
         connect=world.network.endpoint,
@@ -39,7 +41,7 @@ def founder(world, member_id, *, directory_id=None, cluster_id=0xC1, urls=()):
             member_id, cluster_id, directory_id or directory_id_of(member_id)
         ),
         urls={1: (url_of(1),), 2: urls or (url_of(2),)},
-        founders=alone(member_id).founders,
+        founders=state_without_peers(member_id).initial_members,
         persistence=None,  # of use only for who takes a snapshot
     )
     new_connection.start()
@@ -47,10 +49,10 @@ def founder(world, member_id, *, directory_id=None, cluster_id=0xC1, urls=()):
     return new_connection
 
 
-def said(world, question, seconds=0.01):
+def result_of(world, query, seconds=0.01):
     """The answer, or the error, or None while there is neither."""
     found = []
-    question.addBoth(lambda result: found.append(getattr(result, "value", result)))
+    query.addBoth(lambda result: found.append(getattr(result, "value", result)))
     world.run(seconds)
     return found[0] if found else None
 
@@ -61,35 +63,35 @@ def begun(**changes):
     first, second = world.members
     first.transport.stop()
     world.run(1)
-    second.founders.update(FOUNDERS | changes.pop("founders", {}))
+    second.initial_members.update(INITIAL_MEMBERS | changes.pop("founders", {}))
     return world, second
 
 
 def test_two_founders_without_data_tell_each_other_what_they_know():
     world = World(0)
-    one, two = founder(world, 1), founder(world, 2)
-    assert said(world, one.query_state(2)) == alone(2)
-    assert said(world, two.query_state(1)) == alone(1)
+    one, two = bootstrapping_member(world, 1), bootstrapping_member(world, 2)
+    assert result_of(world, one.query_state(2)) == state_without_peers(2)
+    assert result_of(world, two.query_state(1)) == state_without_peers(1)
     known = InitialMembers({1: 0xF7, 2: UNKNOWN}, 3)
     one.announce(known)
-    assert said(world, two.query_state(1)) == BootstrapState(known, begun=False)
+    assert result_of(world, two.query_state(1)) == BootstrapState(known, begun=False)
 
 
 def test_a_founder_is_asked_with_the_folder_that_it_told_last():
     world, _ = begun(founders={1: 0xF7})
-    one = founder(world, 1)
-    assert isinstance(said(world, one.query_state(2)), DataLost)
+    one = bootstrapping_member(world, 1)
+    assert isinstance(result_of(world, one.query_state(2)), DataLost)
     one.announce(InitialMembers({1: 0xF7, 2: directory_id_of(2)}, 4))
-    assert said(world, one.query_state(2)).begun
+    assert result_of(world, one.query_state(2)).begun
 
 
 def test_a_founder_that_has_begun_tells_the_founders():
     world, _ = begun()
-    state = BootstrapState(InitialMembers(FOUNDERS, FEATURE_LEVEL), begun=True)
-    assert said(world, founder(world, 1).query_state(2)) == state
+    state = BootstrapState(InitialMembers(INITIAL_MEMBERS, FEATURE_LEVEL), begun=True)
+    assert result_of(world, bootstrapping_member(world, 1).query_state(2)) == state
 
 
-def older(monkeypatch):
+def simulate_older_release(monkeypatch):
     """Members of a release that says nothing of levels, nor of what it knows."""
     respond = InboundConnection._hello_response
 
@@ -100,20 +102,24 @@ def older(monkeypatch):
 
 
 def test_a_founder_of_an_older_release_says_its_folder_alone(monkeypatch):
-    older(monkeypatch)
+    simulate_older_release(monkeypatch)
     world = World(0)
-    founder(world, 2)
-    assert said(world, founder(world, 1).query_state(2)) == alone(2, level=1)
+    bootstrapping_member(world, 2)
+    assert result_of(
+        world, bootstrapping_member(world, 1).query_state(2)
+    ) == state_without_peers(2, level=1)
     world, _ = begun()
-    state = BootstrapState(InitialMembers(FOUNDERS, 1), begun=True)
-    assert said(world, founder(world, 1).query_state(2)) == state
+    state = BootstrapState(InitialMembers(INITIAL_MEMBERS, 1), begun=True)
+    assert result_of(world, bootstrapping_member(world, 1).query_state(2)) == state
 
 
 def test_a_member_with_another_folder_than_at_the_founding_has_lost_its_data(log_lines):
     world, _ = begun()
-    answer = said(world, founder(world, 1, directory_id=7).query_state(2))
-    assert isinstance(answer, DataLost)
-    assert "member 1 has already been bootstrapped" in str(answer)
+    response = result_of(
+        world, bootstrapping_member(world, 1, directory_id=7).query_state(2)
+    )
+    assert isinstance(response, DataLost)
+    assert "member 1 has already been bootstrapped" in str(response)
     assert any(
         "rejected a peer connection" in line and "already been bootstrapped" in line
         for line in log_lines
@@ -128,39 +134,45 @@ def test_a_founder_that_answers_every_process_would_be_noticed(monkeypatch):
 
 def test_a_member_that_has_published_itself_took_part_whatever_its_folder():
     world, second = begun()
-    second.publishes(1, directory_id_of(1))
-    assert isinstance(said(world, founder(world, 1).query_state(2)), DataLost)
+    second.apply_publish(1, directory_id_of(1))
+    assert isinstance(
+        result_of(world, bootstrapping_member(world, 1).query_state(2)), DataLost
+    )
 
 
 def test_a_removed_member_does_not_begin_again():
     world, second = begun()
     second.removed_ids.add(1)
-    answer = said(world, founder(world, 1).query_state(2))
-    assert isinstance(answer, DataLost)
-    assert "was removed from the cluster; add the member again" in str(answer)
-    assert "initial-cluster-state: existing" in str(answer)
+    response = result_of(world, bootstrapping_member(world, 1).query_state(2))
+    assert isinstance(response, DataLost)
+    assert "was removed from the cluster; add the member again" in str(response)
+    assert "initial-cluster-state: existing" in str(response)
 
 
 def test_an_answer_of_another_cluster_is_ignored():
     world, second = begun()
     second.removed_ids.add(1)
-    answer = said(world, founder(world, 1, cluster_id=0xC2).query_state(2))
-    assert isinstance(answer, PeerError)
-    assert "tried to connect to cluster c1" in str(answer)
+    response = result_of(
+        world, bootstrapping_member(world, 1, cluster_id=0xC2).query_state(2)
+    )
+    assert isinstance(response, PeerError)
+    assert "tried to connect to cluster c1" in str(response)
 
 
 def test_silence_has_a_reason_for_each_url():
     world = World(0)
     world.network.unreachable.add("http://silent:2380")
     urls = ("http://nowhere:2380", "no url", "http://silent:2380")
-    answer = said(world, founder(world, 1, urls=urls).query_state(2), seconds=5)
-    assert isinstance(answer, PeerError)
-    assert "refused" in str(answer)
-    assert "not a URL" in str(answer)
-    assert "no response within 3 seconds" in str(answer)
-    founder(world, 2)
-    two = founder(world, 1, urls=(*urls, url_of(2)))
-    assert said(world, two.query_state(2), seconds=5) == alone(2)
+    response = result_of(
+        world, bootstrapping_member(world, 1, urls=urls).query_state(2), seconds=5
+    )
+    assert isinstance(response, PeerError)
+    assert "refused" in str(response)
+    assert "not a URL" in str(response)
+    assert "no response within 3 seconds" in str(response)
+    bootstrapping_member(world, 2)
+    two = bootstrapping_member(world, 1, urls=(*urls, url_of(2)))
+    assert result_of(world, two.query_state(2), seconds=5) == state_without_peers(2)
 
 
 def test_founders_that_cannot_be_read_are_no_answer(monkeypatch):
@@ -169,18 +181,18 @@ def test_founders_that_cannot_be_read_are_no_answer(monkeypatch):
         lambda _: b"x" * 17,
     )
     world, _ = begun()
-    answer = said(world, founder(world, 1).query_state(2))
-    assert isinstance(answer, PeerError)
-    assert "invalid length: 17 bytes" in str(answer)
+    response = result_of(world, bootstrapping_member(world, 1).query_state(2))
+    assert isinstance(response, PeerError)
+    assert "invalid length: 17 bytes" in str(response)
 
 
 def test_a_stopped_founder_asks_no_more():
     world = World(0)
     world.network.unreachable.add(url_of(2))
-    one = founder(world, 1)
-    question = one.query_state(2)
-    question.cancel()
-    assert isinstance(said(world, question), CancelledError)
+    one = bootstrapping_member(world, 1)
+    query = one.query_state(2)
+    query.cancel()
+    assert isinstance(result_of(world, query), CancelledError)
     one.stop()
     world.run(1)
     assert world.clock.getDelayedCalls() == []
@@ -188,12 +200,16 @@ def test_a_stopped_founder_asks_no_more():
 
 def test_one_without_data_takes_no_messages_and_knows_no_members():
     world = World(0)
-    one = founder(world, 1)
+    one = bootstrapping_member(world, 1)
     for purpose in (b"messages", b"snapshot"):
-        assert Raw(world, MemberAt(1)).hello(purpose=purpose).answer()["refusal"]
+        assert (
+            RawPeerClient(world, MemberAt(1))
+            .hello(purpose=purpose)
+            .hello_response()["refusal"]
+        )
     asking = query_members(world.network.endpoint, world.clock, [url_of(1)])
-    answer = said(world, Deferred.fromCoroutine(asking))
-    assert "empty member list" in str(answer)
+    response = result_of(world, Deferred.fromCoroutine(asking))
+    assert "empty member list" in str(response)
     one.stop()
 
 
@@ -207,11 +223,13 @@ class MemberAt:
 def test_a_question_carries_no_messages_and_replaces_no_connection():
     world = World().start()
     one, two = world.members
-    one.founders[2] = directory_id_of(2)
+    one.initial_members[2] = directory_id_of(2)
     vote = RequestVote(1, 2, 9, 5, 5, False, True)
     box = batch_box(frame(encode_message(vote)))
-    asked = Raw(world, one).hello(purpose=b"founding", folder=directory_id_of(2))
-    assert asked.answer()["refusal"] == b""
-    assert asked.write(box).ended
+    asked = RawPeerClient(world, one).hello(
+        purpose=b"founding", folder=directory_id_of(2)
+    )
+    assert asked.hello_response()["refusal"] == b""
+    assert asked.write(box).closed
     assert one.messages == []
     assert two.transport.connected() == {1}

@@ -23,7 +23,7 @@ from kvd.replica.transport.inbound_connection import InboundConnection
 from kvd.replica.transport.message_stream import MessageReassembler, batch_box, frame
 from kvd.replica.transport.settings import PeerSettings
 from tests.replica.transport.network import World
-from tests.replica.transport.test_hello import Raw
+from tests.replica.transport.test_hello import RawPeerClient
 
 
 def box(**values):
@@ -95,15 +95,15 @@ def test_amp_garbage_closes_quietly(log_lines, logged_failures):
     world = World().start()
     one, two = world.members
     for each in boxes:
-        strange = Raw(world, one).write(each)
+        strange = RawPeerClient(world, one).write(each)
         world.run(6)
-        assert strange.ended, each[:80]
+        assert strange.closed, each[:80]
         # The same after an accepted Hello. It takes the place of two's connection.
-        welcome = Raw(world, one).hello()
-        assert not welcome.ended
+        welcome = RawPeerClient(world, one).hello()
+        assert not welcome.closed
         welcome.write(each)
         world.run(6)
-        assert welcome.ended, each[:80]
+        assert welcome.closed, each[:80]
     assert one.messages == []
     assert logged_failures == []
     assert not [line for line in log_lines if line.startswith(("error", "critical"))]
@@ -136,7 +136,7 @@ def test_amp_garbage_closes_quietly(log_lines, logged_failures):
 )
 def test_the_log_names_the_protocol_that_belongs_elsewhere(log_lines, sent, why):
     world = World().start()
-    assert Raw(world, world.members[0]).write(sent).ended
+    assert RawPeerClient(world, world.members[0]).write(sent).closed
     assert [
         line
         for line in log_lines
@@ -168,7 +168,7 @@ def test_the_dialler_survives_garbage_for_an_answer(logged_failures):
                 pass
 
         world.network.listening[two.url] = Babbler(each)
-        one.knows(two).transport.start()
+        one.set_known_peers(two).transport.start()
         world.run(4)
         assert one.transport.connected() == frozenset()
         one.transport.stop()
@@ -214,7 +214,12 @@ def test_a_pickle_on_the_wire_is_never_loaded():
         decode_message(pickle.dumps(Bomb()))
     world = World().start()
     one = world.members[0]
-    assert Raw(world, one).hello().write(batch_box(frame(pickle.dumps(Bomb())))).ended
+    assert (
+        RawPeerClient(world, one)
+        .hello()
+        .write(batch_box(frame(pickle.dumps(Bomb()))))
+        .closed
+    )
 
 
 def test_an_error_of_our_own_is_not_taken_for_garbage():
@@ -226,7 +231,7 @@ def test_an_error_of_our_own_is_not_taken_for_garbage():
         raise ZeroDivisionError
 
     one.events.received = received
-    raw = Raw(world, one).hello()
+    raw = RawPeerClient(world, one).hello()
     server = raw.stream.other
     with pytest.raises(ZeroDivisionError):
         server.protocol.dataReceived(
@@ -237,7 +242,7 @@ def test_an_error_of_our_own_is_not_taken_for_garbage():
 def test_a_peer_that_does_not_read_its_answers_is_dropped():
     world = World().start()
     one = world.members[0]
-    raw = Raw(world, one).hello()
+    raw = RawPeerClient(world, one).hello()
     raw.stream.reading = False
     ping = box(_command=b"Ping", _ask=b"1")
     for _ in range(100):
@@ -251,10 +256,10 @@ def test_a_peer_that_does_not_read_its_answers_is_dropped():
 @given(st.lists(st.binary(max_size=200), max_size=20))
 def test_random_bytes_to_the_accepting_end_never_raise(pieces):
     world = World().start()
-    raw = Raw(world, world.members[0])
+    raw = RawPeerClient(world, world.members[0])
     for piece in pieces:
         raw.write(piece)
-    welcome = Raw(world, world.members[0]).hello()
+    welcome = RawPeerClient(world, world.members[0]).hello()
     for piece in pieces:
         welcome.write(piece)
     world.run(1)
@@ -313,7 +318,7 @@ def test_random_boxes_to_both_ends_never_raise(boxes, purpose, to_dialler):
             server.write(amp.AmpBox(each).serialize())
             world.run(0.01)
     else:
-        raw = Raw(world, one)
+        raw = RawPeerClient(world, one)
         if purpose is not None:
             raw.hello(purpose=purpose)
         for each in boxes:
@@ -408,10 +413,10 @@ def test_reassembly_takes_random_bytes_within_its_bound():
 
 def test_a_box_without_end_is_cut_off():
     world = World().start()
-    raw = Raw(world, world.members[0])
+    raw = RawPeerClient(world, world.members[0])
     for each in range(100):
         raw.write(struct.pack(">H", 3) + b"%03d" % each + b"\xff\xff" + bytes(65535))
-    assert raw.ended
+    assert raw.closed
 
 
 def test_numbers_are_eight_bytes():

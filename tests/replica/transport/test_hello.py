@@ -14,13 +14,13 @@ from kvd.replica.transport.settings import PROTOCOL_VERSION, PeerSettings
 from tests.replica.transport.network import META, Member, Network, World
 
 
-class Raw:
+class RawPeerClient:
     """A client without manners: writes bytes to a member's peer port."""
 
     def __init__(self, world, member):
         self.world = world
         self.received = bytearray()
-        self.ended = False
+        self.closed = False
         world.network.connect(self, member.url)
         self.stream = world.network.connections[-1][1]
 
@@ -34,7 +34,7 @@ class Raw:
         self.received += data
 
     def connectionLost(self, reason):
-        self.ended = True
+        self.closed = True
 
     def write(self, data):
         self.stream.write(data)
@@ -57,7 +57,7 @@ class Raw:
         box.update({b"later%d" % each: b"x" * 100 for each in range(later_fields)})
         return self.write(box.serialize())
 
-    def answer(self):
+    def hello_response(self):
         """The values of the only box that came."""
         return Hello.parseResponse(amp.parseString(bytes(self.received))[0], None)
 
@@ -71,15 +71,15 @@ def test_unauthenticated_peer_cannot_move_term():
     world = World().start()
     one, _two = world.members
     box = batch_box(frame(encode_message(vote())))
-    assert Raw(world, one).write(box).ended
-    assert Raw(world, one).hello(cluster=0xC2).write(box).ended
-    assert Raw(world, one).hello(member=77).write(box).ended
-    assert Raw(world, one).hello(expected=3).write(box).ended
-    assert Raw(world, one).hello(newest=9, oldest=9).write(box).ended
+    assert RawPeerClient(world, one).write(box).closed
+    assert RawPeerClient(world, one).hello(cluster=0xC2).write(box).closed
+    assert RawPeerClient(world, one).hello(member=77).write(box).closed
+    assert RawPeerClient(world, one).hello(expected=3).write(box).closed
+    assert RawPeerClient(world, one).hello(newest=9, oldest=9).write(box).closed
     assert one.messages == []
     # The same bytes after a good Hello do arrive: the test can fail.
-    good = Raw(world, one).hello().write(box)
-    assert not good.ended
+    good = RawPeerClient(world, one).hello().write(box)
+    assert not good.closed
     assert one.messages == [vote()]
 
 
@@ -105,9 +105,9 @@ def test_a_member_speaks_only_for_itself_and_only_to_us():
     for message in (vote(sender=3), vote(to=3)):
         world = World(3).start()
         one = world.members[0]
-        raw = Raw(world, one).hello()
+        raw = RawPeerClient(world, one).hello()
         raw.write(batch_box(frame(encode_message(message))))
-        assert raw.ended
+        assert raw.closed
         assert one.messages == []
 
 
@@ -115,8 +115,8 @@ def test_a_snapshot_is_not_taken_among_the_messages():
     world = World().start()
     one = world.members[0]
     message = InstallSnapshot(1, 2, 8, META)
-    raw = Raw(world, one).hello()
-    assert raw.write(batch_box(frame(encode_message(message)))).ended
+    raw = RawPeerClient(world, one).hello()
+    assert raw.write(batch_box(frame(encode_message(message)))).closed
     assert one.messages == []
 
 
@@ -147,7 +147,7 @@ def test_crossed_urls_within_one_cluster_are_refused(log_lines):
     world = World(3)
     one, two, three = world.members
     one.transport.set_peers({2: (three.url,), 3: (two.url,)})
-    two.knows(one), three.knows(one)
+    two.set_known_peers(one), three.set_known_peers(one)
     for each in world.members:
         each.transport.start()
     world.run(1)
@@ -170,14 +170,14 @@ def test_a_member_that_dials_itself_is_refused():
 def test_a_joining_member_is_refused_until_it_is_known(log_lines):
     world = World(2)
     one, joining = world.members
-    one.knows().transport.start()
-    joining.knows(one).transport.start()
+    one.set_known_peers().transport.start()
+    joining.set_known_peers(one).transport.start()
     world.run(3)
     assert joining.transport.connected() == frozenset()
     refusals = [line for line in log_lines if "is not yet known to member 1" in line]
     assert len(refusals) == 2  # one on each side
     assert joining.events.removals == []
-    one.knows(joining)
+    one.set_known_peers(joining)
     world.run(3)
     assert joining.transport.connected() == {1}
     assert one.transport.connected() == {2}
@@ -229,7 +229,7 @@ def test_only_a_member_of_our_own_cluster_can_tell_us_that_we_were_removed():
                 return Protocol()
 
         world.network.listening[two.url] = Liar
-        one.knows(two).transport.start()
+        one.set_known_peers(two).transport.start()
         world.run(1)
         assert one.transport.connected() == frozenset()
         assert one.events.removals == []
@@ -253,9 +253,9 @@ def test_the_dialler_checks_the_acceptors_identity(log_lines):
                 listener=reception,
             )
 
-        two.knows(one).transport._listener.start()
+        two.set_known_peers(one).transport._listener.start()
         two.transport._listener.factory._accept = accept
-        one.knows(two).transport.start()
+        one.set_known_peers(two).transport.start()
         world.run(1)
         assert one.transport.connected() == frozenset()
         one.transport.send([Heartbeat(2, 1, 9, 0, 0)])
@@ -270,44 +270,44 @@ def test_the_dialler_checks_the_acceptors_identity(log_lines):
 def test_versions_overlap_or_are_refused_with_both_ranges():
     world = World().start()
     one = world.members[0]
-    newer = Raw(world, one).hello(newest=7, oldest=1, later_fields=40)
-    assert newer.answer()["version"] == PROTOCOL_VERSION
-    assert newer.answer()["refusal"] == b""
-    future = Raw(world, one).hello(newest=9, oldest=8)
-    assert future.answer()["refusal"] == RejectionCode.VERSION.value
-    assert "8 to 9" in future.answer()["reason"]
+    newer = RawPeerClient(world, one).hello(newest=7, oldest=1, later_fields=40)
+    assert newer.hello_response()["version"] == PROTOCOL_VERSION
+    assert newer.hello_response()["refusal"] == b""
+    future = RawPeerClient(world, one).hello(newest=9, oldest=8)
+    assert future.hello_response()["refusal"] == RejectionCode.VERSION.value
+    assert "8 to 9" in future.hello_response()["reason"]
     # A future Hello may look different behind its versions.
     box = amp.AmpBox(
         newest=(9).to_bytes(8, "big"), oldest=(9).to_bytes(8, "big"), more=b"?"
     )
     box[b"_command"], box[b"_ask"] = b"Hello", b"1"
-    other = Raw(world, one).write(box.serialize())
-    assert other.answer()["refusal"] == RejectionCode.VERSION.value
+    other = RawPeerClient(world, one).write(box.serialize())
+    assert other.hello_response()["refusal"] == RejectionCode.VERSION.value
 
 
 def test_a_silent_connection_is_closed():
     world = World().start()
     one = world.members[0]
-    raw = Raw(world, one)
+    raw = RawPeerClient(world, one)
     world.run(4.9)
-    assert not raw.ended
+    assert not raw.closed
     world.run(0.2)
-    assert raw.ended
+    assert raw.closed
 
 
 def test_strangers_are_bounded_and_the_oldest_makes_room():
     world = World(settings=PeerSettings(pending_handshakes_max=5)).start()
     one = world.members[0]
-    raws = [Raw(world, one) for _ in range(12)]
+    raws = [RawPeerClient(world, one) for _ in range(12)]
     world.run(0.01)
-    assert [raw.ended for raw in raws] == [True] * 7 + [False] * 5
-    assert raws[-1].hello().answer()["refusal"] == b""
+    assert [raw.closed for raw in raws] == [True] * 7 + [False] * 5
+    assert raws[-1].hello().hello_response()["refusal"] == b""
 
 
 def test_an_unknown_purpose_ends_the_connection():
     world = World().start()
-    raw = Raw(world, world.members[0]).hello(purpose=b"tea")
-    assert raw.ended
+    raw = RawPeerClient(world, world.members[0]).hello(purpose=b"tea")
+    assert raw.closed
     assert b"tea" not in {each.value for each in ConnectionPurpose}
 
 
@@ -315,17 +315,17 @@ def test_logged_refusals_are_bounded():
     world = World().start()
     one = world.members[0]
     for member in range(100, 500):
-        Raw(world, one).hello(member=member)
+        RawPeerClient(world, one).hello(member=member)
     assert len(one.transport._listener._rejections_logged) <= 256
 
 
 def test_nothing_is_accepted_before_start_and_after_stop():
     world = World()
     one, two = world.members
-    two.knows(one).transport.start()
+    two.set_known_peers(one).transport.start()
     world.run(1)
     assert two.transport.connected() == frozenset()
-    one.knows(two).transport.start()
+    one.set_known_peers(two).transport.start()
     world.run(3)
     assert two.transport.connected() == {1}
     one.transport.stop()
@@ -354,11 +354,11 @@ def test_a_member_that_is_known_a_moment_later_is_no_cause_for_alarm(log_lines):
 def test_a_member_that_runs_twice_is_told_from_one_that_is_started_again(log_lines):
     world = World()
     one = world.members[0]
-    one.knows(*world.members).transport.start()
+    one.set_known_peers(*world.members).transport.start()
 
     def connect(*processes):
         for process in processes:
-            assert not Raw(world, one).hello(process=process).ended
+            assert not RawPeerClient(world, one).hello(process=process).closed
         return [line for line in log_lines if "is running twice" in line]
 
     assert connect(None, 5, 5, 6, 7, 7) == []
@@ -375,8 +375,8 @@ def test_processes_of_members_that_are_not_known_are_forgotten_with_their_connec
     one = world.members[0]
     one.leader = 0
     one.transport.start()
-    Raw(world, one).hello(member=7, process=5)
-    last = Raw(world, one).hello(member=7, process=6)
+    RawPeerClient(world, one).hello(member=7, process=5)
+    last = RawPeerClient(world, one).hello(member=7, process=6)
     assert 7 in one.transport._listener._processes
     last.transport.loseConnection()
     world.run(0.01)

@@ -23,7 +23,7 @@ from kvd.replica.transport.commands import PIECE_BYTES_MAX
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PROTOCOL_VERSION
 from tests.replica.transport.network import Stream, World
-from tests.replica.transport.test_hello import Raw
+from tests.replica.transport.test_hello import RawPeerClient
 from tests.turns import TURN_MAX_MS, Turn, longest_turn_ms
 
 READ = 64 << 10  # what a transport reads at one time
@@ -36,10 +36,10 @@ def longest(data: bytes, *, hello: bool = True, purpose: bytes = b"messages") ->
 
     def run(turn: Turn) -> None:
         world = World().start()
-        raw = Raw(world, world.members[0])
+        raw = RawPeerClient(world, world.members[0])
         if hello:
             raw.hello(purpose=purpose)
-            assert not raw.ended
+            assert not raw.closed
         stream: Stream = raw.stream.other
         for at in range(0, len(data), READ):
             if not stream.lost:
@@ -130,9 +130,9 @@ def test_a_message_has_a_limited_number_of_entries(make, count):
     data = pieces(make(count))
     assert longest(data) < TURN_MAX_MS
     world = World().start()
-    raw = Raw(world, world.members[0]).hello()
+    raw = RawPeerClient(world, world.members[0]).hello()
     raw.write(data)
-    assert raw.ended == (count > ENTRIES_MAX)
+    assert raw.closed == (count > ENTRIES_MAX)
     assert len(world.members[0].messages) == (count <= ENTRIES_MAX)
 
 

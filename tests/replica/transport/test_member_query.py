@@ -19,7 +19,7 @@ from kvd.replica.transport.settings import PROTOCOL_VERSION, PeerSettings
 from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.members import MemberRecord
 from tests.replica.transport.network import World
-from tests.replica.transport.test_hello import Raw
+from tests.replica.transport.test_hello import RawPeerClient
 
 RECORDS = (
     MemberRecord(1, "one", ("http://m1:2380",), ("http://m1:2379",)),
@@ -27,7 +27,7 @@ RECORDS = (
 )
 
 
-class Asked:
+class MemberQuery:
     """A question to the peer ports, and what came of it."""
 
     def __init__(self, world, *urls):
@@ -51,7 +51,7 @@ class Asked:
         return str(self.result)
 
 
-def knowing(records=RECORDS):
+def cluster_with_records(records=RECORDS):
     world = World().start()
     for member in world.members:
         member.records = records
@@ -66,10 +66,10 @@ def question(start=0, newest=PROTOCOL_VERSION, oldest=PROTOCOL_VERSION):
 
 
 def test_any_process_is_told_the_cluster_and_its_members(log_lines):
-    world = knowing()
+    world = cluster_with_records()
     log_lines.clear()
-    asked = Asked(world, "http://m1:2380")
-    assert asked.result == ClusterInfo(0xC1, "3.4.0", RECORDS)
+    query = MemberQuery(world, "http://m1:2380")
+    assert query.result == ClusterInfo(0xC1, "3.4.0", RECORDS)
     world.run(10)
     assert log_lines == []
     _, client, server = world.network.connections[-1]
@@ -79,9 +79,9 @@ def test_any_process_is_told_the_cluster_and_its_members(log_lines):
 def test_a_long_list_comes_in_pieces_and_is_that_of_one_moment():
     urls = tuple(f"http://host-{number}.example:2380" for number in range(5000))
     records = (MemberRecord(1, "one", urls, ()),)
-    world = knowing(records)
+    world = cluster_with_records(records)
     one = world.members[0]
-    raw = Raw(world, one).write(question())
+    raw = RawPeerClient(world, one).write(question())
     one.records = RECORDS
     first = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
     assert len(first["piece"]) == PIECE_BYTES_MAX < first["size"]
@@ -89,46 +89,46 @@ def test_a_long_list_comes_in_pieces_and_is_that_of_one_moment():
     raw.write(question(start=PIECE_BYTES_MAX))
     second = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
     assert second["size"] == first["size"]
-    assert Asked(world, "http://m2:2380").result.members == records
+    assert MemberQuery(world, "http://m2:2380").result.members == records
 
 
 def test_the_urls_are_tried_in_turn_and_each_has_its_time():
-    world = knowing()
+    world = cluster_with_records()
     world.network.unreachable.add("http://dark:2380")
-    asked = Asked(world, "no url", "http://dark:2380", "http://m2:2380")
-    assert asked.result is None
+    query = MemberQuery(world, "no url", "http://dark:2380", "http://m2:2380")
+    assert query.result is None
     world.run(QUERY_TIMEOUT_SECONDS)
-    assert asked.result.members == RECORDS
-    assert asked.after_seconds == QUERY_TIMEOUT_SECONDS
+    assert query.result.members == RECORDS
+    assert query.after_seconds == QUERY_TIMEOUT_SECONDS
 
 
 def test_without_an_answer_each_urls_error_is_given():
-    world = knowing(records=())
+    world = cluster_with_records(records=())
     world.members[1].transport.stop()
     world.run(1)
-    asked = Asked(world, "http://m1:2380", "http://m2:2380", "http://none:2380")
+    query = MemberQuery(world, "http://m1:2380", "http://m2:2380", "http://none:2380")
     assert (
         "http://m1:2380: the peer returned an empty member list; it may still be "
         "starting"
-    ) in asked.problem
-    assert "http://m2:2380: " in asked.problem
-    assert "http://none:2380: " in asked.problem
-    assert "no peer URL is known" in Asked(world).problem
+    ) in query.problem
+    assert "http://m2:2380: " in query.problem
+    assert "http://none:2380: " in query.problem
+    assert "no peer URL is known" in MemberQuery(world).problem
 
 
 def test_a_cancelled_query_closes_its_connection():
-    world = knowing()
+    world = cluster_with_records()
     world.network.unreachable.add("http://dark:2380")
-    asked = Asked(world, "http://dark:2380", "http://m1:2380")
-    asked.question.cancel()
-    assert isinstance(asked.result, CancelledError)
+    query = MemberQuery(world, "http://dark:2380", "http://m1:2380")
+    query.question.cancel()
+    assert isinstance(query.result, CancelledError)
     world.network.attempts.clear()
     world.run(QUERY_TIMEOUT_SECONDS + 1)
     assert [url for _, url in world.network.attempts if "m1" in url] == []
 
 
 def test_a_query_cancelled_amid_the_answer_closes_its_connection():
-    world = knowing()
+    world = cluster_with_records()
     slow = Deferred.fromCoroutine(
         query_members(world.network.endpoint, world.clock, ["http://m1:2380"])
     )
@@ -148,12 +148,12 @@ def vote_box():
 
 def test_a_query_cannot_move_a_term():
     # P02: the connection of somebody who asked carries nothing of Raft, ever.
-    world = knowing()
+    world = cluster_with_records()
     one = world.members[0]
-    assert not Raw(world, one).write(question()).ended
-    assert Raw(world, one).write(question()).write(vote_box()).ended
-    assert Raw(world, one).write(question()).hello().ended
-    assert Raw(world, one).write(vote_box()).ended
+    assert not RawPeerClient(world, one).write(question()).closed
+    assert RawPeerClient(world, one).write(question()).write(vote_box()).closed
+    assert RawPeerClient(world, one).write(question()).hello().closed
+    assert RawPeerClient(world, one).write(vote_box()).closed
     assert one.messages == []
 
 
@@ -170,37 +170,37 @@ def test_an_asker_that_becomes_a_member_would_be_noticed(monkeypatch):
 
 
 def test_a_query_connection_is_closed_in_time():
-    world = knowing()
-    raw = Raw(world, world.members[0]).write(question())
+    world = cluster_with_records()
+    raw = RawPeerClient(world, world.members[0]).write(question())
     world.run(PeerSettings().hello_seconds - 0.1)
-    assert not raw.ended
+    assert not raw.closed
     world.run(0.1)
-    assert raw.ended
+    assert raw.closed
 
 
 def test_queries_are_bounded():
-    world = knowing()
+    world = cluster_with_records()
     one = world.members[0]
-    first = Raw(world, one).write(question())
+    first = RawPeerClient(world, one).write(question())
     for _ in range(PeerSettings().pending_handshakes_max):
-        Raw(world, one).write(question())
-    assert first.ended
+        RawPeerClient(world, one).write(question())
+    assert first.closed
     assert one.transport.connected() == {2}
 
 
 def test_a_question_without_sense_ends_the_connection():
-    world = knowing()
+    world = cluster_with_records()
     one = world.members[0]
-    assert Raw(world, one).write(question(start=1 << 63)).ended
-    assert Raw(world, one).write(b"\0\x08_command\0\x07Members\0\0").ended
+    assert RawPeerClient(world, one).write(question(start=1 << 63)).closed
+    assert RawPeerClient(world, one).write(b"\0\x08_command\0\x07Members\0\0").closed
 
 
 def test_versions_that_do_not_meet_are_told_apart():
-    world = knowing()
-    raw = Raw(world, world.members[0]).write(question(newest=9, oldest=9))
+    world = cluster_with_records()
+    raw = RawPeerClient(world, world.members[0]).write(question(newest=9, oldest=9))
     values = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
     assert values == {"version": PROTOCOL_VERSION, "size": 0, "piece": b""}
-    assert raw.ended
+    assert raw.closed
 
 
 @pytest.mark.parametrize(
@@ -218,16 +218,16 @@ def test_versions_that_do_not_meet_are_told_apart():
     ],
 )
 def test_an_answer_without_sense_is_no_answer(monkeypatch, changes, problem):
-    world = knowing()
+    world = cluster_with_records()
     was = Members.makeResponse
     monkeypatch.setattr(
         Members, "makeResponse", lambda values, amp: was(values | changes, amp)
     )
-    assert problem in Asked(world, "http://m1:2380").problem
+    assert problem in MemberQuery(world, "http://m1:2380").problem
 
 
 def test_a_question_in_place_of_an_answer_is_refused(monkeypatch):
-    world = knowing()
+    world = cluster_with_records()
 
     def dispatch(self, box):
         self.transport.write(question())
@@ -235,5 +235,5 @@ def test_a_question_in_place_of_an_answer_is_refused(monkeypatch):
     monkeypatch.setattr(InboundConnection, "dispatch", dispatch)
     assert (
         "unexpected command during a member list request"
-        in Asked(world, "http://m1:2380").problem
+        in MemberQuery(world, "http://m1:2380").problem
     )

@@ -15,9 +15,9 @@ def connected(count=2):
     return world, *world.members
 
 
-def outcome(world, answer, seconds=0.01):
+def outcome(world, response, seconds=0.01):
     got = []
-    answer.addErrback(lambda failure: failure.value).addCallback(got.append)
+    response.addErrback(lambda failure: failure.value).addCallback(got.append)
     world.run(seconds)
     return got[0] if got else None
 
@@ -36,17 +36,17 @@ def test_the_longest_question_and_the_longest_answer_pass():
     longest = bytes(QUESTION_BYTES_MAX)
     assert outcome(world, one.transport.call_member(2, b"echo", longest)) == longest
     two.events.rpc_received = lambda _, body: succeed(body + b"!")
-    refusal = outcome(world, one.transport.call_member(2, b"echo", longest))
-    assert "too large" in str(refusal)
+    error = outcome(world, one.transport.call_member(2, b"echo", longest))
+    assert "too large" in str(error)
     assert one.transport.connected() == {2}
 
 
 def test_a_question_that_is_not_answered_now_costs_no_connection():
     world, one, two = connected()
     two.events.rpc_received = lambda *_: fail(PeerError("this member does not lead"))
-    refusal = outcome(world, one.transport.call_member(2, b"lease", b""))
-    assert isinstance(refusal, PeerError)
-    assert "does not lead" in str(refusal)
+    error = outcome(world, one.transport.call_member(2, b"lease", b""))
+    assert isinstance(error, PeerError)
+    assert "does not lead" in str(error)
     assert one.transport.connected() == {2}
 
 
@@ -62,17 +62,17 @@ def test_without_a_connection_of_our_own_the_question_goes_on_the_other_members(
 
 def test_without_any_connection_it_fails_in_a_later_turn():
     world, one, _ = connected()
-    answer = one.transport.call_member(9, b"echo", b"")
-    assert not answer.called
-    assert "no connection" in str(outcome(world, answer))
+    response = one.transport.call_member(9, b"echo", b"")
+    assert not response.called
+    assert "no connection" in str(outcome(world, response))
 
 
 def test_a_lost_connection_fails_what_was_asked_on_it():
     world, one, two = connected()
     two.events.rpc_received = lambda *_: Deferred()
-    answer = one.transport.call_member(2, b"echo", b"")
+    response = one.transport.call_member(2, b"echo", b"")
     world.streams(one, two)[0][0].protocol.drop("a cut")
-    assert isinstance(outcome(world, answer), PeerError)
+    assert isinstance(outcome(world, response), PeerError)
 
 
 def test_an_answer_without_sense_fails_the_question_and_ends_the_connection():
@@ -80,8 +80,8 @@ def test_an_answer_without_sense_fails_the_question_and_ends_the_connection():
     two.events.rpc_received = lambda *_: succeed(b"")
     server = world.streams(one, two)[0][1].protocol
     server.sendBox = lambda sent: server.transport.write(box(_answer=sent[b"_answer"]))
-    answer = one.transport.call_member(2, b"echo", b"")
-    assert "malformed AMP message" in str(outcome(world, answer))
+    response = one.transport.call_member(2, b"echo", b"")
+    assert "malformed AMP message" in str(outcome(world, response))
     assert server.closed
 
 
@@ -89,8 +89,8 @@ def test_an_answer_without_sense_fails_the_question_and_ends_the_connection():
 def test_a_refusal_of_any_length_and_text_arrives(reason):
     world, one, two = connected()
     two.events.rpc_received = lambda *_: fail(PeerError(reason))
-    refusal = outcome(world, one.transport.call_member(2, b"echo", b""))
-    assert str(refusal)[0] == reason[0].replace("\udcff", "?")
+    error = outcome(world, one.transport.call_member(2, b"echo", b""))
+    assert str(error)[0] == reason[0].replace("\udcff", "?")
     assert one.transport.connected() == {2}
 
 
@@ -142,8 +142,8 @@ def test_a_member_of_an_older_release_is_not_asked(monkeypatch):
     monkeypatch.setattr("kvd.replica.transport.inbound_connection.PROTOCOL_VERSION", 2)
     world, one, _ = connected()
     assert one.transport.connected() == {2}
-    refusal = outcome(world, one.transport.call_member(2, b"echo", b""))
-    assert "release" in str(refusal)
+    error = outcome(world, one.transport.call_member(2, b"echo", b""))
+    assert "release" in str(error)
     assert one.transport.connected() == {2}
 
 
@@ -152,8 +152,8 @@ def test_questions_belong_on_connections_for_messages(purpose):
     world, one, two = connected()
     server = world.streams(one, two)[0][1].protocol
     server.purpose = purpose
-    answer = one.transport.call_member(2, b"", b"")
-    assert isinstance(outcome(world, answer), PeerError)
+    response = one.transport.call_member(2, b"", b"")
+    assert isinstance(outcome(world, response), PeerError)
 
 
 def test_a_stopping_member_and_one_that_is_not_known_answer_nothing():

@@ -21,11 +21,11 @@ from kvd.replica.transport.message_connection import UNREAD_MAX
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PeerSettings
 from tests.replica.transport.network import BUFFER_BYTES, META, World, directory_id_of
-from tests.replica.transport.test_hello import Raw
+from tests.replica.transport.test_hello import RawPeerClient
 
 NOBODY = 0
 HEARTBEAT = Heartbeat(2, 1, 5, 0, 1)
-ANSWER = HeartbeatResponse(1, 2, 5, 1)
+HEARTBEAT_RESPONSE = HeartbeatResponse(1, 2, 5, 1)
 STORED = AppendResponse(1, 2, 5, 9, False, 0, 0)
 
 
@@ -35,7 +35,7 @@ def leader_and_newcomer(settings=None):
     one, two = world.members
     two.leader = NOBODY
     two.transport.start()
-    one.knows(two).transport.start()
+    one.set_known_peers(two).transport.start()
     world.run(0.01)
     return world
 
@@ -51,9 +51,9 @@ def test_a_member_that_knows_no_other_answers_its_leader():
     one.transport.send([HEARTBEAT])
     world.run(0.01)
     assert two.messages == [HEARTBEAT]
-    two.transport.send([ANSWER, STORED])
+    two.transport.send([HEARTBEAT_RESPONSE, STORED])
     world.run(0.01)
-    assert one.messages == [ANSWER, STORED]
+    assert one.messages == [HEARTBEAT_RESPONSE, STORED]
     assert two.events.unreachable_ids == []
     assert world.streams(two, one) == []
 
@@ -69,7 +69,7 @@ def test_a_newcomer_without_a_way_back_would_be_noticed(monkeypatch):
 def test_once_it_is_known_its_own_connection_is_taken():
     world = leader_and_newcomer()
     one, two = world.members
-    two.knows(one)
+    two.set_known_peers(one)
     world.run(0.01)
     (_, server) = world.streams(one, two)[0]
     before = len(server.written)
@@ -83,13 +83,13 @@ def test_a_known_member_at_an_unknown_place_is_answered_too():
     # It lags behind the change that moved its leader.
     world = World()
     one, two = world.members
-    one.knows(two).transport.start()
+    one.set_known_peers(two).transport.start()
     two.transport.set_peers({1: ("http://old-place:2380",)})
     two.transport.start()
     world.run(1)
-    two.transport.send([ANSWER])
+    two.transport.send([HEARTBEAT_RESPONSE])
     world.run(0.01)
-    assert one.messages == [ANSWER]
+    assert one.messages == [HEARTBEAT_RESPONSE]
 
 
 def test_a_member_with_a_leader_refuses_unknown_members(log_lines):
@@ -98,34 +98,34 @@ def test_a_member_with_a_leader_refuses_unknown_members(log_lines):
     one, _two = world.members
     vote = RequestVote(1, 77, 1_000_000, 5, 5, False, True)
     box = batch_box(frame(encode_message(vote)))
-    assert Raw(world, one).hello(member=77).write(box).ended
+    assert RawPeerClient(world, one).hello(member=77).write(box).closed
     assert one.messages == []
     one.leader = 77  # it is the very leader, and lost its connection
-    good = Raw(world, one).hello(member=77).write(box)
-    assert not good.ended
+    good = RawPeerClient(world, one).hello(member=77).write(box)
+    assert not good.closed
     one.leader = 2
-    again = Raw(world, one).hello(member=77).write(box)
-    assert good.ended
-    assert not again.ended
+    again = RawPeerClient(world, one).hello(member=77).write(box)
+    assert good.closed
+    assert not again.closed
     assert one.messages == [vote, vote]
 
 
 def test_the_member_id_0_is_refused():
     # Id 0 is nobody's; with it the connection would be no stranger's and no member's.
     world = leader_and_newcomer()
-    stranger = Raw(world, world.members[1]).hello(member=NOBODY, expected=2)
-    assert stranger.ended
-    assert stranger.answer()["refusal"] == RejectionCode.OTHER_MEMBER.value
+    stranger = RawPeerClient(world, world.members[1]).hello(member=NOBODY, expected=2)
+    assert stranger.closed
+    assert stranger.hello_response()["refusal"] == RejectionCode.OTHER_MEMBER.value
 
 
 def test_a_removed_member_is_never_let_in():
     world = leader_and_newcomer()
     one, two = world.members
     two.removed_ids.add(1)
-    assert Raw(world, two).hello(member=1, expected=2).ended
+    assert RawPeerClient(world, two).hello(member=1, expected=2).closed
     # The one that is in already goes as soon as it is known to be none.
     two.transport.set_peers({})
-    two.transport.send([ANSWER])
+    two.transport.send([HEARTBEAT_RESPONSE])
     world.run(0.01)
     assert one.messages == []
 
@@ -142,8 +142,10 @@ def test_a_removed_member_is_told_so_only_when_it_may_go():
     assert one.transport.connected() == {2}
     assert 1 in two.transport.connected()
     assert 1 not in three.transport.connected()
-    founding = Raw(world, one).hello(member=2, expected=1, purpose=b"founding")
-    assert founding.answer()["refusal"] == RejectionCode.STRANGER.value
+    founding = RawPeerClient(world, one).hello(
+        member=2, expected=1, purpose=b"founding"
+    )
+    assert founding.hello_response()["refusal"] == RejectionCode.STRANGER.value
     one.is_removal_established = True
     one.transport.set_peers({})
     world.run(3)
@@ -155,14 +157,14 @@ def test_strangers_that_are_heard_are_bounded():
     world = leader_and_newcomer()
     _, two = world.members
     raws = [
-        Raw(world, two).hello(member=100 + each, expected=2)
+        RawPeerClient(world, two).hello(member=100 + each, expected=2)
         for each in range(REMOTES_MAX)
     ]
-    assert sum(not raw.ended for raw in raws) == REMOTES_MAX - 1  # and member 1
+    assert sum(not raw.closed for raw in raws) == REMOTES_MAX - 1  # and member 1
     raws[0].stream.abortConnection()
     world.run(0.01)
-    assert not Raw(world, two).hello(member=200, expected=2).ended
-    assert Raw(world, two).hello(member=201, expected=2).ended
+    assert not RawPeerClient(world, two).hello(member=200, expected=2).closed
+    assert RawPeerClient(world, two).hello(member=201, expected=2).closed
 
 
 def test_a_snapshot_comes_from_a_leader_that_is_not_known():
@@ -175,12 +177,15 @@ def test_a_snapshot_comes_from_a_leader_that_is_not_known():
     assert [type(each) for each in two.messages] == [InstallSnapshot]
     assert one.events.snapshots == [(2, True)]
     # But from nobody who has not spoken to us before.
-    raw = Raw(world, two).hello(member=9, expected=2, purpose=b"snapshot")
-    assert raw.answer()["refusal"] == b"stranger"
+    raw = RawPeerClient(world, two).hello(member=9, expected=2, purpose=b"snapshot")
+    assert raw.hello_response()["refusal"] == b"stranger"
 
 
 def test_one_that_dialled_takes_messages_of_the_other_alone():
-    for message in (ANSWER._replace(sender=3), ANSWER._replace(to=3)):
+    for message in (
+        HEARTBEAT_RESPONSE._replace(sender=3),
+        HEARTBEAT_RESPONSE._replace(to=3),
+    ):
         world = leader_and_newcomer()
         one, _ = world.members
         (client, server) = world.streams(one, world.members[1])[0]
@@ -193,14 +198,14 @@ def test_one_that_dialled_takes_messages_of_the_other_alone():
 def test_a_question_about_the_past_is_not_answered_with_messages():
     world = World().start()
     one, two = world.members
-    two.founders[1] = directory_id_of(1)
+    two.initial_members[1] = directory_id_of(1)
     found = []
     one.transport._dialer.dial(
         two.url, expected=2, purpose=ConnectionPurpose.FOUNDING
     ).addCallback(found.append)
     world.run(0.01)
     _, _, server = world.network.connections[-1]
-    server.protocol.send_batch(frame(encode_message(ANSWER)))
+    server.protocol.send_batch(frame(encode_message(HEARTBEAT_RESPONSE)))
     world.run(0.01)
     assert found[0].closed
     assert one.messages == []
@@ -259,7 +264,7 @@ def test_the_wrong_url_of_a_new_member_harms_nobody(log_lines):
     world = World(3).start()
     one, two, three = world.members
 
-    class Babbler(Raw):
+    class Babbler(RawPeerClient):
         def __init__(self):
             pass
 

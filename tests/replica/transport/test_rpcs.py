@@ -11,7 +11,7 @@ from kvd.replica.transport.box_connection import BOX_KEYS_MAX, REQUESTS_PER_READ
 from kvd.replica.transport.commands import Declined, Ping, Question, Received
 from tests.replica.transport.network import World
 from tests.replica.transport.test_garbage import box
-from tests.replica.transport.test_hello import Raw
+from tests.replica.transport.test_hello import RawPeerClient
 
 
 def connected():
@@ -87,22 +87,22 @@ def test_a_bug_in_a_responder_is_logged_and_drops_the_connection(logged_failures
 @pytest.mark.parametrize("excess", [0, 1])
 def test_the_requests_in_one_read_are_limited(excess):
     world = World().start()
-    raw = Raw(world, world.members[0]).hello()
+    raw = RawPeerClient(world, world.members[0]).hello()
     for _ in range(2):
         raw.write(box(_command=b"Ping", _ask=b"1") * (REQUESTS_PER_READ_MAX + excess))
-    assert raw.ended == bool(excess)
+    assert raw.closed == bool(excess)
 
 
 def test_a_box_that_repeats_one_key_is_limited():
     world = World().start()
-    raw = Raw(world, world.members[0]).hello()
-    assert not raw.write(b"\0\1a\0\0" * BOX_KEYS_MAX).ended
-    assert raw.write(b"\0\1a\0\0").ended
+    raw = RawPeerClient(world, world.members[0]).hello()
+    assert not raw.write(b"\0\1a\0\0" * BOX_KEYS_MAX).closed
+    assert raw.write(b"\0\1a\0\0").closed
 
 
 def test_the_starttls_command_of_amp_is_not_served():
     world = World().start()
-    raw = Raw(world, world.members[0]).hello()
+    raw = RawPeerClient(world, world.members[0]).hello()
     raw.received.clear()
-    assert raw.write(box(_command=b"StartTLS", _ask=b"2")).ended
+    assert raw.write(box(_command=b"StartTLS", _ask=b"2")).closed
     assert not raw.received

@@ -19,51 +19,51 @@ from kvd.replica.transport.commands import (
 )
 from kvd.replica.transport.snapshot_receiver import SnapshotStream
 from tests.replica.transport.network import META, World
-from tests.replica.transport.test_hello import Raw
+from tests.replica.transport.test_hello import RawPeerClient
 
 CONTENT = random.Random(1).randbytes(3 * CHUNK_BYTES * CHUNKS_IN_FLIGHT_MAX + 17)
-ASKED = InstallSnapshot(2, 1, 8, META)
+INSTALL_SNAPSHOT = InstallSnapshot(2, 1, 8, META)
 
 
-def ready(content=CONTENT, count=2, settings=None):
+def cluster_with_snapshot(content=CONTENT, count=2, settings=None):
     world = World(count, settings=settings).start()
     world.members[0].disk.snapshot = (META, content)
     return world, *world.members
 
 
 def test_a_snapshot_arrives_whole_and_is_durable_before_it_is_delivered():
-    world, one, two = ready()
+    world, one, two = cluster_with_snapshot()
     older = META.__class__(3, 1, META.configuration)
-    one.transport.send([ASKED._replace(meta=older)])
+    one.transport.send([INSTALL_SNAPSHOT._replace(meta=older)])
     while not two.messages:
         world.run(0.001)
         if two.disk.writers:
             assert (two.disk.writers[0].state == "committed") == bool(two.messages)
     # The meta is that of the file, not that of the message.
-    assert two.messages == [ASKED]
+    assert two.messages == [INSTALL_SNAPSHOT]
     (writer,) = two.disk.writers
     assert writer.meta == META
     assert bytes(writer.content) == CONTENT
     world.run(1)
     assert one.events.snapshots == [(2, True)]
     assert one.disk.readers[0].closed
-    assert two.messages == [ASKED]
+    assert two.messages == [INSTALL_SNAPSHOT]
     assert one.transport.peers()[0].counts.sent_bytes == len(CONTENT)
 
 
 @pytest.mark.parametrize("size", [0, 1, CHUNK_BYTES, CHUNK_BYTES + 1, 5 << 20])
 def test_a_snapshot_of_any_size_arrives(size):
     content = bytes(size)
-    world, one, two = ready(content)
-    one.transport.send([ASKED])
+    world, one, two = cluster_with_snapshot(content)
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(1)
     assert bytes(two.disk.writers[0].content) == content
     assert one.events.snapshots == [(2, True)]
 
 
 def test_no_box_of_a_snapshot_is_over_the_bound_of_amp():
-    world, one, _two = ready()
-    one.transport.send([ASKED])
+    world, one, _two = cluster_with_snapshot()
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(1)
     (_, client, _) = world.network.connections[-1]
     boxes = amp.parseString(bytes(client.written))
@@ -73,8 +73,8 @@ def test_no_box_of_a_snapshot_is_over_the_bound_of_amp():
 
 
 def test_messages_overtake_a_snapshot():
-    world, one, two = ready(bytes(20 << 20))
-    one.transport.send([ASKED])
+    world, one, two = cluster_with_snapshot(bytes(20 << 20))
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.005)
     rounds = 0
     while not any(isinstance(each, InstallSnapshot) for each in two.messages):
@@ -87,7 +87,7 @@ def test_messages_overtake_a_snapshot():
 
 
 def chunks_in_flight_when_the_disk_stalls(world, one, two):
-    one.transport.send([ASKED])
+    one.transport.send([INSTALL_SNAPSHOT])
     while not (two.disk.writers and two.disk.writers[0].content):
         world.run(0.0001)
     two.disk.delay_seconds = 3600
@@ -97,7 +97,9 @@ def chunks_in_flight_when_the_disk_stalls(world, one, two):
 
 
 def test_several_mebibytes_of_a_snapshot_are_in_flight_and_no_more():
-    in_flight = chunks_in_flight_when_the_disk_stalls(*ready(bytes(20 << 20)))
+    in_flight = chunks_in_flight_when_the_disk_stalls(
+        *cluster_with_snapshot(bytes(20 << 20))
+    )
     assert in_flight == CHUNKS_IN_FLIGHT_MAX
     assert in_flight * CHUNK_BYTES >= 4 << 20
 
@@ -106,34 +108,37 @@ def test_a_receiver_that_names_no_window_gets_the_window_of_kvd_1_0(monkeypatch)
     monkeypatch.setattr(
         "kvd.replica.transport.inbound_connection.CHUNKS_IN_FLIGHT_MAX", None
     )
-    assert chunks_in_flight_when_the_disk_stalls(*ready(bytes(20 << 20))) == 8
+    assert (
+        chunks_in_flight_when_the_disk_stalls(*cluster_with_snapshot(bytes(20 << 20)))
+        == 8
+    )
 
 
 def test_a_second_request_while_one_streams_changes_nothing():
-    world, one, two = ready()
-    one.transport.send([ASKED])
+    world, one, two = cluster_with_snapshot()
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.004)
-    one.transport.send([ASKED, ASKED])
+    one.transport.send([INSTALL_SNAPSHOT, INSTALL_SNAPSHOT])
     world.run(1)
     assert one.events.snapshots == [(2, True)]
     assert len(two.disk.writers) == 1
-    one.transport.send([ASKED])
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(1)
     assert one.events.snapshots == [(2, True)] * 2
 
 
 def test_the_end_is_never_told_within_send():
-    world, one, _two = ready()
+    world, one, _two = cluster_with_snapshot()
     one.disk.snapshot = None
-    one.transport.send([ASKED])
+    one.transport.send([INSTALL_SNAPSHOT])
     assert one.events.snapshots == []
     world.run(1)
     assert one.events.snapshots == [(2, False)]
 
 
 def test_a_lost_connection_aborts_on_both_sides(log_lines):
-    world, one, two = ready(bytes(10 << 20))
-    one.transport.send([ASKED])
+    world, one, two = cluster_with_snapshot(bytes(10 << 20))
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.01)
     (_, _client, server) = world.network.connections[-1]
     server.abortConnection()
@@ -147,8 +152,8 @@ def test_a_lost_connection_aborts_on_both_sides(log_lines):
 
 
 def test_a_stalled_sender_is_given_up():
-    world, one, two = ready(bytes(10 << 20))
-    one.transport.send([ASKED])
+    world, one, two = cluster_with_snapshot(bytes(10 << 20))
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.005)
     one.disk.delay_seconds = 3600
     world.run(14)
@@ -162,8 +167,8 @@ def test_a_stalled_sender_is_given_up():
 
 
 def test_a_stalled_receiver_is_given_up(log_lines):
-    world, one, two = ready(bytes(10 << 20))
-    one.transport.send([ASKED])
+    world, one, two = cluster_with_snapshot(bytes(10 << 20))
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.005)
     two.disk.delay_seconds = 3600
     world.run(14)
@@ -179,22 +184,22 @@ def test_a_stalled_receiver_is_given_up(log_lines):
 
 
 def test_a_long_commit_is_waited_for():
-    world, one, two = ready()
-    one.transport.send([ASKED])
+    world, one, two = cluster_with_snapshot()
+    one.transport.send([INSTALL_SNAPSHOT])
     while not two.disk.writers or two.disk.writers[0].state != "committing":
         if two.disk.writers and len(two.disk.writers[0].content) == len(CONTENT):
             two.disk.delay_seconds = 100
         world.run(0.0005)
     world.run(110)
     assert one.events.snapshots == [(2, True)]
-    assert two.messages == [ASKED]
+    assert two.messages == [INSTALL_SNAPSHOT]
 
 
 def test_a_snapshot_that_does_not_fit_is_declined_and_tried_again_when_asked(log_lines):
-    world, one, two = ready(bytes(10 << 20))
+    world, one, two = cluster_with_snapshot(bytes(10 << 20))
     two.disk.full = True
     for _ in range(3):
-        one.transport.send([ASKED])
+        one.transport.send([INSTALL_SNAPSHOT])
         world.run(5)
     assert one.events.snapshots == [], "Raft takes it for lost, and tries in a minute"
     assert two.messages == []
@@ -208,15 +213,15 @@ def test_a_snapshot_that_does_not_fit_is_declined_and_tried_again_when_asked(log
     )
     assert two.transport.connected() == {1}
     two.disk.full = False
-    one.transport.send([ASKED])
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(30)
     assert one.events.snapshots == [(2, True)]
-    assert two.messages == [ASKED]
+    assert two.messages == [INSTALL_SNAPSHOT]
 
 
 def test_a_disk_that_fills_up_in_the_last_moment_declines_it_too():
-    world, one, two = ready()
-    one.transport.send([ASKED])
+    world, one, two = cluster_with_snapshot()
+    one.transport.send([INSTALL_SNAPSHOT])
     while not two.disk.writers or len(two.disk.writers[0].content) < len(CONTENT):
         world.run(0.0005)
     two.disk.full = True
@@ -226,8 +231,8 @@ def test_a_disk_that_fills_up_in_the_last_moment_declines_it_too():
 
 
 def test_a_disk_that_fails_ends_the_stream_and_delivers_nothing(log_lines):
-    world, one, two = ready(bytes(10 << 20))
-    one.transport.send([ASKED])
+    world, one, two = cluster_with_snapshot(bytes(10 << 20))
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.01)
     two.disk.broken = True
     world.run(1)
@@ -241,8 +246,8 @@ def test_a_disk_that_fails_ends_the_stream_and_delivers_nothing(log_lines):
 
 
 def test_a_disk_that_fails_at_the_sender_ends_the_stream():
-    world, one, two = ready(bytes(10 << 20))
-    one.transport.send([ASKED])
+    world, one, two = cluster_with_snapshot(bytes(10 << 20))
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.01)
     one.disk.broken = True
     world.run(1)
@@ -275,8 +280,8 @@ GOOD = hashlib.sha256(b"0123456789").digest()
 
 
 def test_a_stream_by_hand_is_taken():
-    world, one, _two = ready()
-    raw = Raw(world, one).hello(purpose=b"snapshot")
+    world, one, _two = cluster_with_snapshot()
+    raw = RawPeerClient(world, one).hello(purpose=b"snapshot")
     raw.write(start_box()).write(chunk_box(b"01234")).write(chunk_box(b"56789", b"4"))
     raw.write(end_box(GOOD))
     assert one.messages == [InstallSnapshot(1, 2, 8, META)]
@@ -306,10 +311,10 @@ def test_a_stream_by_hand_is_taken():
     ],
 )
 def test_a_stream_that_breaks_the_rules_ends_and_leaves_nothing(boxes):
-    world, one, _two = ready()
-    raw = Raw(world, one).hello(purpose=b"snapshot")
+    world, one, _two = cluster_with_snapshot()
+    raw = RawPeerClient(world, one).hello(purpose=b"snapshot")
     raw.write(b"".join(boxes))
-    assert raw.ended
+    assert raw.closed
     assert one.messages == []
     world.run(1)
     assert [each.state for each in one.disk.writers if each.state != "aborted"] == []
@@ -328,13 +333,13 @@ def test_a_receiver_that_checks_nothing_would_be_noticed(monkeypatch):
 
 
 def test_a_new_stream_takes_the_place_of_an_older_one():
-    world, one, _two = ready()
-    first = Raw(world, one).hello(purpose=b"snapshot")
+    world, one, _two = cluster_with_snapshot()
+    first = RawPeerClient(world, one).hello(purpose=b"snapshot")
     first.write(start_box()).write(chunk_box(b"01234"))
     one.disk.delay_seconds = 0.5
-    second = Raw(world, one).hello(purpose=b"snapshot")
+    second = RawPeerClient(world, one).hello(purpose=b"snapshot")
     second.write(start_box() + chunk_box(b"0123456789") + end_box(GOOD))
-    assert first.ended
+    assert first.closed
     world.run(5)
     # The disk refuses a second writer while the first is not gone (see network.py).
     assert [each.state for each in one.disk.writers] == ["aborted", "committed"]
@@ -342,32 +347,32 @@ def test_a_new_stream_takes_the_place_of_an_older_one():
 
 
 def test_an_older_leader_does_not_displace_a_newer_one():
-    world, one, *_ = ready(count=3)
-    newer = Raw(world, one).hello(purpose=b"snapshot", member=3)
+    world, one, *_ = cluster_with_snapshot(count=3)
+    newer = RawPeerClient(world, one).hello(purpose=b"snapshot", member=3)
     newer.write(start_box(InstallSnapshot(1, 3, 9, META)))
-    older = Raw(world, one).hello(purpose=b"snapshot")
+    older = RawPeerClient(world, one).hello(purpose=b"snapshot")
     older.write(start_box(InstallSnapshot(1, 2, 8, META)))
-    assert older.ended
-    assert not newer.ended
+    assert older.closed
+    assert not newer.closed
 
 
 def test_a_stream_replaced_before_it_could_begin_leaves_nothing():
-    world, one, _two = ready()
+    world, one, _two = cluster_with_snapshot()
     raws = []
     one.disk.delay_seconds = 0.1
     for _ in range(4):
-        raws.append(Raw(world, one).hello(purpose=b"snapshot"))
+        raws.append(RawPeerClient(world, one).hello(purpose=b"snapshot"))
         raws[-1].write(start_box() + chunk_box(b"01234"))
     world.run(1)
-    assert [raw.ended for raw in raws] == [True, True, True, False]
+    assert [raw.closed for raw in raws] == [True, True, True, False]
     raws[-1].write(chunk_box(b"56789") + end_box(GOOD))
     world.run(10)
     assert one.messages == [InstallSnapshot(1, 2, 8, META)]
 
 
 def test_a_member_that_is_forgotten_gets_no_snapshot_any_more():
-    world, one, two = ready(bytes(20 << 20))
-    one.transport.send([ASKED])
+    world, one, two = cluster_with_snapshot(bytes(20 << 20))
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.01)
     one.transport.set_peers({})
     world.run(1)
@@ -376,8 +381,8 @@ def test_a_member_that_is_forgotten_gets_no_snapshot_any_more():
 
 
 def test_stop_gives_up_what_streams_in_and_out():
-    world, one, two = ready(bytes(20 << 20))
-    one.transport.send([ASKED])
+    world, one, two = cluster_with_snapshot(bytes(20 << 20))
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.01)
     stopped = []
     two.disk.delay_seconds = 0.1
@@ -394,9 +399,9 @@ def test_stop_gives_up_what_streams_in_and_out():
 
 @pytest.mark.parametrize("when", [0.0, 0.0005, 0.0015, 0.0025])
 def test_giving_up_early_ends_cleanly(when):
-    world, one, two = ready()
+    world, one, two = cluster_with_snapshot()
     world.network.unreachable.add(two.url)
-    one.transport.send([ASKED])
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(when)
     one.transport.set_peers({})
     world.run(5)
@@ -419,8 +424,8 @@ def test_the_request_of_a_closed_connection_fails():
 
 
 def test_a_stream_lost_during_its_commit_delivers_nothing():
-    world, one, two = ready()
-    one.transport.send([ASKED])
+    world, one, two = cluster_with_snapshot()
+    one.transport.send([INSTALL_SNAPSHOT])
     while not two.disk.writers or two.disk.writers[0].state != "committing":
         if two.disk.writers and len(two.disk.writers[0].content) == len(CONTENT):
             two.disk.delay_seconds = 1
@@ -431,14 +436,14 @@ def test_a_stream_lost_during_its_commit_delivers_nothing():
     assert one.events.snapshots == [(2, False)]
     assert two.messages == []
     assert two.disk.writers[0].state == "forgotten"
-    one.transport.send([ASKED])
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(10)
-    assert two.messages == [ASKED]
+    assert two.messages == [INSTALL_SNAPSHOT]
 
 
 def test_an_error_of_our_own_while_receiving_ends_the_stream(logged_failures):
-    world, one, two = ready(bytes(10 << 20))
-    one.transport.send([ASKED])
+    world, one, two = cluster_with_snapshot(bytes(10 << 20))
+    one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.005)
     two.disk.writers[0].write = lambda chunk: fail(ZeroDivisionError())
     world.run(1)

@@ -73,8 +73,8 @@ def test_what_goes_to_and_comes_from_each_member_is_counted():
     before = two.transport.peers()[0].received_bytes
     world.run(2)
     assert two.transport.peers()[0].received_bytes > before > 1000
-    two.knows(two, three)
-    two.knows(one, two, three)
+    two.set_known_peers(two, three)
+    two.set_known_peers(one, two, three)
     world.run(0.001)
     assert two.transport.peers()[0].received_bytes < 1000
 
@@ -369,7 +369,7 @@ def test_a_message_that_no_peer_would_take_is_dropped_here(log_lines):
 def test_messages_to_unknown_and_unconnected_members_are_dropped():
     world = World()
     one, two = world.members
-    one.knows(two)
+    one.set_known_peers(two)
     one.transport.start()
     one.transport.send([heartbeat(1), heartbeat(1, to=99)])
     assert one.events.unreachable_ids == []  # never within send
@@ -382,7 +382,7 @@ def test_reconnect_backs_off_with_jitter_and_up_to_a_bound():
     one, two = world.members
     chances = iter([0.0, 1.0] * 1000)
     one = Member(world.network, 1, random=lambda: next(chances))
-    one.knows(two)
+    one.set_known_peers(two)
     del world.network.listening[two.url]
     one.transport.start()
     world.run(60)
@@ -395,7 +395,7 @@ def test_reconnect_backs_off_with_jitter_and_up_to_a_bound():
 def test_several_urls_are_tried_in_turn_without_waiting_between_them():
     world = World()
     one, two = world.members
-    two.knows(one).transport.start()
+    two.set_known_peers(one).transport.start()
     one.transport.set_peers({2: ("http://gone:1", "nonsense", two.url)})
     one.transport.start()
     world.run(0.01)
@@ -407,13 +407,13 @@ def test_a_connection_attempt_without_an_answer_ends():
     world = World()
     one, two = world.members
     world.network.unreachable.add(two.url)
-    one.knows(two).transport.start()
+    one.set_known_peers(two).transport.start()
     world.run(2.9)
     assert len(world.network.attempts) == 1
     world.run(0.2)
     assert len(world.network.attempts) == 2
     world.network.unreachable.clear()
-    two.knows(one).transport.start()
+    two.set_known_peers(one).transport.start()
     world.run(5)
     assert one.transport.connected() == {2}
 
@@ -422,10 +422,10 @@ def test_a_peer_that_dials_us_is_dialled_at_once():
     settings = PeerSettings(backoff_first_seconds=60, backoff_max_seconds=60)
     world = World(settings=settings)
     one, two = world.members
-    one.knows(two).transport.start()
+    one.set_known_peers(two).transport.start()
     world.run(1)
     assert one.transport.connected() == frozenset()
-    two.knows(one).transport.start()
+    two.set_known_peers(one).transport.start()
     world.run(0.1)
     assert two.transport.connected() == {1}
     assert one.transport.connected() == {2}
@@ -468,7 +468,7 @@ def test_peer_url_update_reconnects():
 def test_new_urls_interrupt_an_attempt_and_a_wait():
     world = World()
     one, two = world.members
-    two.knows(one).transport.start()
+    two.set_known_peers(one).transport.start()
     elsewhere = "http://elsewhere:2380"
     world.network.unreachable.add(elsewhere)
     one.transport.set_peers({2: (elsewhere,)})
@@ -482,7 +482,7 @@ def test_new_urls_interrupt_an_attempt_and_a_wait():
 def test_a_member_without_urls_is_waited_for():
     world = World()
     one, two = world.members
-    two.knows(one).transport.start()
+    two.set_known_peers(one).transport.start()
     one.transport.set_peers({2: ()})
     one.transport.start()
     world.run(10)
@@ -564,7 +564,7 @@ def test_an_endpoint_that_fails_in_its_own_way_is_a_failed_attempt(log_lines):
             return fail(OSError("no route"))
 
     one.transport._dialer._connect = lambda url: Broken()
-    one.knows(two).transport.start()
+    one.set_known_peers(two).transport.start()
     world.run(1)
     assert any("OSError: no route" in line for line in log_lines)
     assert one.transport.connected() == frozenset()

@@ -46,7 +46,7 @@ class ScriptedAgreement:
         self.waiting = []
         self.result = None
         founding = BootstrapAgreement(
-            bootstrap_list=state_with_only_self(1).founders,
+            bootstrap_list=state_with_only_self(1).initial_members,
             directory_id=0xF1,
             others={2: "two at http://m2:2380", 3: "three at http://m3:2380"},
             query=self.query,
@@ -243,7 +243,7 @@ class SimulatedMember:
         is_known = self.kept.directory_ids.get(self.member_id) == self.directory_id
         if not is_known:
             self.directory_id = self.world.random.randrange(1, 1 << 64)
-        others = {member: str(member) for member in self.world.founders}
+        others = {member: str(member) for member in self.world.initial_members}
         del others[self.member_id]
         self.told = InitialMembers(
             {self.member_id: self.directory_id if is_known else UNKNOWN},
@@ -287,7 +287,7 @@ class SimulatedMember:
         """Bootstrap, and count the peers that depend on this member's lost data."""
         self.world.begun += 1
         self.life = self.world.begun
-        for other in self.world.founders.values():
+        for other in self.world.initial_members.values():
             for member_id, life in other.met:
                 if member_id == self.member_id and life != self.life:
                     self.world.forgotten += 1
@@ -300,9 +300,9 @@ class World:
         self.random = Random(seed)
         self.clock = Clock()
         self.begun = self.forgotten = self.differing = 0
-        self.founders = {}
+        self.initial_members = {}
         for member_id in range(1, count + 1):
-            self.founders[member_id] = SimulatedMember(self, member_id)
+            self.initial_members[member_id] = SimulatedMember(self, member_id)
 
     def respond(self, asker, folder_id, member_id):
         done = Deferred()
@@ -312,7 +312,7 @@ class World:
         )
 
         def judged():
-            other = self.founders[member_id]
+            other = self.initial_members[member_id]
             if not other.up:
                 answer = SILENT
             elif other.life and other.kept.directory_ids.get(asker) != folder_id:
@@ -342,7 +342,7 @@ class World:
     def run(self, steps):
         for _ in range(steps):
             self.advance(self.random.random() * 0.6)
-            member = self.random.choice(list(self.founders.values()))
+            member = self.random.choice(list(self.initial_members.values()))
             if not member.up:
                 member.start()
             elif self.random.random() < 0.3:
@@ -352,12 +352,14 @@ class World:
                 else:
                     member.roll_back_disk()
             self._record_peers()
-        for member in self.founders.values():
+        for member in self.initial_members.values():
             if member.up:
                 member.stop()
 
     def _record_peers(self):
-        begun = [item for item in self.founders.values() if item.up and item.life]
+        begun = [
+            item for item in self.initial_members.values() if item.up and item.life
+        ]
         for one in begun:
             one.met |= {(item.member_id, item.life) for item in begun}
             self.differing += one.kept != begun[0].kept

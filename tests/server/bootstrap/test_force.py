@@ -45,7 +45,13 @@ from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord, member_id_of
 from tests.replica.apply.conftest import NOW, Machines
-from tests.replica.storage.fakes import IDENTITY, Machine, PowerCut, entry, seeded
+from tests.replica.storage.fakes import (
+    IDENTITY,
+    PowerCut,
+    StorageFixture,
+    entry,
+    seeded,
+)
 from tests.server.test_service import (
     CONFIG,
     GET,
@@ -399,7 +405,7 @@ def three_member_records():
 
 def bootstrapped_storage(*, snapshot=False):
     """Return the storage of one of three members, with two uncommitted entries."""
-    machine = Machine().open()
+    machine = StorageFixture().open()
     state, entries = bootstrap_log(three_member_records())
     machine.save(state, entries)
     machine.save(HardState(term=2, vote=2, commit=5), [entry(4, 2), entry(5, 2)])
@@ -556,7 +562,7 @@ def storage_from_backup(snapshot):
         )
     )
     machine.close()
-    other = Machine(machine.disk)
+    other = StorageFixture(machine.disk)
     other.settings = StorageSettings(data_dir="/backup", segment_bytes=1)
     other.look()
     return other
