@@ -1,4 +1,4 @@
-"""A cluster that is not there: a test gives each answer, or takes it away."""
+"""A fake cluster for client tests, in which the test controls each response."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ A, B, C = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3))
 
 @implementer(IResponse)
 class FakeResponse:
-    """Its body comes when the test says so."""
+    """A fake HTTP response whose body the test delivers in chunks."""
 
     version = (b"HTTP", 1, 1)
     phrase = b"said"
@@ -61,7 +61,7 @@ class FakeResponse:
 
 @attrs.define
 class Asked:
-    """One request, and what the test makes of it."""
+    """A recorded request, which the test responds to or fails."""
 
     method: str
     endpoint: str
@@ -72,7 +72,9 @@ class Asked:
     cancelled: bool = False
 
     def answer(self, status=200, document=None, **headers):
-        """All of an answer; a document that is bytes is sent as it is."""
+        """
+        Send a complete response. A ``bytes`` document is sent without JSON encoding.
+        """
         response = self.begin(status, **headers)
         data = document
         if not isinstance(document, bytes):
@@ -81,7 +83,7 @@ class Asked:
         response.end()
 
     def begin(self, status=200, **headers):
-        """An answer without its body."""
+        """Send the response headers, and return the response to write the body to."""
         named = {
             f"X-{name.replace('_', '-')}": value for name, value in headers.items()
         }
@@ -90,7 +92,7 @@ class Asked:
         return response
 
     def refuse(self):
-        """Refuse the connection, as where no process listens."""
+        """Fail the request with a connection error, so that it was never sent."""
         self.outcome.errback(ConnectError())
 
     def break_off(self):
@@ -99,7 +101,7 @@ class Asked:
 
 
 class Cluster:
-    """In the place of treq: keeps what was asked."""
+    """A fake treq client that records requests instead of sending them."""
 
     def __init__(self):
         self.asked = []
@@ -132,7 +134,7 @@ class Cluster:
 
     @property
     def endpoints(self):
-        """The endpoints that were asked, in that order."""
+        """The endpoint of each recorded request, in order."""
         return [each.endpoint for each in self.asked]
 
 

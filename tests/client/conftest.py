@@ -1,4 +1,4 @@
-"""Clients of a cluster that is not there."""
+"""Provides a fake cluster for the v2 client's tests."""
 
 import pytest
 

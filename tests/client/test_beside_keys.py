@@ -1,4 +1,4 @@
-"""Members, users, roles, statistics: what is asked, and what is made of the answers."""
+"""Tests the client's requests and results for members, users, roles and statistics."""
 
 import json
 
@@ -142,7 +142,9 @@ ASKED = [
 
 
 @pytest.mark.parametrize(("ask", "asked", "answered"), ASKED)
-def test_a_method_is_one_request_and_one_value(cluster, ask, asked, answered):
+def test_each_admin_method_sends_one_request_and_parses_its_response(
+    cluster, ask, asked, answered
+):
     outcome = ask(cluster.client())
     method, target, document = asked
     assert (cluster.last.method, cluster.last.target) == (method, target)
@@ -159,7 +161,7 @@ NO_ROLE = {"message": "auth: Role r does not exist."}
 
 
 @pytest.mark.parametrize(("status", "found"), [(200, ANN), (404, NO_ROLE)])
-def test_a_user_that_exists_is_not_created_again_but_has_the_password_changed(
+def test_existing_user_cannot_be_created_but_can_change_password(
     cluster, status, found
 ):
     auth = cluster.client().auth
@@ -176,7 +178,7 @@ def test_a_user_that_exists_is_not_created_again_but_has_the_password_changed(
     assert json.loads(cluster.last.body) == {"user": "ann", "password": "pw"}
 
 
-def test_a_user_that_does_not_exist_is_created_but_has_no_password_to_change(cluster):
+def test_missing_user_can_be_created_but_cannot_change_password(cluster):
     auth = cluster.client().auth
     changed = auth.change_password("ann", "pw")
     cluster.last.answer(404, NO_ANN)
@@ -190,7 +192,7 @@ def test_a_user_that_does_not_exist_is_created_but_has_no_password_to_change(clu
     assert json.loads(cluster.last.body) == {"user": "ann", "password": "pw"}
 
 
-def test_a_user_that_may_not_be_looked_for_is_not_written(cluster):
+def test_user_is_not_written_when_its_lookup_is_denied(cluster):
     auth = cluster.client().auth
     for ask in (auth.create_user, auth.change_password):
         outcome = ask("ann", "pw")
@@ -200,7 +202,7 @@ def test_a_user_that_may_not_be_looked_for_is_not_written(cluster):
     assert [each.method for each in cluster.asked] == ["GET", "GET"]
 
 
-def test_a_refusal_has_the_servers_words(cluster):
+def test_rejection_includes_the_servers_message(cluster):
     added = cluster.client().members.add(["http://p"])
     cluster.last.answer(409, b'{"message":"membership: peerURL exists"}')
     with pytest.raises(RequestRejected, match="409: membership: peerURL exists"):
@@ -211,7 +213,7 @@ def test_a_refusal_has_the_servers_words(cluster):
         result(asked)
 
 
-def test_one_member_can_be_asked_for_its_health(cluster):
+def test_health_checks_only_the_given_member(cluster):
     client = cluster.client()
     asked = client.health(C)
     assert cluster.last.endpoint == C
@@ -224,7 +226,7 @@ def test_one_member_can_be_asked_for_its_health(cluster):
     assert cluster.endpoints == [C, B]
 
 
-def test_an_unknown_leader_is_asked_of_all_endpoints(cluster):
+def test_leader_lookup_tries_all_endpoints_during_an_election(cluster):
     asked = cluster.client().members.leader()
     for _ in range(3):
         cluster.last.answer(503, b'{"message":"During election"}')
@@ -233,7 +235,7 @@ def test_an_unknown_leader_is_asked_of_all_endpoints(cluster):
     assert cluster.endpoints == [A, B, C]
 
 
-def test_names_and_statistics_that_cannot_be_are_not_asked_for(cluster):
+def test_invalid_user_names_and_stats_kinds_send_no_request(cluster):
     client = cluster.client()
     for name in ("", ".", ".."):
         with pytest.raises(ValueError, match="name"):

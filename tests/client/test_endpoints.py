@@ -1,4 +1,4 @@
-"""The list of endpoints: given, and learned from the members."""
+"""Tests configured endpoints, and the discovery of endpoints from the member list."""
 
 import pytest
 from twisted.internet.testing import MemoryReactorClock
@@ -17,7 +17,7 @@ from tests.client.cluster import A, B, C, event, result
         (" http://[::1]:2379 ", "http://[::1]:2379"),
     ],
 )
-def test_an_endpoint_is_a_scheme_a_host_and_a_port(url, endpoint):
+def test_endpoint_is_normalized_to_scheme_host_and_port(url, endpoint):
     assert normalize_endpoint(url) == endpoint
 
 
@@ -36,12 +36,12 @@ def test_an_endpoint_is_a_scheme_a_host_and_a_port(url, endpoint):
         "http://" + "a" * 70,
     ],
 )
-def test_what_leads_nowhere_is_not_taken(url):
+def test_invalid_endpoint_url_is_rejected(url):
     with pytest.raises(ValueError, match="http"):
         normalize_endpoint(url)
 
 
-def test_there_is_at_least_one_and_no_more_than_the_limit():
+def test_endpoint_count_must_be_between_one_and_the_limit():
     with pytest.raises(ValueError, match="at least one endpoint"):
         Endpoints([], Limits())
     with pytest.raises(ValueError, match="more than 2"):
@@ -58,7 +58,7 @@ def members(*urls):
     }
 
 
-def test_members_are_discovered_beside_what_was_given(cluster):
+def test_sync_adds_discovered_endpoints_to_configured_ones(cluster):
     client = cluster.client(A)
     synced = client.sync()
     assert cluster.last.target == "/v2/members"
@@ -69,21 +69,21 @@ def test_members_are_discovered_beside_what_was_given(cluster):
     assert result(synced) == (A, C)
 
 
-def test_no_more_are_discovered_than_the_limit(cluster):
+def test_discovered_endpoints_are_capped_at_the_limit(cluster):
     client = cluster.client(A, limits=Limits(endpoints_max=2))
     client.sync()
     cluster.last.answer(200, members(B, C))
     assert client.endpoints == (A, B)
 
 
-def test_nothing_is_discovered_that_has_no_tls_where_all_have_it(cluster):
+def test_plain_http_endpoints_are_ignored_when_all_configured_use_tls(cluster):
     client = cluster.client("https://a")
     client.sync()
     cluster.last.answer(200, members("http://b", "https://c"))
     assert client.endpoints == ("https://a:443", "https://c:443")
 
 
-def test_members_are_asked_for_again_after_a_while(cluster):
+def test_endpoints_are_synced_again_after_sync_seconds(cluster):
     client = cluster.client(A, sync_seconds=60)
     first = client.get("/k")
     assert cluster.last.target == "/v2/members"
@@ -103,7 +103,7 @@ def test_members_are_asked_for_again_after_a_while(cluster):
 
 
 @pytest.mark.parametrize("host", ["10.0.0.7", "[fd::7]"])
-def test_an_endpoint_may_be_an_address_of_either_kind(host):
+def test_endpoint_may_be_an_ipv4_or_ipv6_address(host):
     reactor = MemoryReactorClock()
     asked = Client(reactor, [f"http://{host}:2379"]).get("/a")
     ((_, port, *_),) = reactor.tcpClients

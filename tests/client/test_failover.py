@@ -1,4 +1,4 @@
-"""Failover: the next endpoint, and requests that must not be sent again."""
+"""Tests when a request fails over to the next endpoint, and when it must not."""
 
 import pytest
 from OpenSSL.SSL import Error as OpenSslError
@@ -45,7 +45,7 @@ def test_a_write_that_was_not_sent_goes_to_the_next_endpoint(cluster, write):
 
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
-def test_a_write_whose_answer_is_lost_is_not_sent_again(cluster, write):
+def test_write_with_lost_response_is_not_resent(cluster, write):
     written = write(cluster.client())
     cluster.last.break_off()
     with pytest.raises(OutcomeUnknown) as said:
@@ -55,7 +55,7 @@ def test_a_write_whose_answer_is_lost_is_not_sent_again(cluster, write):
 
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
-def test_a_write_that_a_server_fails_at_is_unknown(cluster, write):
+def test_write_that_gets_status_500_has_unknown_outcome(cluster, write):
     written = write(cluster.client())
     cluster.last.answer(500, refusal(300, "Raft Internal Error", "timed out", 0))
     with pytest.raises(OutcomeUnknown, match=r"status 500.*timed out"):
@@ -63,7 +63,7 @@ def test_a_write_that_a_server_fails_at_is_unknown(cluster, write):
     assert cluster.endpoints == [A]
 
 
-def test_a_write_that_half_an_answer_came_to_is_unknown(cluster):
+def test_write_with_truncated_response_has_unknown_outcome(cluster):
     written = cluster.client().set("/k", "v")
     response = cluster.last.begin(200)
     response.piece(b'{"act')
@@ -85,7 +85,7 @@ def test_a_read_is_tried_once_at_each_endpoint(cluster):
     assert [each.problem for each in said.value.attempts][2] == "status 500: no"
 
 
-def test_the_one_that_answered_is_asked_first(cluster):
+def test_endpoint_that_responded_last_is_tried_first(cluster):
     client = cluster.client()
     read = client.get("/k")
     cluster.last.refuse()
@@ -96,7 +96,7 @@ def test_the_one_that_answered_is_asked_first(cluster):
     assert client.endpoints == (B, C, A)
 
 
-def test_a_refusal_is_an_answer(cluster):
+def test_error_response_does_not_cause_failover(cluster):
     read = cluster.client().get("/k")
     cluster.last.answer(404, refusal(100, "Key not found"))
     with pytest.raises(KeyNotFound):
@@ -104,7 +104,7 @@ def test_a_refusal_is_an_answer(cluster):
     assert cluster.endpoints == [A]
 
 
-def test_an_endpoint_that_does_not_answer_in_time_is_left(cluster):
+def test_read_fails_over_when_an_endpoint_times_out(cluster):
     client = cluster.client(limits=Limits(request_seconds=3))
     read = client.get("/k")
     cluster.clock.advance(2.9)
@@ -122,7 +122,7 @@ def test_an_endpoint_that_does_not_answer_in_time_is_left(cluster):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_the_time_is_for_head_and_body_together(cluster):
+def test_request_timeout_covers_headers_and_body_together(cluster):
     client = cluster.client(limits=Limits(request_seconds=3))
     client.get("/k")
     cluster.clock.advance(2)
@@ -131,7 +131,7 @@ def test_the_time_is_for_head_and_body_together(cluster):
     assert response.dropped
 
 
-def test_an_endless_answer_is_dropped(cluster):
+def test_oversized_response_is_dropped_without_failover(cluster):
     client = cluster.client(A, B, limits=Limits(body_bytes_max=10))
     for ask in (lambda: client.set("/k", "v"), lambda: client.get("/k")):
         asked = ask()
@@ -140,12 +140,12 @@ def test_an_endless_answer_is_dropped(cluster):
         assert waiting(asked)
         response.piece(b"x")
         assert response.dropped
-        # No other member's would be shorter.
+        # Any other member would send the same oversized response.
         with pytest.raises(BadResponse, match="larger than 10 bytes"):
             result(asked)
 
 
-def test_an_answer_of_something_else_is_not_believed(cluster):
+def test_malformed_response_raises_bad_response(cluster):
     for document in (b"<html>", b"[]", b'{"action": 1}', b"[" * 100_000):
         read = cluster.client().get("/k")
         cluster.last.answer(200, document)
@@ -153,7 +153,7 @@ def test_an_answer_of_something_else_is_not_believed(cluster):
             result(read)
 
 
-def test_cancelling_stops_the_request_and_no_other_one_begins(cluster):
+def test_canceling_aborts_the_request_without_failover(cluster):
     read = cluster.client().get("/k")
     read.cancel()
     with pytest.raises(CancelledError):
@@ -169,7 +169,7 @@ def test_cancelling_stops_the_request_and_no_other_one_begins(cluster):
     response.end(ConnectionLost())
 
 
-def test_a_handshake_that_failed_sent_nothing(cluster):
+def test_write_fails_over_after_a_failed_tls_handshake(cluster):
     written = cluster.client("https://a", "https://b").set("/k", "v")
     reason = [("SSL routines", "", "certificate verify failed")]
     rejected = ResponseNeverReceived([Failure(OpenSslError(reason))])
@@ -180,7 +180,7 @@ def test_a_handshake_that_failed_sent_nothing(cluster):
     assert cluster.endpoints == ["https://a:443", "https://b:443"]
 
 
-def test_a_connection_that_broke_inside_tls_may_have_sent_it(cluster):
+def test_tls_error_after_the_handshake_gives_unknown_outcome(cluster):
     for args in (([("", "", "bad record mac")],), (), (-1, "Unexpected EOF")):
         written = cluster.client().set("/k", "v")
         failure = Failure(OpenSslError(*args))
@@ -189,7 +189,7 @@ def test_a_connection_that_broke_inside_tls_may_have_sent_it(cluster):
             result(written)
 
 
-def test_requests_under_way_have_a_limit(cluster):
+def test_pending_max_limits_requests_in_flight(cluster):
     client = cluster.client(limits=Limits(pending_max=2))
     first = client.get("/a")
     client.get("/b")
@@ -211,7 +211,7 @@ def test_a_closed_client_sends_nothing(cluster):
     assert cluster.endpoints == [A]
 
 
-def test_each_try_can_be_observed(cluster):
+def test_observe_callback_sees_each_attempt(cluster):
     seen = []
 
     def observe(endpoint, request):
@@ -223,7 +223,7 @@ def test_each_try_can_be_observed(cluster):
     assert seen == [(A, *tried), (B, *tried)]
 
 
-def test_every_error_of_a_request_can_be_imported_by_the_programs_that_catch_it():
+def test_all_client_error_classes_are_exported():
     found = [ClientError]
     for kind in found:
         found += [each for each in kind.__subclasses__() if each.__module__ == ERRORS]

@@ -1,4 +1,4 @@
-"""The request on the wire for each method, and the result made of its answer."""
+"""Tests the request that each v2 key method sends, and the result that it parses."""
 
 from urllib.parse import parse_qsl
 
@@ -77,7 +77,7 @@ ASKED = [
 
 
 @pytest.mark.parametrize(("ask", "method", "target", "body"), ASKED)
-def test_a_method_is_one_request(cluster, ask, method, target, body):
+def test_each_key_method_sends_the_expected_request(cluster, ask, method, target, body):
     ask(cluster.client())
     asked = cluster.last
     assert (asked.method, asked.target) == (method, target)
@@ -99,18 +99,18 @@ def test_a_method_is_one_request(cluster, ask, method, target, body):
         ("/e\u0301", "/e%CC%81"),
     ],
 )
-def test_every_byte_of_a_key_arrives(cluster, key, path):
+def test_keys_are_percent_encoded_in_the_url(cluster, key, path):
     cluster.client().get(key)
     assert cluster.last.target == f"/v2/keys{path}"
 
 
-def test_a_key_has_no_dots_for_components(cluster):
+def test_key_with_dot_path_components_is_rejected(cluster):
     for key in ("/a/../b", "/.", b"/a/./b"):
         with pytest.raises(ValueError, match="path component"):
             cluster.client().get(key)
 
 
-def test_there_must_be_something_to_compare_with(cluster):
+def test_conditional_write_requires_a_condition(cluster):
     client = cluster.client()
     for compared in ({}, {"prev_index": 0}, {"prev_value": ""}):
         with pytest.raises(ValueError, match="prev_value"):
@@ -120,7 +120,7 @@ def test_there_must_be_something_to_compare_with(cluster):
     assert not cluster.asked
 
 
-def test_an_answer_is_typed(cluster):
+def test_response_is_parsed_into_typed_values(cluster):
     written = cluster.client().set("/k", "v", ttl=5)
     document = event(ttl=5, expiration="2030-01-01T00:00:00Z")
     document["prevNode"] = {"key": "/k", "value": "", "modifiedIndex": 3}
@@ -150,7 +150,7 @@ def test_an_answer_is_typed(cluster):
     assert not response.event.removed
 
 
-def test_a_listing_has_each_directory_before_what_is_in_it(cluster):
+def test_ls_lists_each_directory_before_its_contents(cluster):
     listed = cluster.client().ls("/", recursive=True)
     inner = {"key": "/d/f", "value": "1"}
     nodes = [{"key": "/d", "dir": True, "nodes": [inner]}, {"key": "/e", "value": "2"}]
@@ -185,7 +185,7 @@ def test_a_listing_has_each_directory_before_what_is_in_it(cluster):
         (203, 400, KeysError),
     ],
 )
-def test_each_code_has_its_error(cluster, code, status, kind):
+def test_each_error_code_maps_to_its_exception_class(cluster, code, status, kind):
     written = cluster.client().set("/k", "v")
     cluster.last.answer(status, refusal(code, "Words", "/c", 7))
     with pytest.raises(kind) as said:
@@ -201,7 +201,7 @@ def test_each_code_has_its_error(cluster, code, status, kind):
     assert str(error) == f"{code}: Words (/c) [7]"
 
 
-def test_a_refusal_of_no_etcd_is_shown_as_it_is(cluster):
+def test_non_etcd_error_response_raises_request_rejected(cluster):
     for status, body in ((421, b"not this host"), (301, b""), (404, b"[]")):
         read = cluster.client().get("/k")
         cluster.last.answer(status, body)
@@ -224,7 +224,7 @@ class _Echo(Resource):
         )
 
 
-def test_treq_carries_it_as_it_was_meant():
+def test_request_passes_through_real_treq_unchanged():
     agent = RequestTraversalAgent(_Echo())
     client = Client(
         Clock(), ["http://kvd"], auth=("ann", "pä:ss"), http=HTTPClient(agent)

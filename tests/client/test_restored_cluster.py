@@ -99,7 +99,7 @@ def test_a_v3_watch_resumes_when_only_the_member_is_behind(gateway):
     assert isinstance(result(change), v3_client.Changes)
 
 
-def test_a_v3_watch_relists_in_another_cluster_that_has_passed_it(gateway):
+def test_v3_watch_relists_when_the_cluster_id_changes(gateway):
     change = v3_at(gateway, 22).watch("/k", after=22).next()
     created(gateway, 22).end(ConnectionLost())
     gateway.clock.advance(0.05)
@@ -109,7 +109,7 @@ def test_a_v3_watch_relists_in_another_cluster_that_has_passed_it(gateway):
     assert not created(gateway, 30, cluster_id="2").dropped
 
 
-def test_a_v3_watch_that_must_not_relist_fails(gateway):
+def test_v3_watch_with_relist_disabled_fails_after_a_restore(gateway):
     change = v3_at(gateway, 22).watch("/k", after=22, relist=False).next()
     created(gateway, 3)
     gateway.respond(3)
@@ -140,7 +140,7 @@ def test_a_v2_watch_resumes_when_only_the_member_is_behind(cluster):
     assert result(change).action == "set"
 
 
-def test_a_v2_watch_relists_in_another_cluster_that_has_passed_it(cluster):
+def test_v2_watch_relists_when_the_cluster_id_changes(cluster):
     watch = v2_at(cluster, 22).watch("/k", after_index=22)
     watch.next()
     cluster.last.answer(200, event(index=23), Etcd_Index=22, Etcd_Cluster_Id="1")
@@ -152,7 +152,7 @@ def test_a_v2_watch_relists_in_another_cluster_that_has_passed_it(cluster):
     assert not cluster.last.begin(Etcd_Index=30, Etcd_Cluster_Id="2").dropped
 
 
-def test_a_v2_watch_that_must_not_relist_fails(cluster):
+def test_v2_watch_with_relist_disabled_fails_after_a_restore(cluster):
     change = v2_at(cluster, 22).watch("/k", after_index=22, relist=False).next()
     cluster.last.begin(Etcd_Index=3)
     cluster.last.answer(200, event("get"), Etcd_Index=3)
@@ -160,7 +160,7 @@ def test_a_v2_watch_that_must_not_relist_fails(cluster):
         result(change)
 
 
-def test_a_config_watcher_takes_another_value_at_a_reused_revision(gateway):
+def test_config_watcher_sees_new_value_at_a_reused_revision(gateway):
     config = ConfigWatcher(gateway.client(), "/app")
     config.start()
     gateway.respond(22, kvs=[kv("/app/limit", "lost", 3)])

@@ -1,4 +1,4 @@
-"""A client that waits says for what, and not more often than is useful."""
+"""A retrying client logs why it is waiting, at a limited rate."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_a_wrong_url_is_logged_at_once_and_every_ten_minutes(said):
         each.addErrback(lambda _: None).cancel()
 
 
-def test_it_is_logged_when_there_is_an_answer_again(said):
+def test_recovery_is_logged_when_the_cluster_responds_again(said):
     cluster = Cluster()
     config = ConfigWatcher(cluster.client(A), "/config")
     started = config.start()

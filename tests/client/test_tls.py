@@ -1,4 +1,4 @@
-"""Certificates out of PEM."""
+"""Tests loading and verifying the client's PEM certificates."""
 
 import pytest
 from twisted.internet.protocol import Factory, Protocol
@@ -23,7 +23,7 @@ def client(tls):
     return Client(Cluster().clock, ["https://kvd"], tls=tls)
 
 
-def test_files_are_read_as_they_are(folder):
+def test_tls_settings_are_loaded_from_pem_files(folder):
     tls = TLS.from_files(
         ca_file=str(folder / "ca.pem"),
         cert_file=str(folder / "client-ann.pem"),
@@ -38,7 +38,7 @@ def test_files_are_read_as_they_are(folder):
     client(chained)
 
 
-def test_half_a_pair_and_what_is_no_certificate_are_told(folder):
+def test_incomplete_key_pair_or_invalid_pem_is_rejected(folder):
     certificate = (folder / "client-ann.pem").read_bytes()
     with pytest.raises(ValueError, match="given together"):
         client(TLS(certificate=certificate))
@@ -63,7 +63,7 @@ def test_half_a_pair_and_what_is_no_certificate_are_told(folder):
         (["other.example", "*.local"], False),
     ],
 )
-def test_a_server_must_have_a_certificate_for_its_host(hosts, is_taken):
+def test_server_certificate_must_match_the_host_name(hosts, is_taken):
     made = Certificates()
     made.add("server", made.issue("server", hosts=hosts))
     clock, outcome = Clock(), []

@@ -1,4 +1,4 @@
-"""A watch: each event once, whatever becomes of members and connections."""
+"""A v2 watch delivers each event once, across member and connection failures."""
 
 import json
 
@@ -23,7 +23,7 @@ def polls(cluster):
     return [each.target for each in cluster.asked]
 
 
-def test_a_watch_asks_for_what_follows_the_last_event(cluster):
+def test_watch_polls_from_the_index_after_the_last_event(cluster):
     watch = cluster.client().watch("/k", recursive=True, after_index=4)
     first = watch.next()
     cluster.last.answer(200, event(index=7))
@@ -37,7 +37,7 @@ def test_a_watch_asks_for_what_follows_the_last_event(cluster):
     ]
 
 
-def test_a_watch_without_an_index_begins_with_what_is_there_now(cluster):
+def test_watch_without_an_index_starts_at_the_current_index(cluster):
     watch = cluster.client().watch("/k")
     started = watch.start()
     cluster.last.answer(200, event("get"), Etcd_Index=30)
@@ -50,7 +50,7 @@ def test_a_watch_without_an_index_begins_with_what_is_there_now(cluster):
 
 
 @pytest.mark.parametrize("trouble", ["refuse", "break_off", "fails", "empty", "half"])
-def test_a_watch_resumes_after_trouble_with_the_same_index(cluster, trouble):
+def test_watch_resumes_from_the_same_index_after_a_failure(cluster, trouble):
     watch = cluster.client(A, B).watch("/k", after_index=4)
     change = watch.next()
     if trouble == "fails":
@@ -71,7 +71,7 @@ def test_a_watch_resumes_after_trouble_with_the_same_index(cluster, trouble):
     assert result(change).index == 5
 
 
-def test_tries_become_rarer_and_never_cease(cluster):
+def test_watch_retries_forever_with_increasing_backoff(cluster):
     watch = cluster.client(A).watch("/k", after_index=4)
     change = watch.next()
     for seconds in (0.05, 0.2, 0.5, 1.0, 2.0, 5.0, 5.0):
@@ -89,7 +89,7 @@ def test_tries_become_rarer_and_never_cease(cluster):
     assert cluster.last.target == "/v2/keys/k?wait=true&waitIndex=6"
 
 
-def test_nothing_is_delivered_twice(cluster):
+def test_watch_does_not_deliver_an_event_twice(cluster):
     watch = cluster.client(A).watch("/k", after_index=7)
     change = watch.next()
     cluster.last.answer(200, event(index=7))
@@ -99,7 +99,7 @@ def test_nothing_is_delivered_twice(cluster):
     assert result(change).index == 8
 
 
-def test_lost_history_is_said_and_what_is_there_is_shown(cluster):
+def test_watch_delivers_relisted_after_history_is_lost(cluster):
     watch = cluster.client().watch("/d", recursive=True, after_index=4)
     change = watch.next()
     cluster.last.answer(400, refusal(401, "outdated", "[900/5]", 1900))
@@ -117,7 +117,7 @@ def test_lost_history_is_said_and_what_is_there_is_shown(cluster):
     assert "waitIndex=1902" in cluster.last.target
 
 
-def test_lost_history_is_an_error_for_a_program_that_wants_no_list(cluster):
+def test_lost_history_is_an_error_when_relist_is_disabled(cluster):
     watch = cluster.client().watch("/d", after_index=4, relist=False)
     change = watch.next()
     cluster.last.answer(400, refusal(401, "outdated", "[900/5]", 1900))
@@ -125,7 +125,7 @@ def test_lost_history_is_an_error_for_a_program_that_wants_no_list(cluster):
         result(change)
 
 
-def test_lost_history_of_a_key_that_is_gone(cluster):
+def test_relisted_has_no_node_when_the_watched_key_is_gone(cluster):
     watch = cluster.client().watch("/k", after_index=4)
     change = watch.next()
     cluster.last.answer(400, refusal(401, index=1900))
@@ -147,7 +147,7 @@ def test_lost_history_of_a_key_that_is_gone(cluster):
         ("/d/\ufffd", True),
     ],
 )
-def test_history_tells_no_more_than_a_live_watch(cluster, key, told):
+def test_events_from_history_are_filtered_like_live_events(cluster, key, told):
     watch = cluster.client().watch("/d/", recursive=True, after_index=4)
     change = watch.next()
     cluster.last.answer(200, event("delete", key, index=5))
@@ -156,14 +156,14 @@ def test_history_tells_no_more_than_a_live_watch(cluster, key, told):
         assert "waitIndex=6" in cluster.last.target
 
 
-def test_a_hidden_key_that_is_watched_itself_is_told_of(cluster):
+def test_watch_on_a_hidden_key_delivers_its_events(cluster):
     watch = cluster.client().watch("/_h/x", after_index=4)
     change = watch.next()
     cluster.last.answer(200, event("set", "/_h/x", index=5))
     assert result(change).index == 5
 
 
-def test_a_silent_member_is_asked_whether_it_is_there(cluster):
+def test_idle_watch_probes_its_member_and_fails_over(cluster):
     client = cluster.client(A, B, limits=Limits(watch_idle_seconds=30))
     change = client.watch("/k", after_index=4).next()
     poll = cluster.last
@@ -186,8 +186,8 @@ def test_a_silent_member_is_asked_whether_it_is_there(cluster):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_a_busy_client_asks_a_silent_member_later(cluster):
-    """One question that could not be asked is not the last one."""
+def test_probe_skipped_at_the_request_limit_is_sent_later(cluster):
+    """One skipped probe does not stop later probes."""
     client = cluster.client(A, limits=Limits(watch_idle_seconds=30, pending_max=1))
     client.watch("/k", after_index=4).next()
     cluster.last.begin(200)
@@ -201,7 +201,7 @@ def test_a_busy_client_asks_a_silent_member_later(cluster):
     assert cluster.last.target == "/health?exclude=NOSPACE"
 
 
-def test_a_member_without_a_quorum_is_left(cluster):
+def test_watch_fails_over_from_a_member_without_quorum(cluster):
     client = cluster.client(A, B, limits=Limits(watch_idle_seconds=30))
     change = client.watch("/k", after_index=4).next()
     cluster.last.begin(200)
@@ -218,8 +218,8 @@ def test_a_member_without_a_quorum_is_left(cluster):
     assert client.endpoints == (B, A)
 
 
-def test_a_silent_watch_is_asked_anew_now_and_then(cluster):
-    """The other end of its connection may have forgotten it."""
+def test_idle_long_poll_is_resent_periodically(cluster):
+    """The server may have dropped the connection without the client noticing."""
     client = cluster.client(A, limits=Limits(watch_idle_seconds=30))
     change = client.watch("/k", after_index=4).next()
     poll = cluster.last
@@ -238,8 +238,8 @@ def test_a_silent_watch_is_asked_anew_now_and_then(cluster):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_a_watch_says_as_of_when_nothing_is_missing(cluster):
-    """An event out of history does not: there may be more of them."""
+def test_watch_reports_when_it_was_last_up_to_date(cluster):
+    """An event from the history does not count, because more events may follow it."""
     clock = cluster.clock
     client = cluster.client(A, limits=Limits(watch_idle_seconds=30))
     watch = client.watch("/k", after_index=4)
@@ -253,7 +253,7 @@ def test_a_watch_says_as_of_when_nothing_is_missing(cluster):
     clock.advance(2)
     response.piece(json.dumps(event(index=9)).encode())
     response.end()
-    # Nobody knows how far this member lags behind the others.
+    # Without a probe, the member may be arbitrarily stale.
     assert watch.current_seconds is None
     change = watch.next()
     cluster.last.begin(200, Etcd_Index=9)
@@ -262,7 +262,7 @@ def test_a_watch_says_as_of_when_nothing_is_missing(cluster):
     cluster.last.answer(200, {"health": "true"})
     assert watch.current_seconds == 39
     clock.advance(30)
-    cluster.last.answer(404, b"")  # it lives, and knows no more about it
+    cluster.last.answer(404, b"")  # reachable, but its health is unknown
     assert watch.current_seconds == 39
     clock.advance(30)
     cluster.last.break_off()
@@ -275,8 +275,8 @@ def test_a_watch_says_as_of_when_nothing_is_missing(cluster):
     assert result(change).unwatched_seconds == asked_seconds + 1 - 39
 
 
-def test_a_busy_watch_looks_now_and_then_whether_its_member_lags_behind(cluster):
-    """An answer after that check includes all that had happened until then."""
+def test_busy_watch_probes_its_member_periodically(cluster):
+    """A live event after a probe shows that the watch was current at the probe."""
     clock = cluster.clock
     client = cluster.client(A, limits=Limits(watch_idle_seconds=30))
     watch = client.watch("/k", after_index=0)
@@ -294,7 +294,7 @@ def test_a_busy_watch_looks_now_and_then_whether_its_member_lags_behind(cluster)
     assert looks in range(20, 30)
 
 
-def test_a_busy_watch_leaves_a_member_that_lags_behind(cluster):
+def test_busy_watch_fails_over_from_a_member_without_quorum(cluster):
     client = cluster.client(A, B, limits=Limits(watch_idle_seconds=10))
     watch = client.watch("/k", after_index=4)
     watch.next()
@@ -323,7 +323,7 @@ def test_a_missing_permission_to_watch_is_reported(cluster):
         result(change)
 
 
-def test_a_loop_over_a_watch_ends_when_it_is_closed(cluster):
+def test_loop_over_watch_exits_when_it_is_closed(cluster):
     watch = cluster.client().watch("/k", after_index=4)
     heard = []
 
@@ -345,7 +345,7 @@ def test_a_loop_over_a_watch_ends_when_it_is_closed(cluster):
 
 
 @pytest.mark.parametrize("when", ["asked", "failed"])
-def test_a_watch_that_is_closed_before_it_began_asks_no_more(cluster, when):
+def test_watch_closed_during_start_sends_no_more_requests(cluster, when):
     watch = cluster.client(A).watch("/k")
     starting = watch.start()
     if when == "failed":
@@ -360,14 +360,14 @@ def test_a_watch_that_is_closed_before_it_began_asks_no_more(cluster, when):
     assert len(cluster.asked) == 1
 
 
-def test_a_watch_that_begins_with_what_one_member_knows_may_miss_more(cluster):
+def test_watch_started_from_a_local_read_is_not_known_to_be_current(cluster):
     watch = cluster.client().watch("/k")
     watch.start()
     cluster.last.answer(200, event("get"), Etcd_Index=30)
     assert watch.current_seconds is None
 
 
-def test_a_watch_ends_with_its_client(cluster):
+def test_closing_the_client_closes_its_watches(cluster):
     client = cluster.client()
     change = client.watch("/k", after_index=4).next()
     later = client.watch("/k", after_index=4).next()
@@ -380,7 +380,7 @@ def test_a_watch_ends_with_its_client(cluster):
         result(later)
 
 
-def test_a_cancelled_wait_misses_nothing(cluster):
+def test_canceled_next_loses_no_event(cluster):
     watch = cluster.client().watch("/k", after_index=4)
     change = watch.next()
     change.cancel()
@@ -393,14 +393,14 @@ def test_a_cancelled_wait_misses_nothing(cluster):
         watch.next()
 
 
-def test_watches_that_wait_have_a_limit(cluster):
+def test_watches_max_limits_pending_watches(cluster):
     client = cluster.client(limits=Limits(watches_max=1))
     client.watch("/a", after_index=4).next()
     with pytest.raises(LimitExceeded):
         result(client.watch("/b", after_index=4).next())
 
 
-def test_a_callback_is_called_for_each_change_and_waited_for(cluster):
+def test_each_awaits_the_callback_for_every_change(cluster):
     watch = cluster.client().watch("/k", after_index=4)
     heard, busy = [], Deferred()
 
@@ -419,7 +419,7 @@ def test_a_callback_is_called_for_each_change_and_waited_for(cluster):
     assert result(over) is None
 
 
-def test_an_error_of_the_callback_ends_the_watch(cluster):
+def test_exception_in_callback_fails_each(cluster):
     watch = cluster.client().watch("/k", after_index=4)
 
     def hear(change):

@@ -1,4 +1,4 @@
-"""The timeline, the machine's clock and the process on it."""
+"""Tests the simulated timeline, machine clock and process."""
 
 import pytest
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
@@ -23,7 +23,7 @@ def process_on(timeline, rate=1.0, crashed=lambda: None, after_iteration=lambda:
     )
 
 
-def test_calls_of_one_moment_run_in_the_order_they_were_asked_for(timeline):
+def test_simultaneous_calls_run_in_scheduling_order(timeline):
     said = []
     for number in (3, 1, 2):
         timeline.after(1, said.append, number)
@@ -33,7 +33,7 @@ def test_calls_of_one_moment_run_in_the_order_they_were_asked_for(timeline):
     assert timeline.now == 2
 
 
-def test_a_timer_is_cancelled_moved_and_delayed(timeline):
+def test_timer_can_be_canceled_reset_and_delayed(timeline):
     said = []
     gone = timeline.after(1, said.append, "gone")
     moved = timeline.after(1, said.append, "moved")
@@ -82,7 +82,7 @@ def test_a_wall_clock_steps_and_the_monotonic_one_does_not(timeline):
     assert clock.wall_time_ns() == 10**18 - 119 * 10**9
 
 
-def test_a_paused_process_does_it_all_later_in_order(timeline):
+def test_paused_process_runs_its_timers_in_order_on_resume(timeline):
     process = process_on(timeline)
     said = []
     process.pause()
@@ -114,7 +114,7 @@ def test_a_timer_of_a_paused_process_can_still_be_cancelled_or_moved(timeline):
     assert said == ["called", "moved"]
 
 
-def test_a_process_that_has_ended_does_nothing_more(timeline):
+def test_exited_process_runs_no_more_calls(timeline):
     process = process_on(timeline)
     said = []
     process.callLater(1, said.append, 1)
@@ -123,7 +123,7 @@ def test_a_process_that_has_ended_does_nothing_more(timeline):
     assert said == []
 
 
-def test_a_crash_in_a_call_is_told_and_a_quiet_turn_too(timeline):
+def test_process_reports_crashes_and_completed_iterations(timeline):
     said = []
     process = process_on(
         timeline,

@@ -32,7 +32,7 @@ def fresh(seed):
     return disk
 
 
-def test_what_was_written_is_read_back_before_any_sync(disk):
+def test_written_data_is_readable_before_fsync(disk):
     file = disk.create("/d/a")
     file.append(b"hello")
     assert content(disk, "/d/a") == b"hello"
@@ -95,7 +95,7 @@ def test_allocated_space_reads_as_zeros_until_it_is_written(disk):
     assert content(disk, "/d/a") == b"onetwo" + bytes(2)
 
 
-def test_a_full_disk_allocates_nothing_and_takes_what_was_allocated(disk):
+def test_full_disk_fails_preallocation_but_accepts_preallocated_writes(disk):
     disk.capacity = 10
     file = disk.create("/d/a")
     assert file.allocate(8)
@@ -107,7 +107,7 @@ def test_a_full_disk_allocates_nothing_and_takes_what_was_allocated(disk):
     assert disk.used == 10
 
 
-def test_a_file_keeps_its_allocated_length_and_may_miss_any_part_of_a_write():
+def test_preallocated_file_keeps_its_length_but_may_lose_any_sector():
     seen = set()
     for seed in range(400):
         disk = fresh(seed)
@@ -136,7 +136,7 @@ def test_an_allocation_that_was_not_synced_may_be_lost():
     assert sizes == {0, 1, 2, 3, 7, 10}
 
 
-def test_trimming_gives_unused_space_back(disk):
+def test_trim_frees_unused_preallocated_space(disk):
     file = disk.create("/d/a")
     file.allocate(10)
     file.append(b"abc")
@@ -160,7 +160,7 @@ def test_a_power_cut_leaves_a_part_of_an_allocation():
     assert sizes == set(range(6))
 
 
-def test_a_name_that_was_not_synced_may_be_gone():
+def test_unsynced_directory_entry_may_be_lost():
     seen = set()
     for seed in range(40):
         disk = fresh(seed)
@@ -172,7 +172,7 @@ def test_a_name_that_was_not_synced_may_be_gone():
     assert seen == {True, False}
 
 
-def test_a_rename_is_done_or_undone_and_never_half():
+def test_rename_is_atomic_across_a_power_loss():
     seen = set()
     for seed in range(40):
         disk = fresh(seed)
@@ -194,7 +194,7 @@ def test_a_rename_is_done_or_undone_and_never_half():
     assert len(seen) == 2
 
 
-def test_a_removed_file_may_come_back():
+def test_unsynced_removal_may_be_undone_by_a_power_loss():
     seen = set()
     for seed in range(40):
         disk = fresh(seed)
@@ -207,7 +207,7 @@ def test_a_removed_file_may_come_back():
     assert seen == {True, False}
 
 
-def test_steps_of_a_folder_are_kept_in_their_order():
+def test_power_loss_keeps_a_prefix_of_directory_operations():
     for seed in range(60):
         disk = fresh(seed)
         for name in "abc":
@@ -216,7 +216,7 @@ def test_steps_of_a_folder_are_kept_in_their_order():
         assert disk.list("/d") == list("abc")[: len(disk.list("/d"))]
 
 
-def test_the_end_of_a_process_alone_loses_nothing(disk):
+def test_process_exit_without_power_loss_keeps_written_data(disk):
     file = disk.create("/d/a")
     file.append(b"x")
     disk.process_exit()
@@ -225,7 +225,7 @@ def test_the_end_of_a_process_alone_loses_nothing(disk):
         file.append(b"y")
 
 
-def test_after_a_failed_sync_later_ones_lie():
+def test_fsync_after_a_failed_fsync_falsely_reports_success():
     lost = 0
     for seed in range(40):
         disk = fresh(seed)
@@ -245,7 +245,7 @@ def test_after_a_failed_sync_later_ones_lie():
     assert lost > 10
 
 
-def test_a_full_disk_takes_a_part_and_says_so(disk):
+def test_full_disk_writes_partially_and_raises_enospc(disk):
     file = disk.create("/d/a")
     disk.capacity = 3
     with pytest.raises(OSError, match="no space") as caught:
@@ -276,7 +276,7 @@ def test_space_is_counted_over_renames_truncation_and_restarts(disk):
         disk.truncate("/d/b", 9)
 
 
-def test_the_power_goes_before_any_chosen_change():
+def test_power_can_fail_at_any_chosen_mutating_call():
     for calls in range(4):
         disk = fresh(calls)
         disk.crash_after = calls
@@ -310,7 +310,7 @@ def test_a_lock_is_held_until_released_or_the_process_is_gone(disk):
         disk.lock("/d/lock")
 
 
-def test_reads_fail_when_told_to(disk):
+def test_injected_read_error_fails_one_read(disk):
     disk.create("/d/a")
     disk.failing_reads = 1
     with pytest.raises(OSError, match="input/output"):
@@ -318,21 +318,21 @@ def test_reads_fail_when_told_to(disk):
     assert disk.read("/d/a", 0, 1) == b""
 
 
-def test_folders_within_folders_are_listed(disk):
+def test_nested_directories_are_listed(disk):
     disk.make_directory("/d/e/f")
     disk.make_directory("/d/e")
     assert disk.list("/d") == ["e"]
     assert disk.list("/d/e") == ["f"]
 
 
-def test_a_closed_file_refuses(disk):
+def test_closed_file_rejects_writes(disk):
     file = disk.create("/d/a")
     file.close()
     with pytest.raises(ValueError, match="closed"):
         file.append(b"x")
 
 
-def test_a_held_file_outlives_its_name_but_not_the_power(disk):
+def test_open_file_stays_readable_after_removal(disk):
     file = disk.create("/d/a")
     file.append(b"hello")
     held = disk.hold("/d/a")
@@ -347,7 +347,7 @@ def test_a_held_file_outlives_its_name_but_not_the_power(disk):
         disk.hold("/d/a")
 
 
-def test_a_folder_is_renamed_with_all_that_is_in_it(disk):
+def test_directory_is_renamed_with_its_contents(disk):
     disk.make_directory("/d/inner")
     disk.create("/d/inner/a").append(b"hello")
     disk.make_directory("/e")
@@ -362,7 +362,7 @@ def test_a_folder_is_renamed_with_all_that_is_in_it(disk):
     assert disk.list("/f") == []
 
 
-def test_a_copy_has_everything_and_outlives_a_power_cut():
+def test_copied_disk_is_complete_durable_and_independent():
     one, other = FaultyDisk(Random(1)), FaultyDisk(Random(2))
     one.make_directory("/d")
     one.create("/d/f").append(b"not synced")
@@ -374,7 +374,7 @@ def test_a_copy_has_everything_and_outlives_a_power_cut():
     assert one.size("/d/f") == len(b"not synced")
 
 
-def test_the_power_goes_before_a_change_of_a_folder_is_durable():
+def test_power_can_fail_before_a_directory_fsync():
     found = set()
     for seed in range(20):
         disk = FaultyDisk(Random(seed))

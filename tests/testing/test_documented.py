@@ -1,4 +1,4 @@
-"""Every example of docs/testing.rst, run as it stands: by pytest, by trial, by itself."""
+"""Runs the examples in ``docs/testing.rst`` with pytest, trial and unittest."""
 
 from __future__ import annotations
 
@@ -48,14 +48,14 @@ def run(folder, *arguments):
     return done.stdout + done.stderr
 
 
-def test_pytest_runs_them_all(examples):
+def test_documented_examples_pass_under_pytest(examples):
     strict = "error::kvd.testing.LeftoverWarning"
     said = run(examples, "-m", "pytest", "-q", "-W", strict, "-p", "no:cacheprovider")
 
     assert f"{TESTS} passed" in said
 
 
-def test_trial_runs_test_cases(examples):
+def test_documented_test_cases_pass_under_trial(examples):
     trial = "from twisted.scripts.trial import run; run()"
     said = run(examples, "-c", trial, "test_greeting")
 
@@ -63,7 +63,7 @@ def test_trial_runs_test_cases(examples):
     assert "LeftoverWarning" not in said
 
 
-def test_unittest_runs_them_too(examples):
+def test_documented_example_passes_under_unittest(examples):
     said = run(examples, "test_over_http_too.py")
 
     assert "OK" in said

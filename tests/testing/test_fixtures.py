@@ -1,4 +1,4 @@
-"""The fixtures and the mix-in that other people's tests begin with."""
+"""Tests the public pytest fixtures and the test case mixin."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from kvd.testing import InMemoryMember, KvdTestMixin, LeftoverWarning
 pytest_plugins = ["kvd.testing.fixtures"]
 
 
-def test_a_member_in_memory_is_a_fixture(kvd_member):
+def test_kvd_member_fixture_provides_a_serving_member(kvd_member):
     assert isinstance(kvd_member, InMemoryMember)
     assert kvd_member.is_serving
 
 
 @pytest.mark.parametrize("kvd_cluster", [1, 5], indirect=True)
-def test_a_cluster_has_as_many_members_as_are_asked_for(kvd_cluster):
+def test_kvd_cluster_fixture_size_can_be_parametrized(kvd_cluster):
     assert len(kvd_cluster.members) in {1, 5}
     assert kvd_cluster.leader is not None
 
 
-def test_a_cluster_has_three_members_otherwise(kvd_cluster):
+def test_kvd_cluster_fixture_has_three_members_by_default(kvd_cluster):
     assert len(kvd_cluster.members) == 3
 
 
 class Case(KvdTestMixin, unittest.TestCase):
-    """Run by the tests below, and by nobody else."""
+    """A test case that only the test below runs, and that pytest does not collect."""
 
     __test__ = False
 
@@ -39,7 +39,7 @@ class Case(KvdTestMixin, unittest.TestCase):
         self.member.reactor.callLater(5, print)
 
 
-def test_a_case_closes_what_it_has_made():
+def test_mixin_closes_the_members_that_it_created():
     case = Case()
     with pytest.warns(LeftoverWarning, match="timers"):
         result = case.run()

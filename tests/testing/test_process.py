@@ -1,4 +1,4 @@
-"""A member in a process of its own, as users' tests have it."""
+"""Tests ``MemberProcess``, which runs a member in a subprocess."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LIMIT_SECONDS = 120
 
 @pytest.fixture(scope="module", autouse=True)
 def _forked():
-    """Fork members, which is cheap; those of other programs have the very command."""
+    """Start members by forking, which is faster than running the real command."""
 
     def fork(server, file, environment):
         options = ["--config-file", str(file)]
@@ -60,7 +60,7 @@ def keys(member):
     return [node["key"] for node in nodes]
 
 
-def test_it_serves_on_loopback(member):
+def test_member_process_serves_on_loopback(member):
     ask(member, "keys/a", "PUT", b"value=1")
 
     assert value(member, "a") == "1"
@@ -70,7 +70,7 @@ def test_it_serves_on_loopback(member):
     assert members[0]["clientURLs"] == [member.url]
 
 
-def test_it_keeps_its_data_and_its_port(member):
+def test_member_process_keeps_its_data_and_port_across_restarts(member):
     ask(member, "keys/a", "PUT", b"value=1")
     url = member.url
 
@@ -85,7 +85,7 @@ def test_it_keeps_its_data_and_its_port(member):
     assert value(member, "a") == "1"
 
 
-def test_it_is_empty_and_running_when_it_is_renewed(member):
+def test_reset_leaves_the_member_running_and_empty(member):
     ask(member, "keys/a", "PUT", b"value=1")
     ask(member, "keys/b%20%3F/c", "PUT", b"value=1")
     assert keys(member)
@@ -102,7 +102,7 @@ def ask_v3(member, method, **request):
         return json.loads(answer.read())
 
 
-def test_its_keys_and_leases_of_v3_are_gone_when_it_is_renewed(member):
+def test_reset_deletes_v3_keys_and_leases(member):
     lease = ask_v3(member, "lease/grant", TTL=600)["ID"]
     ask_v3(member, "kv/put", key="YQ==", value="Yg==", lease=lease)
     ask_v3(member, "kv/put", key="Yg==")
@@ -113,7 +113,7 @@ def test_its_keys_and_leases_of_v3_are_gone_when_it_is_renewed(member):
     assert "leases" not in ask_v3(member, "lease/leases")
 
 
-def test_another_one_takes_its_place_when_it_cannot_be_cleared(member):
+def test_reset_replaces_a_member_that_cannot_be_cleared(member):
     user = b'{"user": "root", "password": "secret"}'
     ask(member, "auth/users/root", "PUT", user)
     ask(member, "auth/enable", "PUT")
@@ -133,7 +133,7 @@ def test_another_one_takes_its_place_when_it_cannot_be_cleared(member):
     assert keys(member) == []
 
 
-def test_its_folder_is_gone_when_it_is_closed():
+def test_close_removes_the_temporary_directory():
     with MemberProcess() as member:
         folder = member._server.location.directory
         assert folder.is_dir()
@@ -146,14 +146,14 @@ def test_its_folder_is_gone_when_it_is_closed():
     member.close()
 
 
-def test_a_folder_that_was_given_stays(tmp_path):
+def test_close_keeps_a_user_supplied_directory(tmp_path):
     with MemberProcess(directory=tmp_path) as member:
         ask(member, "keys/a", "PUT", b"value=1")
 
     assert (tmp_path / "data").is_dir()
 
 
-def test_what_is_wrong_with_its_options_is_told(tmp_path):
+def test_invalid_option_is_reported_in_the_start_error(tmp_path):
     member = MemberProcess({"snapshot-count": "many"}, directory=tmp_path)
 
     with pytest.raises(ServerFailed, match="snapshot-count"):
@@ -168,7 +168,7 @@ print(member._server.pid, member._server.location.directory)
 """
 
 
-def test_it_ends_with_the_program_that_forgot_it():
+def test_unclosed_member_is_cleaned_up_at_interpreter_exit():
     done = subprocess.run(
         [sys.executable, "-c", FORGOTTEN],
         capture_output=True,
@@ -202,7 +202,7 @@ def test_the_package_imports_only_what_is_used():
     subprocess.run([sys.executable, "-c", NEEDED], timeout=LIMIT_SECONDS, check=True)
 
 
-def test_a_port_taken_by_another_process_is_exchanged(monkeypatch, member):
+def test_start_retries_with_new_ports_when_one_is_in_use(monkeypatch, member):
     free_ports = kvd.testing.process.free_ports
     taken = [member.port, *free_ports(1)]
     given = [taken]

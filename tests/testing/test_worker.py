@@ -1,4 +1,4 @@
-"""The worker of a simulated member."""
+"""Tests the simulated storage worker."""
 
 from random import Random
 
@@ -28,7 +28,7 @@ def world():
     return World()
 
 
-def test_jobs_run_one_after_the_other_in_later_turns(world):
+def test_jobs_run_in_order_in_later_iterations(world):
     said = []
     for number in range(3):
         world.worker.call(lambda number=number: number).addCallback(said.append)
@@ -69,7 +69,7 @@ def test_a_crash_in_a_job_ends_the_machine_and_nothing_is_reported(world):
     assert world.crashes == 1
 
 
-def test_stop_waits_for_what_was_asked_before_and_refuses_the_rest(world):
+def test_stop_finishes_queued_jobs_and_rejects_new_ones(world):
     said = []
     world.worker.call(lambda: "job").addCallback(said.append)
     world.worker.stop().addCallback(lambda _: said.append("stopped"))
@@ -90,7 +90,7 @@ def test_an_idle_worker_stops_too(world):
 
 
 def saving(world, *, sync_seconds=1.0):
-    """A job that writes two bytes and syncs them, begun; what is reported of it."""
+    """Submit a job that writes and fsyncs two bytes. Return a list for its result."""
     world.disk.make_directory("/d")
     file = world.disk.create("/d/f")
     world.disk.sync_directory("/d")
@@ -105,11 +105,9 @@ def saving(world, *, sync_seconds=1.0):
     return said
 
 
-def test_a_power_cut_finds_a_sync_durable_and_not_yet_reported(world):
+def test_power_loss_can_leave_a_job_durable_but_unreported(world):
     said = saving(world)
-    world.timeline.run(
-        0.76
-    )  # half a second before the job, by half as much more or less
+    world.timeline.run(0.76)  # the job runs after 0.25 to 0.75 s
     assert said == []
     assert world.disk.job is None
     world.process.end()
@@ -117,7 +115,7 @@ def test_a_power_cut_finds_a_sync_durable_and_not_yet_reported(world):
     assert world.disk.read("/d/f", 0, 9) == b"ab"
 
 
-def test_a_power_cut_finds_a_job_done_up_to_one_of_its_calls():
+def test_power_loss_can_leave_a_job_partly_executed():
     found = set()
     for seed in range(60):
         world = World()
@@ -132,12 +130,12 @@ def test_a_power_cut_finds_a_job_done_up_to_one_of_its_calls():
     assert found >= {b"", b"a", b"ab"}
 
 
-def test_a_job_that_has_begun_ends_with_its_process(world):
-    """Data that it has written by then is in the system's memory, and is read again."""
+def test_pending_job_is_interrupted_by_process_exit(world):
+    """Data that the job has written stays readable from the page cache."""
     saving(world)
     world.timeline.run(0.2)
     world.process.end()
     world.disk.process_exit()
     assert world.disk.read("/d/f", 0, 9) in {b"", b"a", b"ab"}
     assert world.disk.job is None
-    world.disk.append_to("/d/f").append(b"c")  # the machine goes on
+    world.disk.append_to("/d/f").append(b"c")  # the disk is still usable

@@ -1,4 +1,4 @@
-"""Log lines of the recipes."""
+"""Captures the warnings that recipes log."""
 
 import pytest
 from twisted.logger import LogLevel, globalLogPublisher
@@ -6,7 +6,7 @@ from twisted.logger import LogLevel, globalLogPublisher
 
 @pytest.fixture
 def logged_warnings():
-    """Events of that level which were logged during the test."""
+    """Collect the warnings that are logged during the test."""
     warnings = []
 
     def observe(event):

@@ -1,4 +1,4 @@
-"""HTTP by the name of a service: the choice of an instance, and of another one."""
+"""Tests instance selection and failover for ``service://`` requests."""
 
 import gc
 import io
@@ -28,7 +28,7 @@ from tests.client.recipes.test_registry import happened, listed, node
 
 
 class Redirected(FakeResponse):
-    """One that may follow another."""
+    """A fake response that may follow a redirect."""
 
     def setPreviousResponse(self, response):
         self.previousResponse = response
@@ -36,7 +36,7 @@ class Redirected(FakeResponse):
 
 @attrs.define(eq=False)
 class Sent:
-    """One request to an instance, and what the test makes of it."""
+    """A recorded request to an instance, which the test responds to or fails."""
 
     method: bytes
     url: str
@@ -59,7 +59,7 @@ class Sent:
 
 @implementer(IAgent)
 class Network:
-    """In the place of Twisted's agent."""
+    """A fake Twisted agent that records requests instead of sending them."""
 
     def __init__(self):
         self.sent = []
@@ -67,7 +67,7 @@ class Network:
     def request(self, method, uri, headers=None, bodyProducer=None):
         def cancel(deferred):
             sent.cancelled = True
-            # As if it had been cancelled while it connected.
+            # Simulate cancellation during the connection attempt.
             deferred.errback(error.ConnectError())
 
         sent = Sent(method, uri.decode(), headers, bodyProducer, Deferred(cancel))
@@ -99,7 +99,7 @@ def agent(registry, network):
 
 
 def known(cluster, agent, *nodes):
-    """A request that finds these instances; it is answered."""
+    """Send a first request, and respond to its lookup with these instances."""
     asked = agent.request(b"GET", b"service://web/")
     listed(cluster, *nodes)
     return asked
@@ -109,7 +109,7 @@ def asking(agent, path="/", method=b"GET", **more):
     return agent.request(method, b"service://web" + path.encode(), **more)
 
 
-def test_a_request_waits_for_the_list_and_goes_to_an_instance(cluster, agent, network):
+def test_first_request_waits_for_the_instance_list(cluster, agent, network):
     headers = Headers({"X-A": ["b"]})
     asked = agent.request(b"PUT", b"service://web/a/%20b?c=d", headers)
     assert not network.sent
@@ -126,26 +126,26 @@ def test_a_request_waits_for_the_list_and_goes_to_an_instance(cluster, agent, ne
     verifyObject(IAgent, agent)
 
 
-def test_requests_take_turns(cluster, agent, network):
+def test_requests_are_balanced_round_robin(cluster, agent, network):
     known(cluster, agent, node("w1", 7), node("w2", 8))
     for _ in range(3):
         asking(agent)
     assert network.hosts == ["w1", "w2", "w1", "w2"]
 
 
-def test_an_address_may_be_a_url_with_a_path(cluster, agent, network):
+def test_instance_address_may_be_a_url_with_a_path(cluster, agent, network):
     known(cluster, agent, node("w1", 7, "https://w1.example/base/"))
     assert network.last.url == "https://w1.example/base/"
     asking(agent, "/x")
     assert network.last.url == "https://w1.example/base/x"
 
 
-def test_other_urls_go_where_they_say(agent, network):
+def test_non_service_urls_are_passed_through(agent, network):
     agent.request(b"GET", b"http://elsewhere/a")
     assert network.last.url == "http://elsewhere/a"
 
 
-def test_a_new_list_is_used_at_once(cluster, agent, network):
+def test_instance_list_changes_apply_immediately(cluster, agent, network):
     known(cluster, agent, node("w1", 7))
     happened(cluster, "expire", node("w1", 51), 51)
     with pytest.raises(NoInstance, match="no instance of web is registered"):
@@ -155,21 +155,21 @@ def test_a_new_list_is_used_at_once(cluster, agent, network):
     assert network.hosts == ["w1", "w2"]
 
 
-def test_what_was_certainly_not_sent_goes_to_another_one(cluster, agent, network):
+def test_unsent_request_is_retried_on_another_instance(cluster, agent, network):
     asked = known(cluster, agent, node("w1", 7), node("w2", 8), node("w3", 9))
     network.last.refuse()
     network.last.refuse()
     assert network.hosts == ["w1", "w2", "w3"]
     network.last.begin(200)
     assert result(asked).code == 200
-    # Those that failed are left alone.
+    # The failed instances are ejected.
     asking(agent)
     asking(agent)
     assert network.hosts[3:] == ["w3", "w3"]
 
 
 @pytest.mark.parametrize("method", [b"GET", b"POST"])
-def test_what_may_have_been_sent_goes_nowhere_else(cluster, agent, network, method):
+def test_possibly_sent_request_is_not_retried(cluster, agent, network, method):
     known(cluster, agent, node("w1", 7), node("w2", 8))
     asked = asking(agent, method=method)
     network.last.break_off()
@@ -178,18 +178,18 @@ def test_what_may_have_been_sent_goes_nowhere_else(cluster, agent, network, meth
     assert network.hosts == ["w1", "w2"]
 
 
-def test_the_last_ones_failure_is_told(cluster, agent, network):
+def test_error_of_last_instance_is_raised_when_all_fail(cluster, agent, network):
     asked = known(cluster, agent, node("w1", 7), node("w2", 8))
     network.last.refuse()
     network.last.refuse()
     with pytest.raises(error.ConnectionRefusedError):
         result(asked)
-    # Nobody is left: all are tried all the same.
+    # All instances are ejected, so the agent uses them anyway.
     asking(agent)
     assert len(network.sent) == 3
 
 
-def test_no_more_are_tried_than_allowed(cluster, registry, network):
+def test_attempts_max_limits_the_instances_tried(cluster, registry, network):
     agent = ServiceAgent(registry, network, attempts_max=2)
     asked = known(cluster, agent, *(node(f"w{each}", 7) for each in range(5)))
     network.last.refuse()
@@ -199,7 +199,7 @@ def test_no_more_are_tried_than_allowed(cluster, registry, network):
     assert len(network.sent) == 2
 
 
-def test_a_body_goes_to_another_one_unless_it_was_begun(cluster, agent, network):
+def test_request_body_is_retried_only_if_it_was_not_read_yet(cluster, agent, network):
     known(cluster, agent, *(node(f"w{each}", 7) for each in range(4)))
 
     def body():
@@ -219,7 +219,7 @@ def test_a_body_goes_to_another_one_unless_it_was_begun(cluster, agent, network)
 
 
 class Reads:
-    """A cooperator's and its task's side of a body that is never read."""
+    """A fake cooperator and task that never read the body."""
 
     def cooperate(self, _):
         return self
@@ -234,7 +234,7 @@ class Reads:
     def stop(self): ...
 
 
-def test_one_that_says_that_it_cannot_is_left_alone(cluster, agent, network):
+def test_instance_that_returns_503_is_ejected(cluster, agent, network):
     asked = known(cluster, agent, node("w1", 7), node("w2", 8))
     network.last.begin(503)
     assert result(asked).code == 503
@@ -249,7 +249,7 @@ def test_one_that_says_that_it_cannot_is_left_alone(cluster, agent, network):
     assert network.hosts[4:] == ["w1", "w2", "w1"]
 
 
-def test_one_that_is_silent_is_left_alone(cluster, registry, network):
+def test_instance_that_times_out_is_ejected(cluster, registry, network):
     agent = ServiceAgent(registry, network, response_seconds=3)
     asked = known(cluster, agent, node("w1", 7), node("w2", 8))
     cluster.clock.advance(3)
@@ -258,13 +258,11 @@ def test_one_that_is_silent_is_left_alone(cluster, registry, network):
     assert network.last.cancelled
     asking(agent)
     asking(agent)
-    # Not sent again: it may have been done.
+    # The request is not retried, because it may have been applied.
     assert network.hosts == ["w1", "w2", "w2"]
 
 
-def test_a_cancelled_request_goes_to_no_other_instance_and_counts_as_no_failure(
-    cluster, agent, network
-):
+def test_canceled_request_is_not_retried_or_counted_as_failure(cluster, agent, network):
     known(cluster, agent, node("w1", 7), node("w2", 8))
     asked = asking(agent)
     asked.cancel()
@@ -277,14 +275,14 @@ def test_a_cancelled_request_goes_to_no_other_instance_and_counts_as_no_failure(
     assert network.hosts[2:] == ["w1", "w2"]
 
 
-def test_the_least_used_is_used_until_its_answer_is_complete(
+def test_request_counts_as_in_flight_until_its_body_is_complete(
     cluster, registry, network
 ):
     agent = ServiceAgent(registry, network, picker=LeastRequests)
     client = HTTPClient(agent)
     first = known(cluster, agent, node("w1", 7), node("w2", 8))
     network.last.begin(200)
-    kept = result(first)  # its body is not wanted yet
+    kept = result(first)  # keep the response without reading its body
     second = client.get("service://web/", reactor=cluster.clock)
     texts = []
     second.addCallback(lambda answer: answer.text()).addCallback(texts.append)
@@ -302,7 +300,7 @@ def test_the_least_used_is_used_until_its_answer_is_complete(
     assert kept.code == 200
 
 
-def test_an_answer_whose_body_is_not_read_does_not_count(cluster, registry, network):
+def test_discarded_response_no_longer_counts_as_in_flight(cluster, registry, network):
     agent = ServiceAgent(registry, network, picker=LeastRequests)
     asked = known(cluster, agent, node("w1", 7), node("w2", 8))
     network.last.begin(200)
@@ -314,7 +312,7 @@ def test_an_answer_whose_body_is_not_read_does_not_count(cluster, registry, netw
     assert [each.in_flight for each in loads] == [0, 0]
 
 
-def test_an_answer_without_a_body_is_complete(cluster, registry, network):
+def test_response_without_a_body_completes_immediately(cluster, registry, network):
     agent = ServiceAgent(registry, network, picker=LeastRequests)
     asked = known(cluster, agent, node("w1", 7))
     response = FakeResponse(204, {})
@@ -325,9 +323,7 @@ def test_an_answer_without_a_body_is_complete(cluster, registry, network):
     assert (answer.code, loads[0].in_flight) == (204, 0)
 
 
-def test_treq_follows_a_redirection_to_the_instance_that_gave_it(
-    cluster, agent, network
-):
+def test_relative_redirect_goes_to_the_same_instance(cluster, agent, network):
     client = HTTPClient(agent)
     asked = client.get("service://web/old?a=b", reactor=cluster.clock)
     listed(cluster, node("w1", 7, "10.0.0.1:80"), node("w2", 8, "10.0.0.2:80"))
@@ -338,7 +334,7 @@ def test_treq_follows_a_redirection_to_the_instance_that_gave_it(
     assert (answer.code, answer.history()[0].code) == (200, 302)
 
 
-def test_a_request_does_not_wait_for_ever_for_a_list(cluster, registry, network):
+def test_request_times_out_waiting_for_the_instance_list(cluster, registry, network):
     agent = ServiceAgent(registry, network, ready_seconds=2)
     asked = asking(agent)
     cluster.clock.advance(2)
@@ -350,7 +346,7 @@ def test_a_request_does_not_wait_for_ever_for_a_list(cluster, registry, network)
     assert result(asked).code == 200
 
 
-def test_a_list_that_may_not_be_read_is_asked_for_again(cluster, agent, network):
+def test_denied_instance_lookup_is_retried_by_the_next_request(cluster, agent, network):
     first, second = asking(agent), asking(agent)
     cluster.last.answer(401, refusal(110))
     for asked in (first, second):
@@ -361,7 +357,7 @@ def test_a_list_that_may_not_be_read_is_asked_for_again(cluster, agent, network)
     assert network.hosts == ["w1"]
 
 
-def test_requests_and_names_have_limits(cluster, registry, network):
+def test_pending_requests_and_services_are_limited(cluster, registry, network):
     agent = ServiceAgent(registry, network, pending_max=2, services_max=1)
     asked = known(cluster, agent, node("w1", 7))
     with pytest.raises(LimitExceeded, match="1 services"):
@@ -375,7 +371,7 @@ def test_requests_and_names_have_limits(cluster, registry, network):
     assert len(network.sent) == 3
 
 
-def test_an_agent_that_is_closed_follows_nothing(cluster, agent, network):
+def test_closing_the_agent_stops_its_watches(cluster, agent, network):
     known(cluster, agent, node("w1", 7))
     agent.close()
     assert cluster.last.cancelled
@@ -385,7 +381,9 @@ def test_an_agent_that_is_closed_follows_nothing(cluster, agent, network):
         result(asked)
 
 
-def test_outliers_are_the_callers_choice(cluster, registry, network):
+def test_outlier_policy_and_failure_statuses_are_configurable(
+    cluster, registry, network
+):
     agent = ServiceAgent(
         registry,
         network,
@@ -404,7 +402,7 @@ def test_outliers_are_the_callers_choice(cluster, registry, network):
     assert network.hosts == ["w1", "w2", "w1", "w2", "w1"]
 
 
-def test_an_agent_that_raises_is_a_failure_like_any_other(cluster, registry):
+def test_exception_from_the_underlying_agent_fails_the_request(cluster, registry):
     @implementer(IAgent)
     class Broken:
         def request(self, *_):
@@ -416,7 +414,7 @@ def test_an_agent_that_raises_is_a_failure_like_any_other(cluster, registry):
         result(asked)
 
 
-def test_an_answer_that_is_there_at_once_is_taken(cluster, registry):
+def test_synchronous_response_leaves_no_timeout_pending(cluster, registry):
     @implementer(IAgent)
     class Quick:
         def request(self, *_):

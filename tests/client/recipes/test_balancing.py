@@ -1,4 +1,4 @@
-"""The choice of an instance: in turn, by load, and not for a while after failures."""
+"""Tests round-robin and least-requests balancing, and outlier ejection."""
 
 from collections import Counter
 
@@ -15,7 +15,7 @@ def clock():
 
 
 class Service:
-    """A list that a test changes."""
+    """A balancer over a list of instances that the test can change."""
 
     def __init__(self, clock, picker, *ids, **outliers):
         self.now = [Instance(each, f"{each}:80") for each in ids]
@@ -44,11 +44,11 @@ class Service:
         load.failed()
 
 
-def test_round_robin_takes_one_after_the_other(clock):
+def test_round_robin_cycles_through_the_instances(clock):
     assert Service(clock, RoundRobin(), *"abc").picks(7) == "abcabca"
 
 
-def test_round_robin_goes_on_where_it_was_when_the_list_changes(clock):
+def test_round_robin_keeps_its_position_when_the_list_changes(clock):
     service = Service(clock, RoundRobin(), *"abcd")
     assert service.picks(2) == "ab"
     del service.now[0]
@@ -57,7 +57,7 @@ def test_round_robin_goes_on_where_it_was_when_the_list_changes(clock):
     assert service.picks(2) == "ab"
 
 
-def test_the_least_used_has_the_fewest_answers_to_complete(clock):
+def test_least_requests_picks_instance_with_fewest_in_flight(clock):
     service = Service(clock, LeastRequests(), *"abc")
     for name in "aab":
         service.ask(name)
@@ -69,7 +69,7 @@ def test_the_least_used_has_the_fewest_answers_to_complete(clock):
     assert service.picks(2) == "aa"
 
 
-def test_the_least_used_are_used_alike(clock):
+def test_least_requests_spreads_load_evenly(clock):
     service = Service(clock, LeastRequests(), *"abc")
     asked = Counter()
     for _ in range(30):
@@ -79,7 +79,7 @@ def test_the_least_used_are_used_alike(clock):
     assert set(asked.values()) == {10}
 
 
-def test_one_that_fails_is_left_alone_for_longer_each_time(clock):
+def test_ejection_time_doubles_with_each_failure(clock):
     service = Service(
         clock,
         RoundRobin(),
@@ -102,7 +102,7 @@ def test_one_that_fails_is_left_alone_for_longer_each_time(clock):
     assert set(service.picks(4)) == {"a", "b"}
 
 
-def test_one_request_at_a_time_is_tried_on_one_that_failed(clock):
+def test_ejected_instance_gets_one_trial_request_at_a_time(clock):
     service = Service(clock, LeastRequests(), *"ab")
     service.fail("a")
     clock.advance(1)
@@ -113,7 +113,7 @@ def test_one_request_at_a_time_is_tried_on_one_that_failed(clock):
     assert set(service.picks(2)) == {"a", "b"}
 
 
-def test_an_abandoned_trial_lets_another_one_follow(clock):
+def test_abandoned_trial_request_allows_another_trial(clock):
     service = Service(clock, LeastRequests(), *"ab")
     service.fail("a")
     clock.advance(1)
@@ -121,7 +121,7 @@ def test_an_abandoned_trial_lets_another_one_follow(clock):
     assert service.pick() == "a"
 
 
-def test_many_failures_at_once_count_once(clock):
+def test_concurrent_failures_count_as_one(clock):
     service = Service(clock, RoundRobin(), *"ab")
     loads = [service.ask("a") for _ in range(50)]
     for load in loads:
@@ -131,7 +131,7 @@ def test_many_failures_at_once_count_once(clock):
     assert "a" in service.picks(2)
 
 
-def test_when_all_fail_all_are_asked(clock):
+def test_all_instances_are_used_when_all_are_ejected(clock):
     service = Service(clock, RoundRobin(), *"ab")
     service.fail("a")
     service.fail("b")
@@ -146,7 +146,7 @@ def test_a_tried_instance_is_not_tried_again(clock):
     assert Service(clock, RoundRobin()).pick() is None
 
 
-def test_what_is_known_of_one_that_is_gone_is_forgotten(clock):
+def test_load_of_unregistered_instance_is_dropped(clock):
     service = Service(clock, RoundRobin(), *"ab")
     busy = service.ask("a")
     service.fail("b")
@@ -163,10 +163,10 @@ def test_what_is_known_of_one_that_is_gone_is_forgotten(clock):
     "wrong",
     [{"failures_max": 0}, {"ejection_seconds": 0}, {"ejection_seconds_max": 0.5}],
 )
-def test_outliers_that_make_no_sense_are_refused(wrong):
+def test_invalid_outlier_settings_are_rejected(wrong):
     with pytest.raises(ValueError, match="failures_max must be"):
         Outliers(**wrong)
 
 
-def test_a_great_many_failures_are_no_greater_number(clock):
+def test_ejection_time_is_capped_for_huge_failure_counts(clock):
     assert Outliers().seconds(10**9) == 60

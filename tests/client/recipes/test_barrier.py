@@ -42,7 +42,7 @@ def swapped(cluster, value, prev_index):
     cluster.last.answer(200, event("compareAndSwap", "/gate", value, 60))
 
 
-def test_a_barrier_that_is_not_there_is_open(cluster, barrier):
+def test_barrier_without_a_key_is_open(cluster, barrier):
     passing = barrier.wait()
     read(cluster, None)
     assert result(passing) is None
@@ -51,7 +51,7 @@ def test_a_barrier_that_is_not_there_is_open(cluster, barrier):
     assert result(asking) is False
 
 
-def test_it_is_blocked_for_the_first_time(cluster, barrier):
+def test_first_block_creates_the_barrier_key(cluster, barrier):
     blocking = barrier.block()
     read(cluster, None)
     assert asked(cluster) == {"value": "blocked u1", "prevExist": "false"}
@@ -62,7 +62,7 @@ def test_it_is_blocked_for_the_first_time(cluster, barrier):
     assert result(asking) is True
 
 
-def test_it_is_released_and_blocked_again_in_the_same_key(cluster, barrier):
+def test_release_and_block_update_the_same_key(cluster, barrier):
     releasing = barrier.release()
     read(cluster, "blocked x", index=9)
     swapped(cluster, "open u1", 9)
@@ -77,10 +77,10 @@ def test_it_is_released_and_blocked_again_in_the_same_key(cluster, barrier):
     ("found", "compared"),
     [("open x", {"prevIndex": "9"}), (None, {"prevExist": "false"})],
 )
-def test_a_block_that_was_lost_on_its_way_cannot_come_after_a_release(
+def test_delayed_block_cannot_take_effect_after_a_release(
     cluster, barrier, found, compared
 ):
-    """So the release writes, too, although the barrier is open already."""
+    """To prevent that, a release writes the key even if the barrier is already open."""
     blocking = barrier.block()
     read(cluster, found, index=9)
     late = asked(cluster)
@@ -94,14 +94,14 @@ def test_a_block_that_was_lost_on_its_way_cannot_come_after_a_release(
     assert result(releasing) is None
 
 
-def test_a_release_that_was_lost_on_its_way_cannot_come_after_a_block(cluster, barrier):
+def test_delayed_release_cannot_take_effect_after_a_block(cluster, barrier):
     blocking = barrier.block()
     read(cluster, "blocked x", index=9)
     swapped(cluster, "blocked u1", 9)
     assert result(blocking) is None
 
 
-def test_an_overtaken_client_reads_again(cluster, barrier):
+def test_block_rereads_the_key_after_losing_a_race(cluster, barrier):
     blocking = barrier.block()
     read(cluster, "open x", index=9)
     cluster.last.answer(412, refusal(101))
@@ -110,7 +110,7 @@ def test_an_overtaken_client_reads_again(cluster, barrier):
     assert result(blocking) is None
 
 
-def test_a_release_whose_answer_was_lost_is_recognized(cluster, barrier):
+def test_release_is_recognized_after_a_lost_response(cluster, barrier):
     releasing = barrier.release()
     read(cluster, "blocked x", index=9)
     cluster.last.break_off()
@@ -118,8 +118,8 @@ def test_a_release_whose_answer_was_lost_is_recognized(cluster, barrier):
     assert result(releasing) is None
 
 
-def test_a_block_that_others_came_after_depends_on_them(cluster, barrier):
-    """It can be made no more, so blocking once more blocks once at the end."""
+def test_block_with_ambiguous_outcome_is_written_again(cluster, barrier):
+    """The first write can no longer be applied, so repeating the block is safe."""
     blocking = barrier.block()
     read(cluster, "open x", index=9)
     cluster.last.break_off()
@@ -138,7 +138,7 @@ def test_a_block_that_others_came_after_depends_on_them(cluster, barrier):
         event("set", "/gate", "whatever", 52),
     ],
 )
-def test_waiting_clients_pass_when_it_is_released(cluster, barrier, change):
+def test_waiting_clients_pass_when_barrier_is_released(cluster, barrier, change):
     passing = barrier.wait()
     read(cluster, "blocked x", etcd_index=50)
     assert cluster.last.target == "/v2/keys/gate?wait=true&waitIndex=51"
@@ -150,7 +150,7 @@ def test_waiting_clients_pass_when_it_is_released(cluster, barrier, change):
 
 
 @pytest.mark.parametrize("now", ["open z", None])
-def test_when_history_is_lost_what_there_is_now_decides(cluster, barrier, now):
+def test_wait_uses_the_current_value_after_history_is_lost(cluster, barrier, now):
     passing = barrier.wait()
     read(cluster, "blocked x", etcd_index=50)
     cluster.last.answer(400, refusal(401, index=2000))
@@ -162,7 +162,7 @@ def test_when_history_is_lost_what_there_is_now_decides(cluster, barrier, now):
     assert result(passing) is None
 
 
-def test_a_cancelled_wait_does_not_fire(cluster, barrier):
+def test_canceling_a_wait_cancels_its_watch(cluster, barrier):
     passing = barrier.wait()
     read(cluster, "blocked x")
     passing.cancel()
@@ -172,7 +172,7 @@ def test_a_cancelled_wait_does_not_fire(cluster, barrier):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_failures_are_lived_through(cluster, barrier):
+def test_block_retries_through_connection_failures(cluster, barrier):
     blocking = barrier.block()
     cluster.last.refuse()
     cluster.clock.advance(0.2)

@@ -1,4 +1,4 @@
-"""A live configuration: what it shows, what it says, and what it refuses."""
+"""Tests the values, change callbacks and validation of ``ConfigWatcher``."""
 
 import json
 
@@ -42,7 +42,7 @@ def happened(cluster, action, changed, index):
 
 
 class Listener:
-    """A program's callbacks, with what they were called with."""
+    """A change callback that records its arguments."""
 
     def __init__(self):
         self.told = []
@@ -51,7 +51,7 @@ class Listener:
         self.told.append((settings.index, *((c.name, c.old, c.new) for c in changes)))
 
 
-def test_it_is_a_mapping_of_what_is_below(cluster, client):
+def test_config_maps_the_keys_under_its_path(cluster, client):
     config = ConfigWatcher(client, "/config/web/")
     started = config.start()
     pool = folder("pool", node("pool/size", "4", 8))
@@ -63,7 +63,7 @@ def test_it_is_a_mapping_of_what_is_below(cluster, client):
     assert config.index == 50
 
 
-def test_a_directory_that_is_not_there_is_empty(cluster, client):
+def test_missing_directory_gives_an_empty_config(cluster, client):
     config = ConfigWatcher(client, "/config/web")
     started = config.start()
     cluster.last.refuse()
@@ -76,13 +76,13 @@ def test_a_directory_that_is_not_there_is_empty(cluster, client):
     assert dict(config) == {"a": "1"}
 
 
-def test_every_change_is_told_with_old_and_new(cluster, client):
+def test_change_callback_gets_old_and_new_values(cluster, client):
     listener = Listener()
     config = ConfigWatcher(client, "/config/web", changed=listener)
     config.start()
     listed(cluster, node("a", "1", 7), node("d/x", "2", 8), node("d/y", "3", 9))
     happened(cluster, "set", node("a", "5", 51), 51)
-    happened(cluster, "set", node("a", "5", 52), 52)  # the same: nothing to tell
+    happened(cluster, "set", node("a", "5", 52), 52)  # unchanged value, so no callback
     happened(cluster, "create", node("b", "6", 53), 53)
     happened(cluster, "delete", folder("d"), 54)
     absent = Absent.ABSENT
@@ -96,7 +96,7 @@ def test_every_change_is_told_with_old_and_new(cluster, client):
     assert dict(config) == {"a": "5", "b": "6"}
 
 
-def test_settings_stay_as_they_were_at_their_index(cluster, client):
+def test_settings_snapshot_is_immutable(cluster, client):
     config = ConfigWatcher(client, "/config/web")
     config.start()
     listed(cluster, node("a", "1", 7))
@@ -108,7 +108,7 @@ def test_settings_stay_as_they_were_at_their_index(cluster, client):
         before.values["a"] = "3"
 
 
-def test_defaults_stand_in_for_what_is_not_there(cluster, client):
+def test_defaults_are_used_for_missing_settings(cluster, client):
     listener = Listener()
     config = ConfigWatcher(
         client,
@@ -133,7 +133,7 @@ def small(name, value):
         raise ValueError(f"{name} is at most 9")
 
 
-def test_a_bad_value_keeps_the_old_one_and_is_reported(cluster, client):
+def test_invalid_value_is_reported_and_last_valid_value_is_kept(cluster, client):
     listener, reported = Listener(), []
     config = ConfigWatcher(
         client,
@@ -162,7 +162,9 @@ def test_a_bad_value_keeps_the_old_one_and_is_reported(cluster, client):
     assert [each[0] for each in listener.told] == [50, 52, 54]
 
 
-def test_a_bad_value_is_logged_without_a_callback(cluster, client, logged_warnings):
+def test_invalid_value_is_logged_when_there_is_no_callback(
+    cluster, client, logged_warnings
+):
     config = ConfigWatcher(client, "/config/web", decode=int)
     config.start()
     listed(cluster, node("a", "secret", 7))
@@ -171,7 +173,7 @@ def test_a_bad_value_is_logged_without_a_callback(cluster, client, logged_warnin
     assert event["name"] == "a"
 
 
-def test_lost_history_changes_all_at_once(cluster, client):
+def test_changes_missed_with_lost_history_are_applied_together(cluster, client):
     listener, reported = Listener(), []
     config = ConfigWatcher(
         client,
@@ -192,7 +194,7 @@ def test_lost_history_changes_all_at_once(cluster, client):
     assert len(reported) == 1, "what is known to be bad is not news"
 
 
-def test_it_stays_and_grows_older_while_no_member_answers(cluster, client):
+def test_config_keeps_its_values_and_ages_during_an_outage(cluster, client):
     config = ConfigWatcher(client, "/config/web")
     config.start()
     listed(cluster, node("a", "1", 7))
@@ -202,7 +204,7 @@ def test_it_stays_and_grows_older_while_no_member_answers(cluster, client):
     assert config["a"] == "1"
     assert config.age_seconds == 13.75
     happened(cluster, "set", node("a", "2", 51), 51)
-    # Whoever tells of it may have heard of it late.
+    # The age is unchanged, because the member that sent the event may be stale.
     assert (config["a"], config.age_seconds) == ("2", 13.75)
     cluster.last.begin(200)
     cluster.clock.advance(30)
@@ -210,7 +212,7 @@ def test_it_stays_and_grows_older_while_no_member_answers(cluster, client):
     assert config.age_seconds == 0
 
 
-def test_a_callback_sees_the_settings_that_it_gets(cluster, client, logged_failures):
+def test_config_is_updated_before_the_callback_runs(cluster, client, logged_failures):
     seen = []
 
     def hear(settings, changes):
@@ -226,7 +228,7 @@ def test_a_callback_sees_the_settings_that_it_gets(cluster, client, logged_failu
     logged_failures.clear()
 
 
-def test_it_has_a_limit(cluster, client):
+def test_keys_max_limits_the_number_of_settings(cluster, client):
     config = ConfigWatcher(client, "/config/web", keys_max=1)
     started = config.start()
     listed(cluster, node("a", "1", 7), node("b", "2", 7))
@@ -243,7 +245,7 @@ def test_it_has_a_limit(cluster, client):
     assert config.problem is None
 
 
-def test_a_refusal_does_not_make_it_older_than_it_is(cluster, client):
+def test_age_stays_accurate_when_the_watch_is_denied(cluster, client):
     config = ConfigWatcher(client, "/config/web")
     config.start()
     listed(cluster, node("a", "1", 7))
@@ -260,7 +262,7 @@ def test_a_refusal_does_not_make_it_older_than_it_is(cluster, client):
     assert config.age_seconds == 7
 
 
-def test_it_may_be_closed_and_stays(cluster, client):
+def test_closed_config_keeps_its_last_values(cluster, client):
     config = ConfigWatcher(client, "/")
     config.start()
     assert cluster.last.target == "/v2/keys/?recursive=true&quorum=true"

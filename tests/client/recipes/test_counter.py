@@ -27,7 +27,7 @@ def counter(cluster):
 
 
 def read(cluster, value, index=7):
-    """Answer the quorum read of the counter with this value."""
+    """Respond to the counter's linearizable read with this value."""
     assert (cluster.last.method, cluster.last.target) == (
         "GET",
         "/v2/keys/hits?quorum=true",
@@ -47,13 +47,13 @@ def asked(cluster):
 
 
 def swapped(cluster, value, prev_index, index=8):
-    """Accept the swap for this value."""
+    """Check the compare-and-swap request, and respond with success."""
     assert asked(cluster) == {"value": value, "prevIndex": str(prev_index)}
     node = {"key": "/hits", "value": value, "createdIndex": 3, "modifiedIndex": index}
     cluster.last.answer(200, {"action": "compareAndSwap", "node": node})
 
 
-def test_the_first_addition_creates_it(cluster, counter):
+def test_first_addition_creates_the_counter_key(cluster, counter):
     adding = counter.add(5)
     read(cluster, None)
     assert asked(cluster) == {"value": "5 1 u1", "prevExist": "false"}
@@ -62,7 +62,7 @@ def test_the_first_addition_creates_it(cluster, counter):
     assert result(adding) == 5
 
 
-def test_an_addition_fires_with_the_number_after_it(cluster, counter):
+def test_addition_returns_the_new_value(cluster, counter):
     adding = counter.add(-2)
     read(cluster, "5 1 a")
     swapped(cluster, "3 2 a u1", 7)
@@ -76,14 +76,14 @@ def test_only_the_latest_operations_are_remembered(cluster, counter):
     assert result(adding) == 6
 
 
-def test_a_plain_number_is_where_it_begins(cluster, counter):
+def test_counter_starts_from_a_plain_number_in_the_key(cluster, counter):
     adding = counter.add()
     read(cluster, "41")
     swapped(cluster, "42 1 u1", 7)
     assert result(adding) == 42
 
 
-def test_an_overtaken_client_adds_to_the_present_value(cluster, counter):
+def test_addition_rereads_the_value_after_losing_a_race(cluster, counter):
     adding = counter.add()
     read(cluster, "1 1 a", index=7)
     cluster.last.answer(412, refusal(101))
@@ -92,7 +92,7 @@ def test_an_overtaken_client_adds_to_the_present_value(cluster, counter):
     assert result(adding) == 3
 
 
-def test_a_creation_that_was_overtaken_is_an_addition(cluster, counter):
+def test_addition_retries_after_losing_the_race_to_create_the_key(cluster, counter):
     adding = counter.add()
     read(cluster, None)
     cluster.last.answer(412, refusal(105))
@@ -101,7 +101,7 @@ def test_a_creation_that_was_overtaken_is_an_addition(cluster, counter):
     assert result(adding) == 3
 
 
-def test_an_addition_whose_answer_was_lost_is_recognized(cluster, counter):
+def test_addition_is_recognized_after_a_lost_response(cluster, counter):
     adding = counter.add()
     read(cluster, "1 1 a")
     cluster.last.break_off()
@@ -109,7 +109,7 @@ def test_an_addition_whose_answer_was_lost_is_recognized(cluster, counter):
     assert result(adding) == 2
 
 
-def test_one_that_was_not_made_is_sent_again_for_only_one_can_be(cluster, counter):
+def test_unapplied_addition_is_resent_with_the_same_index(cluster, counter):
     adding = counter.add()
     read(cluster, "1 1 a")
     cluster.last.break_off()
@@ -120,7 +120,7 @@ def test_one_that_was_not_made_is_sent_again_for_only_one_can_be(cluster, counte
     assert result(adding) == 2
 
 
-def test_the_first_of_both_may_have_been_made_after_all(cluster, counter):
+def test_resent_addition_is_counted_once_if_the_first_attempt_applies(cluster, counter):
     adding = counter.add()
     read(cluster, "1 1 a")
     cluster.last.break_off()
@@ -131,7 +131,7 @@ def test_the_first_of_both_may_have_been_made_after_all(cluster, counter):
     assert result(adding) == 2
 
 
-def test_others_may_have_added_since(cluster, counter):
+def test_addition_is_recognized_after_later_additions_by_others(cluster, counter):
     adding = counter.add()
     read(cluster, "1 1 a")
     cluster.last.break_off()
@@ -140,7 +140,7 @@ def test_others_may_have_added_since(cluster, counter):
     assert result(adding) == 2, "the number just after it"
 
 
-def test_one_that_certainly_was_not_made_is_made(cluster, counter):
+def test_addition_that_certainly_failed_is_retried(cluster, counter):
     adding = counter.add()
     read(cluster, "1 1 a")
     cluster.last.break_off()
@@ -161,8 +161,8 @@ def test_after_too_many_other_additions_the_outcome_is_unknown(cluster, counter)
         result(adding)
 
 
-def test_without_an_answer_to_the_later_read_the_outcome_is_unknown(cluster, counter):
-    """It may have been made: no answer to a later look says that nothing was."""
+def test_outcome_is_unknown_when_the_verifying_read_gets_no_response(cluster, counter):
+    """The addition may have been applied, and a failed read cannot rule that out."""
     adding = counter.add()
     read(cluster, "1 1 a", index=7)
     cluster.last.break_off()
@@ -173,7 +173,7 @@ def test_without_an_answer_to_the_later_read_the_outcome_is_unknown(cluster, cou
         result(adding)
 
 
-def test_a_refusal_to_look_does_not_say_that_nothing_was_added(cluster, counter):
+def test_outcome_is_unknown_when_the_verifying_read_is_denied(cluster, counter):
     adding = counter.add()
     read(cluster, "1 1 a", index=7)
     cluster.last.break_off()
@@ -182,14 +182,14 @@ def test_a_refusal_to_look_does_not_say_that_nothing_was_added(cluster, counter)
         result(adding)
 
 
-def test_an_operation_that_is_remembered_is_not_done_again(cluster, counter):
+def test_repeated_operation_id_is_not_applied_again(cluster, counter):
     adding = counter.add(10, operation="order-17")
     read(cluster, "12 2 order-17 x")
     assert result(adding) == 12
     assert len(cluster.asked) == 1
 
 
-def test_an_operation_has_its_own_name(cluster, counter):
+def test_operation_id_is_stored_in_the_counter_key(cluster, counter):
     adding = counter.add(10, operation="order-17")
     read(cluster, "2 1 x")
     swapped(cluster, "12 2 x order-17", 7)
@@ -197,13 +197,13 @@ def test_an_operation_has_its_own_name(cluster, counter):
 
 
 @pytest.mark.parametrize("name", ["", "two words", " x", "x\n"])
-def test_a_name_that_cannot_be_written_down_is_refused(cluster, counter, name):
+def test_empty_or_whitespace_operation_id_is_rejected(cluster, counter, name):
     with pytest.raises(ValueError, match="space"):
         counter.add(operation=name)
     assert not cluster.asked
 
 
-def test_if_no_member_ever_answered_nothing_was_added(cluster, counter):
+def test_addition_that_is_never_sent_raises_no_response(cluster, counter):
     adding = counter.add()
     read(cluster, "1 1 a")
     for _ in range(26):
@@ -215,7 +215,9 @@ def test_if_no_member_ever_answered_nothing_was_added(cluster, counter):
 
 
 @pytest.mark.parametrize("answers", [True, False])
-def test_if_all_members_fall_silent_the_outcome_is_unknown(cluster, counter, answers):
+def test_outcome_is_unknown_when_writes_are_never_acknowledged(
+    cluster, counter, answers
+):
     adding = counter.add()
     read(cluster, "1 1 a")
     cluster.last.break_off()
@@ -232,7 +234,7 @@ def test_if_all_members_fall_silent_the_outcome_is_unknown(cluster, counter, ans
         result(adding)
 
 
-def test_not_sent_after_a_lost_answer_is_not_known_either(cluster, counter):
+def test_outcome_stays_unknown_when_retries_cannot_be_sent(cluster, counter):
     adding = counter.add()
     read(cluster, "1 1 a")
     cluster.last.break_off()
@@ -244,7 +246,7 @@ def test_not_sent_after_a_lost_answer_is_not_known_either(cluster, counter):
         result(adding)
 
 
-def test_its_value_is_read_through_failures(cluster, counter):
+def test_value_is_read_with_retries(cluster, counter):
     asking = counter.value()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
@@ -256,7 +258,7 @@ def test_its_value_is_read_through_failures(cluster, counter):
 
 
 @pytest.mark.parametrize("value", ["", "many", "1 many", "1.5"])
-def test_what_is_no_number_is_left_alone(cluster, counter, value):
+def test_non_numeric_value_raises_and_is_not_overwritten(cluster, counter, value):
     adding = counter.add()
     read(cluster, value)
     with pytest.raises(NotANumber):
@@ -272,7 +274,7 @@ def test_a_missing_permission_is_reported(cluster, counter):
         result(adding)
 
 
-def test_an_answer_that_no_server_gives_is_not_tried_again(cluster, counter):
+def test_malformed_response_is_not_retried(cluster, counter):
     adding = counter.add()
     cluster.last.answer(200, b"hello")
     with pytest.raises(OutcomeUnknown):
@@ -284,6 +286,6 @@ def test_an_answer_that_no_server_gives_is_not_tried_again(cluster, counter):
         result(adding)
 
 
-def test_one_has_to_be_remembered(cluster):
+def test_history_max_must_be_at_least_one(cluster):
     with pytest.raises(ValueError, match="history_max"):
         Counter(cluster.client(A), "/hits", history_max=0)

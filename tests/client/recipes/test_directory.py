@@ -1,4 +1,4 @@
-"""A directory that is followed: its keys after each change."""
+"""Tests that ``DirectoryView`` tracks a directory's keys through each change."""
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -41,7 +41,7 @@ def changed(cluster, followed, document, status=200):
     return changing
 
 
-def test_it_has_what_is_there_and_then_what_changes(cluster):
+def test_view_loads_the_directory_and_applies_later_changes(cluster):
     followed = begun(cluster)
     assert set(followed.nodes) == {"/d/a", "/d/in/x", "/d/in/y"}
     result(changed(cluster, followed, event("create", "/d/in/z", index=11)))
@@ -53,26 +53,26 @@ def test_it_has_what_is_there_and_then_what_changes(cluster):
 @pytest.mark.parametrize(
     ("gone", "left"), [("/d/in", {"/d/a"}), ("/d", set()), ("/", set())]
 )
-def test_what_is_below_a_directory_is_gone_with_it(cluster, gone, left):
+def test_deleting_a_directory_removes_its_keys_from_the_view(cluster, gone, left):
     followed = begun(cluster)
     result(changed(cluster, followed, event("delete", gone, None, 11, dir=True)))
     assert set(followed.nodes) == left
 
 
 @pytest.mark.parametrize("name", ["/d", "/d/in"])
-def test_a_directory_that_is_given_a_time_to_live_keeps_what_is_in_it(cluster, name):
+def test_updating_a_directory_ttl_keeps_its_keys_in_the_view(cluster, name):
     followed = begun(cluster)
     result(changed(cluster, followed, event("update", name, None, 11, dir=True)))
     assert set(followed.nodes) == {"/d/a", "/d/in/x", "/d/in/y"}
 
 
-def test_a_key_that_becomes_a_directory_has_no_value_any_more(cluster):
+def test_key_replaced_by_a_directory_leaves_the_view(cluster):
     followed = begun(cluster)
     result(changed(cluster, followed, event("set", "/d/a", None, 11, dir=True)))
     assert set(followed.nodes) == {"/d/in/x", "/d/in/y"}
 
 
-def test_only_what_is_directly_in_it_unless_it_is_deep(cluster):
+def test_shallow_view_tracks_only_direct_children(cluster):
     followed = begun(cluster, deep=False)
     result(changed(cluster, followed, event("create", "/d/in/z", index=11)))
     result(changed(cluster, followed, event("create", "/d/b", index=12)))
@@ -84,12 +84,12 @@ def test_only_what_is_directly_in_it_unless_it_is_deep(cluster):
     assert set(followed.nodes) == {"/d/c"}
 
 
-def test_it_cannot_change_before_it_has_begun(cluster):
+def test_change_before_load_raises_runtime_error(cluster):
     with pytest.raises(RuntimeError, match="not been started"):
         DirectoryView(cluster.client(A), "/d").change()
 
 
-def test_closing_fails_those_that_wait_for_a_change(cluster):
+def test_closing_the_view_fails_a_pending_change(cluster):
     followed = begun(cluster)
     changing = followed.change()
     followed.close()

@@ -1,4 +1,4 @@
-"""A double barrier: some enter together, and go on when all of them have left."""
+"""Tests that clients enter and leave a ``DoubleBarrier`` together."""
 
 import pytest
 from twisted.internet.defer import CancelledError
@@ -68,7 +68,7 @@ def entered(cluster, barrier):
     return result(entering)
 
 
-def test_the_last_one_to_come_begins_the_round(cluster, barrier):
+def test_last_client_to_arrive_starts_the_round(cluster, barrier):
     entering = barrier.enter()
     created(cluster, 7)
     listed(cluster, there(7, "u1"), there(6))
@@ -81,7 +81,7 @@ def test_the_last_one_to_come_begins_the_round(cluster, barrier):
     assert (inside.round, inside.token, inside.is_held) == (51, 7, True)
 
 
-def test_programs_that_came_before_enter_too(cluster, barrier):
+def test_earlier_client_enters_when_the_round_starts(cluster, barrier):
     entering = barrier.enter()
     created(cluster, 7)
     listed(cluster, there(7, "u1"))
@@ -92,7 +92,7 @@ def test_programs_that_came_before_enter_too(cluster, barrier):
     assert result(entering).round == 52
 
 
-def test_a_beginning_whose_answer_was_lost_is_seen(cluster, barrier):
+def test_round_start_is_recognized_after_a_lost_response(cluster, barrier):
     entering = barrier.enter()
     created(cluster, 7)
     listed(cluster, there(7, "u1"), there(6))
@@ -104,7 +104,7 @@ def test_a_beginning_whose_answer_was_lost_is_seen(cluster, barrier):
     assert result(entering).round == 51
 
 
-def test_one_too_many_waits_for_the_next_round(cluster, barrier):
+def test_extra_client_waits_for_the_next_round(cluster, barrier):
     entering = barrier.enter()
     created(cluster, 7)
     before = round_of("05", "06", index=40)
@@ -117,14 +117,14 @@ def test_one_too_many_waits_for_the_next_round(cluster, barrier):
     assert cluster.last.body == b"value=u2+07+51&prevIndex=40"
 
 
-def test_a_program_that_is_not_among_the_oldest_begins_nothing(cluster, barrier):
+def test_client_not_among_the_oldest_does_not_start_a_round(cluster, barrier):
     barrier.enter()
     created(cluster, 9)
     listed(cluster, there(5), there(6), there(9, "u1"))
     assert cluster.last.target.startswith("/v2/keys/meet?wait=true")
 
 
-def test_all_have_left_when_no_key_of_the_round_is_there(cluster, barrier):
+def test_leave_completes_when_all_participant_keys_are_gone(cluster, barrier):
     inside = entered(cluster, barrier)
     over = inside.when_lost()
     leaving = inside.leave()
@@ -143,14 +143,14 @@ def test_all_have_left_when_no_key_of_the_round_is_there(cluster, barrier):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_leaving_is_done_once_no_key_is_there(cluster, barrier):
+def test_leave_completes_if_the_barrier_directory_is_missing(cluster, barrier):
     leaving = entered(cluster, barrier).leave()
     cluster.last.answer(200, event("compareAndDelete"))
     cluster.last.answer(404, refusal(100))
     assert result(leaving) is None
 
 
-def test_a_place_is_kept_alive_and_its_loss_told(cluster, barrier):
+def test_participant_key_is_renewed_and_its_loss_is_reported(cluster, barrier):
     inside = entered(cluster, barrier)
     over = inside.when_lost()
     cluster.clock.advance(10)
@@ -160,9 +160,7 @@ def test_a_place_is_kept_alive_and_its_loss_told(cluster, barrier):
 
 
 @pytest.mark.parametrize("seen", ["by itself", "by looking"])
-def test_a_program_whose_key_is_lost_while_it_waits_enters_again(
-    cluster, barrier, seen
-):
+def test_client_reenters_if_its_key_is_lost_while_waiting(cluster, barrier, seen):
     entering = barrier.enter()
     created(cluster, 7)
     if seen == "by looking":
@@ -190,7 +188,7 @@ def test_a_cancelled_wait_removes_its_key(cluster, barrier):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_another_program_may_have_begun_it_when_an_answer_was_lost(cluster, barrier):
+def test_client_joins_round_started_by_another_after_a_lost_response(cluster, barrier):
     entering = barrier.enter()
     created(cluster, 7)
     listed(cluster, there(7, "u1"), there(6))
@@ -205,9 +203,7 @@ def test_another_program_may_have_begun_it_when_an_answer_was_lost(cluster, barr
     ("status", "document", "problem"),
     [(401, refusal(110), Unauthorized), (200, b"hello", BadResponse)],
 )
-def test_what_waiting_does_not_help_against_is_told(
-    cluster, barrier, status, document, problem
-):
+def test_non_retryable_error_fails_enter(cluster, barrier, status, document, problem):
     entering = barrier.enter()
     created(cluster, 7)
     cluster.last.answer(status, document)
@@ -217,6 +213,6 @@ def test_what_waiting_does_not_help_against_is_told(
 
 
 @pytest.mark.parametrize("options", [{"size": 0}, {"size": 2, "ttl": 0}])
-def test_what_leaves_nothing_is_refused(cluster, options):
+def test_invalid_size_or_ttl_is_rejected(cluster, options):
     with pytest.raises(ValueError, match=r"size|ttl"):
         DoubleBarrier(cluster.client(A), "/meet", **options)

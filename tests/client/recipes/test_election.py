@@ -42,7 +42,7 @@ def happened(cluster, action, node, index):
     )
 
 
-def test_a_candidate_says_its_name_and_leads_when_it_is_first(cluster, election):
+def test_first_candidate_stores_its_name_and_becomes_leader(cluster, election):
     campaign = election.campaign("ann the first")
     assert cluster.last.body == b"value=u+ann+the+first&ttl=30"
     node = {**key(7, ""), "value": "u ann the first"}
@@ -51,7 +51,7 @@ def test_a_candidate_says_its_name_and_leads_when_it_is_first(cluster, election)
     assert result(campaign).token == 7
 
 
-def test_the_present_leader_can_be_read(cluster, election):
+def test_leader_returns_the_oldest_candidate_or_none(cluster, election):
     asked = election.leader()
     listed(cluster, key(9, "bo"), key(7, "ann lee"), key(3, "", dir=True))
     assert result(asked) == Leader("ann lee", 7)
@@ -63,7 +63,7 @@ def test_the_present_leader_can_be_read(cluster, election):
     assert result(asked) is None
 
 
-def test_an_observer_is_told_of_every_leader_once(cluster, election):
+def test_observer_yields_each_leader_once(cluster, election):
     observer = election.observe()
     first = observer.next()
     listed(cluster, key(9, "bo"), key(7, "ann"), index=50)
@@ -88,7 +88,7 @@ def test_an_observer_is_told_of_every_leader_once(cluster, election):
     assert result(fifth) is None
 
 
-def test_an_observer_may_begin_before_there_is_a_candidate(cluster, election):
+def test_observer_yields_none_when_there_are_no_candidates(cluster, election):
     first = election.observe().next()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
@@ -96,7 +96,7 @@ def test_an_observer_may_begin_before_there_is_a_candidate(cluster, election):
     assert result(first) is None
 
 
-def test_when_history_is_lost_the_present_leader_is_told(cluster, election):
+def test_observer_yields_current_leader_after_history_is_lost(cluster, election):
     observer = election.observe()
     first = observer.next()
     listed(cluster, key(7, "ann"))
@@ -107,7 +107,7 @@ def test_when_history_is_lost_the_present_leader_is_told(cluster, election):
     assert result(second) == Leader("zoe", 99)
 
 
-def test_a_loop_over_an_observer_ends_when_it_is_closed(cluster, election):
+def test_loop_over_observer_exits_when_it_is_closed(cluster, election):
     observer = election.observe()
     seen = []
 
@@ -125,7 +125,7 @@ def test_a_loop_over_an_observer_ends_when_it_is_closed(cluster, election):
         result(observer.next())
 
 
-def test_an_observer_that_is_closed_before_it_began_asks_nothing(cluster, election):
+def test_observer_closed_before_start_sends_no_request(cluster, election):
     observer = election.observe()
     observer.close()
     with pytest.raises(Closed):
@@ -133,7 +133,7 @@ def test_an_observer_that_is_closed_before_it_began_asks_nothing(cluster, electi
     assert not cluster.asked
 
 
-def test_an_observer_that_is_closed_while_it_begins_does_not_wait(cluster, election):
+def test_observer_closed_during_start_yields_only_the_first_leader(cluster, election):
     observer = election.observe()
     first = observer.next()
     observer.close()
@@ -143,21 +143,21 @@ def test_an_observer_that_is_closed_while_it_begins_does_not_wait(cluster, elect
         result(observer.next())
 
 
-def test_a_candidate_that_is_cancelled_after_its_loss_does_not_campaign_again(
+def test_candidate_canceled_after_losing_leadership_does_not_campaign(
     cluster, election
 ):
     async def work(_held):
         try:
             await Deferred()
         finally:
-            await Deferred()  # it cleans up
+            await Deferred()  # simulates slow cleanup
 
     leading = election.lead("ann", work)
     node = {**key(7, ""), "value": "u ann"}
     cluster.last.answer(201, {"action": "create", "node": node})
     listed(cluster, node)
     cluster.clock.advance(10)
-    cluster.last.answer(404, refusal(100))  # to the refresh: it is lost
+    cluster.last.answer(404, refusal(100))  # the refresh fails, so leadership is lost
     leading.cancel()
     assert (cluster.last.method, cluster.last.target[:16]) == (
         "DELETE",

@@ -1,4 +1,4 @@
-"""A lock: whose turn it is, and how its holder knows that it is no longer."""
+"""Tests acquiring, renewing, losing and releasing a ``Lock``."""
 
 import gc
 import weakref
@@ -66,18 +66,18 @@ def prev_index(asked):
 
 
 def looked(cluster, node):
-    """Answer the look at the key with its owner."""
+    """Respond to the read that checks the lock key's owner."""
     assert cluster.last.target == "/v2/keys/lock/7?quorum=true"
     cluster.last.answer(200, {"action": "get", "node": node})
 
 
-def test_the_oldest_key_holds_and_its_index_is_the_token(cluster, lock):
+def test_oldest_key_holds_the_lock_with_its_index_as_token(cluster, lock):
     held = acquired(cluster, lock, 7)
     assert held.is_held
     assert held.token == 7
 
 
-def test_a_later_key_waits_for_the_one_just_before(cluster, lock):
+def test_waiter_watches_only_the_key_just_before_its_own(cluster, lock):
     acquiring = lock.acquire()
     created(cluster, 7)
     directory = key(2, dir=True)
@@ -92,7 +92,7 @@ def test_a_later_key_waits_for_the_one_just_before(cluster, lock):
     assert result(acquiring).token == 7
 
 
-def test_a_creation_whose_answer_was_lost_is_found(cluster, lock):
+def test_lock_key_is_found_after_a_lost_creation_response(cluster, lock):
     acquiring = lock.acquire()
     cluster.last.break_off()
     listed(cluster, key(6), key(7, "u1"))
@@ -100,9 +100,7 @@ def test_a_creation_whose_answer_was_lost_is_found(cluster, lock):
     assert result(acquiring).token == 7
 
 
-def test_a_creation_that_cannot_be_found_is_made_again_under_another_name(
-    cluster, lock
-):
+def test_missing_lock_key_is_recreated_with_a_new_unique_value(cluster, lock):
     acquiring = lock.acquire()
     cluster.last.break_off()
     listed(cluster, key(6))
@@ -114,7 +112,7 @@ def test_a_creation_that_cannot_be_found_is_made_again_under_another_name(
     assert waiting(acquiring)
 
 
-def test_without_an_answer_it_is_tried_again(cluster, lock):
+def test_acquire_retries_when_no_member_responds(cluster, lock):
     acquiring = lock.acquire()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
@@ -125,7 +123,7 @@ def test_without_an_answer_it_is_tried_again(cluster, lock):
     assert result(acquiring).token == 9
 
 
-def test_it_is_kept_alive(cluster, lock):
+def test_held_lock_key_is_refreshed(cluster, lock):
     held = acquired(cluster, lock)
     lost = held.when_lost()
     for _ in range(10):
@@ -135,7 +133,7 @@ def test_it_is_kept_alive(cluster, lock):
     assert waiting(lost)
 
 
-def test_it_is_kept_alive_while_it_waits(cluster, lock):
+def test_lock_key_is_refreshed_while_waiting(cluster, lock):
     lock.acquire()
     created(cluster, 7)
     listed(cluster, key(5), key(7, "u1"))
@@ -143,7 +141,7 @@ def test_it_is_kept_alive_while_it_waits(cluster, lock):
     refreshed(cluster)
 
 
-def test_a_refresh_that_fails_is_tried_again_soon(cluster, lock):
+def test_failed_refresh_is_retried_promptly(cluster, lock):
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
     cluster.last.answer(500, b"no")
@@ -154,7 +152,7 @@ def test_a_refresh_that_fails_is_tried_again_soon(cluster, lock):
     assert held.is_held
 
 
-def test_a_member_that_hangs_does_not_cost_a_key_that_lives_twice_as_long(cluster):
+def test_lock_survives_hung_member_if_ttl_is_twice_the_request_timeout(cluster):
     limits = Limits(watch_idle_seconds=1e6, request_seconds=TTL / 2)
     client = cluster.client(A, B, limits=limits)
     held = acquired(cluster, Lock(client, "/lock", ttl=TTL, unique=lambda: "u1"))
@@ -168,14 +166,14 @@ def test_a_member_that_hangs_does_not_cost_a_key_that_lives_twice_as_long(cluste
     assert held.is_held
 
 
-def test_the_holder_is_told_before_the_key_can_be_gone(cluster, lock):
+def test_holder_is_notified_before_its_key_can_expire(cluster, lock):
     """
     The time counts from when the last successful refresh was sent, less the margin.
     """
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
     cluster.clock.advance(5)
-    refreshed(cluster)  # sent at 10, answered at 15
+    refreshed(cluster)  # sent at 10 s, acknowledged at 15 s
     lost = held.when_lost()
     cluster.clock.advance(21.9)
     assert held.is_held
@@ -187,7 +185,7 @@ def test_the_holder_is_told_before_the_key_can_be_gone(cluster, lock):
 
 
 @pytest.mark.parametrize("look", [lambda held: held.is_held, lambda held: None])
-def test_one_that_slept_knows_before_its_timers_are_run(cluster, lock, look):
+def test_suspended_holder_sees_the_loss_before_its_timers_run(cluster, lock, look):
     held = acquired(cluster, lock)
     lost = held.when_lost()
     cluster.clock.rightNow += 27
@@ -197,11 +195,13 @@ def test_one_that_slept_knows_before_its_timers_are_run(cluster, lock, look):
     assert result(held.when_lost()) == "the TTL could not be renewed in time"
 
 
-def test_one_that_slept_while_its_timer_was_set_is_not_late(cluster, lock, monkeypatch):
+def test_loss_is_detected_on_time_even_if_its_timer_was_set_late(
+    cluster, lock, monkeypatch
+):
     call_later = cluster.clock.callLater
 
     def slow(seconds, *call):
-        if seconds > TTL / 2:  # the one after which the lock is lost
+        if seconds > TTL / 2:  # the timer for the loss deadline
             cluster.clock.rightNow += 5
         return call_later(seconds, *call)
 
@@ -215,7 +215,7 @@ def test_one_that_slept_while_its_timer_was_set_is_not_late(cluster, lock, monke
     assert not held.is_held
 
 
-def test_one_that_slept_until_it_was_its_turn_enters_again(cluster, lock):
+def test_waiter_suspended_past_its_ttl_queues_again(cluster, lock):
     acquiring = lock.acquire()
     created(cluster, 7)
     cluster.clock.rightNow += 27
@@ -229,7 +229,7 @@ def test_one_that_slept_until_it_was_its_turn_enters_again(cluster, lock):
 
 
 @pytest.mark.parametrize("code", [100, 102])
-def test_the_holder_is_told_when_its_key_is_gone(cluster, lock, code):
+def test_holder_is_notified_when_its_key_is_gone(cluster, lock, code):
     held = acquired(cluster, lock)
     lost = held.when_lost()
     cluster.clock.advance(10)
@@ -238,7 +238,7 @@ def test_the_holder_is_told_when_its_key_is_gone(cluster, lock, code):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_the_holder_is_told_when_its_key_has_another_owner(cluster, lock):
+def test_holder_is_notified_when_its_key_has_another_owner(cluster, lock):
     held = acquired(cluster, lock)
     lost = held.when_lost()
     cluster.clock.advance(10)
@@ -249,21 +249,21 @@ def test_the_holder_is_told_when_its_key_has_another_owner(cluster, lock):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_a_refresh_whose_answer_was_lost_does_not_come_after_a_later_one(cluster, lock):
-    """It would end the key's time sooner than the holder relies on."""
+def test_delayed_refresh_cannot_apply_after_a_later_one(cluster, lock):
+    """Otherwise the key would expire earlier than the holder expects."""
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
     lost = cluster.last
     lost.break_off()
     cluster.clock.advance(0.2)
     assert prev_index(lost) == prev_index(cluster.last) == 7
-    refreshed(cluster, index=21)  # so the first one cannot be made any more
+    refreshed(cluster, index=21)  # the first refresh can no longer be applied
     cluster.clock.advance(10)
     assert prev_index(cluster.last) == 21
     assert held.is_held
 
 
-def test_a_refresh_whose_answer_was_lost_and_that_was_made_is_followed(cluster, lock):
+def test_renewal_continues_after_an_applied_refresh_loses_its_response(cluster, lock):
     held = acquired(cluster, lock)
     lost = held.when_lost()
     cluster.clock.advance(10)
@@ -279,9 +279,7 @@ def test_a_refresh_whose_answer_was_lost_and_that_was_made_is_followed(cluster, 
     assert waiting(lost)
 
 
-def test_an_owner_that_cannot_be_read_is_asked_for_until_the_key_runs_out(
-    cluster, lock
-):
+def test_owner_check_is_retried_until_the_lock_is_lost(cluster, lock):
     held = acquired(cluster, lock)
     lost = held.when_lost()
     cluster.clock.advance(10)
@@ -293,7 +291,7 @@ def test_an_owner_that_cannot_be_read_is_asked_for_until_the_key_runs_out(
     assert not held.is_held
 
 
-def test_a_key_that_is_lost_while_waiting_is_made_again(cluster, lock):
+def test_key_lost_while_waiting_is_recreated(cluster, lock):
     acquiring = lock.acquire()
     created(cluster, 7)
     listed(cluster, key(5), key(7, "u1"))
@@ -324,7 +322,7 @@ def test_a_release_is_repeated_until_its_outcome_is_known(cluster, lock):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_a_release_goes_on_after_its_deferred_was_cancelled(cluster, lock):
+def test_release_continues_after_its_deferred_is_canceled(cluster, lock):
     released = acquired(cluster, lock).release()
     released.cancel()
     with pytest.raises(CancelledError):
@@ -348,10 +346,8 @@ def test_a_release_is_retried_until_the_key_has_expired(cluster, lock):
     assert result(released) is None
 
 
-def test_a_release_is_retried_for_a_ttl_after_a_refresh_that_may_have_been_made(
-    cluster, lock
-):
-    """The key outlives the last refresh that succeeded, then."""
+def test_release_retries_for_a_full_ttl_after_an_unacknowledged_refresh(cluster, lock):
+    """That refresh may have extended the key beyond the last acknowledged one."""
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
     cluster.last.break_off()
@@ -363,9 +359,7 @@ def test_a_release_is_retried_for_a_ttl_after_a_refresh_that_may_have_been_made(
     assert cluster.clock.seconds() > 10 + TTL - 1
 
 
-def test_a_release_is_retried_for_a_ttl_after_a_refresh_that_is_under_way(
-    cluster, lock
-):
+def test_release_retries_for_a_full_ttl_after_an_in_flight_refresh(cluster, lock):
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
     cluster.clock.advance(5)
@@ -377,7 +371,7 @@ def test_a_release_is_retried_for_a_ttl_after_a_refresh_that_is_under_way(
     assert cluster.clock.seconds() > 15 + TTL - 1
 
 
-def test_a_client_that_has_much_to_do_releases_later(cluster):
+def test_release_is_retried_when_the_client_is_at_its_request_limit(cluster):
     client = cluster.client(A, limits=Limits(watch_idle_seconds=1e6, pending_max=1))
     held = acquired(cluster, Lock(client, "/lock", ttl=TTL, unique=lambda: "u1"))
     client.set("/other", "v").addErrback(lambda _: None)
@@ -395,7 +389,7 @@ def test_a_client_that_has_much_to_do_releases_later(cluster):
     assert result(released) is None
 
 
-def test_giving_up_without_answers_takes_no_longer_than_a_key_lives(cluster, lock):
+def test_cleanup_after_cancel_stops_retrying_after_one_ttl(cluster, lock):
     acquiring = lock.acquire()
     acquiring.addErrback(lambda _: None).cancel()
     while cluster.clock.getDelayedCalls():
@@ -405,7 +399,7 @@ def test_giving_up_without_answers_takes_no_longer_than_a_key_lives(cluster, loc
     assert cluster.clock.seconds() > TTL - 1
 
 
-def test_cancelled_listeners_are_not_remembered(cluster, lock):
+def test_canceled_when_lost_deferreds_are_not_retained(cluster, lock):
     held = acquired(cluster, lock)
     first, second = held.when_lost(), held.when_lost()
     first.addCallback(lambda _: second.cancel())
@@ -434,7 +428,7 @@ def test_a_cancelled_wait_removes_its_key(cluster, lock):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_a_wait_cancelled_during_the_keys_creation_looks_for_the_key(cluster, lock):
+def test_acquire_canceled_during_key_creation_finds_and_deletes_the_key(cluster, lock):
     acquiring = lock.acquire()
     acquiring.cancel()
     with pytest.raises(CancelledError):
@@ -452,7 +446,7 @@ def test_a_missing_permission_is_reported(cluster, lock):
         result(acquiring)
 
 
-def test_a_block_holds_it_and_releases_it_whatever_happens(cluster, lock):
+def test_async_with_releases_the_lock_on_error(cluster, lock):
     inside = Deferred()
 
     async def work():
@@ -470,8 +464,8 @@ def test_a_block_holds_it_and_releases_it_whatever_happens(cluster, lock):
         result(working)
 
 
-def test_a_block_that_python_throws_away_releases_it_a_turn_later(cluster, lock):
-    """As at Ctrl-C below ``react``, where no turn follows."""
+def test_discarded_async_with_block_releases_in_next_reactor_iteration(cluster, lock):
+    """This happens on Ctrl-C under ``react``, where no further iteration runs."""
 
     async def work():
         async with lock:
@@ -489,13 +483,13 @@ def test_a_block_that_python_throws_away_releases_it_a_turn_later(cluster, lock)
     assert cluster.last.method == "DELETE"
 
 
-def test_times_that_leave_nothing_to_hold_are_refused(cluster):
+def test_invalid_ttl_or_margin_is_rejected(cluster):
     for times in ({"ttl": 0}, {"ttl": 10, "margin_seconds": 6}, {"margin_seconds": -1}):
         with pytest.raises(ValueError, match="ttl"):
             Lock(cluster.client(), "/lock", **times)
 
 
-def test_a_lock_whose_directory_is_gone_is_entered_again(cluster, lock):
+def test_waiter_queues_again_when_lock_directory_is_deleted(cluster, lock):
     acquiring = lock.acquire()
     created(cluster, 7)
     cluster.last.answer(404, refusal(100))
@@ -506,9 +500,7 @@ def test_a_lock_whose_directory_is_gone_is_entered_again(cluster, lock):
     assert result(acquiring).token == 9
 
 
-def test_a_key_that_may_have_been_created_is_looked_for_until_a_member_answers(
-    cluster, lock
-):
+def test_lookup_of_possibly_created_key_is_retried(cluster, lock):
     acquiring = lock.acquire()
     cluster.last.break_off()
     cluster.last.refuse()

@@ -1,4 +1,4 @@
-"""A queue: first in, first out, one claim on an item at a time, and nothing is lost."""
+"""Tests the ordering, exclusive claims and at-least-once delivery of ``Queue``."""
 
 from urllib.parse import parse_qs
 
@@ -53,7 +53,7 @@ def file(key, value, created, modified=None):
 
 
 def listed(cluster, *, items=(), claims=(), failed=(), index=50):
-    """All of the queue is read with a quorum."""
+    """Respond to the linearizable read of the whole queue."""
     assert cluster.last.target == "/v2/keys/q?recursive=true&quorum=true"
     nodes = [
         {"key": f"/q/{name}", "dir": True, "nodes": list(found)}
@@ -70,7 +70,7 @@ def form(cluster):
 
 
 def claims(cluster, name, mark="u1"):
-    """A claim is asked for."""
+    """Assert that the last request creates a claim key."""
     assert (cluster.last.method, cluster.last.target) == (
         "PUT",
         f"/v2/keys/q/claims/{name}",
@@ -84,7 +84,7 @@ def claimed(cluster, name, index, mark="u1"):
 
 
 def counted(cluster, name, value, prev_index, index):
-    """The attempt is counted in the item."""
+    """Check and acknowledge the write that records an attempt in the item."""
     assert (cluster.last.method, cluster.last.target) == (
         "PUT",
         f"/v2/keys/q/items/{name}",
@@ -117,10 +117,10 @@ def happened(cluster, action, key, value="v", index=51):
     cluster.last.answer(200, event(action, f"/q/{key}", value, index))
 
 
-# -- putting ---------------------------------------------------------------------------
+# -- Putting items ---------------------------------------------------------------------
 
 
-def test_an_item_is_put_at_the_end(cluster, queue):
+def test_put_appends_an_item(cluster, queue):
     putting = queue.put("sweep the floor")
     assert (cluster.last.method, cluster.last.target) == ("POST", "/v2/keys/q/items")
     assert form(cluster) == {"value": "0 0 u1 sweep the floor"}
@@ -128,7 +128,7 @@ def test_an_item_is_put_at_the_end(cluster, queue):
     assert result(putting) == "007"
 
 
-def test_a_put_whose_answer_was_lost_is_found(cluster, queue):
+def test_put_is_recognized_after_a_lost_response(cluster, queue):
     putting = queue.put("sweep")
     cluster.last.break_off()
     cluster.last.refuse()
@@ -141,14 +141,14 @@ def test_a_put_whose_answer_was_lost_is_found(cluster, queue):
     assert result(putting) == "08", "though somebody has claimed it already"
 
 
-def test_a_put_that_was_set_aside_meanwhile_is_found(cluster, queue):
+def test_put_is_recognized_even_if_its_item_has_already_failed(cluster, queue):
     putting = queue.put("sweep")
     cluster.last.break_off()
     listed(cluster, failed=[file("failed/08", "1 9 u1 sweep", 8)])
     assert result(putting) == "08"
 
 
-def test_a_put_that_cannot_be_found_is_told_as_unknown(cluster, queue):
+def test_put_that_cannot_be_found_raises_outcome_unknown(cluster, queue):
     putting = queue.put("sweep")
     cluster.last.break_off()
     listed(cluster, items=[file("items/07", "0 0 other sweep", 7)])
@@ -157,7 +157,7 @@ def test_a_put_that_cannot_be_found_is_told_as_unknown(cluster, queue):
     assert len(cluster.asked) == 2, "and it is not put again"
 
 
-def test_a_put_is_looked_for_as_long_as_patience_lasts(cluster, make):
+def test_put_lookup_is_retried_for_retry_seconds(cluster, make):
     putting = make(retry_seconds=1).put("sweep")
     cluster.last.break_off()
     for _ in range(6):
@@ -168,21 +168,21 @@ def test_a_put_is_looked_for_as_long_as_patience_lasts(cluster, make):
         result(putting)
 
 
-def test_a_put_that_reaches_no_member_puts_nothing(cluster, queue):
+def test_put_that_reaches_no_member_raises_no_response(cluster, queue):
     putting = queue.put("sweep")
     cluster.last.refuse()
     with pytest.raises(NoResponse):
         result(putting)
 
 
-def test_an_answer_that_no_server_gives_is_not_looked_into(cluster, queue):
+def test_put_raises_bad_response_for_a_malformed_response(cluster, queue):
     putting = queue.put("sweep")
     cluster.last.answer(200, b"hello")
     with pytest.raises(BadResponse):
         result(putting)
 
 
-def test_a_full_queue_takes_no_more(cluster, make):
+def test_put_to_a_full_queue_raises_full(cluster, make):
     queue = make(size_max=2)
     putting = queue.put("sweep")
     items, failed = [file("items/07", "x", 7)], [file("failed/03", "y", 5)]
@@ -195,19 +195,19 @@ def test_a_full_queue_takes_no_more(cluster, make):
     assert result(putting) == "09"
 
 
-def test_a_queue_that_is_not_there_is_not_full(cluster, make):
+def test_missing_queue_directory_is_not_full(cluster, make):
     make(size_max=1).put("sweep")
     cluster.last.answer(404, refusal(100))
     assert cluster.last.method == "POST"
 
 
 @pytest.mark.parametrize("options", [{"size_max": 0}, {"attempts_max": 0}, {"ttl": 0}])
-def test_limits_that_leave_nothing_are_refused(make, options):
+def test_invalid_queue_limits_are_rejected(make, options):
     with pytest.raises(ValueError, match=r"size_max|ttl"):
         make(**options)
 
 
-# -- queue ----------------------------------------------------------------------------
+# -- Taking items ----------------------------------------------------------------------
 
 
 def test_the_oldest_item_is_claimed_and_the_attempt_counted(cluster, queue):
@@ -234,7 +234,7 @@ def test_items_claimed_by_others_are_skipped(cluster, queue):
     assert result(queue).item.name == "08"
 
 
-def test_a_worker_that_was_too_slow_reads_the_queue_again(cluster, queue):
+def test_worker_rereads_the_queue_after_losing_a_claim_race(cluster, queue):
     queue = queue.take()
     items = [file(f"items/0{each}", "0 0 p sweep", each) for each in (7, 8)]
     listed(cluster, items=items)
@@ -245,7 +245,7 @@ def test_a_worker_that_was_too_slow_reads_the_queue_again(cluster, queue):
     assert waiting(queue)
 
 
-def test_an_item_that_was_done_meanwhile_is_left_alone(cluster, queue):
+def test_item_completed_during_the_claim_is_skipped(cluster, queue):
     queue = queue.take()
     items = [file(f"items/0{each}", "0 0 p sweep", each) for each in (7, 8)]
     listed(cluster, items=items)
@@ -259,7 +259,7 @@ def test_an_item_that_was_done_meanwhile_is_left_alone(cluster, queue):
     assert waiting(queue)
 
 
-def test_it_waits_for_an_item(cluster, queue):
+def test_take_waits_for_an_item(cluster, queue):
     queue = queue.take()
     cluster.last.answer(404, refusal(100, index=50))
     happened(cluster, "create", "items/51", "0 0 p sweep", 51)
@@ -269,7 +269,7 @@ def test_it_waits_for_an_item(cluster, queue):
 
 
 @pytest.mark.parametrize("action", ["expire", "compareAndDelete"])
-def test_an_item_comes_again_when_its_claim_is_gone(cluster, queue, action):
+def test_item_is_redelivered_when_its_claim_is_gone(cluster, queue, action):
     queue = queue.take()
     listed(
         cluster,
@@ -282,7 +282,7 @@ def test_an_item_comes_again_when_its_claim_is_gone(cluster, queue, action):
     assert result(queue).item.attempts == 2
 
 
-def test_when_history_is_lost_what_there_is_now_counts(cluster, queue):
+def test_take_uses_current_listing_after_history_is_lost(cluster, queue):
     queue = queue.take()
     listed(cluster)
     cluster.last.answer(400, refusal(401, index=2000))
@@ -301,7 +301,7 @@ def test_plain_text_in_the_directory_is_an_item(cluster, queue):
     assert result(queue).item == Item("07", "sweep the floor", 1)
 
 
-def test_a_claim_whose_answer_was_lost_is_found(cluster, queue):
+def test_claim_is_recognized_after_a_lost_response(cluster, queue):
     queue = queue.take()
     listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     claims(cluster, "07")
@@ -313,7 +313,7 @@ def test_a_claim_whose_answer_was_lost_is_found(cluster, queue):
     assert result(queue).token == 51
 
 
-def test_a_claim_whose_answer_was_lost_may_be_another_workers(cluster, queue):
+def test_claim_with_lost_response_may_belong_to_another_worker(cluster, queue):
     queue = queue.take()
     items = [file(f"items/0{each}", "0 0 p sweep", each) for each in (7, 8)]
     listed(cluster, items=items)
@@ -326,7 +326,7 @@ def test_a_claim_whose_answer_was_lost_may_be_another_workers(cluster, queue):
     assert waiting(queue)
 
 
-def test_no_younger_one_is_taken_while_a_claim_is_in_doubt(cluster, queue):
+def test_newer_item_is_not_taken_while_a_claim_outcome_is_unknown(cluster, queue):
     queue = queue.take()
     items = [file(f"items/0{each}", "0 0 p sweep", each) for each in (7, 8)]
     listed(cluster, items=items)
@@ -337,8 +337,8 @@ def test_no_younger_one_is_taken_while_a_claim_is_in_doubt(cluster, queue):
     assert waiting(queue)
 
 
-def test_one_whose_claim_is_older_does_not_disturb(cluster, queue):
-    """A suspended worker counts its attempt late; then ours is counted after it."""
+def test_late_write_from_an_older_claim_does_not_block_a_new_claim(cluster, queue):
+    """A suspended worker records its attempt late, and this one is counted after it."""
     queue = queue.take()
     listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     claimed(cluster, "07", 51)
@@ -349,7 +349,7 @@ def test_one_whose_claim_is_older_does_not_disturb(cluster, queue):
     assert result(queue).item.attempts == 2
 
 
-def test_one_whose_claim_is_younger_is_left_alone(cluster, queue):
+def test_worker_yields_to_a_newer_claim_on_the_item(cluster, queue):
     queue = queue.take()
     listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     claimed(cluster, "07", 51)
@@ -363,7 +363,7 @@ def test_one_whose_claim_is_younger_is_left_alone(cluster, queue):
     assert waiting(queue)
 
 
-def test_a_claim_that_is_lost_before_it_is_counted_is_none(cluster, queue):
+def test_claim_lost_before_it_is_recorded_is_abandoned(cluster, queue):
     queue = queue.take()
     listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     claimed(cluster, "07", 51)
@@ -379,7 +379,7 @@ def test_a_claim_that_is_lost_before_it_is_counted_is_none(cluster, queue):
     assert waiting(queue)
 
 
-def test_a_worker_suspended_during_its_claim_has_nothing(cluster, queue):
+def test_worker_suspended_during_its_claim_does_not_get_the_item(cluster, queue):
     queue = queue.take()
     listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     claimed(cluster, "07", 51)
@@ -389,7 +389,7 @@ def test_a_worker_suspended_during_its_claim_has_nothing(cluster, queue):
     assert waiting(queue)
 
 
-def test_a_cancelled_take_takes_nothing(cluster, queue):
+def test_canceling_take_cancels_its_watch(cluster, queue):
     queue = queue.take()
     listed(cluster)
     queue.cancel()
@@ -399,7 +399,7 @@ def test_a_cancelled_take_takes_nothing(cluster, queue):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_a_take_cancelled_during_its_claim_gives_the_claim_up(cluster, queue):
+def test_take_canceled_during_its_claim_releases_the_claim(cluster, queue):
     queue = queue.take()
     listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     claims(cluster, "07")
@@ -419,7 +419,7 @@ def test_a_missing_permission_is_reported(cluster, queue):
         result(queue)
 
 
-def test_a_closed_client_takes_nothing(cluster, make):
+def test_closing_the_client_fails_a_pending_take(cluster, make):
     client = cluster.client(A)
     queue = Queue(client, "/q").take()
     listed(cluster)
@@ -428,10 +428,10 @@ def test_a_closed_client_takes_nothing(cluster, make):
         result(queue)
 
 
-# -- what is claimed -------------------------------------------------------------------
+# -- Claimed items ---------------------------------------------------------------------
 
 
-def test_what_is_done_is_removed_and_then_its_claim(cluster, queue):
+def test_done_deletes_the_item_and_then_its_claim(cluster, queue):
     claim = taken(cluster, queue)
     over = claim.when_lost()
     finishing = claim.done()
@@ -470,7 +470,7 @@ def test_done_after_a_lost_claim_reports_the_other_claim(cluster, queue):
         result(finishing)
 
 
-def test_when_the_claim_ran_out_it_is_tried_once(cluster, queue):
+def test_done_is_tried_once_after_the_claim_has_expired(cluster, queue):
     claim = taken(cluster, queue)
     cluster.clock.advance(27)
     assert not claim.is_held
@@ -481,7 +481,7 @@ def test_when_the_claim_ran_out_it_is_tried_once(cluster, queue):
         result(finishing)
 
 
-def test_not_sent_after_a_lost_answer_does_not_say_that_it_comes(cluster, queue):
+def test_done_outcome_stays_unknown_when_its_retry_cannot_be_sent(cluster, queue):
     claim = taken(cluster, queue)
     done = claim.done()
     cluster.last.break_off()
@@ -495,7 +495,7 @@ def test_not_sent_after_a_lost_answer_does_not_say_that_it_comes(cluster, queue)
         result(done)
 
 
-def test_an_answer_to_done_that_no_server_gives_is_not_tried_again(cluster, queue):
+def test_done_is_not_retried_after_a_malformed_response(cluster, queue):
     claim = taken(cluster, queue)
     finishing = claim.done()
     cluster.last.answer(200, b"hello")
@@ -504,7 +504,7 @@ def test_an_answer_to_done_that_no_server_gives_is_not_tried_again(cluster, queu
     assert claim.is_held, "it may be tried again"
 
 
-def test_a_claim_is_kept_alive_and_its_loss_told(cluster, queue):
+def test_claim_is_renewed_and_its_loss_is_reported(cluster, queue):
     claim = taken(cluster, queue)
     over = claim.when_lost()
     cluster.clock.advance(10)
@@ -518,7 +518,7 @@ def test_a_claim_is_kept_alive_and_its_loss_told(cluster, queue):
     assert result(over) == "the key expired or was deleted"
 
 
-def test_what_is_released_may_be_taken_again(cluster, queue):
+def test_release_deletes_the_claim_key(cluster, queue):
     claim = taken(cluster, queue)
     releasing = claim.release()
     assert not claim.is_held
@@ -530,9 +530,7 @@ def test_what_is_released_may_be_taken_again(cluster, queue):
 # -- too many attempts -----------------------------------------------------------------
 
 
-def test_an_item_that_was_tried_too_often_is_set_aside_and_that_is_no_attempt(
-    cluster, make
-):
+def test_item_out_of_attempts_is_set_aside_without_counting_another(cluster, make):
     queue = make(attempts_max=2).take()
     listed(cluster, items=[file("items/07", "2 40 p poison", 7, 41)])
     claimed(cluster, "07", 51)
@@ -585,7 +583,7 @@ def test_a_worker_that_cannot_set_an_item_aside_leaves_it_to_the_next(
     assert waiting(queue)
 
 
-def test_an_answer_that_no_server_gives_ends_the_taking(cluster, make):
+def test_malformed_response_fails_take(cluster, make):
     queue = make(attempts_max=1).take()
     listed(cluster, items=[file("items/07", "1 40 p poison", 7, 41)])
     claimed(cluster, "07", 51)
@@ -605,7 +603,7 @@ def test_a_token_from_another_cluster_blocks_no_claim(cluster, queue):
     assert result(queue).item == Item("07", "sweep", 3)
 
 
-def test_numbers_that_no_queue_wrote_are_text(cluster, queue):
+def test_item_with_oversized_numbers_is_treated_as_plain_text(cluster, queue):
     looking = queue.items()
     text = f"{'1' * 5000} 2 p sweep"
     node = {"key": "/q/items", "dir": True, "nodes": [file("items/07", text, 7)]}
@@ -613,7 +611,7 @@ def test_numbers_that_no_queue_wrote_are_text(cluster, queue):
     assert result(looking) == (Item("07", text, 0),)
 
 
-def test_a_refusal_to_look_does_not_say_that_nothing_was_put(cluster, queue):
+def test_put_outcome_is_unknown_when_its_lookup_is_denied(cluster, queue):
     putting = queue.put("sweep")
     cluster.last.break_off()
     cluster.last.answer(401, refusal(110))
@@ -621,7 +619,7 @@ def test_a_refusal_to_look_does_not_say_that_nothing_was_put(cluster, queue):
         result(putting)
 
 
-def test_a_directory_in_the_place_of_a_claim_causes_no_endless_loop(cluster, queue):
+def test_directory_at_a_claim_key_does_not_cause_a_busy_loop(cluster, queue):
     queue = queue.take()
     for name in ("u1", "u2"):
         listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
@@ -634,7 +632,7 @@ def test_a_directory_in_the_place_of_a_claim_causes_no_endless_loop(cluster, que
     assert waiting(queue)
 
 
-def test_items_can_be_looked_at_and_those_set_aside_forgotten(cluster, queue):
+def test_items_can_be_listed_and_failed_items_discarded(cluster, queue):
     looking = queue.items()
     assert cluster.last.target == "/v2/keys/q/items?quorum=true"
     nodes = [file("items/09", "mop", 9), file("items/07", "2 40 p sweep", 7, 41)]

@@ -1,4 +1,4 @@
-"""The registry: the list of instances, and the instances' notifications."""
+"""Tests service registration and the live list of instances."""
 
 import gc
 import json
@@ -36,7 +36,7 @@ def node(name, index, address=None, text=None, **more):
 
 
 def read(cluster, text=None, index=5):
-    """Answer a registration's read of its key."""
+    """Respond to a registration's read of its key."""
     assert (cluster.last.method, cluster.last.target) == ("GET", f"{KEY}?quorum=true")
     if text is None:
         cluster.last.answer(404, refusal(100))
@@ -86,7 +86,7 @@ def happened(cluster, action, changed, index):
 # Registering
 
 
-def test_a_registration_makes_its_own_key(cluster, registry):
+def test_registration_creates_the_instance_key(cluster, registry):
     registering = registry.register("web", "w1", "10.0.0.1:80", {"zone": "a"})
     read(cluster)
     created(cluster, value(zone="a"))
@@ -96,7 +96,7 @@ def test_a_registration_makes_its_own_key(cluster, registry):
     assert result(registration.when_registered()) is None
 
 
-def test_it_is_kept_alive(cluster, registry):
+def test_registration_key_is_refreshed(cluster, registry):
     registration = registered(cluster, registry)
     lost = registration.when_lost()
     for _ in range(10):
@@ -129,9 +129,7 @@ def test_a_registration_replaces_only_the_value_that_it_has_read(cluster, regist
     assert result(registering).is_registered
 
 
-def test_a_stopped_instance_is_removed_after_its_deferred_was_cancelled(
-    cluster, registry
-):
+def test_stop_removes_the_key_even_if_its_deferred_is_canceled(cluster, registry):
     stopping = registered(cluster, registry).stop()
     stopping.cancel()
     with pytest.raises(CancelledError):
@@ -145,7 +143,7 @@ def test_a_stopped_instance_is_removed_after_its_deferred_was_cancelled(
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_cancelled_listeners_are_not_remembered(cluster, registry):
+def test_canceled_listener_deferreds_are_not_retained(cluster, registry):
     registration = registered(cluster, registry)
     asked = []
 
@@ -161,7 +159,7 @@ def test_cancelled_listeners_are_not_remembered(cluster, registry):
     assert [each() for each in asked] == [None, None]
 
 
-def test_a_registration_lives_through_failures(cluster, registry):
+def test_registration_retries_through_failures(cluster, registry):
     registering = registry.register("web", "w1", "10.0.0.1:80")
     cluster.last.refuse()
     cluster.clock.advance(0.2)
@@ -195,7 +193,7 @@ def test_a_missing_permission_to_register_is_reported(cluster, registry):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_an_instance_that_loses_its_key_is_told_and_registered_again(cluster, registry):
+def test_instance_that_loses_its_key_is_notified_and_reregistered(cluster, registry):
     registration = registered(cluster, registry)
     lost = registration.when_lost()
     cluster.clock.advance(10)
@@ -212,9 +210,7 @@ def test_an_instance_that_loses_its_key_is_told_and_registered_again(cluster, re
     refreshed(cluster)
 
 
-def test_an_instance_that_reaches_no_member_is_told_before_others_miss_it(
-    cluster, registry
-):
+def test_disconnected_instance_is_notified_before_its_key_expires(cluster, registry):
     registration = registered(cluster, registry)
     lost = registration.when_lost()
     cluster.clock.advance(10)
@@ -226,13 +222,13 @@ def test_an_instance_that_reaches_no_member_is_told_before_others_miss_it(
     again = registration.when_registered()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
-    # It may still be there.
+    # The key may not have expired yet.
     read(cluster, value(), index=7)
     written(cluster, value=value(), prevIndex="7")
     assert result(again) is None
 
 
-def test_a_refusal_is_outlived_once_it_was_registered(cluster, registry):
+def test_reregistration_retries_after_permission_is_denied(cluster, registry):
     registration = registered(cluster, registry)
     cluster.clock.advance(10)
     refreshed(cluster, status=404, document=refusal(100))
@@ -244,7 +240,7 @@ def test_a_refusal_is_outlived_once_it_was_registered(cluster, registry):
     assert registration.is_registered
 
 
-def test_a_replaced_instance_is_told_and_does_not_come_back(cluster, registry):
+def test_replaced_instance_is_notified_and_does_not_reregister(cluster, registry):
     registration = registered(cluster, registry)
     cluster.clock.advance(10)
     refreshed(cluster, status=412, document=refusal(101))
@@ -279,7 +275,7 @@ def test_a_stopped_instance_removes_its_own_key(cluster, registry):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_an_instance_stopped_while_it_is_lost_removes_a_possible_key(cluster, registry):
+def test_instance_stopped_while_unregistered_still_deletes_its_key(cluster, registry):
     registration = registered(cluster, registry)
     cluster.clock.advance(10)
     refreshed(cluster, status=404, document=refusal(100))
@@ -293,7 +289,7 @@ def test_an_instance_stopped_while_it_is_lost_removes_a_possible_key(cluster, re
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_a_cancelled_registration_removes_a_possible_key(cluster, registry):
+def test_canceled_registration_deletes_its_possibly_written_key(cluster, registry):
     registering = registry.register("web", "w1", "10.0.0.1:80")
     read(cluster)
     registering.cancel()
@@ -304,7 +300,7 @@ def test_a_cancelled_registration_removes_a_possible_key(cluster, registry):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_a_registration_ends_with_its_client(cluster):
+def test_registration_finishes_when_its_client_is_closed(cluster):
     client = cluster.client(A)
     registration = registered(
         cluster, ServiceRegistry(client, ttl=TTL, unique=lambda: "s1")
@@ -327,7 +323,7 @@ def test_a_registration_ends_with_its_client(cluster):
         ("web", "w1", "a b"),
     ],
 )
-def test_names_that_cannot_be_listed_are_refused(registry, wrong):
+def test_invalid_service_name_id_or_address_is_rejected(registry, wrong):
     with pytest.raises(ValueError, match=r"invalid (name|address)"):
         registry.register(*wrong)
     with pytest.raises(ValueError, match="must be strings"):
@@ -337,7 +333,7 @@ def test_names_that_cannot_be_listed_are_refused(registry, wrong):
 # Listing
 
 
-def test_the_list_is_there_when_it_has_started(cluster, registry):
+def test_instance_list_is_loaded_when_start_fires(cluster, registry):
     instances = registry.instances("web")
     assert (instances.now, instances.age_seconds) == ((), float("inf"))
     started = instances.start()
@@ -350,13 +346,13 @@ def test_the_list_is_there_when_it_has_started(cluster, registry):
     assert instances.index == 50
 
 
-def test_every_list_that_differs_is_told_once(cluster, registry):
+def test_callback_runs_once_for_each_change_to_the_instance_list(cluster, registry):
     told = []
     instances = registry.instances("web", lambda now: told.append([e.id for e in now]))
     instances.start()
     listed(cluster, node("w1", 7), index=50)
     happened(cluster, "create", node("w2", 51), 51)
-    # The same one, registered again, and one that registers what was known.
+    # The same instance registers again, which does not change the list.
     again = node("w2", 52, text=value("another", "w2:80"))
     happened(cluster, "compareAndSwap", again, 52)
     happened(cluster, "expire", node("w1", 53), 53)
@@ -366,7 +362,7 @@ def test_every_list_that_differs_is_told_once(cluster, registry):
     assert told[3:] == [[]]
 
 
-def test_a_list_after_lost_history_is_told_if_it_differs(cluster, registry):
+def test_relisting_after_lost_history_calls_back_only_on_a_change(cluster, registry):
     told = []
     instances = registry.instances("web", told.append)
     instances.start()
@@ -382,7 +378,7 @@ def test_a_list_after_lost_history_is_told_if_it_differs(cluster, registry):
     assert instances.index == 4000
 
 
-def test_a_list_says_how_old_it_is(cluster):
+def test_instance_list_reports_its_age(cluster):
     client = cluster.client(
         A, B, limits=Limits(watch_idle_seconds=20, request_seconds=5)
     )
@@ -395,7 +391,7 @@ def test_a_list_says_how_old_it_is(cluster):
     cluster.clock.advance(20)
     cluster.last.answer(200, {"health": "true"})
     assert instances.age_seconds == 0
-    # Now nobody answers: the list stays, and grows older.
+    # During an outage, the list is kept and its age grows.
     cluster.clock.advance(20)
     cluster.last.answer(503, {"health": "false"})
     for _ in range(30):
@@ -415,7 +411,7 @@ def test_a_list_says_how_old_it_is(cluster):
     assert [each.id for each in instances.now] == ["w1", "w2"]
 
 
-def test_what_no_registration_wrote_is_left_out_and_named(cluster, registry):
+def test_malformed_registrations_are_listed_as_unreadable(cluster, registry):
     instances = registry.instances("web")
     instances.start()
     odd = ["", "[]", "{}", '{"address": 3}', '{"address": "a", "metadata": {"b": 1}}']
@@ -425,9 +421,7 @@ def test_what_no_registration_wrote_is_left_out_and_named(cluster, registry):
     assert instances.unreadable == tuple(f"/services/web/x{each}" for each in range(5))
 
 
-def test_a_list_that_may_not_be_read_is_refused_and_can_be_started_again(
-    cluster, registry
-):
+def test_denied_instance_list_can_be_started_again(cluster, registry):
     instances = registry.instances("web")
     started = instances.start()
     cluster.last.answer(401, refusal(110))
@@ -440,7 +434,7 @@ def test_a_list_that_may_not_be_read_is_refused_and_can_be_started_again(
         instances.start()
 
 
-def test_a_list_outlives_a_refusal_and_says_that_there_is_one(
+def test_instance_list_reports_a_denied_watch_and_recovers(
     cluster, registry, logged_warnings
 ):
     instances = registry.instances("web")
@@ -460,7 +454,7 @@ def test_a_list_outlives_a_refusal_and_says_that_there_is_one(
     assert len(logged_warnings) == 1
 
 
-def test_a_list_has_a_limit(cluster):
+def test_instances_max_limits_the_instance_list(cluster):
     registry = ServiceRegistry(cluster.client(A), instances_max=2)
     instances = registry.instances("web")
     started = instances.start()
@@ -474,7 +468,9 @@ def test_a_list_has_a_limit(cluster):
     assert len(instances.now) == 2
 
 
-def test_a_listener_that_fails_stops_nothing(cluster, registry, logged_failures):
+def test_exception_in_callback_is_logged_and_tracking_continues(
+    cluster, registry, logged_failures
+):
     def hear(now):
         raise LookupError(len(now))
 
@@ -487,7 +483,7 @@ def test_a_listener_that_fails_stops_nothing(cluster, registry, logged_failures)
     logged_failures.clear()
 
 
-def test_a_list_that_is_closed_stays_and_asks_no_more(cluster, registry):
+def test_closed_instance_list_keeps_its_contents_and_stops_watching(cluster, registry):
     instances = registry.instances("web")
     started = instances.start()
     instances.close()
@@ -502,7 +498,7 @@ def test_a_list_that_is_closed_stays_and_asks_no_more(cluster, registry):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_a_list_may_be_closed_by_its_callback(cluster, registry):
+def test_instance_list_may_be_closed_by_its_callback(cluster, registry):
     instances = registry.instances("web", lambda _: instances.close())
     started = instances.start()
     listed(cluster, node("w1", 7))
@@ -511,7 +507,7 @@ def test_a_list_may_be_closed_by_its_callback(cluster, registry):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_a_start_that_is_cancelled_asks_no_more(cluster, registry):
+def test_canceling_start_stops_its_retries(cluster, registry):
     started = registry.instances("web").start()
     cluster.last.refuse()
     started.cancel()

@@ -1,4 +1,4 @@
-"""A topic: what is published, what subscribers hear, and what they are told of losses."""
+"""Tests publishing, subscribing, retention and missed-message notices of ``Topic``."""
 
 import json
 from urllib.parse import parse_qs
@@ -63,7 +63,7 @@ def listed(cluster, *offsets, index=50, target=f"{PATH}?quorum=true"):
 
 
 def relisted(cluster, *offsets, index):
-    """History is lost; this is retained."""
+    """Report lost history to the watch, and respond with these retained messages."""
     assert "wait=true" in cluster.last.target
     cluster.last.answer(400, refusal(401, index=index))
     target = f"{PATH}?quorum=true&recursive=true&sorted=true"
@@ -81,7 +81,7 @@ def published(cluster, *offsets):
 
 
 def subscribed(cluster, topic, index=40):
-    """From now on."""
+    """Start a subscription for new messages only."""
     subscription = topic.subscribe()
     started = subscription.start()
     assert cluster.last.target == f"{PATH}/_now?quorum=true"
@@ -93,7 +93,7 @@ def subscribed(cluster, topic, index=40):
 # Publishing
 
 
-def test_what_is_published_has_an_offset_and_an_end(cluster, topic):
+def test_published_message_gets_an_offset_and_a_ttl(cluster, topic):
     publishing = topic.publish("grüße\n")
     said = parse_qs(cluster.last.body.decode())
     assert said["ttl"] == ["100"]
@@ -101,7 +101,7 @@ def test_what_is_published_has_an_offset_and_an_end(cluster, topic):
     assert result(publishing) == 7
 
 
-def test_what_may_have_been_published_is_looked_for(cluster, topic):
+def test_message_is_looked_up_after_a_lost_publish_response(cluster, topic):
     publishing = topic.publish("one")
     cluster.last.break_off()
     cluster.last.refuse()
@@ -112,7 +112,7 @@ def test_what_may_have_been_published_is_looked_for(cluster, topic):
     assert result(publishing) == 7
 
 
-def test_a_refusal_to_look_does_not_say_that_nothing_was_published(cluster, topic):
+def test_publish_outcome_is_unknown_when_its_lookup_is_denied(cluster, topic):
     publishing = topic.publish("one")
     cluster.last.break_off()
     cluster.last.answer(401, refusal(110))
@@ -120,7 +120,7 @@ def test_a_refusal_to_look_does_not_say_that_nothing_was_published(cluster, topi
         result(publishing)
 
 
-def test_what_cannot_be_found_is_said_to_be_unknown(cluster, topic):
+def test_publish_outcome_is_unknown_when_message_is_not_found(cluster, topic):
     publishing = topic.publish("one")
     cluster.last.break_off()
     cluster.last.answer(404, refusal(100))
@@ -136,7 +136,7 @@ def test_what_cannot_be_found_is_said_to_be_unknown(cluster, topic):
         result(publishing)
 
 
-def test_the_oldest_of_too_many_are_removed_before_it_fires(cluster, client):
+def test_publish_trims_oldest_messages_before_it_fires(cluster, client):
     topic = counted(client, 3)
     publishing = topic.publish("one")
     assert "ttl" not in parse_qs(cluster.last.body.decode())
@@ -150,7 +150,7 @@ def test_the_oldest_of_too_many_are_removed_before_it_fires(cluster, client):
     assert result(publishing) == 9
 
 
-def test_removing_is_a_matter_of_every_tenth_part(cluster, client):
+def test_trimming_runs_after_each_tenth_of_retain_max(cluster, client):
     topic = counted(client, 40)
     offset = 100
 
@@ -175,7 +175,7 @@ def test_removing_is_a_matter_of_every_tenth_part(cluster, client):
     assert result(publish()) == 106
 
 
-def test_two_do_not_remove_at_once_and_what_failed_is_tried_again(cluster, client):
+def test_trims_run_one_at_a_time_and_a_failed_trim_is_retried(cluster, client):
     topic = counted(client, 3)
     first = topic.publish("a")
     second = topic.publish("b")
@@ -193,7 +193,7 @@ def test_two_do_not_remove_at_once_and_what_failed_is_tried_again(cluster, clien
 @pytest.mark.parametrize(
     "kept", [(None, None), (0, None), (None, 0), (10, -1), (-1, 10)]
 )
-def test_a_topic_without_an_end_is_refused(client, kept):
+def test_topic_without_valid_retention_is_rejected(client, kept):
     seconds, count = kept
     with pytest.raises(ValueError, match="topic needs retain_seconds"):
         Topic(client, "/topic", retain_seconds=seconds, retain_max=count)
@@ -202,7 +202,7 @@ def test_a_topic_without_an_end_is_refused(client, kept):
 # Subscribing
 
 
-def test_from_now_on(cluster, topic):
+def test_subscription_starts_with_new_messages_by_default(cluster, topic):
     subscription = subscribed(cluster, topic, index=40)
     first = subscription.next()
     assert cluster.last.target.endswith("wait=true&waitIndex=41&recursive=true")
@@ -213,7 +213,7 @@ def test_from_now_on(cluster, topic):
     assert subscription.position == 47
 
 
-def test_from_an_offset_on(cluster, topic):
+def test_subscription_starts_after_the_given_offset(cluster, topic):
     subscription = topic.subscribe(after=30)
     first = subscription.next()
     assert cluster.last.target.endswith("waitIndex=31&recursive=true")
@@ -223,7 +223,7 @@ def test_from_an_offset_on(cluster, topic):
         topic.subscribe(after=-1)
 
 
-def test_from_the_oldest_on(cluster, topic):
+def test_subscription_after_zero_starts_with_oldest_message(cluster, topic):
     subscription = topic.subscribe(after=0)
     started = subscription.start()
     listed(cluster, 9, 7, 8, index=50)
@@ -240,7 +240,7 @@ def test_from_the_oldest_on(cluster, topic):
     assert result(item) == Message(61, "m61")
 
 
-def test_only_what_was_published_is_a_message(cluster, topic):
+def test_only_key_creations_in_the_topic_are_messages(cluster, topic):
     subscription = subscribed(cluster, topic)
     item = subscription.next()
     happened(cluster, "expire", node(41, value=None))
@@ -257,7 +257,7 @@ def test_only_what_was_published_is_a_message(cluster, topic):
         assert result(item).text == odd
 
 
-def test_after_lost_history_what_is_retained_comes_once_and_in_order(cluster, topic):
+def test_retained_messages_arrive_once_and_in_order_after_lost_history(cluster, topic):
     subscription = subscribed(cluster, topic)
     items = [subscription.next()]
     published(cluster, 45)
@@ -272,8 +272,8 @@ def test_after_lost_history_what_is_retained_comes_once_and_in_order(cluster, to
     assert [result(each) for each in items] == messages(45, 77, 99, 2005)
 
 
-def test_what_retention_may_have_taken_is_said(cluster, topic):
-    """The last one seen is gone, and for longer than a message is kept."""
+def test_possibly_expired_messages_are_reported_as_missed(cluster, topic):
+    """The last delivered message has expired, so later ones may have expired too."""
     subscription = topic.subscribe(after=45)
     item = subscription.next()
     relisted(cluster, 99, 77, index=2000)
@@ -290,12 +290,14 @@ def test_what_retention_may_have_taken_is_said(cluster, topic):
 @pytest.mark.parametrize(
     "seen",
     [
-        node(45),  # it never runs out
+        node(45),  # it has no TTL
         {**node(45, ttl=90), "value": "of somebody who gave it another time to live"},
-        node(45, ttl=15),  # one that is younger may have run out by another clock
+        node(45, ttl=15),  # with clock skew, a newer message may have expired
     ],
 )
-def test_what_is_there_by_chance_does_not_hide_what_may_be_gone(cluster, topic, seen):
+def test_unreliable_surviving_message_does_not_suppress_missed_notice(
+    cluster, topic, seen
+):
     subscription = topic.subscribe(after=45)
     item = subscription.next()
     cluster.last.answer(400, refusal(401, index=2000))
@@ -304,7 +306,7 @@ def test_what_is_there_by_chance_does_not_hide_what_may_be_gone(cluster, topic, 
     assert result(item) == Missed(45, 77)
 
 
-def test_what_was_published_after_one_that_is_still_young_is_there(cluster, topic):
+def test_no_missed_notice_while_last_message_is_far_from_expiry(cluster, topic):
     subscription = topic.subscribe(after=45)
     item = subscription.next()
     cluster.last.answer(400, refusal(401, index=2000))
@@ -313,7 +315,7 @@ def test_what_was_published_after_one_that_is_still_young_is_there(cluster, topi
     assert result(item) == Message(77, "m77")
 
 
-def test_nothing_is_said_while_retention_cannot_have_taken_anything(cluster, topic):
+def test_no_missed_notice_within_the_retention_time(cluster, topic):
     subscription = subscribed(cluster, topic)
     cluster.clock.advance(89)
     item = subscription.next()
@@ -326,7 +328,7 @@ def test_nothing_is_said_while_retention_cannot_have_taken_anything(cluster, top
     assert result(item) == Missed(40, 77)
 
 
-def test_a_subscription_that_waits_knows_that_nothing_is_missing(cluster, topic):
+def test_no_missed_notice_if_probes_showed_subscription_was_current(cluster, topic):
     subscription = subscribed(cluster, topic)
     item = subscription.next()
     cluster.last.begin(200)
@@ -342,8 +344,10 @@ def test_a_subscription_that_waits_knows_that_nothing_is_missing(cluster, topic)
     assert result(item) == Message(77, "m77")
 
 
-def test_a_suspended_subscriber_does_not_take_old_news_for_new(cluster, topic):
-    """News that arrived while it was stopped says nothing of what came after them."""
+def test_event_buffered_during_suspension_does_not_suppress_missed_notice(
+    cluster, topic
+):
+    """An event that arrived during a pause says nothing about later messages."""
     subscription = subscribed(cluster, topic)
     item = subscription.next()
     response = cluster.last.begin(200, Etcd_Index=40)
@@ -357,7 +361,7 @@ def test_a_suspended_subscriber_does_not_take_old_news_for_new(cluster, topic):
     assert result(item) == Missed(43, 77)
 
 
-def test_of_a_number_that_is_kept_fewer_means_that_none_was_taken(cluster, client):
+def test_no_missed_notice_if_fewer_than_retain_max_messages_remain(cluster, client):
     topic = counted(client, 3)
     subscription = topic.subscribe(after=45)
     item = subscription.next()
@@ -369,7 +373,7 @@ def test_of_a_number_that_is_kept_fewer_means_that_none_was_taken(cluster, clien
     assert result(item) == Missed(45, 77)
 
 
-def test_a_loop_over_a_subscription_ends_when_it_is_closed(cluster, topic):
+def test_loop_over_subscription_exits_when_it_is_closed(cluster, topic):
     subscription = subscribed(cluster, topic)
     heard = []
 
@@ -406,9 +410,7 @@ def test_a_subscription_that_is_closed_delivers_nothing_more(cluster, topic):
 
 
 @pytest.mark.parametrize("after", [None, 0])
-def test_a_subscription_that_is_closed_while_it_begins_asks_no_more(
-    cluster, topic, after
-):
+def test_subscription_closed_during_start_stops_retrying(cluster, topic, after):
     subscription = topic.subscribe(after=after)
     started = subscription.start()
     cluster.last.refuse()
@@ -420,7 +422,7 @@ def test_a_subscription_that_is_closed_while_it_begins_asks_no_more(
         result(subscription.start())
 
 
-def test_a_cancelled_wait_misses_nothing(cluster, topic):
+def test_canceled_next_loses_no_message(cluster, topic):
     subscription = subscribed(cluster, topic)
     item = subscription.next()
     with pytest.raises(RuntimeError):
@@ -468,7 +470,7 @@ def saving(cluster, status=200, document=None, **fields):
     cluster.last.answer(status, document or event())
 
 
-def test_a_new_name_begins_now_and_its_position_is_kept(cluster, topic):
+def test_new_durable_subscription_starts_now_and_saves_its_position(cluster, topic):
     subscription = topic.durable("bill")
     started = subscription.start()
     position(cluster, None)
@@ -484,7 +486,7 @@ def test_a_new_name_begins_now_and_its_position_is_kept(cluster, topic):
     assert subscription.saved == 43
 
 
-def test_a_new_name_may_begin_with_the_oldest(cluster, topic):
+def test_new_durable_subscription_can_start_with_oldest_message(cluster, topic):
     subscription = topic.durable("bill", oldest=True)
     item = subscription.next()
     position(cluster, None)
@@ -493,7 +495,7 @@ def test_a_new_name_may_begin_with_the_oldest(cluster, topic):
     assert result(item) == Message(7, "m7")
 
 
-def test_a_known_name_goes_on_where_it_was(cluster, topic):
+def test_durable_subscription_resumes_from_its_saved_position(cluster, topic):
     subscription = topic.durable("bill", oldest=True)
     item = subscription.next()
     cluster.last.refuse()
@@ -504,7 +506,7 @@ def test_a_known_name_goes_on_where_it_was(cluster, topic):
     assert result(item) == Message(45, "m45")
 
 
-def test_a_known_name_is_told_of_what_it_may_have_missed(cluster, topic):
+def test_durable_subscription_reports_missed_messages(cluster, topic):
     subscription = topic.durable("bill")
     item = subscription.next()
     position(cluster, "43")
@@ -516,7 +518,7 @@ def test_a_known_name_is_told_of_what_it_may_have_missed(cluster, topic):
     assert result(done) is None
 
 
-def test_two_that_begin_under_a_name_have_one_position(cluster, topic):
+def test_concurrent_starts_with_one_name_share_the_saved_position(cluster, topic):
     started = topic.durable("bill").start()
     position(cluster, None)
     saving(cluster, 412, refusal(105), value="40", prevExist="false")
@@ -524,7 +526,7 @@ def test_two_that_begin_under_a_name_have_one_position(cluster, topic):
     assert result(started) == 38
 
 
-def test_a_position_whose_answer_was_lost_is_found(cluster, topic):
+def test_initial_position_is_found_after_a_lost_response(cluster, topic):
     started = topic.durable("bill").start()
     position(cluster, None)
     cluster.last.break_off()
@@ -533,7 +535,7 @@ def test_a_position_whose_answer_was_lost_is_found(cluster, topic):
     assert result(started) == 40
 
 
-def test_what_is_done_is_saved_in_spite_of_failures(cluster, topic):
+def test_done_saves_the_position_despite_failures(cluster, topic):
     subscription = topic.durable("bill")
     subscription.start()
     position(cluster, "40")
@@ -565,15 +567,15 @@ def test_a_position_saved_by_another_subscription_is_noticed(cluster, topic, fou
         result(done)
 
 
-def test_a_position_of_another_cluster_is_refused(cluster, topic):
-    """An imported position would deliver nothing until the index has come so far."""
+def test_position_ahead_of_the_cluster_index_is_rejected(cluster, topic):
+    """An imported position would deliver nothing until the index reached it."""
     started = topic.durable("bill").start()
     position(cluster, "51")
     with pytest.raises(PositionLost):
         result(started)
 
 
-def test_a_position_that_is_no_number_is_refused(cluster, topic):
+def test_non_numeric_saved_position_is_rejected(cluster, topic):
     started = topic.durable("bill").start()
     position(cluster, "x")
     with pytest.raises(PositionLost):
@@ -588,7 +590,7 @@ def test_a_position_that_is_no_number_is_refused(cluster, topic):
         result(done)
 
 
-def test_a_name_can_be_forgotten(cluster, topic):
+def test_forget_deletes_the_saved_position(cluster, topic):
     for status, document in ((200, event("delete")), (404, refusal(100))):
         forgotten = topic.forget("bill")
         assert (cluster.last.method, cluster.last.target) == ("DELETE", POSITION)

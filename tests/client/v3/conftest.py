@@ -1,4 +1,4 @@
-"""Clients of the v3 API of a cluster that is not there."""
+"""Provides a fake JSON gateway for the v3 client's tests."""
 
 import pytest
 

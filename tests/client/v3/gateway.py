@@ -1,4 +1,4 @@
-"""A cluster's JSON gateway that is not there: a test gives each answer."""
+"""A fake JSON gateway for v3 client tests, in which the test controls each response."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.client.cluster import A, B, C, Cluster
 
 
 class Gateway(Cluster):
-    """In the place of treq, for clients of the v3 API."""
+    """A fake treq client that records v3 requests instead of sending them."""
 
     def client(self, *endpoints, **options):
         return Client(self.clock, endpoints or (A, B, C), http=self, **options)
@@ -26,15 +26,15 @@ class Gateway(Cluster):
         return [each.target.removeprefix("/v3/") for each in self.asked]
 
     def respond(self, revision=9, **fields):
-        """Answer the last request."""
+        """Send a successful response to the last request."""
         self.last.answer(200, {"header": {"revision": str(revision)}, **fields})
 
     def done(self, *responses, revision=9):
-        """Answer the last request, a transaction whose conditions hold."""
+        """Respond to the last request as a transaction that succeeded."""
         self.respond(revision, succeeded=True, responses=responses)
 
     def refuse(self, status, code, text):
-        """Refuse the last request as etcd 3.4 and 3.5 do."""
+        """Reject the last request in the error format of etcd 3.4 and 3.5."""
         self.last.answer(status, {"error": text, "message": text, "code": code})
 
 

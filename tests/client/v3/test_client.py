@@ -1,4 +1,4 @@
-"""Requests of the v3 API, and what a client makes of their answers."""
+"""Tests the requests that the v3 client sends, and the results that it parses."""
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
@@ -29,7 +29,7 @@ from tests.client.cluster import A, B, C, result, waiting
 from tests.client.v3.gateway import PUT, b64, kv
 
 
-def test_a_key_is_read(gateway):
+def test_get_returns_the_key_value(gateway):
     asked = gateway.client().get("/k")
     assert gateway.methods == ["kv/range"]
     assert gateway.message["key"] == b64("/k")
@@ -55,7 +55,7 @@ def test_an_absent_key_is_none(gateway):
         (Interval("a", "c"), b"a", b"c"),
     ],
 )
-def test_an_interval_ends_before_the_first_key_that_is_not_in_it(keys, first, end):
+def test_prefix_and_interval_have_the_expected_bounds(keys, first, end):
     assert (keys.first, keys.end) == (first, end)
 
 
@@ -68,7 +68,7 @@ def test_an_interval_ends_before_the_first_key_that_is_not_in_it(keys, first, en
         (Interval("/b", b"\0"), "/shop/b", "/shoq"),
     ],
 )
-def test_a_namespace_goes_before_every_key_and_comes_off_again(
+def test_namespace_is_added_to_requests_and_stripped_from_responses(
     gateway, keys, first, end
 ):
     listed = gateway.client(namespace="/shop").range(keys)
@@ -78,13 +78,13 @@ def test_a_namespace_goes_before_every_key_and_comes_off_again(
     assert [each.name for each in result(listed).kvs] == ["/a"]
 
 
-def test_no_key_is_empty(gateway):
+def test_empty_key_is_rejected(gateway):
     with pytest.raises(ValueError, match="empty"):
         gateway.client(namespace="/shop").delete("")
     assert not gateway.asked
 
 
-def test_many_keys_are_read_in_pages_of_one_revision(gateway):
+def test_scan_reads_all_pages_at_one_revision(gateway):
     async def scan():
         found = gateway.client().scan(prefix("/"), page=2)
         return [each.name async for each in found]
@@ -98,7 +98,7 @@ def test_many_keys_are_read_in_pages_of_one_revision(gateway):
     assert result(asked) == ["/a", "/b", "/c"]
 
 
-def test_a_write_fires_with_its_revision(gateway):
+def test_put_returns_its_revision(gateway):
     asked = gateway.client().put("/k", "v")
     assert gateway.message["success"] == [
         {"request_put": {"key": b64("/k"), "value": b64("v"), "lease": 0}}
@@ -107,7 +107,7 @@ def test_a_write_fires_with_its_revision(gateway):
     assert result(asked) == 31
 
 
-def test_a_removal_fires_with_the_number_of_keys(gateway):
+def test_delete_returns_the_number_of_deleted_keys(gateway):
     asked = gateway.client().delete(prefix("/a"))
     gateway.done({"response_delete_range": {"deleted": "3"}})
     assert result(asked) == 3
@@ -116,7 +116,7 @@ def test_a_removal_fires_with_the_number_of_keys(gateway):
     assert result(asked) == 0
 
 
-def test_a_condition_that_does_not_hold_is_an_error(gateway):
+def test_false_condition_raises_compare_failed(gateway):
     client = gateway.client()
     read = client.get("/k")
     gateway.respond(kvs=[kv("/k", revision=7)])
@@ -131,7 +131,7 @@ def test_a_condition_that_does_not_hold_is_an_error(gateway):
     assert (said.value.cause, said.value.index) == ("/k", 12)
 
 
-def test_a_transaction_has_the_results_of_what_was_carried_out(gateway):
+def test_txn_returns_results_of_the_executed_branch(gateway):
     inner = Txn(when=[Compare("/v", "value", "!=", "x")], then=[Delete("/v")])
     asked = gateway.client().txn(
         when=[Compare(prefix("/a"), "version", ">", 3)],
@@ -156,30 +156,30 @@ def test_a_transaction_has_the_results_of_what_was_carried_out(gateway):
     assert (inside.succeeded, inside.results) == (True, (1,))
 
 
-def test_an_unknown_condition_is_refused_here():
+def test_unknown_compare_field_or_operator_is_rejected_locally():
     with pytest.raises(ValueError, match=r"^field is 'revision', not one of: version "):
         Compare("/a", "revision", "=", 3)
     with pytest.raises(ValueError, match=r"^result is '==', not one of: = != > <$"):
         Compare("/a", "version", "==", 3)
 
 
-def test_a_number_is_refused_here_as_a_value(gateway):
+def test_integer_value_is_rejected_locally(gateway):
     with pytest.raises(TypeError, match="str or bytes, not int"):
         gateway.client().put("/a", 5)
 
 
-def test_get_reads_no_prefix_and_names_what_does(gateway):
+def test_get_rejects_a_prefix_and_suggests_range(gateway):
     with pytest.raises(TypeError, match=r"range\(\) to read"):
         gateway.client().get(prefix("/a"))
 
 
 @pytest.mark.parametrize("ttl", [0, 2.5])
-def test_a_lease_that_cannot_be_is_not_asked_for(gateway, ttl):
+def test_invalid_lease_ttl_is_rejected_locally(gateway, ttl):
     with pytest.raises(ValueError, match=f"number of seconds, at least 1, not {ttl}"):
         result(gateway.client().lease(ttl=ttl))
 
 
-def test_a_cancelled_request_is_waited_for_no_more(gateway):
+def test_canceling_a_put_cancels_its_http_request(gateway):
     asked = gateway.client().put("/k", "v")
     asked.cancel()
     with pytest.raises(CancelledError):
@@ -189,7 +189,7 @@ def test_a_cancelled_request_is_waited_for_no_more(gateway):
 
 
 @pytest.mark.parametrize("trouble", ["break_off", "fails"])
-def test_only_what_does_no_harm_twice_is_sent_again(gateway, trouble):
+def test_only_idempotent_requests_are_resent(gateway, trouble):
     def lose():
         if trouble == "fails":
             gateway.refuse(503, 14, "etcdserver: request timed out")
@@ -220,7 +220,7 @@ def test_only_what_does_no_harm_twice_is_sent_again(gateway, trouble):
             result(each)
 
 
-def test_a_refusal_does_not_say_that_an_earlier_try_changed_nothing(gateway):
+def test_rejection_after_a_lost_response_gives_unknown_outcome(gateway):
     txn = gateway.client().txn(then=[Put("/a", "1")], idempotent=True)
     gateway.last.break_off()
     gateway.refuse(429, 8, "etcdserver: mvcc: database space exceeded")
@@ -228,8 +228,8 @@ def test_a_refusal_does_not_say_that_an_earlier_try_changed_nothing(gateway):
         result(txn)
 
 
-def test_what_was_read_is_of_the_revision_that_was_asked_for(gateway):
-    """A watch after the present one would lose all that came between the two."""
+def test_listing_has_the_requested_revision(gateway):
+    """A watch after the header's revision would miss the changes in between."""
     read = gateway.client().range("/k", revision=5)
     gateway.respond(70, kvs=[kv("/k")])
     assert result(read).revision == 5
@@ -248,7 +248,7 @@ def test_what_was_read_is_of_the_revision_that_was_asked_for(gateway):
         (412, 9, "lease already exists", RequestRejected),
     ],
 )
-def test_refusals_are_told_apart_by_their_text(gateway, status, code, text, kind):
+def test_error_class_is_chosen_by_message_text(gateway, status, code, text, kind):
     asked = gateway.client().get("/k")
     gateway.refuse(status, code, f"etcdserver: {text}")
     with pytest.raises(RequestRejected) as said:
@@ -257,7 +257,7 @@ def test_refusals_are_told_apart_by_their_text(gateway, status, code, text, kind
     assert (said.value.code, said.value.message) == (code, f"etcdserver: {text}")
 
 
-def test_a_refusal_of_etcd_3_6_and_of_a_stream(gateway):
+def test_error_formats_of_etcd_3_6_and_of_streams_are_parsed(gateway):
     for document in (
         {"code": 5, "message": "etcdserver: requested lease not found"},
         {"error": {"grpc_code": 5, "message": "etcdserver: requested lease not found"}},
@@ -276,7 +276,7 @@ def test_a_refusal_of_etcd_3_6_and_of_a_stream(gateway):
         (400, b"CommonName of client sending a request ...", "without a common name"),
     ],
 )
-def test_a_server_without_a_gateway_for_this_client(gateway, status, text, hint):
+def test_unavailable_gateway_error_includes_a_hint(gateway, status, text, hint):
     asked = gateway.client().get("/k")
     gateway.last.answer(status, text)
     with pytest.raises(RequestRejected, match=hint):
@@ -284,7 +284,7 @@ def test_a_server_without_a_gateway_for_this_client(gateway, status, text, hint)
 
 
 @pytest.mark.parametrize("body", [b"<html>", b"[]", b'{"count":"1"}'])
-def test_an_answer_of_something_else(gateway, body):
+def test_malformed_response_raises_bad_response(gateway, body):
     asked = gateway.client().get("/k")
     gateway.last.answer(200, body)
     with pytest.raises(BadResponse, match="not a valid v3 API response"):
@@ -301,7 +301,7 @@ def member(number, **fields):
     }
 
 
-def test_the_members_are_learned_but_not_those_without_a_vote(gateway):
+def test_endpoint_sync_skips_learners(gateway):
     client = gateway.client(A, sync_seconds=60)
     asked = client.get("/k")
     assert gateway.methods == ["cluster/member/list"]
@@ -317,7 +317,7 @@ def test_the_members_are_learned_but_not_those_without_a_vote(gateway):
     ]
 
 
-def test_compaction_and_any_other_method(gateway):
+def test_compact_and_call_send_the_expected_requests(gateway):
     client = gateway.client()
     compacted = client.compact(5)
     assert (gateway.methods, gateway.message) == (["kv/compaction"], {"revision": 5})

@@ -1,4 +1,4 @@
-"""A lease: kept alive, relied on no longer than it lasts, and told of once when lost."""
+"""Tests granting, renewing, losing and releasing a v3 lease."""
 
 import pytest
 from twisted.internet.defer import CancelledError
@@ -21,7 +21,7 @@ def renew(gateway, ttl=TTL):
     gateway.last.answer(200, {"result": {"ID": "1", "TTL": str(ttl)}})
 
 
-def test_a_lease_is_as_long_as_it_was_granted(gateway):
+def test_lease_has_the_ttl_that_the_server_granted(gateway):
     asked = gateway.client().lease(1)
     lease_id = gateway.message["ID"]
     assert (gateway.methods, gateway.message["TTL"]) == (["lease/grant"], 1)
@@ -30,7 +30,7 @@ def test_a_lease_is_as_long_as_it_was_granted(gateway):
     assert (lease.id, lease.ttl, lease.is_held) == (lease_id, 2, True)
 
 
-def test_keys_go_with_their_lease(gateway):
+def test_put_attaches_the_key_to_its_lease(gateway):
     client = gateway.client()
     lease = granted(gateway, client)
     client.put("/k", "v", lease=lease)
@@ -39,7 +39,7 @@ def test_keys_go_with_their_lease(gateway):
     assert gateway.message["success"][0]["request_put"]["lease"] == lease.id
 
 
-def test_a_lease_is_renewed_after_each_third(gateway):
+def test_lease_is_renewed_every_third_of_its_ttl(gateway):
     lease = granted(gateway)
     for _ in range(1000):
         asked = len(gateway.asked)
@@ -52,7 +52,7 @@ def test_a_lease_is_renewed_after_each_third(gateway):
     assert len(gateway.clock.getDelayedCalls()) == 2
 
 
-def test_a_failed_renewal_is_tried_again_elsewhere(gateway):
+def test_failed_renewal_is_retried_on_other_members(gateway):
     lease = granted(gateway)
     gateway.clock.advance(10)
     for _ in range(3):
@@ -65,7 +65,7 @@ def test_a_failed_renewal_is_tried_again_elsewhere(gateway):
     assert lease.is_held
 
 
-def test_a_silent_member_leaves_time_for_another_one(gateway):
+def test_renewal_fails_over_from_a_hung_member_in_time(gateway):
     lease = granted(gateway, ttl=6)
     gateway.clock.advance(2)
     gateway.clock.advance(2)
@@ -74,7 +74,7 @@ def test_a_silent_member_leaves_time_for_another_one(gateway):
     assert lease.is_held
 
 
-def test_a_lease_that_cannot_be_renewed_is_lost_before_it_ends(gateway):
+def test_unrenewable_lease_is_reported_lost_before_it_expires(gateway):
     lease = granted(gateway)
     lost = [lease.when_lost(), lease.when_lost()]
     gateway.clock.advance(10)
@@ -91,7 +91,7 @@ def test_a_lease_that_cannot_be_renewed_is_lost_before_it_ends(gateway):
     assert result(lease.when_lost()) == "the TTL could not be renewed in time"
 
 
-def test_the_time_of_a_lease_begins_when_it_was_asked_for(gateway):
+def test_lease_deadline_counts_from_when_the_request_was_sent(gateway):
     asked = gateway.client().lease(TTL)
     gateway.clock.advance(4)
     gateway.respond(TTL=str(TTL))
@@ -108,7 +108,7 @@ def test_the_time_of_a_lease_begins_when_it_was_asked_for(gateway):
     assert result(lost) == "the TTL could not be renewed in time"
 
 
-def test_a_lease_is_lost_at_the_first_look_after_a_pause_of_the_program(gateway):
+def test_lease_is_seen_as_lost_right_after_a_process_pause(gateway):
     lease = granted(gateway)
     lost = lease.when_lost()
     gateway.clock.rightNow += 27  # no timer has run yet
@@ -117,7 +117,7 @@ def test_a_lease_is_lost_at_the_first_look_after_a_pause_of_the_program(gateway)
     assert not gateway.clock.getDelayedCalls()
 
 
-def test_a_lease_that_the_cluster_has_ended_is_lost_at_once(gateway):
+def test_lease_revoked_by_the_cluster_is_lost_at_next_renewal(gateway):
     lease = granted(gateway)
     lost = lease.when_lost()
     gateway.clock.advance(10)
@@ -127,7 +127,7 @@ def test_a_lease_that_the_cluster_has_ended_is_lost_at_once(gateway):
     assert not gateway.clock.getDelayedCalls()
 
 
-def test_a_release_ends_the_lease_and_is_sent_until_it_is_answered(gateway):
+def test_release_retries_the_revocation_until_a_member_responds(gateway):
     lease = granted(gateway)
     lost, released = lease.when_lost(), lease.release()
     assert (result(lost), lease.is_held) == ("released by this client", False)
@@ -141,7 +141,7 @@ def test_a_release_ends_the_lease_and_is_sent_until_it_is_answered(gateway):
     assert not gateway.clock.getDelayedCalls()
 
 
-def test_a_release_ends_with_the_time_of_the_lease(gateway):
+def test_release_stops_retrying_after_the_ttl(gateway):
     released = granted(gateway, ttl=2).release()
     while waiting(released):
         for _ in range(3):
@@ -159,7 +159,7 @@ def test_a_lease_of_a_closed_client_is_lost_with_its_next_renewal(gateway):
     assert not gateway.clock.getDelayedCalls()
 
 
-def test_a_lease_may_be_asked_for_again(gateway):
+def test_grant_is_retried_with_the_same_lease_id(gateway):
     asked = gateway.client().lease(TTL)
     first = gateway.message
     gateway.last.break_off()
@@ -168,7 +168,7 @@ def test_a_lease_may_be_asked_for_again(gateway):
     assert result(asked).id == first["ID"]
 
 
-def test_a_lease_that_is_no_longer_wanted_is_given_up(gateway):
+def test_canceled_grant_revokes_the_lease(gateway):
     asked = gateway.client().lease(TTL)
     lease_id = gateway.message["ID"]
     asked.cancel()
@@ -179,14 +179,14 @@ def test_a_lease_that_is_no_longer_wanted_is_given_up(gateway):
     assert not gateway.clock.getDelayedCalls()
 
 
-def test_a_lease_that_is_refused(gateway):
+def test_rejected_grant_raises_request_rejected(gateway):
     asked = gateway.client().lease(10**10)
     gateway.refuse(400, 11, "etcdserver: too large lease TTL")
     with pytest.raises(RequestRejected, match="too large"):
         result(asked)
 
 
-def test_a_key_of_a_lost_lease_is_refused(gateway):
+def test_put_with_expired_lease_raises_lease_not_found(gateway):
     client = gateway.client()
     asked = client.put("/k", "v", lease=granted(gateway, client))
     gateway.refuse(404, 5, "etcdserver: requested lease not found")
@@ -194,7 +194,7 @@ def test_a_key_of_a_lost_lease_is_refused(gateway):
         result(asked)
 
 
-def test_a_busy_client_loses_no_lease(gateway):
+def test_renewal_is_retried_when_the_client_is_at_its_request_limit(gateway):
     client = gateway.client(limits=Limits(pending_max=1))
     lease = granted(gateway, client)
     reading = client.get("/a")

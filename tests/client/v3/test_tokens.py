@@ -1,4 +1,4 @@
-"""A user's token: asked for once, and anew when a server does not know it any more."""
+"""The client fetches an auth token once, and again when a server rejects it."""
 
 import pytest
 
@@ -14,7 +14,7 @@ def tokens(gateway):
     return [each.headers.get("Authorization") for each in gateway.asked]
 
 
-def test_the_token_is_asked_for_with_the_first_request(gateway):
+def test_token_is_fetched_before_the_first_request(gateway):
     client = gateway.client(auth=USER)
     asked = [client.get("/a"), client.get("/b")]
     assert gateway.methods == ["auth/authenticate"]
@@ -33,7 +33,7 @@ def test_the_token_is_asked_for_with_the_first_request(gateway):
         (400, 3, "etcdserver: revision of auth store is old"),
     ],
 )
-def test_a_refused_token_is_renewed_once_for_all_that_wait(gateway, refusal):
+def test_rejected_token_is_renewed_once_for_all_waiting_requests(gateway, refusal):
     client = gateway.client(auth=USER)
     asked = [client.get("/a"), client.put("/b", "v")]
     gateway.respond(token="t.1")
@@ -52,7 +52,7 @@ def test_a_refused_token_is_renewed_once_for_all_that_wait(gateway, refusal):
     assert len(gateway.asked) == 6
 
 
-def test_other_refusals_are_no_reason_for_a_new_token(gateway):
+def test_permission_denied_does_not_renew_the_token(gateway):
     asked = gateway.client(auth=USER).get("/a")
     gateway.respond(token="t.1")
     gateway.refuse(403, 7, "etcdserver: permission denied")
@@ -68,12 +68,12 @@ def test_a_client_without_a_user_gets_no_token(gateway):
     assert tokens(gateway) == [None]
 
 
-def test_a_cluster_without_users_takes_a_client_that_has_one(gateway):
+def test_client_with_credentials_works_while_auth_is_disabled(gateway):
     client = gateway.client(auth=USER)
     asked = client.get("/a")
     gateway.refuse(*NO_USERS)
     assert tokens(gateway) == [None, None]
-    gateway.refuse(400, 3, "etcdserver: user name is empty")  # it has by now
+    gateway.refuse(400, 3, "etcdserver: user name is empty")  # auth is now enabled
     gateway.respond(token="t.1")
     assert tokens(gateway)[-1] == "t.1"
     gateway.respond()
@@ -91,7 +91,7 @@ def test_a_wrong_password_is_an_error_and_the_next_request_tries_again(gateway):
             result(asked)
 
 
-def test_who_gives_up_leaves_the_token_to_the_others(gateway):
+def test_canceling_one_request_does_not_block_others_from_a_token(gateway):
     client = gateway.client(auth=USER)
     first, second = client.get("/a"), client.get("/b")
     first.addErrback(lambda _: None)

@@ -1,4 +1,4 @@
-"""Recipes on the keys of the v3 API: a lease for each one that is kept alive."""
+"""Tests recipes with the v3 client, where each renewed key has its own lease."""
 
 from base64 import b64encode
 
@@ -21,7 +21,7 @@ def found(*kvs):
 
 
 def granted(gateway):
-    """Answer the request for a lease; the key that it gets."""
+    """Respond to the lease grant, and return the lock key that the client writes."""
     number = lease_id(gateway)
     gateway.respond(ID=str(number), TTL=str(TTL))
     put = gateway.message["success"][0]["request_put"]
@@ -48,7 +48,7 @@ def test_a_lock_is_a_key_with_a_lease_of_its_own(gateway):
     assert result(released) is None
 
 
-def test_a_lock_waits_for_a_key_whose_name_is_no_text(gateway):
+def test_lock_waits_for_a_key_with_a_non_utf8_name(gateway):
     Lock(gateway.client(), "/lock", ttl=TTL).acquire()
     own = granted(gateway)
     gateway.done({"response_put": {}}, found(own))
@@ -57,18 +57,18 @@ def test_a_lock_waits_for_a_key_whose_name_is_no_text(gateway):
     assert gateway.message["create_request"]["key"] == before["key"]
 
 
-def test_a_creation_whose_answer_was_lost_is_sent_again(gateway):
+def test_lock_key_creation_is_resent_after_a_lost_response(gateway):
     acquiring = Lock(gateway.client(), "/lock", ttl=TTL).acquire()
     own = granted(gateway)
     first = gateway.message
     gateway.last.break_off()
     assert (gateway.endpoints[-2:], gateway.message) == ([A, B], first)
-    gateway.respond(responses=[found(own)])  # it exists: the condition does not hold
+    gateway.respond(responses=[found(own)])  # the key exists, so the condition fails
     gateway.respond(kvs=[own])
     assert result(acquiring).token == 7
 
 
-def test_a_creation_that_is_given_up_ends_its_lease(gateway):
+def test_canceled_acquire_revokes_its_lease(gateway):
     acquiring = Lock(gateway.client(A), "/lock", ttl=TTL).acquire()
     own = granted(gateway)
     acquiring.addErrback(lambda _: None).cancel()
@@ -80,7 +80,7 @@ def test_a_creation_that_is_given_up_ends_its_lease(gateway):
     assert not gateway.clock.getDelayedCalls()
 
 
-def test_a_lease_that_ran_out_before_its_key_was_created_is_followed_by_another(
+def test_new_lease_is_granted_if_first_expires_before_key_creation(
     gateway,
 ):
     acquiring = Lock(gateway.client(A), "/lock", ttl=TTL).acquire()
@@ -92,7 +92,7 @@ def test_a_lease_that_ran_out_before_its_key_was_created_is_followed_by_another(
 
 
 @pytest.mark.parametrize("other", [[], [kv("/lock/x", "", 9, lease="5")]])
-def test_a_holder_is_told_when_its_key_is_gone_and_its_lease_is_not(gateway, other):
+def test_lock_is_lost_when_its_key_is_gone_but_its_lease_is_alive(gateway, other):
     held, own = acquired(gateway)
     lost = held.when_lost()
     gateway.clock.advance(10)
@@ -101,7 +101,7 @@ def test_a_holder_is_told_when_its_key_is_gone_and_its_lease_is_not(gateway, oth
     assert result(lost) == "the key expired or was deleted"
 
 
-def test_settings_are_never_half_a_transaction(gateway):
+def test_config_watcher_applies_a_transaction_atomically(gateway):
     seen = []
 
     def changed(settings, changes):
@@ -118,6 +118,6 @@ def test_settings_are_never_half_a_transaction(gateway):
     config.close()
 
 
-def test_a_topic_names_what_takes_its_place(gateway):
+def test_topic_rejects_v3_client_and_suggests_watch(gateway):
     with pytest.raises(TypeError, match=r"watch.*after=revision"):
         Topic(gateway.client(), "/topic")

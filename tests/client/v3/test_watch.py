@@ -1,4 +1,4 @@
-"""A watch: each revision once and whole, whatever becomes of members and connections."""
+"""A v3 watch delivers each revision once and complete, across failures."""
 
 import pytest
 from twisted.internet.error import ConnectionLost
@@ -20,7 +20,7 @@ def removal(key, revision):
 
 
 def begin(gateway, revision=None):
-    """Answer the last request with a stream that has just begun."""
+    """Respond to the last request with a newly created watch stream."""
     revision = revision or created(gateway)["start_revision"] - 1
     response = gateway.last.begin()
     response.piece(line(revision, created=True))
@@ -28,7 +28,7 @@ def begin(gateway, revision=None):
 
 
 def told(change):
-    """The revision of changes, and their keys."""
+    """Return the revision of a delivered change, followed by its keys."""
     found = result(change)
     assert isinstance(found, Changes)
     return found.revision, *(each.kv.name for each in found.events)
@@ -39,7 +39,7 @@ def created(gateway):
     return gateway.message["create_request"]
 
 
-def test_a_watch_asks_for_what_follows_and_tells_of_whole_revisions(gateway):
+def test_watch_starts_after_given_revision_and_delivers_whole_revisions(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
     assert created(gateway) == {
@@ -65,7 +65,7 @@ def test_a_watch_asks_for_what_follows_and_tells_of_whole_revisions(gateway):
     assert len(gateway.asked) == 1
 
 
-def test_a_watch_without_a_revision_begins_with_what_is_there_now(gateway):
+def test_watch_without_a_revision_starts_at_the_current_one(gateway):
     watch = gateway.client().watch("/k")
     started = watch.start()
     assert gateway.methods == ["kv/range"]
@@ -80,7 +80,7 @@ def test_a_watch_without_a_revision_begins_with_what_is_there_now(gateway):
     assert created(gateway)["start_revision"] == 31
 
 
-def test_what_is_told_can_be_chosen(gateway):
+def test_watch_options_select_filters_and_previous_values(gateway):
     client = gateway.client(namespace="/shop")
     change = client.watch("/k", after=4, previous=True, deletes=False).next()
     asked = created(gateway)
@@ -92,7 +92,7 @@ def test_what_is_told_can_be_chosen(gateway):
     assert (event.kv.name, event.previous.text) == ("/k", "old")
 
 
-def test_lines_come_in_pieces_of_any_size(gateway):
+def test_response_lines_may_be_split_across_chunks(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     changes = [watch.next() for _ in range(3)]
     response = begin(gateway)
@@ -104,7 +104,7 @@ def test_lines_come_in_pieces_of_any_size(gateway):
     assert [told(each)[0] for each in changes] == [5, 6, 7]
 
 
-def test_half_a_line_is_asked_for_again(gateway):
+def test_watch_resumes_at_the_revision_of_a_truncated_line(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
     response = begin(gateway)
@@ -118,7 +118,7 @@ def test_half_a_line_is_asked_for_again(gateway):
     assert told(change) == (6, "/d/b")
 
 
-def test_a_revision_in_fragments_waits_for_its_rest(gateway):
+def test_fragmented_revision_is_delivered_only_when_complete(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
     response = begin(gateway)
@@ -133,7 +133,7 @@ def test_a_revision_in_fragments_waits_for_its_rest(gateway):
     assert told(watch.next()) == (7, "/d/a")
 
 
-def test_a_fragment_without_its_rest_is_asked_for_again(gateway):
+def test_incomplete_fragmented_revision_is_requested_again(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
     response = begin(gateway)
@@ -146,7 +146,7 @@ def test_a_fragment_without_its_rest_is_asked_for_again(gateway):
 
 
 @pytest.mark.parametrize("trouble", ["refuse", "break_off", "fails", "ends", "error"])
-def test_a_watch_goes_on_elsewhere_after_trouble(gateway, trouble):
+def test_watch_fails_over_to_another_member(gateway, trouble):
     change = gateway.client().watch(KEYS, after=4).next()
     if trouble == "fails":
         error = {"grpc_code": 14, "http_code": 503, "message": "etcdserver: no leader"}
@@ -163,7 +163,7 @@ def test_a_watch_goes_on_elsewhere_after_trouble(gateway, trouble):
     assert told(change) == (5, "/d/a")
 
 
-def test_progress_moves_a_quiet_watch_on(gateway):
+def test_progress_notification_advances_an_idle_watch(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     watch.next()
     response = begin(gateway)
@@ -175,7 +175,7 @@ def test_progress_moves_a_quiet_watch_on(gateway):
     assert created(gateway)["start_revision"] == 901
 
 
-def test_the_present_keys_take_the_place_of_compacted_changes(gateway):
+def test_watch_delivers_relisted_after_a_compaction(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
     response = begin(gateway, 2000)
@@ -198,14 +198,14 @@ def test_the_present_keys_take_the_place_of_compacted_changes(gateway):
     assert created(gateway)["start_revision"] == 2021
 
 
-def test_a_compaction_is_an_error_for_a_program_that_wants_no_list(gateway):
+def test_compaction_is_an_error_when_relist_is_disabled(gateway):
     change = gateway.client().watch(KEYS, after=4, relist=False).next()
     begin(gateway, 2000).piece(line(0, canceled=True, compact_revision="1500"))
     with pytest.raises(Compacted):
         result(change)
 
 
-def test_another_reason_of_a_cancelled_watch_is_an_error(gateway):
+def test_watch_canceled_by_the_server_raises_its_reason(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     text = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
     for _ in range(2):
@@ -240,8 +240,8 @@ def test_a_refused_token_is_renewed_once(gateway, text):
         result(change)
 
 
-def test_a_running_watch_whose_token_ends_goes_on_from_what_it_knows(gateway):
-    """However often that happens."""
+def test_watch_resumes_from_its_last_revision_after_token_expiry(gateway):
+    """The watch resumes every time that its token expires."""
     watch = gateway.client(auth=("ann", "secret")).watch(KEYS, after=4)
     change = watch.next()
     gateway.respond(token="t.0")
@@ -259,7 +259,7 @@ def test_a_running_watch_whose_token_ends_goes_on_from_what_it_knows(gateway):
         assert gateway.last.headers["Authorization"] == f"t.{revision}"
 
 
-def test_a_refusal_comes_once_and_after_what_came_before_it(gateway):
+def test_error_is_raised_once_after_the_buffered_changes(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
     response = begin(gateway)
@@ -277,7 +277,7 @@ def test_a_refusal_comes_once_and_after_what_came_before_it(gateway):
     assert told(change) == (8, "/d/a")
 
 
-def test_a_refusal_whose_text_does_not_come_is_not_waited_for(gateway):
+def test_error_response_with_a_stalled_body_times_out(gateway):
     change = gateway.client(A).watch(KEYS, after=4).next()
     gateway.last.begin(400)
     gateway.clock.advance(10)
@@ -285,8 +285,8 @@ def test_a_refusal_whose_text_does_not_come_is_not_waited_for(gateway):
     assert [gateway.methods, waiting(change)] == [["watch"] * 2, True]
 
 
-def test_a_watch_that_is_closed_while_it_is_paused_lets_its_connection_end(gateway):
-    """Over TLS the member's last word has to be read."""
+def test_closing_a_paused_watch_resumes_reading_to_disconnect(gateway):
+    """A TLS shutdown has to read the member's close_notify."""
     watch = gateway.client(limits=Limits(changes_max=1)).watch(KEYS, after=4)
     watch.next()
     response = begin(gateway)
@@ -300,7 +300,7 @@ def test_a_watch_that_is_closed_while_it_is_paused_lets_its_connection_end(gatew
 @pytest.mark.parametrize(
     "piece", [b"<html>\n", b'{"result":{"events":[{}]}}\n', b"x" * 99]
 )
-def test_a_stream_of_something_else(gateway, piece):
+def test_malformed_stream_raises_bad_response(gateway, piece):
     client = gateway.client(limits=Limits(body_bytes_max=90))
     change = client.watch(KEYS, after=4).next()
     gateway.last.begin().piece(piece)
@@ -308,8 +308,8 @@ def test_a_stream_of_something_else(gateway, piece):
         result(change)
 
 
-def test_a_silent_member_is_left(gateway):
-    """One question for each member, however many watches."""
+def test_idle_watches_fail_over_from_an_unhealthy_member(gateway):
+    """All watches on one member share a single probe."""
     client = gateway.client(limits=Limits(watch_idle_seconds=30))
     changes = [client.watch(KEYS, after=4).next() for _ in range(3)]
     for request in gateway.asked:
@@ -326,8 +326,8 @@ def test_a_silent_member_is_left(gateway):
     assert all(map(waiting, changes))
 
 
-def test_a_silent_stream_is_begun_anew_now_and_then(gateway):
-    """The other end of its connection may have forgotten it."""
+def test_idle_stream_is_reopened_periodically(gateway):
+    """The server may have dropped the connection without the client noticing."""
     client = gateway.client(A, limits=Limits(watch_idle_seconds=30))
     client.watch(KEYS, after=4).next()
     response = begin(gateway)
@@ -340,7 +340,7 @@ def test_a_silent_stream_is_begun_anew_now_and_then(gateway):
     assert gateway.methods[-1] == "watch"
 
 
-def test_a_slow_program_leaves_changes_with_the_member(gateway):
+def test_slow_consumer_pauses_the_stream(gateway):
     client = gateway.client(limits=Limits(changes_max=4, watch_idle_seconds=30))
     watch = client.watch(KEYS, after=0)
     first = watch.next()
@@ -356,7 +356,7 @@ def test_a_slow_program_leaves_changes_with_the_member(gateway):
     assert not response.paused
 
 
-def test_a_slow_program_asks_for_no_more_after_a_failure(gateway):
+def test_watch_does_not_reconnect_while_its_buffer_is_full(gateway):
     watch = gateway.client(limits=Limits(changes_max=1)).watch(KEYS, after=0)
     watch.next()
     response = begin(gateway)
@@ -370,7 +370,7 @@ def test_a_slow_program_asks_for_no_more_after_a_failure(gateway):
     assert created(gateway)["start_revision"] == 3
 
 
-def test_a_watch_says_as_of_when_nothing_is_missing(gateway):
+def test_watch_reports_when_it_was_last_up_to_date(gateway):
     clock = gateway.clock
     client = gateway.client(A, limits=Limits(watch_idle_seconds=30))
     watch = client.watch(KEYS, after=4)
@@ -380,19 +380,19 @@ def test_a_watch_says_as_of_when_nothing_is_missing(gateway):
         gateway.last.answer(200, {"health": "true"})
 
     watch.next()
-    response = begin(gateway, 9)  # from 5 to 9 there may be changes
+    response = begin(gateway, 9)  # revisions 5 to 9 may still be pending
     probe()
     assert watch.current_seconds is None
     probe()
     assert watch.current_seconds == 60
-    response.piece(line(12, put("/d/a", 10)))  # there may be more
+    response.piece(line(12, put("/d/a", 10)))  # more events may follow
     probe()
     assert watch.current_seconds == 60
     watch.next()
     response.piece(line(12, put("/d/a", 12)))
     probe()
     assert watch.current_seconds == 120
-    response.piece(line(13, put("/d/a", 13)))  # the program has not taken it
+    response.piece(line(13, put("/d/a", 13)))  # not consumed by the application yet
     probe()
     assert (watch.revision, watch.current_seconds) == (12, 120)
     result(watch.next())
@@ -403,7 +403,7 @@ def test_a_watch_says_as_of_when_nothing_is_missing(gateway):
     assert result(change).unwatched_seconds == 30
 
 
-def test_a_closed_watch_leaves_nothing_behind(gateway):
+def test_closed_watch_leaves_no_connection_or_timer(gateway):
     client = gateway.client()
     watch = client.watch(KEYS, after=4)
     change = watch.next()
@@ -417,7 +417,7 @@ def test_a_closed_watch_leaves_nothing_behind(gateway):
     assert not gateway.clock.getDelayedCalls()
 
 
-def test_watches_end_with_their_client(gateway):
+def test_closing_the_client_closes_its_watches(gateway):
     client = gateway.client()
     heard = []
     listening = client.watch(KEYS, after=4).each(heard.append)
@@ -431,7 +431,7 @@ def test_watches_end_with_their_client(gateway):
     assert not gateway.clock.getDelayedCalls()
 
 
-def test_watches_have_a_limit(gateway):
+def test_watches_max_limits_open_watches(gateway):
     client = gateway.client(limits=Limits(watches_max=1))
     client.watch(KEYS, after=4).next()
     with pytest.raises(LimitExceeded):

@@ -1,4 +1,4 @@
-"""Each fault does what it says, as a client sees it."""
+"""Tests each fault of the in-memory cluster from a client's point of view."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def value(where, client, key, **options):
 # -- members ----------------------------------------------------------------------
 
 
-def test_when_the_leader_is_dropped_another_one_is_elected(cluster):
+def test_new_leader_is_elected_after_drop_leader(cluster):
     client = cluster.client()
     cluster.result_of(client.set("/a", "1"))
 
@@ -38,7 +38,7 @@ def test_when_the_leader_is_dropped_another_one_is_elected(cluster):
     assert value(cluster, client, "/a", quorum=True) == "1"
 
 
-def test_without_a_majority_nobody_is_elected(cluster):
+def test_no_leader_is_elected_without_a_quorum(cluster):
     cluster.drop_leader()
     cluster.drop_leader()
 
@@ -46,7 +46,7 @@ def test_without_a_majority_nobody_is_elected(cluster):
         cluster.wait_for_leader(seconds=20)
 
 
-def test_a_member_that_is_cut_off_knows_only_the_past(cluster):
+def test_isolated_member_serves_only_stale_reads(cluster):
     cut, *others = cluster.members
     everybody, alone = cluster.client(*others), cluster.client(cut)
     before = cluster.result_of(everybody.set("/a", "old"))
@@ -66,7 +66,7 @@ def test_a_member_that_is_cut_off_knows_only_the_past(cluster):
         cluster.result_of(alone.set("/a", "nobody hears it"))
 
 
-def test_when_it_is_healed_it_catches_up(cluster):
+def test_isolated_member_catches_up_after_heal(cluster):
     leader = cluster.leader
     leader.isolate()
     other = cluster.wait_for_leader(other_than=leader)
@@ -79,7 +79,7 @@ def test_when_it_is_healed_it_catches_up(cluster):
     assert not leader.is_leader
 
 
-def test_two_that_are_cut_off_stay_so_until_both_are_healed(cluster):
+def test_healing_one_member_leaves_another_isolated(cluster):
     first, second, _ = cluster.members
     first.isolate()
     second.isolate()
@@ -93,7 +93,7 @@ def test_two_that_are_cut_off_stay_so_until_both_are_healed(cluster):
     cluster.result_of(cluster.client(second).set("/a", "1"))
 
 
-def test_a_split_cluster_goes_on_where_the_majority_is():
+def test_split_cluster_stays_available_on_the_majority_side():
     with InMemoryCluster(5) as cluster:
         leader = cluster.leader
         others = [each for each in cluster.members if each is not leader]
@@ -110,7 +110,7 @@ def test_a_split_cluster_goes_on_where_the_majority_is():
         assert value(cluster, cluster.client(*fewer), "/a", quorum=True) == "1"
 
 
-def test_a_member_out_of_reach_is_silent_and_the_next_one_is_asked(cluster):
+def test_client_fails_over_from_an_unreachable_member(cluster):
     out, other, _ = cluster.members
     client = cluster.client(out, other)
     assert cluster.result_of(client.get("/")).endpoint == out.url
@@ -118,13 +118,13 @@ def test_a_member_out_of_reach_is_silent_and_the_next_one_is_asked(cluster):
     before = cluster.seconds
 
     assert cluster.result_of(client.get("/")).endpoint == other.url
-    assert cluster.seconds - before > 9  # the connection was there, and silent
+    assert cluster.seconds - before > 9  # the open connection had to time out
 
     with pytest.raises(NoResponse, match="timeout"):
         cluster.result_of(cluster.client(out).get("/"))
 
 
-def test_what_was_sent_to_a_member_out_of_reach_arrives_when_it_is_healed(member):
+def test_request_to_unreachable_member_arrives_after_heal(member):
     client = member.client()
     member.result_of(client.get("/"))
     member.isolate(clients=True)
@@ -138,7 +138,7 @@ def test_what_was_sent_to_a_member_out_of_reach_arrives_when_it_is_healed(member
 
 
 @pytest.mark.parametrize("how", ["kill", "power_cut", "stop"])
-def test_a_member_keeps_its_data(member, how):
+def test_member_keeps_its_data_across_a_restart(member, how):
     client = member.client()
     member.result_of(client.set("/a", "1"))
 
@@ -153,7 +153,7 @@ def test_a_member_keeps_its_data(member, how):
 
 
 @pytest.mark.parametrize("how", ["kill", "stop"])
-def test_a_restart_breaks_connections_and_watches_live_through_it(member, how):
+def test_watch_survives_a_member_restart(member, how):
     client = member.client()
     watch = client.watch("/a")
     member.result_of(watch.start())
@@ -167,7 +167,7 @@ def test_a_restart_breaks_connections_and_watches_live_through_it(member, how):
     assert member.result_of(changed).node.value == "1"
 
 
-def test_a_stopping_leader_hands_over_and_answers_what_is_under_way(cluster):
+def test_stopping_leader_transfers_leadership_and_finishes_requests(cluster):
     leader = cluster.leader
     written = cluster.client(leader).set("/a", "1")
     leader.stop()
@@ -177,7 +177,7 @@ def test_a_stopping_leader_hands_over_and_answers_what_is_under_way(cluster):
     assert cluster.result_of(written).node.value == "1"
 
 
-def test_a_dead_member_is_said_to_be_down(member):
+def test_killed_member_raises_not_running(member):
     member.kill()
 
     down = (lambda: member.etcd_index, lambda: member.member_id)
@@ -190,7 +190,7 @@ def test_a_dead_member_is_said_to_be_down(member):
     assert "m1" in repr(member)
 
 
-def test_a_member_that_is_paused_does_nothing_and_goes_on_afterwards(member):
+def test_paused_member_handles_requests_only_after_resume(member):
     client = member.client()
     member.pause()
     written = client.set("/a", "1")
@@ -212,7 +212,7 @@ def test_a_paused_leader_is_replaced(cluster):
     assert not leader.is_leader
 
 
-def test_a_slow_disk_makes_writes_slow_and_reads_not(member):
+def test_slow_disk_delays_writes_but_not_reads(member):
     client = member.client()
     member.slow_disk(3.0)
     before = member.seconds
@@ -227,7 +227,7 @@ def test_a_slow_disk_makes_writes_slow_and_reads_not(member):
         member.slow_disk(-1)
 
 
-def test_when_history_is_cleared_a_watch_is_told_what_is_there(cluster):
+def test_watch_relists_after_clear_history(cluster):
     client = cluster.client()
     first = cluster.result_of(client.set("/a", "1"))
     cluster.result_of(client.set("/a", "2"))
@@ -246,7 +246,7 @@ def test_when_history_is_cleared_a_watch_is_told_what_is_there(cluster):
     assert event.node.value == "3"
 
 
-def test_history_is_cleared_on_those_that_are_there(cluster):
+def test_clear_history_skips_stopped_members(cluster):
     cluster.drop_leader()
     cluster.clear_history()
 
@@ -254,7 +254,7 @@ def test_history_is_cleared_on_those_that_are_there(cluster):
 # -- requests ---------------------------------------------------------------------
 
 
-def test_a_failed_request_has_done_nothing_but_its_client_cannot_know(member):
+def test_fail_next_reports_unknown_outcome_without_applying_write(member):
     client = member.client()
     member.fail_next()
 
@@ -266,7 +266,7 @@ def test_a_failed_request_has_done_nothing_but_its_client_cannot_know(member):
         member.result_of(client.get("/a"))
 
 
-def test_a_failed_read_is_tried_elsewhere(cluster):
+def test_failed_read_is_retried_on_another_member(cluster):
     client = cluster.client()
     cluster.fail_next(2, status=503)
     assert cluster.result_of(client.get("/")).node.dir
@@ -276,7 +276,7 @@ def test_a_failed_read_is_tried_elsewhere(cluster):
         cluster.result_of(client.get("/"))
 
 
-def test_a_lost_answer_leaves_a_write_done_and_unknown(member):
+def test_lose_next_response_applies_write_with_unknown_outcome(member):
     client = member.client()
     member.lose_next_response()
 
@@ -285,7 +285,7 @@ def test_a_lost_answer_leaves_a_write_done_and_unknown(member):
     assert value(member, client, "/a") == "1"
 
 
-def test_a_lost_request_leaves_it_undone_and_unknown(member):
+def test_lose_next_request_skips_write_with_unknown_outcome(member):
     client = member.client()
     member.lose_next_request()
 
@@ -295,7 +295,7 @@ def test_a_lost_request_leaves_it_undone_and_unknown(member):
         member.result_of(client.get("/a"))
 
 
-def test_lost_reads_are_asked_again(member):
+def test_read_with_lost_response_raises_no_response(member):
     client = member.client()
     member.lose_next_response(method="GET")
     with pytest.raises(NoResponse):
@@ -305,7 +305,7 @@ def test_lost_reads_are_asked_again(member):
         member.result_of(client.get("/", quorum=True))
 
 
-def test_a_watch_whose_answer_is_lost_misses_nothing(member):
+def test_watch_misses_no_event_after_a_lost_response(member):
     client = member.client()
     watch = client.watch("/a")
     member.result_of(watch.start())
@@ -319,7 +319,7 @@ def test_a_watch_whose_answer_is_lost_misses_nothing(member):
     assert member.result_of(changed).node.value == "1"
 
 
-def test_a_fault_is_for_the_requests_that_it_is_for(cluster):
+def test_fault_applies_only_to_matching_member_method_and_key(cluster):
     first, second, _ = cluster.members
     first.fail_next(method="PUT", key="/a/")
 
@@ -332,7 +332,7 @@ def test_a_fault_is_for_the_requests_that_it_is_for(cluster):
     cluster.result_of(client.set("/a", "3"))
 
 
-def test_a_delayed_request_is_taken_up_later(member):
+def test_delayed_request_is_handled_after_the_delay(member):
     client = member.client()
     member.delay_next(4.0)
     before = member.seconds
@@ -343,7 +343,7 @@ def test_a_delayed_request_is_taken_up_later(member):
     assert value(member, client, "/a") == "1"
 
 
-def test_a_delayed_watch_hears_what_it_waits_for(member):
+def test_delayed_watch_still_receives_its_event(member):
     client = member.client()
     watch = client.watch("/a")
     member.result_of(watch.start())
@@ -355,7 +355,7 @@ def test_a_delayed_watch_hears_what_it_waits_for(member):
     assert member.result_of(changed).node.value == "1"
 
 
-def test_a_delayed_request_whose_sender_has_gone_is_not_carried_out(member):
+def test_delayed_request_is_dropped_when_its_client_disconnects(member):
     client = member.client(limits=Limits(request_seconds=1.0))
     member.delay_next(4.0)
 
@@ -366,7 +366,7 @@ def test_a_delayed_request_whose_sender_has_gone_is_not_carried_out(member):
         member.result_of(client.get("/a"))
 
 
-def test_faults_that_cannot_be_are_refused(member):
+def test_invalid_fault_arguments_are_rejected(member):
     with pytest.raises(ValueError, match="must be a server error"):
         member.fail_next(status=404)
     with pytest.raises(ValueError, match="count must be at least 1"):
@@ -375,7 +375,7 @@ def test_faults_that_cannot_be_are_refused(member):
         member.delay_next(-1.0)
 
 
-def test_faults_are_limited(member, monkeypatch):
+def test_number_of_pending_faults_is_limited(member, monkeypatch):
     monkeypatch.setattr("kvd.testing.memory.fault_plan.PLANNED_MAX", 3)
     for _ in range(3):
         member.fail_next()
@@ -387,10 +387,10 @@ def test_faults_are_limited(member, monkeypatch):
             member.result_of(member.client().get("/"))
 
 
-# -- the rest of a member is there --------------------------------------------------
+# -- Other features of a member --------------------------------------------------------
 
 
-def test_users_and_passwords_work(member):
+def test_v2_authentication_works_in_memory(member):
     client = member.client()
     member.result_of(client.auth.create_user("root", "secret"))
     member.result_of(client.auth.enable())
@@ -414,7 +414,7 @@ def test_the_members_are_discovered(cluster):
 
 
 @pytest.mark.parametrize("page", ["metrics", "debug/vars", "v2/stats/store", "health"])
-def test_the_pages_beside_the_api_are_there(member, page):
+def test_metrics_health_and_stats_endpoints_are_served(member, page):
     agent = Agent(member.reactor)
     url = f"{member.url}/{page}".encode()
 
@@ -422,13 +422,13 @@ def test_the_pages_beside_the_api_are_there(member, page):
     member.settle()
 
 
-def test_a_client_of_the_programs_own_works_the_same(member):
+def test_client_created_by_the_application_works(member):
     client = Client(member.reactor, [member.url])
     member.result_of(client.set("/a", "1"))
     member.result_of(client.close())
 
 
-def test_clients_are_limited(member, monkeypatch):
+def test_number_of_clients_is_limited(member, monkeypatch):
     monkeypatch.setattr("kvd.testing.memory.cluster.CLIENTS_MAX", 2)
     member.client()
     member.client()
@@ -437,7 +437,7 @@ def test_clients_are_limited(member, monkeypatch):
         member.client()
 
 
-def test_two_worlds_have_nothing_in_common():
+def test_two_in_memory_clusters_are_independent():
     with InMemoryMember() as one, InMemoryCluster() as other:
         one.result_of(one.client().set("/a", "1"))
         with pytest.raises(KeyNotFound):

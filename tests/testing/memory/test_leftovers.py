@@ -1,4 +1,4 @@
-"""Warnings at the end of a test of what the program did not close."""
+"""Closing an in-memory member warns about resources that the test left open."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvd.testing import InMemoryMember, LeftoverWarning
 
 
 def leftovers(member):
-    """The warnings that closing it gives."""
+    """Close the member, and return the messages of its leftover warnings."""
     with warnings.catch_warnings(record=True) as told:
         warnings.simplefilter("always")
         member.close()
@@ -35,7 +35,7 @@ def test_a_program_that_closes_everything_leaves_no_warning():
     assert leftovers(member) == []
 
 
-def test_requests_that_are_under_way_come_to_their_end():
+def test_close_finishes_requests_in_flight():
     member = InMemoryMember()
     written = member.client().set("/a", "1")
 
@@ -43,7 +43,7 @@ def test_requests_that_are_under_way_come_to_their_end():
     assert written.result.node.value == "1"
 
 
-def test_a_watch_that_waits_is_left_over():
+def test_open_watch_causes_a_leftover_warning():
     member = InMemoryMember()
     watch = member.client().watch("/a")
     watch.each(lambda _: None)
@@ -53,7 +53,7 @@ def test_a_watch_that_waits_is_left_over():
     assert told.startswith("watches that were not closed: GET /v2/keys/a?wait=true")
 
 
-def test_a_client_of_the_programs_own_is_left_over():
+def test_unclosed_client_causes_a_leftover_warning():
     member = InMemoryMember()
     client = Client(member.reactor, [member.url])
     member.result_of(client.set("/a", "1"))
@@ -62,7 +62,7 @@ def test_a_client_of_the_programs_own_is_left_over():
     assert told[0] == ("client connections that were not closed: to 10.0.0.1:2379")
 
 
-def test_a_timer_is_left_over_and_is_named():
+def test_pending_timer_is_named_in_a_leftover_warning():
     member = InMemoryMember()
     for _ in range(7):
         member.reactor.callLater(5, leftovers, member)
@@ -73,14 +73,14 @@ def test_a_timer_is_left_over_and_is_named():
     assert told.endswith("and 2 more")
 
 
-def test_a_port_is_left_over():
+def test_open_port_causes_a_leftover_warning():
     member = InMemoryMember()
     port = member.reactor.listenTCP(8080, Factory()).getHost().port
 
     assert leftovers(member) == [f"ports that were not closed: {port}"]
 
 
-def test_a_fault_that_no_request_has_met_is_left_over():
+def test_untriggered_fault_causes_a_leftover_warning():
     member = InMemoryMember()
     member.lose_next_response(method="PUT", key="/a")
     member.fail_next(2, method="GET")

@@ -1,4 +1,4 @@
-"""TCP in memory, for programs that use the reactor themselves."""
+"""Tests the in-memory reactor's TCP support for applications."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from kvd.testing.pipes import IN_FLIGHT_BYTES_MAX
 
 
 class Talker(Protocol):
-    """Keeps what it hears, and how it ended."""
+    """A protocol that records the received data and the reason for disconnection."""
 
     def __init__(self):
         self.heard = b""
@@ -55,7 +55,7 @@ class Talker(Protocol):
 
 @implementer(IHalfCloseableProtocol)
 class Listener(Talker):
-    """Goes on talking when the other side has said all that it will say."""
+    """A half-closeable protocol that records which directions have closed."""
 
     said_all = heard_all = False
 
@@ -104,7 +104,7 @@ def ends(member):
     ends.port.stopListening()
 
 
-def test_both_ends_hear_each_other(member, ends):
+def test_data_flows_in_both_directions(member, ends):
     ends.client.transport.write(b"ping")
     ends.server.transport.writeSequence([b"po", b"ng"])
     ends.client.transport.write(b"")
@@ -146,7 +146,7 @@ def test_the_connector_disconnects(member, ends):
     assert ends.server.ended is error.ConnectionDone
 
 
-def test_a_port_that_does_not_read_lets_connections_wait(member):
+def test_paused_port_queues_connections_until_resumed(member):
     servers = [Talker(), Talker()]
     waiting = iter(servers)
     port = member.reactor.listenTCP(0, Factory.forProtocol(lambda: next(waiting)))
@@ -169,7 +169,7 @@ def test_a_port_that_does_not_read_lets_connections_wait(member):
     member.settle()
 
 
-def test_one_half_can_be_closed(member):
+def test_connection_can_be_half_closed(member):
     ends = Ends(member, Listener)
     ends.client.transport.write(b"question")
     ends.client.transport.loseWriteConnection()
@@ -188,7 +188,7 @@ def test_one_half_can_be_closed(member):
     ends.port.stopListening()
 
 
-def test_writing_to_a_closed_side_ends_the_connection(member, ends):
+def test_writing_to_a_closed_peer_closes_the_connection(member, ends):
     ends.client.transport.loseConnection()
     ends.server.transport.write(b"too late")
     member.settle()
@@ -197,7 +197,7 @@ def test_writing_to_a_closed_side_ends_the_connection(member, ends):
     assert ends.server.ended in {error.ConnectionDone, error.ConnectionLost}
 
 
-def test_a_side_that_does_not_read_pauses_a_producer(member, ends):
+def test_paused_reader_pauses_a_push_producer(member, ends):
     ends.client.transport.pauseProducing()
     producer = Producer(ends.server.transport)
     ends.server.transport.registerProducer(producer, True)
@@ -211,7 +211,7 @@ def test_a_side_that_does_not_read_pauses_a_producer(member, ends):
     member.settle()
 
     assert producer.made > 2 * IN_FLIGHT_BYTES_MAX
-    ends.server.transport.loseConnection()  # it waits for the producer
+    ends.server.transport.loseConnection()  # the close waits for the producer
     ends.server.transport.unregisterProducer()
     member.settle()
     assert len(ends.client.heard) == producer.made
@@ -261,7 +261,7 @@ class Greeting(Resource):
 
 
 class Pulled:
-    """Writes one piece each time that it is asked for more."""
+    """A pull producer that writes one chunk each time it is resumed."""
 
     def __init__(self, transport, pieces):
         self._transport = transport
@@ -278,7 +278,7 @@ class Pulled:
         self.left = 0
 
 
-def test_a_producer_that_is_pulled_makes_no_more_than_is_read(member, ends):
+def test_pull_producer_is_limited_by_the_reader(member, ends):
     ends.client.transport.pauseProducing()
     pulled = Pulled(ends.server.transport, 300)
     ends.server.transport.registerProducer(pulled, False)
@@ -290,7 +290,7 @@ def test_a_producer_that_is_pulled_makes_no_more_than_is_read(member, ends):
     assert len(ends.client.heard) == 300 * 1024
 
 
-def test_what_is_served_in_memory_can_be_asked_for_in_memory(member):
+def test_in_memory_web_server_is_reachable_with_treq(member):
     site = Site(Greeting(), reactor=member.reactor)
     port = member.reactor.listenTCP(8080, site)
     pool = HTTPConnectionPool(member.reactor)
@@ -325,7 +325,7 @@ def test_treq_sends_bodies_with_a_cooperator_of_this_reactor(member):
     assert member.result_of(put())["node"]["value"] == "1"
 
 
-def test_it_is_what_twisted_takes_for_a_reactor(member, ends):
+def test_reactor_provides_the_twisted_interfaces(member, ends):
     for interface in (IReactorTime, IReactorTCP, IReactorPluggableNameResolver):
         assert verifyObject(interface, member.reactor)
     assert verifyObject(ITCPTransport, ends.client.transport)
@@ -336,7 +336,7 @@ def test_it_is_what_twisted_takes_for_a_reactor(member, ends):
     timer.cancel()
 
 
-def test_endpoints_work(member):
+def test_twisted_string_endpoints_work_in_memory(member):
     server, client = Talker(), Talker()
 
     async def connect():
@@ -353,7 +353,7 @@ def test_endpoints_work(member):
     assert server.heard == b"hello"
 
 
-def test_there_are_no_sockets_and_no_threads(monkeypatch):
+def test_cluster_uses_no_sockets_or_threads(monkeypatch):
     def refuse(*_, **__):
         raise AssertionError("not in memory")
 
@@ -366,7 +366,7 @@ def test_there_are_no_sockets_and_no_threads(monkeypatch):
         assert cluster.result_of(client.get("/a", quorum=True)).node.value == "1"
 
 
-def test_a_port_without_a_listener_refuses(member):
+def test_port_without_a_listener_refuses_connections(member):
     for host, port in (("localhost", 1), ("m1", 1), ("10.9.9.9", 1)):
         factory = Connecting(Talker())
         member.reactor.connectTCP(host, port, factory)
@@ -374,12 +374,12 @@ def test_a_port_without_a_listener_refuses(member):
         assert factory.failed is error.ConnectionRefusedError
 
 
-def test_a_name_that_is_none_is_not_found(member):
+def test_unknown_host_name_fails_to_resolve(member):
     with pytest.raises(error.DNSLookupError):
         member.result_of(Agent(member.reactor).request(b"GET", b"http://m7:2379/"))
 
 
-def test_a_port_can_be_had_once(member):
+def test_port_cannot_be_bound_twice(member):
     first = member.reactor.listenTCP(8080, Factory())
     with pytest.raises(error.CannotListenError):
         member.reactor.listenTCP(8080, Factory())
@@ -404,7 +404,7 @@ def test_a_connection_without_a_protocol_is_closed(member):
     port.stopListening()
 
 
-def test_a_connection_that_is_not_made_in_time_fails(member):
+def test_connection_attempt_times_out(member):
     member.isolate(clients=True)
     factory = Connecting(Talker())
     member.reactor.connectTCP("m1", 2379, factory, timeout=3)
@@ -413,10 +413,10 @@ def test_a_connection_that_is_not_made_in_time_fails(member):
     assert factory.failed is error.TimeoutError
     member.heal()
     member.settle()
-    assert factory.protocol().ended is None  # what comes too late is dropped
+    assert factory.protocol().ended is None  # the late connection is dropped
 
 
-def test_a_connection_can_be_given_up(member):
+def test_connection_attempt_can_be_canceled(member):
     member.isolate(clients=True)
     factory = Connecting(Talker())
     member.reactor.connectTCP("m1", 2379, factory).disconnect()
@@ -426,7 +426,7 @@ def test_a_connection_can_be_given_up(member):
     member.settle()
 
 
-def test_calls_from_threads_come_in_a_later_turn(member):
+def test_call_from_thread_runs_in_a_later_iteration(member):
     called = []
     member.reactor.callFromThread(called.append, 1)
     assert not called
@@ -435,6 +435,6 @@ def test_calls_from_threads_come_in_a_later_turn(member):
     assert called == [1]
 
 
-def test_names_can_be_resolved_by_another_resolver(member):
+def test_name_resolver_can_be_replaced(member):
     own = member.reactor.nameResolver
     assert member.reactor.installNameResolver(own) is own

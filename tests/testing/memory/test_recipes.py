@@ -1,4 +1,4 @@
-"""Recipes on virtual time: the point of it all."""
+"""Tests the client's recipes against in-memory members with virtual time."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from kvd.client.recipes import (
 
 @pytest.fixture(params=["client", "v3_client"], ids=["v2", "v3"])
 def connect(request):
-    """Make a client of either API, of a member or a cluster."""
+    """Provide a function that creates a v2 or v3 client for a member or cluster."""
     return lambda system, *members: getattr(system, request.param)(*members)
 
 
@@ -43,7 +43,7 @@ def test_a_lock_is_kept_as_long_as_it_is_refreshed(member, connect):
     member.result_of(held.release())
 
 
-def test_a_connection_is_no_news(member):
+def test_client_connections_are_not_logged(member):
     logged = []
     globalLogPublisher.addObserver(logged.append)
     try:
@@ -75,7 +75,7 @@ def test_a_lock_is_lost_when_time_passes_without_a_refresh(cluster, connect):
     cluster.advance(30)
 
 
-def test_an_election_moves_on_when_its_leader_is_cut_off(cluster, connect):
+def test_new_candidate_is_elected_when_the_leader_is_partitioned(cluster, connect):
     ours, theirs = cluster.members[:2]
     leading = cluster.result_of(
         Election(connect(cluster, ours), "/cron", ttl=5).campaign("ours")
@@ -95,8 +95,10 @@ def test_an_election_moves_on_when_its_leader_is_cut_off(cluster, connect):
     cluster.advance(30)
 
 
-def test_a_lock_of_the_v3_api_has_one_holder_whatever_fails(cluster):
-    """Tokens rise, too, and everybody has a turn; the seed repeats a failure."""
+def test_v3_lock_has_one_holder_under_random_faults(cluster):
+    """
+    Tokens must increase, and every client must get the lock. Failures print the seed.
+    """
     seed = random.randrange(1 << 32)
     chance = random.Random(seed)
     held, tokens, turns = {}, [0], set()
@@ -133,7 +135,7 @@ def test_a_lock_of_the_v3_api_has_one_holder_whatever_fails(cluster):
     cluster.settle()
 
 
-def test_a_leaders_work_ends_with_its_leadership_and_begins_again(cluster, connect):
+def test_lead_cancels_work_on_lost_leadership_and_restarts_it(cluster, connect):
     ours, theirs = cluster.members[:2]
     begun, ended = [], []
 
@@ -178,7 +180,7 @@ def test_a_leader_that_is_cancelled_resigns(member, connect):
     assert member.result_of(election.leader()) is None
 
 
-def test_an_election_lives_through_the_loss_of_the_clusters_leader(cluster, connect):
+def test_election_survives_a_raft_leader_failure(cluster, connect):
     election = Election(connect(cluster), "/cron", ttl=30)
     held = cluster.result_of(election.campaign("ours"))
 
@@ -189,7 +191,7 @@ def test_an_election_lives_through_the_loss_of_the_clusters_leader(cluster, conn
     cluster.result_of(held.release())
 
 
-def test_a_lock_whose_creation_is_unknown_is_found_again(member, connect):
+def test_lock_is_acquired_after_a_lost_creation_response(member, connect):
     client = connect(member)
     member.lose_next_response(method="POST")
 
@@ -199,13 +201,13 @@ def test_a_lock_whose_creation_is_unknown_is_found_again(member, connect):
     member.result_of(held.release())
 
 
-def test_work_is_shared_by_whichever_api(member, connect):
+def test_counter_barriers_and_queue_work_with_both_apis(member, connect):
     first, second = connect(member), connect(member)
 
     async def work():
         counters = [Counter(each, "/counters/n") for each in (first, second)]
         assert sorted(await gatherResults([each.add() for each in counters])) == [1, 2]
-        # Of the keys below it a counter knows nothing.
+        # A counter ignores the keys under its own key.
         if first.tree.lease_name:
             assert await Counter(first, "/counters").add() == 1
 
@@ -237,7 +239,7 @@ def test_work_is_shared_by_whichever_api(member, connect):
     member.result_of(work())
 
 
-def test_a_program_that_sleeps_for_long_is_awake_at_once(member):
+def test_long_sleeps_pass_instantly_in_virtual_time(member):
     client = member.client()
 
     async def report():
@@ -260,8 +262,8 @@ class Named(Resource):
         return self.name.encode()
 
 
-def test_services_in_memory_are_found_and_asked_in_memory(cluster, connect):
-    """Two web servers, a registry, and an agent that balances, all on virtual time."""
+def test_service_discovery_and_balancing_work_in_memory(cluster, connect):
+    """Two web servers, a registry and a balancing agent run in virtual time."""
     reactor, near = cluster.reactor, cluster.members[0]
     registry = ServiceRegistry(connect(cluster, *cluster.members[1:]), ttl=10)
     ports, registered = {}, {}
@@ -301,7 +303,7 @@ def test_services_in_memory_are_found_and_asked_in_memory(cluster, connect):
     cluster.settle()
 
 
-def test_a_configuration_is_right_again_after_history_was_lost(cluster):
+def test_config_watcher_converges_after_history_is_lost(cluster):
     cut, *others = sorted(cluster.members, key=lambda each: each.is_leader)
     writer = cluster.client(*others)
     cluster.result_of(writer.set("/config/size", "1"))

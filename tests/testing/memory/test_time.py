@@ -1,4 +1,4 @@
-"""Virtual time: what passes, what is finished, and what never ends."""
+"""Tests advancing virtual time, and the diagnostics for hangs and infinite loops."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvd.client import KeyNotFound, NoResponse
 from kvd.testing import InMemoryCluster, InMemoryMember, TooManyIterations, WaitTimeout
 
 
-def test_it_serves_as_soon_as_it_is_made():
+def test_members_are_serving_as_soon_as_they_are_created():
     with InMemoryMember() as member:
         assert member.is_serving
         assert member.is_leader
@@ -21,7 +21,7 @@ def test_it_serves_as_soon_as_it_is_made():
         assert cluster.leader in cluster.members
 
 
-def test_time_stands_still_by_itself(member):
+def test_virtual_time_does_not_pass_by_itself(member):
     before = member.seconds
     asked = member.client().get("/")
 
@@ -29,7 +29,7 @@ def test_time_stands_still_by_itself(member):
     assert member.seconds == before
 
 
-def test_a_key_is_gone_when_its_time_to_live_has_passed(member):
+def test_key_expires_after_advancing_by_its_ttl(member):
     client = member.client()
     member.result_of(client.set("/session", "ann", ttl=30))
 
@@ -40,7 +40,7 @@ def test_a_key_is_gone_when_its_time_to_live_has_passed(member):
         member.result_of(client.get("/session"))
 
 
-def test_watchers_have_heard_of_the_end_when_advance_returns(cluster):
+def test_watchers_see_the_expiry_before_advance_returns(cluster):
     client = cluster.client()
     cluster.result_of(client.set("/session", "ann", ttl=30))
     watch = client.watch("/session")
@@ -52,7 +52,7 @@ def test_watchers_have_heard_of_the_end_when_advance_returns(cluster):
     assert cluster.result_of(changed, seconds=0).action == "expire"
 
 
-def test_settling_answers_what_is_under_way_in_milliseconds(cluster):
+def test_settle_completes_in_flight_requests_within_milliseconds(cluster):
     before = cluster.seconds
     asked = cluster.client().set("/a", "1")
 
@@ -63,7 +63,7 @@ def test_settling_answers_what_is_under_way_in_milliseconds(cluster):
     assert cluster.seconds - before < 0.1
 
 
-def test_settling_lets_no_timer_run(member):
+def test_settle_does_not_wait_for_timers(member):
     ran = []
     waiting = member.reactor.callLater(0.05, ran.append, 1)
 
@@ -73,7 +73,7 @@ def test_settling_lets_no_timer_run(member):
     waiting.cancel()
 
 
-def test_settling_says_what_does_not_come_to_rest(member):
+def test_settle_times_out_when_activity_never_stops(member):
     def again():
         if not ended:
             client.get("/").addCallback(lambda _: again())
@@ -120,12 +120,13 @@ def test_a_looping_call_runs_once_each_interval(member):
     member.advance(100)
     loop.stop()
 
-    assert len(ran) in {1000, 1001, 1002, 1003, 1004}  # what is finished takes a moment
+    # advance runs slightly longer to settle
+    assert len(ran) in {1000, 1001, 1002, 1003, 1004}
     gaps = [later - sooner for sooner, later in pairwise(ran)]
     assert min(gaps) > 0.09
 
 
-def test_what_a_timer_raises_comes_out_of_advance(member):
+def test_exception_in_a_timer_propagates_from_advance(member):
     def fail():
         raise LookupError("of the program")
 
@@ -136,7 +137,7 @@ def test_what_a_timer_raises_comes_out_of_advance(member):
     member.advance(2)
 
 
-def test_a_result_is_returned_or_raised(member):
+def test_result_of_returns_the_value_or_raises_the_error(member):
     async def work():
         await deferLater(member.clock, 5)
         return "done"
@@ -146,7 +147,7 @@ def test_a_result_is_returned_or_raised(member):
         member.result_of(member.client().get("/none"))
 
 
-def test_a_result_that_does_not_come_is_reported_with_what_is_under_way(cluster):
+def test_wait_timeout_lists_the_requests_in_flight(cluster):
     leader = cluster.leader
     client = cluster.client(leader)
     watch = client.watch("/never")
@@ -166,7 +167,7 @@ def test_a_result_that_does_not_come_is_reported_with_what_is_under_way(cluster)
     watch.close()
 
 
-def test_a_result_that_does_not_come_is_reported_with_what_is_broken(cluster):
+def test_wait_timeout_lists_the_active_faults(cluster):
     cluster.fail_next(3, method="GET", key="/k")
     with pytest.raises(NoResponse):
         cluster.result_of(cluster.client(cluster.members[0]).get("/k"))
@@ -195,7 +196,7 @@ def test_a_result_that_does_not_come_is_reported_with_what_is_broken(cluster):
     asked.cancel()
 
 
-def test_a_result_that_does_not_come_is_reported_with_delayed_calls(member):
+def test_wait_timeout_lists_the_pending_timers(member):
     async def keep_alive():
         await deferLater(member.clock, 60)
 
@@ -214,7 +215,7 @@ def spin(reactor, seconds):
 
 
 @pytest.mark.parametrize("seconds", [0, 1e-7])
-def test_an_endless_loop_is_an_error_that_names_it(seconds):
+def test_infinite_loop_raises_an_error_that_names_the_function(seconds):
     with InMemoryMember(iterations_max=1000) as member:
         spin(member.reactor, seconds)
         with pytest.raises(
@@ -225,12 +226,12 @@ def test_an_endless_loop_is_an_error_that_names_it(seconds):
             timer.cancel()
 
 
-def test_the_limit_of_turns_is_of_one_second():
+def test_iteration_limit_applies_per_virtual_second():
     with InMemoryMember(iterations_max=100) as member:
         member.advance(60)
 
 
-def test_time_cannot_be_turned_by_what_it_calls(member):
+def test_advance_cannot_be_called_reentrantly(member):
     member.reactor.callLater(1, member.advance, 1)
 
     with pytest.raises(RuntimeError, match="already advancing"):
@@ -238,7 +239,7 @@ def test_time_cannot_be_turned_by_what_it_calls(member):
 
 
 def course(seed):
-    """Everything that a small story leads to."""
+    """Run a short scenario, and return its observable times and results."""
     with InMemoryCluster(seed=seed) as cluster:
         told = [cluster.seconds, cluster.leader.name]
         client = cluster.client()
@@ -249,18 +250,18 @@ def course(seed):
         return [*told, cluster.seconds, cluster.leader.name, answer]
 
 
-def test_the_same_seed_has_the_same_course():
+def test_same_seed_gives_the_same_results():
     assert course(7) == course(7)
     assert course(7) != course(8)
 
 
 @pytest.mark.parametrize("members", [0, 10])
-def test_there_is_no_cluster_of_that_size(members):
+def test_invalid_cluster_size_is_rejected(members):
     with pytest.raises(ValueError, match="1 to 9"):
         InMemoryCluster(members)
 
 
-def test_nothing_goes_back_in_time(member):
+def test_negative_times_and_zero_iteration_limit_are_rejected(member):
     with pytest.raises(ValueError, match="negative"):
         member.advance(-1)
     with pytest.raises(ValueError, match="negative"):
@@ -269,7 +270,7 @@ def test_nothing_goes_back_in_time(member):
         InMemoryMember(iterations_max=0)
 
 
-def test_what_is_closed_does_nothing_any_more():
+def test_closed_cluster_raises_on_further_use():
     member = InMemoryMember()
     member.close()
     member.close()

@@ -1,4 +1,4 @@
-"""Members in memory answer the v3 API."""
+"""In-memory members serve the v3 API."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from base64 import b64encode
 
 
 def ask(cluster, method, body, *, member=0):
-    """The answer's JSON."""
+    """Call a v3 method through the JSON gateway, and return the decoded response."""
 
     async def asked():
         url = f"{cluster.endpoints[member]}/v3/{method}"
@@ -34,7 +34,7 @@ def test_a_key_lives_as_long_as_its_lease(cluster):
     assert "count" not in ask(cluster, "kv/range", key)
 
 
-def test_a_member_that_was_restarted_answers_again(member):
+def test_restarted_member_serves_v3_requests_again(member):
     key = {"key": encoded("k")}
     ask(member, "kv/put", {**key, "value": encoded("v")})
 
@@ -65,7 +65,7 @@ def test_a_lease_and_a_watch_outlive_the_leader(cluster):
     watch.close()
 
 
-def test_a_lease_is_lost_before_its_keys_when_its_client_is_cut_off(cluster):
+def test_partitioned_client_loses_its_lease_before_its_keys_are_deleted(cluster):
     near, far = cluster.members[:2]
     lease = cluster.result_of(cluster.v3_client(near).lease(10))
     cluster.result_of(cluster.v3_client(near).put("/boss", "me", lease=lease))
