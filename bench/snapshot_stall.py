@@ -144,7 +144,7 @@ def restore(
         gc.disable()
     store, steps = V2(), Pauses()
     begin = time.thread_time()
-    restoring = store.restoring(version=1, chunks=chunks)
+    restoring = store.prepare_restore(version=1, chunks=chunks)
     while True:
         try:
             steps.run(restoring.__next__)
@@ -232,7 +232,7 @@ def main() -> None:
         section = store.snapshot()
         again = V2()
         run_to_completion(
-            again.restoring(version=section.version, chunks=section.chunks)
+            again.prepare_restore(version=section.version, chunks=section.chunks)
         )()
         print(f"equal     {again.digest() == store.digest()}")
     del copy, chunks

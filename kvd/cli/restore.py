@@ -102,7 +102,9 @@ def _create_data_dir(data_dir: str, v3: V3) -> None:
     """
     # Make sure that a member will be able to read the data.
     section = v3.snapshot()
-    run_to_completion(V3().restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(
+        V3().prepare_restore(version=section.version, chunks=section.chunks)
+    )()
     cluster = _cluster_without_members()
     auth = Auth()
     applier = Applier([auth, V2(auth=auth), v3], cluster)
@@ -138,7 +140,7 @@ def _read_snapshot(path: str, bump: int, *, skip_checksum: bool) -> V3:
             if not skip_checksum:
                 _verify_checksum(data)
             history = database_to_snapshot(database, bump=bump)
-            run_to_completion(v3.restoring(version=VERSION, chunks=history))()
+            run_to_completion(v3.prepare_restore(version=VERSION, chunks=history))()
         except StorageError as error:
             raise StorageError(str(error), path=path) from error
         except BlockingIOError as error:
@@ -177,7 +179,7 @@ def _cluster_without_members() -> ClusterMachine:
     state = {"members": [], "removed": [], "version": CLUSTER_VERSION}
     chunks = [dump(state | level_as_json(NEWEST))]
     version = cluster.snapshot().version
-    run_to_completion(cluster.restoring(version=version, chunks=chunks))()
+    run_to_completion(cluster.prepare_restore(version=version, chunks=chunks))()
     return cluster
 
 

@@ -324,7 +324,7 @@ def _decode_propose(
 
 
 def _encode_change_rejected(message: m.ChangeRejected) -> bytes:
-    return _REJECTION.pack(_REJECTIONS.index(message.refusal)) + message.change
+    return _REJECTION.pack(_REJECTIONS.index(message.reason)) + message.change
 
 
 def _decode_change_rejected(

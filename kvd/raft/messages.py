@@ -269,7 +269,7 @@ class ChangeRejected(NamedTuple):
     to: int
     sender: int
     term: int
-    refusal: ChangeRejection
+    reason: ChangeRejection
     change: bytes
 
 

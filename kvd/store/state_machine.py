@@ -173,7 +173,7 @@ class StateMachine(Protocol):
 
     def snapshot(self) -> Section: ...
 
-    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
+    def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
         Read what is to replace all state. Chunk borders are arbitrary, not those of
         ``snapshot``.
@@ -235,7 +235,7 @@ class FeatureLevelAware(Protocol):
 class Checksummable(Protocol):
     """A machine whose snapshots differ between members that have the same state."""
 
-    def checking(self) -> ChecksumSteps:
+    def compute_checksum(self) -> ChecksumSteps:
         """Begin a checksum of the present state, in a time that does not depend on it."""
 
 
@@ -266,7 +266,7 @@ def is_feature_level_aware(machine: object) -> TypeGuard[FeatureLevelAware]:
 
 
 def is_checksummable(machine: object) -> TypeGuard[Checksummable]:
-    return hasattr(machine, "checking")
+    return hasattr(machine, "compute_checksum")
 
 
 def is_revisioned(machine: object) -> TypeGuard[RevisionedMachine]:

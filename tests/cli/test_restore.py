@@ -62,7 +62,7 @@ def populated_store():
 def restore_store(data, **options):
     other = Subject()
     run_to_completion(
-        other.v3.restoring(
+        other.v3.prepare_restore(
             version=1, chunks=database_to_snapshot(BoltReader(data), **options)
         )
     )()
@@ -205,7 +205,7 @@ def test_a_key_that_changes_twice_in_a_revision_has_its_last_state(puts_last):
     assert [kv.key for kv in all_keys(other, 3)] == [b"2"] * puts_last
     section = other.v3.snapshot()
     run_to_completion(
-        Subject().v3.restoring(version=section.version, chunks=section.chunks)
+        Subject().v3.prepare_restore(version=section.version, chunks=section.chunks)
     )()
 
 
@@ -221,7 +221,7 @@ def test_restore_invalidates_earlier_auth_tokens():
     section = other.v3.snapshot()
     again = Subject()
     run_to_completion(
-        again.v3.restoring(version=section.version, chunks=section.chunks)
+        again.v3.prepare_restore(version=section.version, chunks=section.chunks)
     )()
     assert again.v3.accounts.enabled
     assert list(again.v3.accounts.users) == ["ann"]

@@ -808,9 +808,9 @@ def test_m02_finds_rejected_change_not_reported_to_its_client(monkeypatch):
 
 def test_s13_finds_entry_applied_twice_after_restart():
     class Twice(Applier):
-        def restoring(self, chunks):
+        def prepare_restore(self, chunks):
             self._again = True
-            return super().restoring(chunks)
+            return super().prepare_restore(chunks)
 
         def apply(self, entry):
             if getattr(self, "_again", False):

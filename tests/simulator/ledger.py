@@ -63,7 +63,7 @@ class Ledger:
     def snapshot(self) -> Section:
         return Section(self.name, 1, iter([self.state()]))
 
-    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
+    def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         yield
         lines, writes = json.loads(b"".join(chunks)) if version else ({}, 0)
 

@@ -69,8 +69,8 @@ class ObservedApplier:
         self._run.owner.count_event("snapshot_made")
         return self._inner.snapshot()
 
-    def restoring(self, chunks: Iterable[bytes]) -> RestoreSteps:
-        replace = yield from self._inner.restoring(chunks)
+    def prepare_restore(self, chunks: Iterable[bytes]) -> RestoreSteps:
+        replace = yield from self._inner.prepare_restore(chunks)
 
         def replaced() -> None:
             replace()

@@ -53,7 +53,7 @@ class ReadableKeys:
         keys: list[bytes] = []
         records: list[bytes] = []
         for part in self._ranges.parts_of(within):
-            more, more_records = self._store.some(part, most - len(keys))
+            more, more_records = self._store.scan(part, most - len(keys))
             keys += more
             records += more_records
             if len(keys) >= most:

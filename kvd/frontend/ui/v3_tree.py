@@ -122,7 +122,7 @@ class V3Tree:
         return value_view(record)
 
     def _record(self, key: bytes) -> bytes | None:
-        _, records = self.store.some((key, key + b"\0"), 1)
+        _, records = self.store.scan((key, key + b"\0"), 1)
         return records[0] if records else None
 
     def _not_found_error(self, key: bytes) -> QueryError:
@@ -234,7 +234,7 @@ def read_key_batch(
 
     :returns: the keys, the records, and the cost of scanning them in typical keys.
     """
-    keys, records = store.some(within, most)
+    keys, records = store.scan(within, most)
     count = count_names_that_fit(map(len, keys), most)
     del keys[count:], records[count:]
     return keys, records, count + sum(map(len, keys)) // _USUAL_BYTES

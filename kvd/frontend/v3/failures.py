@@ -50,7 +50,7 @@ def translate_error(error: BaseException | None) -> Rejection | None:
     The caller should log a bug, and respond with the status ``INTERNAL``.
     """
     if isinstance(error, RequestRejected):
-        return error.refusal
+        return error.rejection
     if isinstance(error, Unavailable):
         return _UNAVAILABLE[error.reason]
     if isinstance(error, ReconfigurationRejected):

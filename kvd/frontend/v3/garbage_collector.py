@@ -56,5 +56,5 @@ class GarbageCollector:
     def _collect_batch(self) -> None:
         self._is_collecting = self._context.store.has_garbage and self._timers.running
         if self._is_collecting:
-            self._context.store.forget(GC_STEP_CHANGES)
+            self._context.store.collect_garbage(GC_STEP_CHANGES)
             self._context.slices.later(self._collect_batch)

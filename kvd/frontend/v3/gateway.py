@@ -153,7 +153,7 @@ class Gateway:
             call = self._call_unary if rpc.open is None else self._open_stream
             return call(rpc, caller, request, seconds)
         except RequestRejected as error:
-            return error_response(error.refusal)
+            return error_response(error.rejection)
 
     def _rpc(self, method: Method) -> Rpc:
         rpc = self._rpcs.get(method.path)

@@ -423,7 +423,7 @@ class Keys:
             )
         except RequestRejected as error:
             raise RequestRejected(
-                rpc_errors.error_after_write(written, error.refusal)
+                rpc_errors.error_after_write(written, error.rejection)
             ) from None
         if isinstance(encoded_response, ChunkedMessage):
             return encoded_response._replace(written_revision=written)
@@ -515,7 +515,7 @@ class Keys:
 
     def _free_compacted(self, result: ApplyResult) -> Generator[None, None, Encoded]:
         while self._store.has_garbage:
-            self._store.forget(GC_STEP_CHANGES)
+            self._store.collect_garbage(GC_STEP_CHANGES)
             yield
         return self._compaction_response(result)
 

@@ -372,7 +372,7 @@ class WatchCall:
         """
         Return why a watcher cannot be created, or reserve capacity and return ``""``.
         """
-        rejection = self.service.authorization.check_permission(self.caller, request)
+        rejection = self.service.authorization.denial_for(self.caller, request)
         if rejection is not None:
             return _format_go_error(rejection)
         start, end = within

@@ -218,7 +218,7 @@ class Applier:
         sections = [machine.snapshot() for machine in self._machines.values()]
         return encode_sections(applied_index=self.applied_index, sections=sections)
 
-    def restoring(self, chunks: Iterable[bytes]) -> RestoreSteps:
+    def prepare_restore(self, chunks: Iterable[bytes]) -> RestoreSteps:
         """
         Read a snapshot incrementally, and return a function that installs it.
 
@@ -239,7 +239,7 @@ class Applier:
                 )
             missing.remove(section.name)
             machine = self._all_machines[section.name]
-            replace = yield from machine.restoring(
+            replace = yield from machine.prepare_restore(
                 version=section.version, chunks=section.chunks
             )
             replacing.append(replace)
@@ -247,7 +247,7 @@ class Applier:
             machine = self._all_machines[name]
             if machine.required:
                 raise StorageError(f"the snapshot is missing section {name!r}")
-            replacing.append((yield from machine.restoring(version=0, chunks=())))
+            replacing.append((yield from machine.prepare_restore(version=0, chunks=())))
 
         def replace_all() -> None:
             for replace in replacing:

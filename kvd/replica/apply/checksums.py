@@ -101,7 +101,7 @@ def _checksum_machines(machines: Iterable[StateMachine]) -> ChecksumSteps:
     """Capture all state machines now, and compute their checksum incrementally."""
     parts = {
         machine.name: (
-            machine.checking()
+            machine.compute_checksum()
             if is_checksummable(machine)
             else _checksum_section(machine.snapshot())
         )

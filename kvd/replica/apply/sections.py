@@ -112,7 +112,7 @@ class SectionReader:
                 )
         if kind != _FINISH_KIND or payload != _FINISH.pack(count):
             raise StorageError("the snapshot's final record is missing or invalid")
-        if self._source.rest():
+        if self._source.has_remaining():
             raise StorageError(
                 "the snapshot has unexpected data after its final record"
             )

@@ -563,7 +563,7 @@ class Driver:
         finally:
             reader.close()
         if not await self._restore_incrementally(
-            self._applier.restoring(_drain_chunks(chunks))
+            self._applier.prepare_restore(_drain_chunks(chunks))
         ):
             return
         self.applied_term = meta.term

@@ -44,7 +44,9 @@ def restore_cluster(cluster: ClusterMachine, content: bytes) -> bool:
         for section in SectionReader([content]).sections():
             if section.name == cluster.name:
                 run_to_completion(
-                    cluster.restoring(version=section.version, chunks=section.chunks)
+                    cluster.prepare_restore(
+                        version=section.version, chunks=section.chunks
+                    )
                 )()
                 return True
             for _ in section.chunks:

@@ -47,7 +47,7 @@ def encode_cluster_info(info: ClusterInfo) -> bytes:
             "version": info.version,
             "index": info.index,
             "members": [
-                codec.record_as_json(attrs.evolve(record, folder_id=0))
+                codec.record_as_json(attrs.evolve(record, directory_id=0))
                 for record in info.members
             ],
         }

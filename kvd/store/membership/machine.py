@@ -256,7 +256,7 @@ class ClusterMachine(InternalWriterMachine):
         )
         return Section(self.name, _VERSION, chunks)
 
-    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
+    def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
         Read a snapshot of the cluster machine.
 

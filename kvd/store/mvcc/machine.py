@@ -504,7 +504,7 @@ class V3:
     def _pin_log(self) -> RevisionPin:
         return self._store.pin(self._store.log.first - 1)
 
-    def checking(self) -> ChecksumSteps:
+    def compute_checksum(self) -> ChecksumSteps:
         header = b"%d %d %r" % (len(self.leases), self._lease_sum, self.alarms)
         accounts = self.accounts
         if not accounts.is_unmodified:
@@ -516,7 +516,7 @@ class V3:
             )
         return checksums.compute_checksum(self._store, header, self._pin_log())
 
-    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
+    def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
         Read a snapshot that replaces everything; version 0: of a release without v3.
 
@@ -663,7 +663,7 @@ class V3:
         """Count the keys of an interval as they are now."""
         return self._store.live.count(*within)
 
-    def some(self, within: Interval, limit: int) -> tuple[list[bytes], list[bytes]]:
+    def scan(self, within: Interval, limit: int) -> tuple[list[bytes], list[bytes]]:
         """The first ``limit`` keys of an interval as they are now, and their records."""
         return self._store.live.range_items(*within, limit)
 
@@ -765,7 +765,7 @@ class V3:
         if live.position > store.revision and not live.has_pending_changes:
             return False
         is_publishing = self._step_group(live)
-        self.forget(GC_STEP_CHANGES)
+        self.collect_garbage(GC_STEP_CHANGES)
         return is_publishing
 
     def watch(self, within: Interval, *, position: int, callback: Callback) -> Watcher:
@@ -878,7 +878,7 @@ class V3:
 
     @property
     def has_garbage(self) -> bool:
-        """True while :meth:`forget` has something to do."""
+        """True while :meth:`collect_garbage` has something to do."""
         return any(
             not store.is_pinned for store in self._replaced
         ) or self._store.has_garbage(self._watcher_backlog())
@@ -902,14 +902,14 @@ class V3:
         """
         self._undelivered_before, self._undelivered = self._undelivered, NEVER
 
-    def forget(self, limit: int) -> None:
+    def collect_garbage(self, limit: int) -> None:
         """Free the memory of about ``limit`` changes that were compacted."""
         for store in self._replaced:
             if not store.is_pinned:  # by a reader that began before it was replaced
                 if not store.free_some():
                     self._replaced.remove(store)
                 return
-        self._store.forget(limit, self._watcher_backlog())
+        self._store.collect_garbage(limit, self._watcher_backlog())
 
 
 def operations_of(txn: TxnRequest) -> list[RequestOp]:

@@ -49,9 +49,9 @@ class Rejection(ValueClass):
 class RequestRejected(KvdError):
     """A call is not carried out; the API renders the refusal, and it is not logged."""
 
-    def __init__(self, refusal: Rejection) -> None:
-        super().__init__(refusal.text)
-        self.refusal = refusal
+    def __init__(self, rejection: Rejection) -> None:
+        super().__init__(rejection.text)
+        self.rejection = rejection
 
 
 # The statuses of most refusals.

@@ -244,7 +244,7 @@ class Store:
     # -- forgetting ---------------------------------------------------------------------
 
     def has_garbage(self, backlog: WatcherBacklog) -> bool:
-        """True if :meth:`forget` has something to do now."""
+        """True if :meth:`collect_garbage` has something to do now."""
         return (
             bool(self._freed)
             or self._superseded_to_free is not None
@@ -274,7 +274,7 @@ class Store:
             or self.size - self.live_size >= backlog.undelivered_bytes_max
         )
 
-    def forget(self, limit: int, backlog: WatcherBacklog) -> None:
+    def collect_garbage(self, limit: int, backlog: WatcherBacklog) -> None:
         """Forget about ``limit`` changes that were compacted and that no reader needs."""
         if self._superseded_to_free is not None:
             limit = self._free_superseded(self._superseded_to_free, limit)

@@ -322,7 +322,7 @@ class Auth(InternalWriterMachine):
         captured = AuthSnapshot(self.enabled, self.index, self.written, accounts)
         return Section(self.name, _VERSION, encode_auth(captured))
 
-    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
+    def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """Read a snapshot; version 0 is one from before there was authentication."""
         if version not in {0, _VERSION}:
             raise StorageError(

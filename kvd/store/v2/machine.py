@@ -173,7 +173,7 @@ class V2:
         captured = snapshot.capture(self._store)
         return Section(self.name, snapshot.VERSION, snapshot.encode(captured))
 
-    def checking(self) -> ChecksumSteps:
+    def compute_checksum(self) -> ChecksumSteps:
         """
         Compute a checksum of the etcd index and the tree.
 
@@ -184,7 +184,7 @@ class V2:
         store.epoch += 1
         return checksum.compute_checksum(store.index, store.root)
 
-    def restoring(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
+    def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
         Read a snapshot that replaces the store.
 

@@ -61,5 +61,5 @@ class Stores:
         for into, of in ((self.v2, other.v2), (self.v3, other.v3)):
             section = of.snapshot()
             run_to_completion(
-                into.restoring(version=section.version, chunks=section.chunks)
+                into.prepare_restore(version=section.version, chunks=section.chunks)
             )()

@@ -60,7 +60,7 @@ def operation(**request):
 def tidy(asked):
     """The member has time to tell watchers, and to forget what was compacted."""
     while asked.v3.publish() or asked.v3.has_garbage:
-        asked.v3.forget(100)
+        asked.v3.collect_garbage(100)
 
 
 @pytest.mark.parametrize(

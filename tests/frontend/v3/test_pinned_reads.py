@@ -51,7 +51,7 @@ class Store(Asked):
     def history_bytes(self):
         """The size of the history once everything that can be freed is freed."""
         while self.v3.publish() or self.v3.has_garbage:
-            self.v3.forget(100)
+            self.v3.collect_garbage(100)
         return self.v3.size - self.v3.live_size
 
 

@@ -182,7 +182,7 @@ def test_what_was_compacted_is_not_in_it(asked):
     put(asked, b"c")
     apply(asked, compaction=pb.CompactionRequest(revision=5))
     for forgotten in (0, 3, 100):
-        asked.v3.forget(forgotten)
+        asked.v3.collect_garbage(forgotten)
         found = finish(asked, begin(asked)[0])
         assert [int(name[:8].hex(), 16) for name in found[b"key"]] == [4, 5, 6, 7, 8, 9]
         assert [name for name in found[b"key"] if name.endswith(b"t")] == [
@@ -226,7 +226,7 @@ def test_a_copy_that_takes_too_long_ends(asked):
     apply(asked, compaction=pb.CompactionRequest(revision=2))
     put(asked, b"a")
     apply(asked, compaction=pb.CompactionRequest(revision=3))
-    asked.v3.forget(100)
+    asked.v3.collect_garbage(100)
     assert asked.v3.first_watched_revision == 3
 
 

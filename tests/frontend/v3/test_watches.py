@@ -93,7 +93,7 @@ class Watching:
     def turn(self):
         """The member does all that it can do without more time."""
         while self.v3.publish() or self.v3.has_garbage:
-            self.v3.forget(100)
+            self.v3.collect_garbage(100)
         for _ in range(100):
             self.clock.advance(0)
 
@@ -295,7 +295,7 @@ def test_t13_a_snapshot_neither_repeats_nor_skips_events(watching, told):
             events += watching.heard()
     section = other.v3.snapshot()
     run_to_completion(
-        watching.v3.restoring(version=section.version, chunks=section.chunks)
+        watching.v3.prepare_restore(version=section.version, chunks=section.chunks)
     )()
     events += watching.heard()
     watching.put(b"a")
@@ -320,7 +320,7 @@ def test_t13_a_snapshot_from_behind_a_compaction_ends_those_who_missed_something
     other.turn()
     section = other.v3.snapshot()
     run_to_completion(
-        watching.v3.restoring(version=section.version, chunks=section.chunks)
+        watching.v3.prepare_restore(version=section.version, chunks=section.chunks)
     )()
     watching.put(b"a")
     assert watching.heard() == [(0, "canceled 6"), (1, "+a9")]
@@ -338,7 +338,7 @@ def test_a_watcher_finds_its_way_in_a_store_that_was_restored(watching):
     history = encode_history(
         revision=9, compacted=9, records=[], changes=[], leases={}, accounts=Accounts()
     )
-    run_to_completion(watching.v3.restoring(version=1, chunks=history))()
+    run_to_completion(watching.v3.prepare_restore(version=1, chunks=history))()
     watching.watch(start_revision=9)
     watching.watch(start_revision=10)
     watching.put(b"a")

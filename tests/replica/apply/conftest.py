@@ -77,7 +77,9 @@ class Machines:
 
     def restarted(self) -> Machines:
         other = Machines(self.make)
-        run_to_completion(other.applier.restoring(list(self.applier.snapshot())))()
+        run_to_completion(
+            other.applier.prepare_restore(list(self.applier.snapshot()))
+        )()
         return other
 
     def digest(self) -> tuple[object, ...]:

@@ -290,7 +290,9 @@ def test_a_snapshot_carries_members_removed_ids_and_version(cluster):
     section = cluster.snapshot()
     again = ClusterMachine()
     add(again, record(8))
-    run_to_completion(again.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(
+        again.prepare_restore(version=section.version, chunks=section.chunks)
+    )()
     assert again.members() == cluster.members()
     assert again.removed == {3}
     assert again.version == "3.4.0"
@@ -310,14 +312,14 @@ def test_a_snapshot_carries_members_removed_ids_and_version(cluster):
 )
 def test_a_snapshot_that_cannot_be_read_is_refused(cluster, data):
     with pytest.raises(StorageError):
-        run_to_completion(cluster.restoring(version=1, chunks=[data]))()
+        run_to_completion(cluster.prepare_restore(version=1, chunks=[data]))()
     assert len(cluster.members()) == 3
 
 
 def test_a_snapshot_of_an_unknown_version_is_refused(cluster):
     with pytest.raises(StorageError):
         run_to_completion(
-            cluster.restoring(version=2, chunks=cluster.snapshot().chunks)
+            cluster.prepare_restore(version=2, chunks=cluster.snapshot().chunks)
         )()
 
 

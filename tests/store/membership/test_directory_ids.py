@@ -84,7 +84,9 @@ def test_a_snapshot_has_the_folders_and_strangers_are_not_told(cluster):
     tell(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
     section = cluster.snapshot()
     other = type(cluster)()
-    run_to_completion(other.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(
+        other.prepare_restore(version=section.version, chunks=section.chunks)
+    )()
     assert other.member(2).directory_id == 0xF2
     told = encode_cluster_info(ClusterInfo(1, "3.4.0", cluster.members()))
     assert b"folder" not in told

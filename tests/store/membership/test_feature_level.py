@@ -52,7 +52,7 @@ def content(cluster):
 
 def restored(data, known=9):
     cluster = ClusterMachine(feature_level_max=known)
-    run_to_completion(cluster.restoring(version=1, chunks=[data]))()
+    run_to_completion(cluster.prepare_restore(version=1, chunks=[data]))()
     return cluster
 
 

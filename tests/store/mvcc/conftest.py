@@ -81,7 +81,7 @@ class Subject:
         for _ in range(2):
             self.v3.release_undelivered()
         while self.v3.has_garbage:
-            self.v3.forget(7)
+            self.v3.collect_garbage(7)
 
     def restored(self):
         """Another machine with the snapshot of this one."""
@@ -89,7 +89,9 @@ class Subject:
         section = self.v3.snapshot()
         chunks = list(section.chunks)
         assert all(len(each) <= 64 << 10 for each in chunks)
-        run_to_completion(other.v3.restoring(version=section.version, chunks=chunks))()
+        run_to_completion(
+            other.v3.prepare_restore(version=section.version, chunks=chunks)
+        )()
         other.bodies = list(self.bodies)
         return other
 

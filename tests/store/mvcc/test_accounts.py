@@ -501,15 +501,15 @@ def test_a_snapshot_has_all_of_it(guarded):
     """A member that gets it enforces the same rights (T04)."""
     guarded.add_role("empty")
     other, own = guarded.restored().v3, guarded.v3
-    assert finished(other.checking()) == finished(own.checking())
+    assert finished(other.compute_checksum()) == finished(own.checking())
     for name in ("enabled", "revision", "since", "users", "roles", "size", "checksum"):
         assert getattr(other.accounts, name) == getattr(own.accounts, name), name
 
 
 def test_states_with_other_accounts_differ(guarded):
-    before = finished(guarded.v3.checking())
+    before = finished(guarded.v3.compute_checksum())
     guarded.grant_permission("web", b"a")
-    assert finished(guarded.v3.checking()) != before
+    assert finished(guarded.v3.compute_checksum()) != before
 
 
 def test_without_users_a_snapshot_is_that_of_an_older_release(subject):
@@ -529,7 +529,7 @@ def test_damaged_accounts_are_refused(subject, kind):
     end = data[-5:]
     damaged = data[:-5] + bytes([kind]) + (3).to_bytes(4, "big") + b"\xff\xff\xff" + end
     with pytest.raises(StorageError):
-        run_to_completion(subject.v3.restoring(version=1, chunks=[damaged]))()
+        run_to_completion(subject.v3.prepare_restore(version=1, chunks=[damaged]))()
 
 
 def test_only_requests_for_users_need_the_newer_feature_level(subject):

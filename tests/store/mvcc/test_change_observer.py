@@ -12,7 +12,9 @@ from kvd.store.state_machine import MissedChanges, run_to_completion
 
 def restore(into, subject):
     section = subject.v3.snapshot()
-    run_to_completion(into.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(
+        into.prepare_restore(version=section.version, chunks=section.chunks)
+    )()
 
 
 def told(past):

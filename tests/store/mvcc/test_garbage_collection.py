@@ -65,7 +65,7 @@ def seen(subject):
     revisions = range(max(1, v3.compacted_revision), v3.revision + 1)
     reads = [subject.range(b"\0", b"\0", revision=each)[0] for each in revisions]
     hashes = [finished(v3.hash_kv(each)) for each in revisions]
-    return v3.revision, reads, hashes, finished(v3.checking())
+    return v3.revision, reads, hashes, finished(v3.compute_checksum())
 
 
 def publish(subject):
@@ -88,7 +88,7 @@ def test_no_step_of_forgetting_shows(before, after, point):
         assert seen(subject.restored()) == expected
         if not subject.v3.has_garbage:
             break
-        subject.v3.forget(1)
+        subject.v3.collect_garbage(1)
         assert seen(subject) == expected
         # What is half forgotten is overwritten, too.
         change = next(later, None)
@@ -107,7 +107,7 @@ def test_a_snapshot_amid_a_forgotten_deletion_can_be_restored(subject):
     subject.put(b"e")
     subject.compact(subject.v3.revision)
     publish(subject)
-    subject.v3.forget(len(KEYS) + 2)  # the first of three deletions
+    subject.v3.collect_garbage(len(KEYS) + 2)  # the first of three deletions
     assert subject.v3.has_garbage
     assert seen(subject.restored()) == seen(subject)
 
@@ -122,12 +122,12 @@ def test_changes_are_forgotten_while_others_are_made(before, point, at_first):
         write(subject, model, change)
     subject.compact(min(point, subject.v3.revision))
     publish(subject)
-    subject.v3.forget(at_first)
+    subject.v3.collect_garbage(at_first)
     deletion = pb.DeleteRangeRequest(key=b"a", range_end=b"\0")
     body = pb.Request(delete_range=deletion).SerializeToString()
     applying = subject.v3.apply(index=1, time_ns=0, body=body)
     for _ in applying.steps if isinstance(applying, IncrementalApply) else ():
-        subject.v3.forget(1)
+        subject.v3.collect_garbage(1)
     publish(subject)
     subject.tidy()
     for revision in range(subject.v3.compacted_revision, model.revision + 1):
@@ -149,7 +149,7 @@ def test_a_key_is_overwritten_while_the_changes_of_its_revision_are_half_forgott
     subject.put(b"c")
     subject.compact(4)
     publish(subject)
-    subject.v3.forget(3)  # revision 2, and a part of revision 3
+    subject.v3.collect_garbage(3)  # revision 2, and a part of revision 3
     subject.put(b"a", b"3")
     subject.put(b"b", b"3")
     publish(subject)
@@ -182,7 +182,7 @@ def test_no_change_is_taken_for_the_record_before_itself(subject):
     while subject.v3.has_garbage:
         before = subject.v3.record_before(change)
         assert before is None or mod_revision_of(before) == 2
-        subject.v3.forget(1)
+        subject.v3.collect_garbage(1)
 
 
 def test_t07_no_step_of_forgetting_deletions_takes_the_revision_back(subject):
@@ -197,7 +197,7 @@ def test_t07_no_step_of_forgetting_deletions_takes_the_revision_back(subject):
         assert subject.restored().v3.revision == revision
         if not subject.v3.has_garbage:
             break
-        subject.v3.forget(1)
+        subject.v3.collect_garbage(1)
     assert subject.restored().put(b"a").revision == revision + 1
 
 
@@ -255,7 +255,7 @@ class Reader:
 
     def take_the_rest(self):
         while self.v3.has_garbage:
-            self.v3.forget(1)
+            self.v3.collect_garbage(1)
         self.takes = True
         self.v3.resume(self.watcher)
         while self.v3.notify_unsynced():

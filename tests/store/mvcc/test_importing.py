@@ -137,8 +137,11 @@ def test_readers_that_started_before_an_import_do_not_see_it(subject):
     for number in range(1500):
         subject.put(b"%04d" % number)
     request = pb.RangeRequest(key=b"\0", range_end=b"\0")
-    expected = finished(subject.v3.find(request)), finished(subject.v3.checking())
-    readers = subject.v3.find(request), subject.v3.checking()
+    expected = (
+        finished(subject.v3.find(request)),
+        finished(subject.v3.compute_checksum()),
+    )
+    readers = subject.v3.find(request), subject.v3.compute_checksum()
     chunks, saved = subject.v3.snapshot().chunks, list(subject.v3.snapshot().chunks)
     next(readers[0])
     import_keys(subject, kv(b"1400"), kv(b"new"))
@@ -193,7 +196,7 @@ def test_members_agree_whatever_they_have_freed_or_restored(seed):
         for body in eager.bodies[len(lazy.bodies) :]:
             lazy.apply(body)
         states = [
-            (finished(v3.checking()), finished(v3.hash_kv(0)), v3.live_size)
+            (finished(v3.compute_checksum()), finished(v3.hash_kv(0)), v3.live_size)
             for v3 in (eager.v3, lazy.v3, eager.restored().v3)
         ]
         assert states[0] == states[1] == states[2]
@@ -228,9 +231,13 @@ def test_a_watch_can_start_at_the_bumped_revision(subject, from_snapshot, writes
     if from_snapshot:
         section, subject = original.v3.snapshot(), Subject()
         subject.v3.observe_changes(noted.append)
-        finished(subject.v3.restoring(version=section.version, chunks=section.chunks))()
+        finished(
+            subject.v3.prepare_restore(version=section.version, chunks=section.chunks)
+        )()
     assert all(past.changes for past in noted if isinstance(past, RevisionSummary))
-    assert finished(subject.v3.checking()) == finished(original.v3.checking())
+    assert finished(subject.v3.compute_checksum()) == finished(
+        original.v3.compute_checksum()
+    )
     assert subject.v3.first_watched_revision == subject.v3.compacted_revision == 900
     received = watch(subject, 900)
     subject.put(b"b")

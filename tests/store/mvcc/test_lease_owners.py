@@ -132,17 +132,21 @@ def test_a_lease_granted_in_a_mixed_cluster_never_has_an_owner(request_):
 def test_a_mixed_cluster_has_the_snapshots_and_checksums_of_release_1_0():
     by_ann, by_bob = (cluster(LEASE_OWNERS - 1, owner) for owner in ("ann", "bob"))
     assert snapshot_of(by_ann) == snapshot_of(by_bob)
-    assert finished(by_ann.v3.checking()) == finished(by_bob.v3.checking())
+    assert finished(by_ann.v3.compute_checksum()) == finished(
+        by_bob.v3.compute_checksum()
+    )
 
 
 def test_the_owner_is_part_of_the_checksum_until_the_lease_is_revoked():
     by_ann, by_bob = cluster(owner="ann"), cluster(owner="bob")
-    checksum = finished(by_ann.v3.checking())
-    assert checksum != finished(by_bob.v3.checking())
-    assert checksum == finished(by_ann.restored().v3.checking())
+    checksum = finished(by_ann.v3.compute_checksum())
+    assert checksum != finished(by_bob.v3.compute_checksum())
+    assert checksum == finished(by_ann.restored().v3.compute_checksum())
     for subject in (by_ann, by_bob):
         subject.revoke(LEASE)
-    assert finished(by_ann.v3.checking()) == finished(by_bob.v3.checking())
+    assert finished(by_ann.v3.compute_checksum()) == finished(
+        by_bob.v3.compute_checksum()
+    )
 
 
 def test_a_corrupt_owner_in_a_snapshot_is_rejected():
@@ -150,5 +154,7 @@ def test_a_corrupt_owner_in_a_snapshot_is_rejected():
     assert data.count(b"ann\x09") == 1  # the name, followed by the first user item
     with pytest.raises(StorageError):
         run_to_completion(
-            V3().restoring(version=1, chunks=[data.replace(b"ann\x09", b"an\xff\x09")])
+            V3().prepare_restore(
+                version=1, chunks=[data.replace(b"ann\x09", b"an\xff\x09")]
+            )
         )

@@ -93,7 +93,9 @@ def test_t27_a_snapshot_has_leases_alarms_and_what_is_attached(subject):
     assert other.v3.leases[-7].ttl == 100
     assert list(other.v3.leases[-7].keys.iter_from(b"")) == [b"a"]
     assert other.v3.alarms == [(5, NOSPACE)]
-    assert finished(other.v3.checking()) == finished(subject.v3.checking())
+    assert finished(other.v3.compute_checksum()) == finished(
+        subject.v3.compute_checksum()
+    )
     raised(other, NOSPACE, "DEACTIVATE")
     assert other.revoke(-7).revision == 5
     assert [kv.key for kv in other.range(**EVERYTHING)[0]] == [b"b"]
@@ -101,13 +103,13 @@ def test_t27_a_snapshot_has_leases_alarms_and_what_is_attached(subject):
 
 def test_a_snapshot_without_v3_leaves_an_empty_store(subject):
     subject.put(b"a")
-    run_to_completion(subject.v3.restoring(version=0, chunks=[]))()
+    run_to_completion(subject.v3.prepare_restore(version=0, chunks=[]))()
     assert (subject.v3.revision, subject.range(**EVERYTHING)[0]) == (1, [])
 
 
 def test_a_snapshot_of_another_version_is_refused(subject):
     with pytest.raises(StorageError, match="unknown version 99"):
-        run_to_completion(subject.v3.restoring(version=99, chunks=[]))()
+        run_to_completion(subject.v3.prepare_restore(version=99, chunks=[]))()
 
 
 def _item(kind, content=b""):
@@ -163,7 +165,7 @@ END = _item(7)
 )
 def test_a_damaged_snapshot_is_refused(subject, data, reason):
     with pytest.raises(StorageError, match=reason):
-        run_to_completion(subject.v3.restoring(version=1, chunks=[data]))()
+        run_to_completion(subject.v3.prepare_restore(version=1, chunks=[data]))()
 
 
 def test_a_replaced_store_is_freed_bit_by_bit(subject):
@@ -172,10 +174,10 @@ def test_a_replaced_store_is_freed_bit_by_bit(subject):
     puts = [pb.PutRequest(key=b"%d" % number) for number in range(3000)]
     subject.txn(success=[pb.RequestOp(request_put=put) for put in puts])
     chunks = list(subject.v3.snapshot().chunks)
-    run_to_completion(subject.v3.restoring(version=1, chunks=chunks))()
+    run_to_completion(subject.v3.prepare_restore(version=1, chunks=chunks))()
     steps = 0
     while subject.v3.has_garbage:
-        subject.v3.forget(100)
+        subject.v3.collect_garbage(100)
         steps += 1
     assert steps > 3
     assert subject.range(**EVERYTHING)[1].count == 3000
@@ -209,9 +211,9 @@ def test_a_revision_is_told_whole_although_its_store_is_replaced(late):
     for _ in range(10):
         tell()
     chunks = list(subject.v3.snapshot().chunks)
-    run_to_completion(subject.v3.restoring(version=1, chunks=chunks))()
+    run_to_completion(subject.v3.prepare_restore(version=1, chunks=chunks))()
     while tell():
-        subject.v3.forget(1)
+        subject.v3.collect_garbage(1)
     assert heard == [keys]
 
 
@@ -230,7 +232,7 @@ def test_long_checksums_take_several_steps():
     for number in range(40):
         subject.put(b"%d" % (number % 30), b"x" * 100_000)
     for _ in range(2):
-        for make in (lambda: subject.v3.hash_kv(0), subject.v3.checking):
+        for make in (lambda: subject.v3.hash_kv(0), subject.v3.compute_checksum):
             assert sum(1 for _ in make()) >= 2
         subject.compact(subject.v3.revision)
         while subject.v3.publish():
@@ -288,7 +290,7 @@ def test_a_store_is_made_of_a_history(subject):
         accounts=subject.v3.accounts,
     )
     other = Subject()
-    run_to_completion(other.v3.restoring(version=1, chunks=history))()
+    run_to_completion(other.v3.prepare_restore(version=1, chunks=history))()
     assert other.v3.revision == 4
     assert other.v3.leases.keys() == {7}
     assert other.v3.accounts.users.keys() == {"ann"}

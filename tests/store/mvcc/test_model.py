@@ -123,7 +123,7 @@ def run(subject, model, step, heard):
                 subject.compact(revision)
                 model.compacted = revision
         case "forget", most:
-            subject.v3.forget(most)
+            subject.v3.collect_garbage(most)
         case "watch", key, range_end, position:
             position = max(position, model.compacted, 2)
             heard.append(Heard(subject, key, range_end, position))
@@ -135,7 +135,7 @@ def run(subject, model, step, heard):
             section = subject.v3.snapshot()
             chunks = list(section.chunks)
             for _ in range(2):  # whole, and into a machine with watchers
-                restoring = subject.v3.restoring(version=1, chunks=chunks)
+                restoring = subject.v3.prepare_restore(version=1, chunks=chunks)
                 finished(restoring)()
 
 
@@ -201,9 +201,13 @@ def test_hashes_follow_the_definition_and_survive_compaction_and_snapshots(taken
             found = finished(subject.v3.hash_kv(revision))
             assert found == (etcd_hash(model, revision), model.compacted)
     other = subject.restored()
-    assert finished(other.v3.checking()) == finished(subject.v3.checking())
+    assert finished(other.v3.compute_checksum()) == finished(
+        subject.v3.compute_checksum()
+    )
     other.tidy()
-    assert finished(other.v3.checking()) == finished(subject.v3.checking())
+    assert finished(other.v3.compute_checksum()) == finished(
+        subject.v3.compute_checksum()
+    )
     assert finished(other.v3.hash_kv(0)) == finished(subject.v3.hash_kv(0))
     check(other, model)
 
@@ -231,9 +235,9 @@ def test_a_reader_goes_on_while_a_snapshot_replaces_the_store():
     expected = finished(subject.v3.find(everything))
     reading = subject.v3.find(everything)
     next(reading)
-    run_to_completion(subject.v3.restoring(version=0, chunks=()))()
+    run_to_completion(subject.v3.prepare_restore(version=0, chunks=()))()
     for _ in range(1000):
-        subject.v3.forget(100)
+        subject.v3.collect_garbage(100)
     assert finished(reading) == expected
     del reading
     subject.tidy()

@@ -85,7 +85,7 @@ def test_both_ways_leave_and_answer_the_same(requests):
             assert done == long.apply(body_of(request) + UNKNOWN)
     one, other = (b"".join(subject.v3.snapshot().chunks) for subject in subjects)
     assert one == other
-    assert finished(short.v3.checking()) == finished(long.v3.checking())
+    assert finished(short.v3.compute_checksum()) == finished(long.v3.compute_checksum())
     for lease, held in long.v3.leases.items():
         assert list(short.v3.leases[lease].keys.iter_from(b"")) == list(
             held.keys.iter_from(b"")

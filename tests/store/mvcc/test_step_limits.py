@@ -55,7 +55,7 @@ def chunks(many):
 
 def copied(chunks):
     v3 = V3()
-    run_to_completion(v3.restoring(version=1, chunks=chunks))()
+    run_to_completion(v3.prepare_restore(version=1, chunks=chunks))()
     return v3
 
 
@@ -89,7 +89,7 @@ READS = {
         )
     ),
     "an old revision": lambda v3: v3.find(pb.RangeRequest(**EVERYTHING, revision=2)),
-    "a checksum": lambda v3: v3.checking(),
+    "a checksum": lambda v3: v3.compute_checksum(),
     "a checksum of etcd's": lambda v3: v3.hash_kv(0),
     "a snapshot": lambda v3: iter(v3.snapshot().chunks),
 }
@@ -104,7 +104,7 @@ def test_reading_everything_takes_short_steps(many, read):
 @pytest.mark.slow
 def test_a_restore_takes_short_steps(chunks):
     def restoring():
-        return V3().restoring(version=1, chunks=chunks)
+        return V3().prepare_restore(version=1, chunks=chunks)
 
     assert longest_turn_ms(stepping(restoring), limit=MAX_MS) < MAX_MS
 
@@ -141,7 +141,7 @@ def test_the_life_of_a_deletion_of_everything_takes_short_steps(chunks):
 
         def forgetting():
             while v3.has_garbage:
-                v3.forget(256)
+                v3.collect_garbage(256)
                 yield
 
         stepping(deleting)(turn)
@@ -150,7 +150,7 @@ def test_the_life_of_a_deletion_of_everything_takes_short_steps(chunks):
         stepping(lambda: iter(v3.snapshot().chunks))(turn)
         again = V3()
         new = list(v3.snapshot().chunks)
-        stepping(lambda: again.restoring(version=1, chunks=new))(turn)
+        stepping(lambda: again.prepare_restore(version=1, chunks=new))(turn)
         put = pb.Request(put=pb.PutRequest(key=b"a"))
         v3.apply(index=1, time_ns=0, body=put.SerializeToString())
         compaction = pb.Request(compaction=pb.CompactionRequest(revision=v3.revision))

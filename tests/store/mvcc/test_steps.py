@@ -59,18 +59,20 @@ def steps_of(steps):
 
 def test_a_snapshot_passes_newer_keys_in_steps(full):
     assert steps_of(full.v3.snapshot().chunks) > KEYS
-    assert finished(full.restored().v3.checking()) == finished(full.v3.checking())
+    assert finished(full.restored().v3.compute_checksum()) == finished(
+        full.v3.compute_checksum()
+    )
 
 
 def test_a_revision_with_many_changes_is_restored_in_steps(full):
     full.delete(b"0", b"1")
     chunks = list(full.v3.snapshot().chunks)
-    assert steps_of(V3().restoring(version=1, chunks=chunks)) > 1.2 * KEYS
+    assert steps_of(V3().prepare_restore(version=1, chunks=chunks)) > 1.2 * KEYS
 
 
 def test_a_checksum_of_a_moment_passes_keys_that_are_gone_in_steps(full):
     full.delete(b"0", b"1")
-    checking = full.v3.checking()
+    checking = full.v3.compute_checksum()
     full.put(b"z")
     assert steps_of(checking) > KEYS // 2
 
@@ -166,7 +168,7 @@ def test_many_readers_do_not_slow_down_forgetting(subject):
     subject.compact(2000)
 
     def run(turn):
-        turn(lambda: subject.v3.forget(400))
+        turn(lambda: subject.v3.collect_garbage(400))
 
     assert longest_turn_ms(run) < TURN_MAX_MS
     assert subject.v3.has_garbage

@@ -176,13 +176,13 @@ def test_t08_t09_a_transaction_is_refused_whole_or_not_at_all(
     for _ in range(3):
         subject.put(b"a")
     subject.compact(3)
-    before = finished(subject.v3.checking())
+    before = finished(subject.v3.compute_checksum())
     for operations in (
         [put(b"x"), operation],
         [put(b"x"), delete(b"a"), inner(success=[operation])],
     ):
         assert subject.txn(success=operations) is refusal
-        assert finished(subject.v3.checking()) == before
+        assert finished(subject.v3.compute_checksum()) == before
     # The list that does not run may say what it likes.
     assert subject.txn(success=[put(b"x")], failure=[operation]).revision == 5
 
@@ -196,7 +196,7 @@ def test_t08_an_old_revision_is_judged_alike_however_far_a_compaction_has_got():
         while member.v3.publish():
             pass
         member.compact(7)
-    members[1].v3.forget(3)
+    members[1].v3.collect_garbage(3)
     members[2].tidy()
     for revision in range(5, 11):
         answers = [
@@ -212,7 +212,7 @@ def test_t08_an_old_revision_is_judged_alike_however_far_a_compaction_has_got():
             found = finished(member.v3.find(selected.request, selected.view))
             (record,) = found.records
             assert pb.KeyValue.FromString(record).mod_revision == revision
-    assert len({finished(each.v3.checking()) for each in members}) == 1
+    assert len({finished(each.v3.compute_checksum()) for each in members}) == 1
 
 
 @pytest.mark.usefixtures("_small_steps")

@@ -159,7 +159,7 @@ def test_a_restored_history_ends_watchers_that_missed_a_part_of_it(subject):
     other.tidy()
     section = other.v3.snapshot()
     run_to_completion(
-        subject.v3.restoring(version=section.version, chunks=section.chunks)
+        subject.v3.prepare_restore(version=section.version, chunks=section.chunks)
     )()
     put(subject, b"a")
     put(subject, b"a")

@@ -117,7 +117,7 @@ class Seen(list):
 def restore(into: V2, of: V2, chunks: Iterable[bytes] | None = None) -> None:
     section = of.snapshot()
     chunks = section.chunks if chunks is None else chunks
-    run_to_completion(into.restoring(version=section.version, chunks=chunks))()
+    run_to_completion(into.prepare_restore(version=section.version, chunks=chunks))()
 
 
 @pytest.fixture

@@ -54,7 +54,7 @@ class Subject:
         section = self.auth.snapshot()
         again = Auth()
         run_to_completion(
-            again.restoring(version=section.version, chunks=list(section.chunks))
+            again.prepare_restore(version=section.version, chunks=list(section.chunks))
         )()
         return again
 
@@ -410,9 +410,9 @@ def test_the_size_is_that_of_what_is_there(subject):
 )
 def test_a_snapshot_that_cannot_be_read_is_refused(subject, data):
     with pytest.raises(StorageError):
-        run_to_completion(subject.auth.restoring(version=1, chunks=[data]))()
+        run_to_completion(subject.auth.prepare_restore(version=1, chunks=[data]))()
     with pytest.raises(StorageError):
-        run_to_completion(subject.auth.restoring(version=2, chunks=[]))()
+        run_to_completion(subject.auth.prepare_restore(version=2, chunks=[]))()
 
 
 class StampsTheTime(Auth):

@@ -48,7 +48,7 @@ def restored(written, size, make_subject, before=0):
         other.set("/mine", str(number))
     section = written.v2.snapshot()
     run_to_completion(
-        other.v2.restoring(version=section.version, chunks=section.chunks)
+        other.v2.prepare_restore(version=section.version, chunks=section.chunks)
     )()
     other.v2.publish()
     return other
@@ -95,7 +95,7 @@ def test_a_watcher_that_missed_more_than_it_can_be_told_asks_the_history(
     told = other.watch("/", recursive=True, stream=True, since=1)
     section = written.v2.snapshot()
     run_to_completion(
-        other.v2.restoring(version=section.version, chunks=section.chunks)
+        other.v2.prepare_restore(version=section.version, chunks=section.chunks)
     )()
     while other.v2.is_publishing:
         other.v2.publish()
@@ -185,7 +185,7 @@ def test_a_snapshot_of_before_the_limit_is_loaded_and_cut(make_subject):
     tracemalloc.start()
     try:
         run_to_completion(
-            after.v2.restoring(version=section.version, chunks=section.chunks)
+            after.v2.prepare_restore(version=section.version, chunks=section.chunks)
         )()
         _, peak = tracemalloc.get_traced_memory()
     finally:

@@ -56,12 +56,15 @@ def test_watchers_cannot_miss_an_import_silently(subject):
 def test_a_directory_keeps_its_children_and_snapshots_are_unaffected(subject, depth):
     key = "/d" * 12 + "/key"
     subject.set(key, "1")
-    before, checking = run_to_completion(subject.v2.checking()), subject.v2.checking()
+    before, checking = (
+        run_to_completion(subject.v2.compute_checksum()),
+        subject.v2.compute_checksum(),
+    )
     import_node(subject, "/d" * depth, 40, 40, dir=True)
     assert run_to_completion(checking) == before
     restarted = subject.restarted()
-    assert run_to_completion(restarted.v2.checking()) == run_to_completion(
-        subject.v2.checking()
+    assert run_to_completion(restarted.v2.compute_checksum()) == run_to_completion(
+        subject.v2.compute_checksum()
     )
     assert indexes(restarted, "/d" * depth) == (40, 40)
     assert restarted.get(key).node.value == "1"

@@ -302,7 +302,7 @@ def test_the_same_holds_when_every_directory_is_large(steps):
         for digest, section in old:  # each still shows its own moment
             then = V2()
             run_to_completion(
-                then.restoring(version=section.version, chunks=section.chunks)
+                then.prepare_restore(version=section.version, chunks=section.chunks)
             )()
             assert state_of(then) == digest
     finally:
@@ -332,7 +332,7 @@ def test_the_same_holds_when_every_way_is_a_chain(steps):
         for digest, section in old:
             then = V2()
             run_to_completion(
-                then.restoring(version=section.version, chunks=section.chunks)
+                then.prepare_restore(version=section.version, chunks=section.chunks)
             )()
             assert state_of(then) == digest
     finally:

@@ -235,7 +235,9 @@ def test_update_of_a_directory_after_a_snapshot_leaves_the_snapshot_alone(subjec
     section = subject.v2.snapshot()
     subject.update("/d", expiration_ns=FAR)
     other = type(subject.v2)()
-    run_to_completion(other.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(
+        other.prepare_restore(version=section.version, chunks=section.chunks)
+    )()
     assert state_of(other) == before
 
 

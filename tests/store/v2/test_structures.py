@@ -176,7 +176,7 @@ def test_a_snapshot_shows_its_moment_whatever_is_written_meanwhile():
         if turn == 1:
             subject.delete("/_hidden", recursive=True)
     again = V2()
-    run_to_completion(again.restoring(version=section.version, chunks=chunks))()
+    run_to_completion(again.prepare_restore(version=section.version, chunks=chunks))()
     assert state_of(again) == digest
     assert state_of(subject.v2) != digest
 
@@ -187,7 +187,7 @@ def test_a_restore_is_many_short_steps_and_changes_nothing_before_the_last():
         source.set(f"/more/{number}", "1", expiration_ns=NOW + number)
     before = state_of(other.v2)
     old = other.v2._store.root
-    restoring = other.v2.restoring(version=1, chunks=chunks_of(source.v2))
+    restoring = other.v2.prepare_restore(version=1, chunks=chunks_of(source.v2))
     for _ in range(20):
         next(restoring)
     assert state_of(other.v2) == before
@@ -213,7 +213,9 @@ def test_a_restore_is_many_short_steps_and_changes_nothing_before_the_last():
     section, digest = other.v2.snapshot(), state_of(other.v2)
     other.set("/more/1", "2")
     again = V2()
-    run_to_completion(again.restoring(version=section.version, chunks=section.chunks))()
+    run_to_completion(
+        again.prepare_restore(version=section.version, chunks=section.chunks)
+    )()
     assert state_of(again) == digest
 
 
@@ -230,7 +232,9 @@ def test_a_step_of_a_restore_reads_a_bounded_number_of_bytes():
             yield chunk
 
     steps = []
-    restoring = V2().restoring(version=1, chunks=counted(source.v2.snapshot().chunks))
+    restoring = V2().prepare_restore(
+        version=1, chunks=counted(source.v2.snapshot().chunks)
+    )
     before = 0
     for _ in restoring:
         steps.append(read - before)
@@ -266,7 +270,7 @@ def test_the_last_step_of_a_restore_does_not_grow_with_what_was_there():
     source, other = filled(), Subject()
     for number in range(1_000):
         other.set(f"/{number}/a", "1", expiration_ns=NOW + number)
-    restoring = other.v2.restoring(version=1, chunks=chunks_of(source.v2))
+    restoring = other.v2.prepare_restore(version=1, chunks=chunks_of(source.v2))
     replace = last_of(restoring)
     replace()
     disposal = other.v2._store.disposal
@@ -364,7 +368,7 @@ def test_an_event_without_its_indexes_is_refused():
 
 def test_an_unknown_version_is_refused():
     with pytest.raises(StorageError):
-        run_to_completion(V2().restoring(version=2, chunks=[]))()
+        run_to_completion(V2().prepare_restore(version=2, chunks=[]))()
 
 
 @pytest.mark.slow
@@ -436,7 +440,7 @@ def test_a_chain_is_cut_where_something_else_is_put(other):
     assert state_of(subject.restarted().v2) == state_of(subject.v2)
     then = V2()
     run_to_completion(
-        then.restoring(version=before[0].version, chunks=before[0].chunks)
+        then.prepare_restore(version=before[0].version, chunks=before[0].chunks)
     )()
     assert state_of(then) == before[1]
 
