@@ -1,4 +1,4 @@
-"""An audit log whose lines a test reads, without a thread."""
+"""An audit log that tests can read back, written without a thread."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from tests.client_port import NOW_NS
 
 
 class Worker:
-    """Runs a job at once, or when it is told to."""
+    """
+    A fake worker thread that runs jobs immediately, or queues them while it hangs.
+    """
 
     def __init__(self) -> None:
         self.hangs = False
@@ -37,7 +39,11 @@ class Worker:
 
 
 class AuditLines:
-    """:ivar log: the audit log."""
+    """
+    An audit log in a temporary directory, with helpers to read its lines.
+
+    :ivar log: the ``AuditLog`` to pass to the code under test.
+    """
 
     def __init__(self, folder: Path, **options) -> None:
         self.path = folder / "audit.log"
@@ -55,12 +61,12 @@ class AuditLines:
 
     @property
     def text(self) -> str:
-        """All that was written."""
+        """Flush the audit log, and return its entire contents."""
         self.clock.advance(WRITE_SECONDS)
         return self.path.read_text()
 
     def take(self) -> list[dict[str, object]]:
-        """The lines since the last call, without their time."""
+        """Return the entries written since the last call, without their timestamps."""
         lines = self.text.splitlines()[self._seen :]
         self._seen += len(lines)
         found = [json.loads(line) for line in lines]

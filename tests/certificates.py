@@ -1,4 +1,4 @@
-"""Certificates for tests, made as an operator makes them."""
+"""Generates test certificates with ``kvctl``, as an operator would."""
 
 from __future__ import annotations
 
@@ -10,6 +10,6 @@ from kvd.cli.kvctl.streams import Streams
 
 
 def make_certificates(words: Sequence[str]) -> None:
-    """Run ``kvctl certificates`` with these words."""
+    """Run ``kvctl certificates`` with these arguments."""
     streams = Streams(io.BytesIO(), io.StringIO(), io.StringIO())
     assert program.run(["certificates", *words], {}, streams) == 0, streams.err

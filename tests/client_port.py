@@ -1,4 +1,4 @@
-"""A client port without sockets: bytes in, bytes out, time moved by hand."""
+"""An in-memory client port for tests, with a fake member and a fake clock."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ CLUSTER_ID = 0xD141B266CA1A82CC
 
 
 class FakeMember:
-    """Applies what was proposed when it is told to, or fails with what it was told."""
+    """A fake node that applies or fails pending proposals when the test says so."""
 
     member_id = MEMBER_ID
     cluster_id = CLUSTER_ID
@@ -74,9 +74,10 @@ class FakeMember:
         self.observers: dict[Deferred, Callable | None] = {}
         self.reads: list[Deferred] = []
         self.changes: list[tuple[Deferred, ConfigChange]] = []
-        self.cluster = ClusterMachine()  # what changes are applied to
+        self.cluster = ClusterMachine()  # receives membership changes
         self.cancelled = 0
-        self.refusal: KvdError | None = None  # at once
+        # if set, proposals fail immediately with it
+        self.refusal: KvdError | None = None
 
     def propose(self, machine: str, body: bytes, observer=None) -> Deferred:
         if self.refusal is not None:
@@ -126,7 +127,7 @@ class FakeMember:
         )
 
     def turn(self, *, now_ns: int = NOW_NS) -> None:
-        """Apply what waits, answer it, then tell the watchers."""
+        """Apply pending proposals, deliver their results, and notify watchers."""
         proposals, self.proposals = self.proposals, []
         reads, self.reads = self.reads, []
         answers = []
@@ -157,13 +158,13 @@ class FakeMember:
             pass
 
     def time_out(self) -> None:
-        """Fail all proposals with a timeout; the next turn still applies them."""
+        """Fail all proposals with a timeout, but leave them queued to be applied."""
         for waiting, *_ in [*self.proposals, *self.changes]:
             reason = UnavailableReason.TIMED_OUT
             waiting.errback(Unavailable(reason, may_take_effect=True))
 
     def fail(self, error: KvdError) -> None:
-        """Everything that waits fails so."""
+        """Fail all pending proposals, reads and membership changes with this error."""
         proposals, self.proposals = self.proposals, []
         reads, self.reads = self.reads, []
         changes, self.changes = self.changes, []
@@ -174,7 +175,7 @@ class FakeMember:
 
 
 class FakeThreads:
-    """Calls wait until they are told to run, in the order in which they came."""
+    """A fake thread pool that runs queued calls in order when the test says so."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[Callable[[], object], Deferred]] = []
@@ -215,7 +216,7 @@ class FakeCluster:
 
 
 class FakeDiagnosis:
-    """Says what it is told to, and remembers what it was asked for."""
+    """Fake diagnostics that return preset values and record log level changes."""
 
     command_line = ("kvd", "--name", "<a>")
 
@@ -242,7 +243,7 @@ class FakeDiagnosis:
 
 
 class FakeImports:
-    """Late imports whose thread is the test."""
+    """Late imports whose background job runs only when the test finishes it."""
 
     def __init__(self, modules: tuple[str, ...] = ("klein",)) -> None:
         self.jobs: list[Callable[[], None]] = []
@@ -256,12 +257,13 @@ class FakeImports:
 
 
 class Wire:
-    """A TCP transport whose client reads as much as ``room`` allows."""
+    """A fake TCP transport that pauses its producer when the client stops reading."""
 
     def __init__(self) -> None:
         self.written = bytearray()
         self.writes = 0
-        self.room: int | None = None  # bytes the client still takes; None: all
+        # bytes the client will still read, or None for all
+        self.room: int | None = None
         self.producer = None
         self.reading = True
         self.end = "open"
@@ -310,7 +312,7 @@ class Wire:
 
 @attrs.define
 class Said:
-    """One answer as a client reads it."""
+    """An HTTP response, as parsed by a test client."""
 
     status: int
     headers: list[tuple[str, str]]
@@ -323,7 +325,7 @@ class Said:
 
 
 class Client:
-    """One connection to the port."""
+    """A test client's connection to the in-memory port."""
 
     def __init__(self, port: Port, address: str = "") -> None:
         self.port = port
@@ -333,7 +335,7 @@ class Client:
 
     @property
     def protocol(self):
-        """The connection; another one from the preface of HTTP/2 on."""
+        """The server's protocol, which is replaced after an HTTP/2 preface."""
         return self.wire.protocol
 
     def send(self, data: bytes | str) -> Client:
@@ -347,7 +349,7 @@ class Client:
 
     @property
     def said(self) -> bytes:
-        """Take what was written since the last look."""
+        """Return and clear the bytes that the server has written."""
         said = bytes(self.wire.written)
         self.wire.written.clear()
         return said
@@ -359,9 +361,10 @@ class Client:
 
 class Port:
     """
-    The site with its fakes; every option of Config may be given.
+    A ``ClientPort`` with fake dependencies. Accepts any ``Config`` option.
 
-    All origins may read, as by etcd's default, which answers are compared with.
+    ``cors`` defaults to ``*`` as in etcd, so that responses can be compared with
+    etcd's.
     """
 
     def __init__(
@@ -435,17 +438,17 @@ class Port:
 
     @property
     def is_due(self) -> bool:
-        """Tell whether something is due in the next turn."""
+        """Whether any delayed call is due in the next reactor iteration."""
         now = self.clock.seconds()
         return any(call.getTime() <= now for call in self.clock.getDelayedCalls())
 
     def next_turn(self) -> None:
-        """Make the first call that is due. A Clock would go on with all that comes of it."""
+        """Run only the next delayed call. ``Clock`` would also run the ones it adds."""
         call = self.clock.calls.pop(0)
         call.func(*call.args, **call.kw)
 
     def settle(self) -> None:
-        """Apply, read and write until nothing waits."""
+        """Run the fake member, threads and clock until no work is pending."""
         member = self.member
         threads = self.threads
         while (
@@ -460,7 +463,9 @@ class Port:
             self.clock.advance(0)
 
     def ask(self, data: bytes | str) -> tuple[bytes, str]:
-        """All bytes that one connection says to these, and how it stands then."""
+        """
+        Send bytes on a new connection. Return the output and the connection state.
+        """
         client = self.connect().send(data)
         self.settle()
         return client.said, client.end
@@ -472,7 +477,7 @@ class Port:
         form: str | bytes | None = None,
         headers: str = "",
     ) -> Said:
-        """A usual request on its own connection."""
+        """Send one HTTP/1.1 request on a new connection, and return its response."""
         body = form.encode() if isinstance(form, str) else form or b""
         if form is not None:
             headers += "Content-Type: application/x-www-form-urlencoded\r\n"
@@ -485,9 +490,9 @@ class Port:
 
 def read_answers(data: bytes, methods: list[str] | None = None) -> list[Said]:
     """
-    Slow and strict.
+    Parse a sequence of HTTP/1 responses, strictly rather than quickly.
 
-    :param methods: of the requests, where one of them is HEAD.
+    :param methods: the request methods, which are needed only if one is HEAD.
     """
     answers = []
     while data:
@@ -504,7 +509,7 @@ def read_answers(data: bytes, methods: list[str] | None = None) -> list[Said]:
         elif answer["Transfer-Encoding"] == "chunked":
             while True:
                 size, _, data = data.partition(b"\r\n")
-                if not size:  # still open
+                if not size:  # the response is still streaming
                     break
                 piece, data = data[: int(size, 16)], data[int(size, 16) :]
                 assert data[:2] == b"\r\n"

@@ -1,4 +1,4 @@
-"""Log of a test: an unexpected failure fails it, and its lines can be checked."""
+"""Shared pytest setup, including failing any test that logs an unexpected failure."""
 
 from __future__ import annotations
 
@@ -16,31 +16,33 @@ import kvd.base.value_class
 from kvd.base.process.gc_pauses import YOUNG_MAX
 from kvd.base.process.logs import is_compiled
 
-# No test fails because the machine is busy.
+# Disable Hypothesis's timing checks, so that a busy machine cannot fail a test.
 settings.register_profile(
     "patient", deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("patient")
 
-# A shell's "make test &" has SIGINT ignored, and so would all that tests start and end by it.
+# A background "make test &" ignores SIGINT. Subprocesses would inherit that, and tests
+# could not stop them with it.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# "compiled" where the Makefile means to test native code.
+# The Makefile sets KVD_TESTED to "compiled" when it tests the native build.
 if (os.environ.get("KVD_TESTED") == "compiled") != is_compiled():
     raise pytest.UsageError(f"tests found {kvd.base.value_class.__file__}")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Put files with slow tests first: at the end, others would wait for the last of them."""
+    """Run files with slow tests first, so that parallel workers finish together."""
     slow = {item.path for item in items if "slow" in item.keywords}
     items.sort(key=lambda item: item.path not in slow)
 
 
 def pytest_collection_finish() -> None:
     """
-    Spare the garbage collector all modules and tests, which stay to the end anyway; and let it come
-    as seldom as in a member.
+    Make garbage collection cheap, with the same threshold as in a member.
+
+    Modules and test items live until the end of the run, so they are frozen.
     """
     gc.collect()
     gc.freeze()
@@ -50,9 +52,9 @@ def pytest_collection_finish() -> None:
 @pytest.fixture(autouse=True)
 def logged_failures() -> Iterator[list[Failure]]:
     """
-    Failures that Twisted logged during the test, the unhandled ones included.
+    Collect the failures logged during a test, and fail the test if any remain.
 
-    A test that expects some takes the fixture, looks at them and clears the list.
+    A test that expects failures requests this fixture, checks the list and clears it.
     """
     failures: list[Failure] = []
 
@@ -70,7 +72,7 @@ def logged_failures() -> Iterator[list[Failure]]:
 
 @pytest.fixture
 def log_lines() -> Iterator[list[str]]:
-    """Level and text of each event."""
+    """Collect each log event as a string with its level and message."""
     lines: list[str] = []
 
     def observe(event: LogEvent) -> None:

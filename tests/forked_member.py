@@ -1,7 +1,8 @@
 """
-Members forked from a process that has imported kvd.
+Starts members by forking a process that has already imported kvd.
 
-Four fifths of a member's start are its imports, and tests start members by the hundred.
+Imports take four fifths of a member's startup time, and the tests start hundreds of
+members.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ _CONTEXT.set_forkserver_preload(
 
 class ForkedMember:
     """
-    A process of ``kvd``, as ``subprocess.Popen`` would have started it.
+    A forked ``kvd`` process with an interface like ``subprocess.Popen``.
 
-    :ivar pid: the process id.
+    :ivar pid: the process ID.
     """
 
     def __init__(
@@ -38,25 +39,25 @@ class ForkedMember:
         log: str = "log",
     ) -> None:
         """
-        Start it, in a session of its own.
+        Start the member in a new session.
 
-        :param folder: its working folder.
-        :param log: the file there that takes all that it prints.
+        :param folder: its working directory.
+        :param log: the file in that directory that receives its output.
         """
         self._process = _CONTEXT.Process(
             target=_run, args=(folder, options, environment, log), daemon=True
         )
-        (folder / log).touch()  # a test may read it before the process has begun
+        (folder / log).touch()  # a test may read it before the process starts
         _start_server()
         self._process.start()
         self.pid = self._process.pid
 
     def poll(self) -> int | None:
-        """Its exit status, below 0 for the signal that ended it; None while it runs."""
+        """Return the exit status, negative for a signal, or None while running."""
         return self._process.exitcode
 
     def wait(self, seconds: float | None = None) -> int:
-        """Wait for its end; ``subprocess.TimeoutExpired`` if that takes longer."""
+        """Wait for the process to exit, or raise ``subprocess.TimeoutExpired``."""
         self._process.join(seconds)
         status = self.poll()
         if status is None:
@@ -73,10 +74,10 @@ class ForkedMember:
 
 def _start_server() -> None:
     """
-    Start the process that others are forked from, unless it runs.
+    Start the fork server, unless it is already running.
 
-    It gets the module path of the tests: its own begins with the working folder, so that it would
-    import the source where native code is tested.
+    It is given the tests' module path. Its default path starts with the working
+    directory, so it would import the source even when the native build is being tested.
     """
     with pytest.MonkeyPatch.context() as environment:
         environment.setenv("PYTHONPATH", os.pathsep.join(filter(None, sys.path)))
@@ -102,4 +103,4 @@ def _run(
     try:
         main()
     finally:
-        atexit._run_exitfuncs()  # multiprocessing ends a process without them
+        atexit._run_exitfuncs()  # multiprocessing skips atexit handlers

@@ -1,8 +1,8 @@
 """
-Waits for what other processes do.
+Polls for conditions that depend on other processes.
 
-No test says how fast a member is: a busy machine makes all of them slow. The time limit here
-is for what never comes.
+Tests never assert how fast a member is, because a busy machine slows everything down.
+The generous timeout only catches conditions that never become true.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ def until(
     holds: Callable[[], _Found], what: str | Callable[[], object] = "what is waited for"
 ) -> _Found:
     """
-    Call ``holds`` until it returns something true, and return that.
+    Call ``holds`` until it returns a true value, and return that value.
 
-    :param what: does not come, in words; or returns what is known by then, such as a log.
+    :param what: the failure message on timeout, or a function that returns diagnostics
+        such as a log.
     """
     deadline = time.monotonic() + PATIENCE_SECONDS
     while not (found := holds()):

@@ -1,6 +1,7 @@
 """
-Real servers on loopback, kvd's and etcd's: conformance tests and the bench run against
-them. Each is its own process, started from one configuration, stopped by pid.
+Runs real kvd and etcd servers on loopback, for conformance tests and benchmarks.
+
+Each server is a separate process that is started from a configuration file.
 """
 
 from __future__ import annotations
@@ -19,20 +20,21 @@ from kvd.testing import servers
 from kvd.testing.servers import HOST, ServerLocation, free_ports
 from tests.forked_member import ForkedMember
 
-# What a lone member says of itself. Nobody connects to these, so two servers may say
-# the same, and then their ids, and every byte that shows one, are equal too.
+# The URLs that a single-member cluster advertises. Nothing connects to them, so two
+# servers can advertise the same ones. Their IDs are then equal too, which makes their
+# responses comparable.
 SAID_PEER_URL = "http://127.0.0.1:12380"
 SAID_CLIENT_URL = "http://127.0.0.1:12379"
 
 
 class Make(Enum):
-    """The make of a server: kvd or etcd."""
+    """The implementation of a server: kvd or etcd."""
 
     ETCD = "etcd"
     KVD = "kvd"
 
 
-# How a program tells its version, and the one that tests compare kvd with.
+# The version command of each reference tool, and the output that the tests require.
 _COMPARED: Final = {
     "etcd": (("etcd", "--version"), "etcd Version: 3.4."),
     "etcdctl": (("etcdctl", "version"), "etcdctl version: 3.4."),
@@ -41,9 +43,9 @@ _COMPARED: Final = {
 
 def missing_tools(*tools: str) -> list[str]:
     """
-    The programs that are not installed.
+    Return those of the given programs that are not installed.
 
-    Another version of etcd than 3.4 counts as missing: it answers differently.
+    An etcd version other than 3.4 counts as missing, because its responses differ.
     """
     return [tool for tool in tools if not _is_installed(tool)]
 
@@ -64,10 +66,11 @@ def _is_installed(tool: str) -> bool:
 
 class Server(servers.Server):
     """
-    A server of either make.
+    A kvd or etcd server process.
 
-    :ivar options: the configuration file's content, the same for both makes.
-    :ivar program: an etcd's, a path or a name to be found in ``PATH``.
+    :ivar options: the contents of the configuration file, which both implementations
+        accept.
+    :ivar program: the etcd executable, as a path or a name in ``PATH``.
     """
 
     program = "etcd"
@@ -84,7 +87,7 @@ class Server(servers.Server):
         return super()._command(file)
 
     def _new_process(self, file: Path, environment: dict[str, str]):
-        # A test that runs alone has the very command; where many run, starts are cheap.
+        # Serial runs use the real command. Parallel runs fork members, which is faster.
         is_plain = type(self)._command is Server._command and self.make is Make.KVD
         if is_plain and "PYTEST_XDIST_WORKER" in os.environ:
             options = ["--config-file", str(file)]
@@ -97,19 +100,16 @@ class Server(servers.Server):
         return self.options
 
     def endpoints(self) -> list[str] | None:
-        """The endpoints of a proxy, sorted; None when there is no answer."""
+        """Return a proxy's sorted endpoints, or None if the request fails."""
         status, _, body = self.ask("/v2/config/local/proxy")
         return sorted(json.loads(body)["endpoints"]) if status == 200 else None
 
     def cluster_id(self) -> str:
-        """
-        The hexadecimal cluster id, as the header shows it; empty when there is no
-        answer.
-        """
+        """Return the hexadecimal cluster ID, or "" if the server does not respond."""
         return self.ask("/v2/members")[1].get("X-Etcd-Cluster-Id", "")
 
     def leader_name(self) -> str:
-        """The name of the leader it knows, empty when there is none."""
+        """Return the name of the leader that this server knows, or "" if none."""
         status, _, body = self.ask("/v2/members/leader")
         if status != 200:
             return ""
@@ -117,19 +117,19 @@ class Server(servers.Server):
         return name
 
     def processor_seconds(self) -> float:
-        """The processor time that all its threads have used so far."""
+        """Return the total CPU time that the process has used, in seconds."""
         with open(f"/proc/{self.pid}/stat", encoding="ascii") as stat:
             user, system = stat.read().rpartition(")")[2].split()[11:13]
         return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
     def resident_bytes(self) -> int:
-        """Memory of the process that is resident now."""
+        """Return the current resident set size of the process."""
         with open(f"/proc/{self.pid}/statm", encoding="ascii") as statm:
             return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
 def lone_member(make: Make, folder: Path, **options: object) -> Server:
-    """A one-member cluster, not started yet; says the same of itself as any other."""
+    """Configure a single-member cluster with fixed IDs, without starting it."""
     client_port, peer_port = free_ports(2)
     return Server(
         make,
@@ -148,7 +148,7 @@ def lone_member(make: Make, folder: Path, **options: object) -> Server:
 
 
 def cluster(make: Make, folder: Path, size: int, **options: object) -> list[Server]:
-    """Members ``m1``, ``m2``, ... of one cluster, not started yet."""
+    """Configure members ``m1``, ``m2``, ... of one cluster, without starting them."""
     ports = free_ports(2 * size)
     names = [f"m{number}" for number in range(1, size + 1)]
     peers = {
@@ -177,7 +177,7 @@ def cluster(make: Make, folder: Path, size: int, **options: object) -> list[Serv
 def proxy_before(
     make: Make, folder: Path, peer_urls: Sequence[str], **options: object
 ) -> Server:
-    """A proxy before the members with these peer URLs, not started yet."""
+    """Configure a proxy for the members with these peer URLs, without starting it."""
     client_port, peer_port = free_ports(2)
     return Server(
         make,
@@ -196,12 +196,13 @@ def proxy_before(
 
 
 def start_all(servers: Sequence[Server]) -> None:
-    """Start the members of one cluster; return when each serves, all settled."""
+    """Start a cluster's members, and wait until all have finished bootstrapping."""
     try:
         for server in servers:
             server.start()
         for server in servers:
-            # One event for each member added and published, one for the version.
+            # Adding and publishing each member takes two events, and the cluster
+            # version one.
             server.wait_ready(index=2 * len(servers) + 1)
     except BaseException:
         kill_all(servers)
@@ -209,6 +210,6 @@ def start_all(servers: Sequence[Server]) -> None:
 
 
 def kill_all(servers: Sequence[Server]) -> None:
-    """Kill all servers that still run."""
+    """Kill all servers that are still running."""
     for server in servers:
         server.kill()

@@ -1,4 +1,4 @@
-"""The context of services of the v3 API, with a configuration that a test chooses."""
+"""Builds the ``ServiceContext`` that v3 API services need, for tests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ from kvd.frontend.v3.context import ServiceContext
 def service_context(
     member: Any, store: Any, clock: Any, *, parts: Any = None, **options: Any
 ) -> ServiceContext:
-    """:param parts: those that are not to be the usual ones, by their names."""
+    """
+    Return a service context with the given configuration options.
+
+    :param parts: replacements for the default components, by name.
+    """
     usual = {
         "after_reading": AfterReading(clock),
         "wall_time_ns": lambda: 0,

@@ -1,4 +1,4 @@
-"""The files of ``deploy/`` and ``conf/``, each looked at with the program that reads it."""
+"""Validates the files in ``deploy/`` and ``conf/`` with the tools that read them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ EXPRESSIONS = [rule["expr"] for group in ALERTS["groups"] for rule in group["rul
 
 
 def loaded(environ, path="") -> Config:
-    """The configuration as a member reads it; warnings are errors here."""
+    """Load a configuration as a member does, and assert that it has no warnings."""
     flags = [("config-file", str(path))] if path else []
     found = load(
         flags=flags,
@@ -37,7 +37,7 @@ def loaded(environ, path="") -> Config:
 
 
 def founds_one_cluster(members: list[Config]) -> None:
-    """Each member has a name and URLs of its own in the list that all have."""
+    """Assert that three members have unique names and the same initial cluster."""
     assert len({each.name for each in members}) == 3
     for member in members:
         assert member.initial_cluster == members[0].initial_cluster
@@ -54,7 +54,7 @@ def test_units_are_accepted_by_systemd(tmp_path):
     require(not missing_tools("systemd-analyze"), "systemd-analyze (Debian: systemd)")
     for unit in DEPLOY.glob("kvd*.*"):
         text = unit.read_text(encoding="utf-8")
-        # It looks whether the program is there.
+        # systemd-analyze checks that the executable exists.
         text = text.replace("/opt/kvd/bin/kvd", sys.executable)
         (tmp_path / unit.name).write_text(text, encoding="utf-8")
     units = sorted(map(str, tmp_path.iterdir()))
@@ -86,14 +86,14 @@ def test_alerts_are_accepted_by_prometheus(tmp_path):
     promtool_accepts(ALERTS, tmp_path)
 
 
-def test_every_alert_stands_on_the_page_that_says_what_to_do():
+def test_every_alert_is_documented_on_the_monitoring_page():
     shown = re.sub(r"\s+", " ", MONITORING)
     for expression in EXPRESSIONS:
         for part in expression.replace('up{job="kvd"}', "up").split(" or "):
             assert f"``{part}``" in shown
 
 
-def test_the_dashboard_draws_metrics_that_exist(tmp_path):
+def test_dashboard_queries_only_existing_metrics(tmp_path):
     document = json.loads((DEPLOY / "dashboard.json").read_text(encoding="utf-8"))
     drawn = [
         target["expr"] for panel in document["panels"] for target in panel["targets"]
@@ -112,12 +112,12 @@ def test_the_dashboard_draws_metrics_that_exist(tmp_path):
 
 
 @pytest.mark.parametrize("folder", ["cluster", "tls", "machines", "machines-tls"])
-def test_three_files_found_one_cluster(folder):
+def test_example_config_files_bootstrap_one_cluster(folder):
     files = sorted((ROOT / "conf" / folder).glob("*.yml"))
     founds_one_cluster([loaded({}, path) for path in files])
 
 
-def test_three_containers_found_one_cluster():
+def test_compose_services_bootstrap_one_cluster():
     document = yaml.safe_load((DEPLOY / "compose.yml").read_text(encoding="utf-8"))
     image = dict(
         re.findall(r"(KVD_\w+)=(\S+)", (DEPLOY / "Dockerfile").read_text("utf-8"))
@@ -132,7 +132,7 @@ def test_three_containers_found_one_cluster():
     founds_one_cluster(members)
 
 
-def test_the_image_takes_files_that_exist():
+def test_dockerfile_copies_only_existing_files():
     text = (DEPLOY / "Dockerfile").read_text(encoding="utf-8")
     copied = re.findall(r"^COPY (?!--from)(.*) \S+$", text, re.MULTILINE)
     assert copied

@@ -1,7 +1,7 @@
 """
-Documents that repeat what the code says, and must say the same.
+Tests that documentation which repeats facts from the code is up to date.
 
-``make tables`` (or ``KVD_REWRITE=1`` here) writes those parts anew.
+``make tables``, or running this with ``KVD_REWRITE=1``, regenerates those parts.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ ROOT = Path(__file__).parent.parent
 REWRITE = os.environ.get("KVD_REWRITE") == "1"
 STALE = "out of date; run make tables to regenerate it"
 PLAIN = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:/,=-]*")
-# Hyphened words between back quotes that are no options.
+# Hyphenated literals in the documentation that are not kvd options.
 NO_OPTIONS = ("on-failure",)
 EXAMPLE_HEAD = """\
 # Every kvd option with its default value. Copy only the options that you change.
@@ -45,7 +45,7 @@ EXAMPLE_HEAD = """\
 
 
 def listed(widths: str, *rows: Iterable[str]) -> str:
-    """A table of reStructuredText, its first row the header."""
+    """Format a reStructuredText list table, with the first row as its header."""
     lines = [".. list-table::", "   :header-rows: 1", f"   :widths: {widths}", ""]
     for row in rows:
         mark = "   * -"
@@ -68,7 +68,7 @@ def etcd_default(option: UnsupportedOption) -> str:
 
 
 def if_changed(option: UnsupportedOption) -> str:
-    """Name the consequence of a value with which etcd would behave differently."""
+    """Return how kvd reacts if an unsupported option is set to a non-default value."""
     if option.harmless:
         return "notice"
     return "error" if option.refused else "warning"
@@ -84,7 +84,7 @@ def variables(name: str, *, ours: bool) -> str:
 
 
 def file_key(name: str) -> str:
-    """The same name, but for what etcd keeps in sections of their own."""
+    """Return an option's configuration file key, including any etcd section."""
     for section, keys in SECTIONS.items():
         for key, option in keys.items():
             if option == name:
@@ -175,7 +175,7 @@ def metrics_table() -> str:
 
 
 def with_tables(text: str, tables: dict[str, str]) -> str:
-    """The page with its generated parts made anew."""
+    """Return a page's text with its generated tables replaced."""
     for name, table in tables.items():
         begin, end = f".. begin: {name}\n", f".. end: {name}\n"
         before, rest = text.split(begin)
@@ -185,7 +185,7 @@ def with_tables(text: str, tables: dict[str, str]) -> str:
 
 
 def example() -> str:
-    """Every option on its default, below what it means."""
+    """Return an example configuration with every option's description and default."""
     blocks = [EXAMPLE_HEAD]
     for option in OPTIONS:
         text = option.kind.show(getattr(Config(), option.field))
@@ -218,8 +218,8 @@ def test_the_configuration_page_lists_every_option_and_every_limit():
     check(page, with_tables(page.read_text(encoding="utf-8"), tables))
 
 
-def test_the_page_for_operators_lists_every_metric():
-    """Nothing else is served: see tests/frontend/metrics/test_exposition.py."""
+def test_monitoring_page_lists_every_metric():
+    """tests/frontend/metrics/test_exposition.py checks that no others are served."""
     page = ROOT / "docs" / "monitoring.rst"
     tables = {"metrics": metrics_table()}
     check(page, with_tables(page.read_text(encoding="utf-8"), tables))
@@ -229,7 +229,7 @@ def test_the_page_for_operators_lists_every_metric():
     "name",
     ["differences", "quickstart", "v2-api", "kvctl"],
 )
-def test_pages_show_the_version_that_clients_are_told(name):
+def test_docs_show_the_etcd_version_reported_to_clients(name):
     page = ROOT / "docs" / f"{name}.rst"
     minor = SERVER_VERSION.rpartition(".")[0]
     shown = f'"etcdserver":"{SERVER_VERSION}","etcdcluster":"{minor}.0"'
@@ -279,7 +279,7 @@ def test_relative_links_point_to_existing_files(name):
 
 
 @pytest.mark.parametrize("page", ["monitoring.rst", "tuning.rst"])
-def test_every_metric_that_is_spoken_of_exists(page):
+def test_every_metric_mentioned_in_the_docs_exists(page):
     text = (ROOT / "docs" / page).read_text(encoding="utf-8")
     names = set(re.findall(r"\b(?:kvd|etcd|os_fd|process)_[a-z_]+", text))
     served = {each.name for each in (*ETCD, *OWN, *PROCESS)}
@@ -293,7 +293,7 @@ def test_every_metric_that_is_spoken_of_exists(page):
 @pytest.mark.parametrize(
     "page", ["operating.rst", "clusters.rst", "tuning.rst", "proxy.rst"]
 )
-def test_every_option_that_is_spoken_of_exists(page):
+def test_every_option_mentioned_in_the_docs_exists(page):
     text = (ROOT / "docs" / page).read_text(encoding="utf-8")
     known = {option.name for option in OPTIONS}
     words = re.findall(r"``([a-z]+(?:-[a-z]+)+)``", text)
@@ -301,7 +301,7 @@ def test_every_option_that_is_spoken_of_exists(page):
     assert len(set(words)) > 5
 
 
-def test_the_page_on_tuning_has_the_defaults():
+def test_tuning_page_shows_the_actual_defaults():
     text = (ROOT / "docs" / "tuning.rst").read_text(encoding="utf-8")
     defaults = {option.name: option.default_text for option in OPTIONS}
     said = re.findall(r"``([a-z-]+)`` +\(?(\d+|on)\b( MiB)?", text)
@@ -311,27 +311,27 @@ def test_the_page_on_tuning_has_the_defaults():
         assert defaults[name] == {"on": "true"}.get(size, size), name
 
 
-def test_the_page_on_the_api_lists_every_error():
+def test_v2_api_page_lists_every_error_code():
     text = (ROOT / "docs" / "v2-api.rst").read_text(encoding="utf-8")
     rows = re.findall(r"^(\d{3})  +(\d{3})  +(.*?)(?:  .*)?$", text, re.MULTILINE)
-    # Two more are etcd's, which no server sends.
+    # etcd also defines codes 301 and 400, but no server sends them.
     assert {int(code): (int(status), message) for code, status, message in rows} == {
         code: error for code, error in ERRORS.items() if code not in {301, 400}
     }
 
 
-def test_the_commented_example_has_every_option():
+def test_example_config_lists_every_option():
     check(ROOT / "conf" / "all-options.yml", example())
 
 
-def test_options_stand_in_the_order_of_the_configuration_s_fields():
+def test_options_are_in_the_same_order_as_config_fields():
     assert [option.field for option in OPTIONS] == [
         field.name for field in attrs.fields(Config)
     ]
     assert not {option.name for option in OPTIONS} & set(UNSUPPORTED_BY_NAME)
 
 
-def test_the_commented_example_is_the_defaults():
+def test_example_config_equals_the_defaults():
     data = (ROOT / "conf" / "all-options.yml").read_bytes()
     loaded = load(
         flags=[("config", "all-options.yml")],
@@ -346,7 +346,7 @@ def test_the_commented_example_is_the_defaults():
 @pytest.mark.parametrize(
     "path", sorted((ROOT / "conf").rglob("*.yml")), ids=lambda path: path.name
 )
-def test_every_example_can_be_started_as_it_stands(path):
+def test_every_example_config_loads_without_warnings(path):
     loaded = load(
         flags=[("config", str(path))],
         environ={},
@@ -356,7 +356,7 @@ def test_every_example_can_be_started_as_it_stands(path):
     assert loaded.warnings == ()
 
 
-def test_the_three_example_members_know_each_other():
+def test_example_cluster_configs_are_consistent():
     configs = [
         load(
             flags=[("config", name)],
@@ -375,7 +375,7 @@ def test_the_three_example_members_know_each_other():
     assert len({url for each in urls for url in each}) == 6
 
 
-def test_every_module_and_test_that_a_page_names_exists():
+def test_every_module_and_test_named_in_the_docs_exists():
     pages = [*(ROOT / "docs").glob("*.rst"), *(ROOT / "docs/design").glob("*.rst")]
     named = {
         (page.name, *found)
@@ -391,7 +391,7 @@ def test_every_module_and_test_that_a_page_names_exists():
         assert found, f"{page}: {path}::{test}"
 
 
-def test_every_deployed_file_that_is_named_exists():
+def test_every_deploy_file_named_in_the_docs_exists():
     texts = [*(ROOT / "docs").glob("*.rst"), *(ROOT / "deploy").glob("*.*")]
     named = {
         name
@@ -404,7 +404,7 @@ def test_every_deployed_file_that_is_named_exists():
     assert [name for name in named if not (ROOT / "deploy" / name).exists()] == []
 
 
-def test_every_dependency_has_its_reason():
+def test_every_dependency_is_explained_in_the_design_docs():
     text = (ROOT / "docs" / "design" / "dependencies.rst").read_text(encoding="utf-8")
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     required = project["dependencies"] + project["optional-dependencies"]["test"]

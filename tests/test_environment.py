@@ -1,4 +1,4 @@
-"""The virtual environment of ``make``, also on a machine that is not ready for it."""
+"""Tests for how ``make`` chooses an interpreter and creates its virtual environment."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ROOT = Path(__file__).parent.parent
 
 
 def interpreter(folder, name, version, *, complete=True, optimised=False):
-    """A program that says of itself what an interpreter would."""
+    """Create a script that reports its version and features like a real interpreter."""
     program = folder / name
     said = (
         f'{{"path": "{program}", "version": [{version.replace(".", ",")}],'
@@ -31,7 +31,7 @@ def interpreter(folder, name, version, *, complete=True, optimised=False):
 
 @pytest.fixture
 def installed(tmp_path, monkeypatch):
-    """Nothing is installed but what the test puts there."""
+    """A directory that is the only place searched for interpreters."""
     monkeypatch.setenv("PATH", str(tmp_path))
     names = [str(tmp_path / name) for name in ("first", "second", "third")]
     monkeypatch.setattr(environment, "CANDIDATES", names)
@@ -45,25 +45,25 @@ def test_an_optimised_interpreter_is_preferred(installed):
     assert environment.choose("") == best
 
 
-def test_the_first_of_equals_is_taken(installed):
+def test_first_of_equally_good_interpreters_is_chosen(installed):
     first = interpreter(installed, "first", "3.11")
     interpreter(installed, "second", "3.13")
     assert environment.choose("") == first
 
 
-def test_the_named_interpreter_is_taken_as_it_is(installed):
+def test_explicitly_named_interpreter_is_used(installed):
     interpreter(installed, "first", "3.11", optimised=True)
     wanted = interpreter(installed, "mine", "3.12")
     assert environment.choose(wanted) == wanted
 
 
-def test_the_missing_package_is_named(installed):
+def test_error_names_the_missing_venv_package(installed):
     interpreter(installed, "first", "3.12", complete=False)
     with pytest.raises(environment.Unusable, match=r"apt-get install python3\.12-venv"):
         environment.choose("")
 
 
-def test_an_interpreter_that_can_make_environments_is_preferred(installed):
+def test_interpreter_with_venv_support_is_preferred(installed):
     interpreter(installed, "first", "3.12", complete=False, optimised=True)
     whole = interpreter(installed, "second", "3.11")
     assert environment.choose("") == whole
@@ -72,9 +72,7 @@ def test_an_interpreter_that_can_make_environments_is_preferred(installed):
 @pytest.mark.parametrize(
     ("version", "said"), [("3.10", "first is 3.10"), ("", "python3 is missing")]
 )
-def test_an_old_or_missing_interpreter_is_told_with_what_to_do(
-    installed, version, said
-):
+def test_old_or_missing_interpreter_error_says_how_to_fix_it(installed, version, said):
     if version:
         interpreter(installed, "first", version)
     with pytest.raises(environment.Unusable) as refused:
@@ -83,12 +81,12 @@ def test_an_old_or_missing_interpreter_is_told_with_what_to_do(
     assert "make run PYTHON=" in str(refused.value)
 
 
-def test_an_environment_is_usable_only_whole_and_where_it_was_made(tmp_path):
+def test_incomplete_or_moved_virtual_environment_is_unusable(tmp_path):
     folder = tmp_path / "first" / ".venv"
     command = [sys.executable, "-m", "venv", "--without-pip", str(folder)]
     subprocess.run(command, check=True)
     assert not environment.is_usable(str(folder), "")
-    # pip as the tests' own environment has it
+    # Borrow pip from the environment that runs the tests.
     packages = f"lib/python3.{sys.version_info.minor}/site-packages"
     pip = Path(sys.prefix) / packages / "pip"
     (folder / packages / "pip").symlink_to(pip)
@@ -96,7 +94,7 @@ def test_an_environment_is_usable_only_whole_and_where_it_was_made(tmp_path):
     assert environment.is_usable(str(folder), sys.executable)
     other = interpreter(tmp_path, "other", "3.12")
     assert not environment.is_usable(str(folder), other)
-    # Ctrl-C while pip was installed into it
+    # Simulate Ctrl-C while pip was being installed.
     activate = folder / "bin" / "activate"
     kept = activate.read_text()
     activate.unlink()
@@ -106,7 +104,7 @@ def test_an_environment_is_usable_only_whole_and_where_it_was_made(tmp_path):
     assert not environment.is_usable(str(moved), "")
 
 
-def test_make_asks_again_once_the_folder_was_renamed(tmp_path):
+def test_make_rechecks_environment_after_inputs_or_directory_change(tmp_path):
     folder = tmp_path / "project"
     python = folder / ".venv" / "bin" / "python"
     python.parent.mkdir(parents=True)

@@ -1,4 +1,4 @@
-"""No regular expression of the server takes long, whatever it is given."""
+"""Tests that every regular expression in the server is fast on worst-case input."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import kvd
 from tests.turns import TURN_MAX_MS, turn_ms
 
 ROOT = Path(kvd.__file__).parent
-# They run in processes of their own, beside a member.
+# These packages never run inside a member's process.
 BESIDE = ("kvd.client.", "kvd.cli.kvctl.", "kvd.testing.")
 FUNCTIONS = frozenset(
     ("compile", "match", "fullmatch", "search", "sub", "subn", "split")
@@ -24,7 +24,7 @@ FUNCTIONS = frozenset(
 
 
 def fill(unit: bytes | str, end: bytes | str = "", begin: bytes | str = "") -> bytes:
-    """A MiB of something, between a beginning and an end."""
+    """Return 1 MiB of a repeated unit, with an optional prefix and suffix."""
     begin, unit, end = (
         part.encode() if isinstance(part, str) else part for part in (begin, unit, end)
     )
@@ -32,12 +32,12 @@ def fill(unit: bytes | str, end: bytes | str = "", begin: bytes | str = "") -> b
 
 
 def option(unit: str, end: str = "") -> bytes:
-    """As much as a program can be given in one argument or variable."""
+    """Return the longest value that fits in an argument or environment variable."""
     return fill(unit)[: 128 << 10] + end.encode()
 
 
-# What each pattern has most work with: it nearly matches, and does not at the very end, or
-# it matches in as many pieces as possible. Patterns of text get it decoded.
+# The worst-case inputs for each pattern. They either fail to match only at the very
+# end, or match as many times as possible. They are decoded for str patterns.
 WORST = {
     "kvd.cli.backup._DATED": [fill("0")],
     "kvd.server.discovery.registry._DIGITS": [fill("0")],
@@ -76,7 +76,7 @@ WORST = {
         fill("a\\n", begin='"'),
     ],
     "kvd.net.http.headers._CREDENTIALS_LINE": [
-        each[: 16 << 10]  # longer blocks are not looked at with it
+        each[: 16 << 10]  # the pattern is not used on longer blocks
         for each in (
             fill("a ", begin="Authorization: "),
             fill(" ", begin="Authorization: a"),
@@ -120,11 +120,11 @@ WORST = {
     "kvd.frontend.v3.json_body._INTEGER": [fill("1", "x"), fill("0")],
     "kvd.frontend.v3.json_body._NO_CHARACTER": [fill("a")],
     "kvd.frontend.v3.json_body._NOT_BASE64": [fill("a"), fill("a", "=")],
-    "kvd.frontend.grpc.metadata._ESCAPED": [fill("\n")[: 4 << 10]],  # of refusals only
+    "kvd.frontend.grpc.metadata._ESCAPED": [fill("\n")[: 4 << 10]],
     "kvd.net.http2.request_headers._NAME": [fill("a"), fill("a", "A")],
     "kvd.net.http2.request_headers._NOT_IN_VALUE": [fill("a")],
     "kvd.net.http2.request_headers._VALID_TIMEOUT": [fill("1")],
-    # Of durations only.
+    # This pattern is only used on valid durations.
     "kvd.base.gocompat.flags._DURATION_PART": [
         option("1m"),
         option("1", "m"),
@@ -136,7 +136,8 @@ WORST = {
         fill("-----BEGIN A"),
     ],
     "kvd.base.gocompat.urls._PEER_URL": [
-        fill(unit, begin="http://")[: 4 << 10]  # longer ones are not looked at with it
+        # longer URLs are rejected before matching
+        fill(unit, begin="http://")[: 4 << 10]
         for unit in ("a", "a@", "@", "%41", "%25", "[", ":", "a:1?", "a:1#%")
     ]
     + [fill("%25", begin="http://[")[: 4 << 10]],
@@ -144,7 +145,7 @@ WORST = {
 
 
 def modules() -> Iterator[tuple[str, ast.Module]]:
-    """Each module of the server that knows regular expressions."""
+    """Yield the name and syntax tree of each server module that imports ``re``."""
     for path in sorted(ROOT.rglob("*.py")):
         module = ".".join(path.relative_to(ROOT.parent).with_suffix("").parts)
         if not module.startswith(BESIDE):
@@ -154,7 +155,7 @@ def modules() -> Iterator[tuple[str, ast.Module]]:
 
 
 def is_of_re(node: ast.AST) -> bool:
-    """True for a call of a function of ``re`` that takes a pattern."""
+    """Return whether a node calls a function of ``re`` that takes a pattern."""
     return (
         isinstance(node, ast.Call)
         and isinstance(node.func, ast.Attribute)
@@ -165,7 +166,7 @@ def is_of_re(node: ast.AST) -> bool:
 
 
 def patterns() -> dict[str, set[str]]:
-    """The names of all patterns, and the methods by which they are used."""
+    """Return each pattern's qualified name, and the methods that are called on it."""
     found: dict[str, set[str]] = {}
     for module, tree in modules():
         named = {
@@ -195,7 +196,7 @@ def patterns() -> dict[str, set[str]]:
 PATTERNS = patterns()
 
 
-def test_each_pattern_has_its_worst_input():
+def test_every_regex_has_a_worst_case_input():
     assert len(PATTERNS) > 30
     for name in PATTERNS:
         assert name in WORST, (
@@ -207,7 +208,7 @@ def test_each_pattern_has_its_worst_input():
 
 
 @pytest.mark.parametrize("name", sorted(set(PATTERNS) & set(WORST)))
-def test_no_pattern_takes_longer_than_a_turn(name):
+def test_no_regex_blocks_the_reactor_on_its_worst_case_input(name):
     module, _, constant = name.rpartition(".")
     pattern: re.Pattern = getattr(importlib.import_module(module), constant)
     methods = sorted(PATTERNS[name] & FUNCTIONS) or ["match", "fullmatch"]

@@ -1,4 +1,4 @@
-"""The content of a wheel of kvd."""
+"""Tests for the contents of kvd's wheel and source distribution."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def packaged(*command: str, cwd: Path | None = None) -> None:
 
 
 def built(kind: str, source: Path, folder: Path) -> Path:
-    """Make a ``wheel`` or an ``sdist`` as pip and build do, which call setuptools so."""
+    """Build a ``wheel`` or an ``sdist`` through setuptools' backend, as pip does."""
     folder.mkdir(exist_ok=True)
     program = f"import sys; from setuptools import build_meta as b; b.build_{kind}(sys.argv[1])"
     packaged(sys.executable, "-c", program, str(folder), cwd=source)
@@ -34,7 +34,7 @@ def built(kind: str, source: Path, folder: Path) -> Path:
 
 @pytest.fixture(scope="module")
 def source(tmp_path_factory):
-    """A copy, so that nothing is left in the tree; a module was deleted since a build."""
+    """A copy of the project whose build directory contains a stale, deleted module."""
     source = tmp_path_factory.mktemp("project")
     for name in ("setup.py", "pyproject.toml", "README.rst", "LICENSE"):
         shutil.copy(ROOT / name, source)
@@ -57,7 +57,7 @@ def names_in(wheel):
     return {name for name in names if ".dist-info/" not in name}
 
 
-def test_a_source_distribution_makes_the_same_wheel(source, wheel, tmp_path):
+def test_wheel_built_from_sdist_has_the_same_files(source, wheel, tmp_path):
     archive = built("sdist", source, tmp_path / "sdist")
     packaged("tar", "-xzf", str(archive), cwd=tmp_path)
     (unpacked,) = tmp_path.glob("txkvd-*")
@@ -65,12 +65,12 @@ def test_a_source_distribution_makes_the_same_wheel(source, wheel, tmp_path):
     assert names_in(made) == names_in(wheel)
 
 
-def test_the_wheel_is_txkvd_of_our_version(wheel):
+def test_wheel_is_named_txkvd_with_the_current_version(wheel):
     assert wheel.name == f"txkvd-{kvd.__version__}-py3-none-any.whl"
 
 
-def test_a_clone_names_its_commit(source, tmp_path, monkeypatch):
-    """In the version of what is running, and in that of a wheel that it makes."""
+def test_version_includes_the_commit_in_a_git_checkout(source, tmp_path, monkeypatch):
+    """This applies to both the running version and a wheel built from the checkout."""
     clone = tmp_path / "clone"
     shutil.copytree(source, clone)
     git = ("git", "-C", str(clone), "-c", "user.name=a", "-c", "user.email=a@b.example")
@@ -106,8 +106,8 @@ def test_the_wheel_holds_every_module_and_the_plugin(wheel):
     assert "twisted/plugins/kvd_plugin.py" in names
 
 
-def test_the_wheel_does_not_take_twisteds_place(wheel):
-    """``twisted/__init__.py`` in it would hide Twisted itself."""
+def test_wheel_does_not_shadow_the_twisted_package(wheel):
+    """Shipping ``twisted/__init__.py`` would hide Twisted itself."""
     names = zipfile.ZipFile(wheel).namelist()
     assert [name for name in names if name.startswith("twisted/")] == [
         "twisted/plugins/kvd_plugin.py"
@@ -115,7 +115,7 @@ def test_the_wheel_does_not_take_twisteds_place(wheel):
     assert not any(name.startswith(("tests/", "bench/")) for name in names)
 
 
-def test_the_command_is_an_entry_point(wheel):
+def test_kvd_and_kvctl_are_entry_points(wheel):
     archive = zipfile.ZipFile(wheel)
     (name,) = [each for each in archive.namelist() if each.endswith("entry_points.txt")]
     names = archive.read(name).decode()
@@ -124,7 +124,7 @@ def test_the_command_is_an_entry_point(wheel):
 
 
 def test_the_plugin_is_found_in_an_unpacked_wheel(wheel, tmp_path):
-    """As pip installs it: beside Twisted, whose plugin folder is another one."""
+    """The wheel is unpacked separately from Twisted's own plugin directory."""
     zipfile.ZipFile(wheel).extractall(tmp_path)
     program = (
         "import sys; sys.path.insert(0, sys.argv.pop(1))\n"
@@ -145,7 +145,7 @@ def test_the_plugin_is_found_in_an_unpacked_wheel(wheel, tmp_path):
 
 
 def compiled_modules():
-    """The files that ``setup.py`` compiles, for each name that it lists."""
+    """Map each module that ``setup.py`` lists for compilation to its files."""
     (compiled,) = (
         ast.literal_eval(each.value)
         for each in ast.parse((ROOT / "setup.py").read_text()).body
@@ -158,15 +158,15 @@ def compiled_modules():
     }
 
 
-def test_what_is_to_be_compiled_is_there():
-    """A module that was moved would be interpreted from then on, and nothing would say so."""
+def test_every_module_listed_for_compilation_exists():
+    """Otherwise a module that was moved would silently stop being compiled."""
     listed = compiled_modules()
     assert listed
     assert [name for name, files in listed.items() if not files] == []
 
 
-def test_the_bounds_of_compiled_slices_have_no_effect():
-    """Native code may evaluate them twice (``docs/design/compiled.rst``)."""
+def test_slice_bounds_in_compiled_modules_have_no_side_effects():
+    """mypyc may evaluate slice bounds twice (see ``docs/design/compiled.rst``)."""
     harmless = r"len|min|max|bisect_left|bisect_right|fitting|\w+\.(start|end)"
     found = [
         f"{file}:{call.lineno}"

@@ -1,4 +1,4 @@
-"""Quotations: docs/troubleshooting.rst quotes kvd truly, and kvd cites real chapters."""
+"""Tests that the docs quote real messages, and that messages cite real sections."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
-# What the operating system and etcdctl say, not kvd.
+# Quoted messages that come from the operating system or etcdctl, not from kvd.
 OTHERS = {
     "Address already in use",
     "etcdctl alarm list",
@@ -19,7 +19,7 @@ OTHERS = {
 
 
 def quotes():
-    """Literals of the first column of the tables."""
+    """Return the literals in the first column of the troubleshooting tables."""
     text = (ROOT / "docs" / "troubleshooting.rst").read_text(encoding="utf-8")
     cells = re.findall(r"^   \* - (.*?)(?=^     - )", text, re.MULTILINE | re.DOTALL)
     return [
@@ -30,7 +30,7 @@ def quotes():
 
 
 def templates():
-    """Texts of the source, with ``...`` for what is filled in."""
+    """Return all string literals in kvd, with ``...`` for their placeholders."""
     found = []
     for path in (ROOT / "kvd").rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
@@ -50,23 +50,23 @@ def templates():
 TEMPLATES = templates()
 
 
-def test_the_page_quotes_log_lines():
+def test_troubleshooting_page_quotes_log_messages():
     assert len(quotes()) > 25
 
 
 @pytest.mark.parametrize("quote", [each for each in quotes() if each not in OTHERS])
-def test_every_quoted_line_is_in_the_source(quote):
+def test_every_quoted_message_exists_in_the_source(quote):
     words = quote.removeprefix("...").removesuffix("...").strip()
     assert [text for text in TEMPLATES if words in text]
 
 
 def titles(page):
-    """Headlines of a page."""
+    """Return the section titles of a documentation page."""
     text = (ROOT / page).read_text(encoding="utf-8")
     return re.findall(r"^(.+)\n[-=~]{3,}$", text, re.MULTILINE)
 
 
-def test_the_chapters_that_kvd_sends_a_reader_to_exist():
+def test_doc_sections_cited_in_messages_exist():
     cited = {
         found
         for text in TEMPLATES

@@ -1,10 +1,11 @@
 """
-Measures how long a turn of the reactor takes, whatever machine the test runs on.
+Measures the duration of reactor iterations, independently of machine speed.
 
-A turn is measured in processor time of its thread, and divided by what a fixed piece of
-work takes on the same machine: a busy or slow machine does both slowly.
-Where Python does the work, not a library, :func:`lines_of` counts what it executes, which is
-the same on all machines.
+An iteration's thread CPU time is divided by that of a fixed reference workload, which a
+busy or slow machine slows down equally.
+
+For pure Python work, :func:`lines_of` counts executed lines instead, which is the same
+on every machine.
 """
 
 from __future__ import annotations
@@ -18,29 +19,29 @@ from collections.abc import Callable, Iterator
 from typing import NoReturn
 
 Turn = Callable[[Callable[[], object]], None]
-"""Takes what one turn of the reactor does, and does it."""
+"""Runs and times a function that represents one reactor iteration."""
 
-# No turn of the reactor may take 50 ms, whatever a client or a peer sent. On a machine that
-# others use, too, measuring adds up to as much; what breaks the rule takes many times it.
+# No reactor iteration may take 50 ms, whatever a client or peer sends. The limit allows
+# as much again for noise on a shared machine. Real violations take many times longer.
 TURN_MAX_MS = 100
-_ATTEMPTS = 12  # to measure what seems to be above its limit
-_REFERENCE_MS = 5.0  # what _reference() takes on the machine that the bar was set on
-_ENDLESS_SECONDS = 30  # of processor time, for a turn that may have no end
+_ATTEMPTS = 12  # a result above the limit is measured again
+_REFERENCE_MS = 5.0  # the duration of _reference() on the reference machine
+_ENDLESS_SECONDS = 30  # the CPU time after which an iteration is considered hung
 
 
 class EndlessTurnError(Exception):
-    """The turn took 30 seconds of processor time and was ended by a signal."""
+    """Raised if a measured iteration is still running after 30 seconds of CPU time."""
 
 
 TURN_MAX_LINES = 500_000
-"""Lines of Python that one turn may execute: as many take about 50 ms."""
+"""The lines of Python that one iteration may execute, which take about 50 ms."""
 
 
 def lines_of(turn: Callable[[], object]) -> int:
     """
-    Count the lines of Python that a turn executes; each round of a loop counts.
+    Count the lines of Python that a function executes, including repetitions.
 
-    Native code counts for nothing, and so do modules that are compiled.
+    C code and compiled modules are not counted.
     """
     count = 0
 
@@ -60,11 +61,12 @@ def lines_of(turn: Callable[[], object]) -> int:
 
 def turn_ms(turn: Callable[[], object], *, limit: float = TURN_MAX_MS) -> float:
     """
-    The shortest of some runs of a turn, in milliseconds of the reference machine.
+    Return a function's best CPU time, in milliseconds on the reference machine.
 
-    :param turn: may be called up to 12 times and must do the same each time.
-    :param limit: is what the caller allows; a longer turn is measured again.
-    :raises EndlessTurnError: after 30 seconds of processor time.
+    :param turn: the function. It may be called up to 12 times, and must do the same
+        work each time.
+    :param limit: results at or above this are measured again.
+    :raises EndlessTurnError: after 30 seconds of CPU time.
     """
     return longest_turn_ms(lambda take: take(turn), limit=limit)
 
@@ -73,12 +75,12 @@ def longest_turn_ms(
     run: Callable[[Turn], object], *, limit: float = TURN_MAX_MS
 ) -> float:
     """
-    The longest of many turns, in milliseconds of the reference machine.
+    Return the longest of several iterations, in milliseconds on the reference machine.
 
-    :param run: may be called up to 12 times, with what takes its turns one by one, and must
-        do the same each time.
-    :param limit: is what the caller allows; a longer turn is measured again.
-    :raises EndlessTurnError: after 30 seconds of processor time.
+    :param run: called with a function through which it runs each iteration. It may be
+        called up to 12 times, and must do the same work each time.
+    :param limit: results at or above this are measured again.
+    :raises EndlessTurnError: after 30 seconds of CPU time.
     """
     shortest: list[float] = []
     for _ in range(_ATTEMPTS):
@@ -95,12 +97,12 @@ def longest_turn_ms(
 
 @functools.cache
 def _reference_seconds() -> float:
-    """Measured once, and again at the moment of each turn that seemed too long."""
+    """Time the reference workload. The cache is cleared when a result seems slow."""
     return min(_seconds(_reference) for _ in range(6))
 
 
 def _seconds(work: Callable[[], object]) -> float:
-    """Coverage sees none of it: counting lines takes longer than many of them."""
+    """Return a function's CPU time, with coverage tracing disabled as it is slow."""
     tracer = sys.gettrace()
     sys.settrace(None)
     begin = time.thread_time()
@@ -112,7 +114,7 @@ def _seconds(work: Callable[[], object]) -> float:
 
 
 def _reference() -> int:
-    """Small objects, a dictionary and bytes, as a turn of the server uses them."""
+    """Run a reference workload of small objects, dicts and bytes, like the server's."""
     known: dict[bytes, int] = {}
     for number in range(12_000):
         known[b"%d" % number] = number
@@ -122,7 +124,7 @@ def _reference() -> int:
 
 @contextlib.contextmanager
 def _ended_from_outside() -> Iterator[None]:
-    """Regular expressions and Python code notice a signal; both may have no end."""
+    """Interrupt a hung regular expression or Python loop with a CPU-time signal."""
 
     def end(_number: int, _frame: object) -> NoReturn:
         raise EndlessTurnError

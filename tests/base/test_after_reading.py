@@ -1,4 +1,4 @@
-"""Calls that wait until everything is read."""
+"""Tests for deferring callbacks until a batch of reads is complete."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from kvd.base.after_reading import AfterReading
 
 
-def test_what_reading_wants_done_comes_after_all_of_it():
+def test_callbacks_run_after_all_reads():
     clock = Clock()
     after, seen = AfterReading(clock), []
 
@@ -23,7 +23,7 @@ def test_what_reading_wants_done_comes_after_all_of_it():
     assert not clock.getDelayedCalls()
 
 
-def test_what_it_leads_to_comes_in_the_same_turn():
+def test_nested_callbacks_run_in_the_same_reactor_iteration():
     after, seen = AfterReading(Clock()), []
 
     def save():
@@ -34,7 +34,7 @@ def test_what_it_leads_to_comes_in_the_same_turn():
     assert seen == ["save", "send"]
 
 
-def test_without_reading_it_comes_in_the_next_turn():
+def test_callback_queued_outside_a_read_runs_in_next_iteration():
     clock = Clock()
     after, seen = AfterReading(clock), []
     after.call(partial(seen.append, 1))
@@ -48,7 +48,7 @@ def test_without_reading_it_comes_in_the_next_turn():
     assert seen == [1, 2, 3]
 
 
-def test_reading_does_what_waited_for_the_next_turn():
+def test_read_also_runs_callbacks_queued_earlier():
     clock = Clock()
     after, seen = AfterReading(clock), []
     after.call(partial(seen.append, 1))
@@ -58,7 +58,7 @@ def test_reading_does_what_waited_for_the_next_turn():
     assert seen == ["read", 1]
 
 
-def test_a_bug_in_one_leaves_the_others_their_turn(logged_failures):
+def test_failing_callback_does_not_prevent_the_others(logged_failures):
     after, seen = AfterReading(Clock()), []
 
     def fail():
@@ -76,7 +76,7 @@ def test_a_bug_in_one_leaves_the_others_their_turn(logged_failures):
     logged_failures.clear()
 
 
-def test_reading_inside_of_reading_loses_nothing():
+def test_nested_read_loses_no_callbacks():
     after, seen = AfterReading(Clock()), []
 
     def read():

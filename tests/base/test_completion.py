@@ -1,4 +1,4 @@
-"""Waiting without taking the result."""
+"""Tests for waiting on a Deferred without consuming its result."""
 
 from twisted.internet.defer import fail, succeed
 

@@ -1,13 +1,13 @@
-"""Values and the ranges that they fall into."""
+"""Tests for histograms and peak trackers."""
 
 from kvd.base.histogram import Histogram, Peak, exponential_bounds
 
 
-def test_each_bound_is_twice_the_one_before():
+def test_exponential_bounds_double_each_time():
     assert exponential_bounds(0.5, 4) == (0.5, 1.0, 2.0, 4.0)
 
 
-def test_a_value_on_a_bound_belongs_below_it():
+def test_bucket_upper_bounds_are_inclusive():
     histogram = Histogram((1.0, 2.0))
     for value in (0.5, 1.0, 1.5, 2.0, 2.5, 100.0):
         histogram.observe(value)
@@ -15,7 +15,7 @@ def test_a_value_on_a_bound_belongs_below_it():
     assert histogram.total == 107.5
 
 
-def test_a_peak_begins_again_when_it_is_read():
+def test_peak_resets_when_read():
     peak = Peak()
     for value in (1.0, 3.0, 2.0):
         peak.observe(value)

@@ -1,4 +1,4 @@
-"""The sorted map, beside a dictionary that is sorted for each question."""
+"""Tests that compare ``SortedMap`` with a plain dict that is sorted on every query."""
 
 from __future__ import annotations
 
@@ -48,12 +48,12 @@ def between(model, least, end):
     st.integers(1, 9),
 )
 @pytest.mark.slow
-def test_it_is_a_sorted_dictionary(changes, least, end, most):
+def test_sorted_map_matches_a_sorted_dict_model(changes, least, end, most):
     compare(changes, least, end, most)
 
 
 @pytest.mark.parametrize("changes", REMOVALS)
-def test_parts_of_runs_and_whole_ones_are_removed(changes):
+def test_range_removal_handles_partial_and_whole_runs(changes):
     compare([("put", key, key) for key in range(10)] + changes, 0, None, 9)
 
 
@@ -91,7 +91,7 @@ def compare(changes, least, end, most):
 
 
 @pytest.mark.parametrize("gone", [range(0), range(1), range(4), range(9), range(4, 9)])
-def test_a_key_that_was_found_is_put_at_its_place_wherever_that_is_now(gone):
+def test_put_after_get_works_when_the_key_has_moved(gone):
     keys = SortedMap()
     for key in range(9):
         keys.put(key, "old")

@@ -1,4 +1,4 @@
-"""Periodic work: when it runs, and how it ends."""
+"""Tests for scheduling and stopping periodic tasks."""
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 from kvd.base.timers import Timers, align_timers
 
 
-def test_functions_are_repeated_until_all_are_stopped():
+def test_tasks_repeat_until_timers_are_stopped():
     clock, done = Clock(), []
     timers = Timers(clock, done.append)
     timers.every(2, lambda: done.append("slow"))
@@ -20,7 +20,7 @@ def test_functions_are_repeated_until_all_are_stopped():
     assert not clock.getDelayedCalls()
 
 
-def test_a_failure_is_told_and_ends_its_function_alone():
+def test_failing_task_is_reported_and_only_that_task_stops():
     clock, failures, done = Clock(), [], []
     timers = Timers(clock, failures.append)
     timers.every(1, lambda: 1 / 0)
@@ -32,7 +32,7 @@ def test_a_failure_is_told_and_ends_its_function_alone():
     timers.stop()
 
 
-def test_a_function_may_stop_the_timers_at_its_first_call():
+def test_task_can_stop_the_timers_on_its_first_call():
     clock = Clock()
     timers = Timers(clock, print)
     timers.every(1, timers.stop, now=True)
@@ -40,12 +40,12 @@ def test_a_function_may_stop_the_timers_at_its_first_call():
 
 
 @pytest.mark.parametrize("seconds", [0, -1])
-def test_an_interval_is_above_zero(seconds):
+def test_non_positive_interval_is_rejected(seconds):
     with pytest.raises(ValueError, match="interval"):
         Timers(Clock(), print).every(seconds, print)
 
 
-def test_calls_for_which_it_is_too_late_are_left_out():
+def test_missed_intervals_are_skipped():
     clock, times = Clock(), []
     timers = Timers(clock, times.append)
     timers.every(2, lambda: times.append(clock.seconds()))
@@ -54,7 +54,7 @@ def test_calls_for_which_it_is_too_late_are_left_out():
     timers.stop()
 
 
-def test_rounding_lets_no_function_run_twice_at_one_time():
+def test_float_rounding_never_runs_a_task_twice_at_once():
     clock, times = Clock(), []
     clock.advance(1e6 + 0.3)
     timers = Timers(clock, times.append)
@@ -66,7 +66,7 @@ def test_rounding_lets_no_function_run_twice_at_one_time():
 
 
 @pytest.mark.parametrize("end", ["result", "failure", "stop"])
-def test_a_deferred_of_the_function_is_waited_for(end):
+def test_task_is_not_repeated_until_its_deferred_fires(end):
     clock, failures, results = Clock(), [], []
     timers = Timers(clock, failures.append)
     timers.every(1, lambda: results.append(Deferred()) or results[-1])
@@ -85,7 +85,7 @@ def test_a_deferred_of_the_function_is_waited_for(end):
 
 
 @pytest.mark.parametrize(("is_aligned", "turns"), [(False, 3), (True, 1)])
-def test_aligned_timers_share_their_turns_whenever_they_began(is_aligned, turns):
+def test_aligned_timers_fire_together_regardless_of_start_time(is_aligned, turns):
     clock, times = Clock(), []
     clock.advance(7.013)
     if is_aligned:
@@ -96,7 +96,8 @@ def test_aligned_timers_share_their_turns_whenever_they_began(is_aligned, turns)
         timers.every(seconds, lambda: times.append(round(clock.seconds() * 1000)))
     while clock.seconds() < 12:
         due = clock.getDelayedCalls()[0].getTime()
-        clock.advance(due - clock.seconds() + 1e-6)  # as a reactor, a little late
+        # slightly late, like a real reactor
+        clock.advance(due - clock.seconds() + 1e-6)
     late = [each for each in times if 10_000 <= each < 11_000]
     assert len(late) == 10 + 5 + 1
     assert len({each % 100 for each in late}) == turns

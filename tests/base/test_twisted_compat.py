@@ -91,7 +91,7 @@ def private_uses(nodes, inherited=frozenset()):
                 yield text
 
 
-def test_no_other_module_uses_a_private_name():
+def test_only_twisted_compat_uses_private_library_names():
     sources = {
         path.relative_to(ROOT).as_posix(): nodes_of(path.read_text(encoding="utf-8"))
         for package in ("kvd", "twisted")
@@ -178,7 +178,7 @@ def test_tls_is_rejected_at_startup_if_twisted_lacks_a_name(monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["HTTP11ClientProtocol", "_HTTP11ClientFactory"])
-def test_no_http_client_is_made_if_twisted_lacks_a_name(monkeypatch, name):
+def test_http_client_is_rejected_if_twisted_lacks_a_private_name(monkeypatch, name):
     compat._guarded_factory.cache_clear()
     monkeypatch.setattr(client, name, None)
     with pytest.raises(ConfigError, match="not supported: the HTTP client needs"):

@@ -24,7 +24,7 @@ def needs_text(name):
         (["--on=false"], ("on", "false"), []),
     ],
 )
-def test_a_flag_takes_the_next_word_only_if_it_needs_one(words, flag, rest):
+def test_flag_consumes_next_argument_only_if_it_takes_a_value(words, flag, rest):
     assert pop_flag(words, needs_text) == flag
     assert words == rest
 
@@ -38,12 +38,12 @@ def test_a_flag_takes_the_next_word_only_if_it_needs_one(words, flag, rest):
         (["--name"], "flag needs an argument: -name"),
     ],
 )
-def test_a_flag_that_cannot_be_read_is_refused_in_gos_words(words, problem):
+def test_invalid_flag_is_rejected_with_go_error_message(words, problem):
     with pytest.raises(FlagError, match=problem):
         pop_flag(words, needs_text)
 
 
 @pytest.mark.parametrize("word", ["a", "-", "--", ""])
-def test_a_word_without_a_dash_and_a_name_is_no_flag(word):
+def test_argument_without_dash_and_name_is_not_a_flag(word):
     with pytest.raises(NotAFlag):
         pop_flag([word], needs_text)

@@ -1,4 +1,4 @@
-"""JSON read as Go reads it."""
+"""Tests for parsing JSON the way Go unmarshals it into a struct."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kvd.base.gocompat.json_struct import BadDocumentError, Struct
 MEMBER: Struct = {"peerURLs": list}
 ROLE: Struct = {"role": str, "grant": {"read": list}}
 
-# Etcd 3.4.23 refused each of them.
+# etcd 3.4.23 rejected each of these.
 MISTAKES = [
     b"",
     b" \t\r\n",
@@ -77,7 +77,7 @@ MISTAKES = [
 
 
 @pytest.mark.parametrize("data", MISTAKES, ids=repr)
-def test_what_is_no_json_for_go_is_refused(data):
+def test_json_that_go_rejects_is_rejected(data):
     with pytest.raises(BadDocumentError, match=r"^invalid JSON: "):
         json_struct.read(data, depth_max=9)
 
@@ -98,7 +98,7 @@ TYPES = [
 
 
 @pytest.mark.parametrize("text", TYPES, ids=repr)
-def test_a_value_of_another_type_is_refused(text):
+def test_value_of_wrong_type_is_rejected(text):
     document = json_struct.read(text.encode(), depth_max=9)
     with pytest.raises(
         BadDocumentError, match=r"^(the document|peerURLs): expected an? "
@@ -115,7 +115,7 @@ def peer_urls(text: bytes | str) -> list[str] | None:
     return fields(text).get("peerURLs")
 
 
-def test_names_match_in_any_case_and_others_are_ignored():
+def test_field_names_are_case_insensitive_and_unknown_ones_ignored():
     assert peer_urls('{"a":{"peerURLs":1},"peerURLs":["x"],"peer":1}') == ["x"]
     assert peer_urls('{"PeerUrls":["x"]}') == ["x"]
     assert peer_urls('{"peerURL\u017f":["x"]}') == ["x"]  # a long s, as Go folds it
@@ -123,13 +123,13 @@ def test_names_match_in_any_case_and_others_are_ignored():
     assert peer_urls("{}") is None
 
 
-def test_the_name_as_it_is_written_goes_before_one_in_another_case():
+def test_exact_field_name_wins_over_case_insensitive_match():
     both: Struct = {"A": str, "a": str}
     given = fields('{"a":"1","A":"2"}', both)
     assert (given.get("a", ""), given.get("A", "")) == ("1", "2")
 
 
-def test_null_is_nothing():
+def test_json_null_leaves_field_unset():
     assert peer_urls("null") is None
     assert peer_urls('{"peerURLs":null}') is None
     assert peer_urls('{"peerURLs":[]}') == []
@@ -141,7 +141,7 @@ def test_null_is_nothing():
     assert fields("{}", ROLE).get("role", "") == ""
 
 
-def test_the_last_of_a_name_counts():
+def test_last_duplicate_field_wins():
     assert peer_urls('{"peerURLs":["a","b"],"PEERURLS":["c"]}') == ["c"]
     # Go reuses the list.
     assert peer_urls('{"peerURLs":["a","b"],"peerURLs":[null,"c",null]}') == [
@@ -151,7 +151,7 @@ def test_the_last_of_a_name_counts():
     ]
 
 
-def test_structs_in_structs():
+def test_nested_structs_are_decoded():
     given = fields('{"grant":{"read":["a"]},"Grant":{"READ":["b"],"x":1}}', ROLE)
     inner = given.get("grant")
     assert inner is not None
@@ -165,7 +165,7 @@ def test_structs_in_structs():
         fields('{"role":7}', ROLE)
 
 
-def test_what_is_no_character_is_replaced():
+def test_invalid_unicode_becomes_replacement_character():
     assert peer_urls(b'{"peerURLs":["\xff\xfe","\xed\xa0\x80"]}') == [
         "\ufffd" * 2,
         "\ufffd" * 3,
@@ -177,7 +177,7 @@ def test_what_is_no_character_is_replaced():
     ]
 
 
-def test_only_the_first_document_is_read_when_that_is_asked_for():
+def test_read_first_ignores_data_after_the_document():
     assert json_struct.read_first(b' {"a":1} trailing', depth_max=9) == [("a", 0)]
     with pytest.raises(BadDocumentError):
         json_struct.read(b'{"a":1} trailing', depth_max=9)
@@ -185,8 +185,8 @@ def test_only_the_first_document_is_read_when_that_is_asked_for():
         json_struct.read_first(b"", depth_max=9)
 
 
-def test_a_long_number_costs_no_more_than_its_digits():
-    # Python's int() refuses so many digits, and takes its time for them.
+def test_huge_number_is_accepted_without_being_converted():
+    # Python's int() rejects this many digits, and would be slow to parse them.
     assert json_struct.read(b"9" * 100_000, depth_max=9) == 0
 
 
@@ -197,7 +197,7 @@ pieces = st.one_of(
 
 
 @given(st.lists(pieces, max_size=12).map("".join))
-def test_what_python_takes_is_taken_and_what_it_refuses_is_refused(text):
+def test_parser_accepts_the_same_input_as_json_loads(text):
     data = text.encode()
     try:
         json.loads(text)

@@ -1,4 +1,4 @@
-"""Small rules of Go's standard library."""
+"""Tests for Go-compatible string handling, header parsing and chunked decoding."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ HEX = "0123456789abcdefABCDEF"
         (-1_500 * MS, "-1.5s"),
     ],
 )
-def test_a_duration_is_shown_as_by_go(nanoseconds, shown):
+def test_duration_is_formatted_like_go(nanoseconds, shown):
     assert strings.duration(nanoseconds) == shown
 
 
@@ -54,13 +54,13 @@ def test_a_duration_is_shown_as_by_go(nanoseconds, shown):
         ("\U000e0001😀".encode(), '"\\U000e0001😀"'),
     ],
 )
-def test_a_string_is_quoted_as_by_go(data, shown):
+def test_string_is_quoted_like_go(data, shown):
     assert strings.quote(data) == shown
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.text(alphabet="/.ab", max_size=20))
-def test_a_path_is_cleaned_as_posixpath_does(path):
+def test_clean_path_matches_posixpath_normpath(path):
     path = f"/{path}"
     clean = strings.clean_path(path.encode()).decode()
     slow = "/" + posixpath.normpath(path).lstrip("/")
@@ -73,7 +73,7 @@ def test_a_path_is_cleaned_as_posixpath_does(path):
 
 @settings(max_examples=100, deadline=None)
 @given(st.binary(max_size=30))
-def test_what_is_escaped_is_unescaped_again(data):
+def test_escape_path_round_trips_through_unescape(data):
     assert strings.unescape(strings.escape_path(data).encode()) == data
 
 
@@ -87,7 +87,7 @@ def escaped_slowly(data: bytes, as_is: Collection[int]) -> str:
 
 @settings(max_examples=100, deadline=None)
 @given(st.binary() | st.text(alphabet="\n\r\t =#%.3D2Eä", max_size=200).map(str.encode))
-def test_bytes_are_escaped_one_by_one(data):
+def test_escaping_matches_bytewise_reference_implementation(data):
     assert strings.escape_path(data) == escaped_slowly(data, PATH_AS_IS)
     assert strings.escape_query(data) == escaped_slowly(data, VISIBLE)
 
@@ -95,16 +95,14 @@ def test_bytes_are_escaped_one_by_one(data):
 @pytest.mark.parametrize(
     "unit", [b"\xff", b"a\xff", b"#", b"%", b"!\"%'()*<>?[\\]^`{|}"]
 )
-def test_what_is_long_is_escaped_within_a_turn(unit):
+def test_escaping_one_mib_does_not_block_the_reactor(unit):
     data = unit * (MIB // len(unit))
     assert turn_ms(lambda: strings.escape_path(data)) < TURN_MAX_MS
     assert turn_ms(lambda: strings.escape_query(data)) < TURN_MAX_MS
 
 
 def unescaped_slowly(data: bytes) -> bytes | str:
-    """
-    The text as ``url.QueryUnescape`` reads it, sign by sign, or the first bad escape.
-    """
+    """Decode escapes byte by byte like Go, returning the result or an error message."""
     out = bytearray()
     at = 0
     while at < len(data):
@@ -122,7 +120,7 @@ def unescaped_slowly(data: bytes) -> bytes | str:
 
 @settings(max_examples=200, deadline=None)
 @given(st.text(alphabet="%%%%==4aF\r\n_ .", max_size=16))
-def test_escapes_are_read_as_go_reads_them(text):
+def test_unescape_matches_go_reference_implementation(text):
     data = text.encode()
     try:
         meant: bytes | str = strings.unescape(data)
@@ -131,7 +129,7 @@ def test_escapes_are_read_as_go_reads_them(text):
     assert meant == unescaped_slowly(data)
 
 
-def test_lines_of_a_chunked_body_are_bounded():
+def test_chunk_size_lines_and_trailers_have_size_limits():
     body = ChunkedBody()
     assert body.feed(b"1;" + b"x" * 5_000, limit=9) == b""
     assert body.problem == "header line too long"
@@ -143,7 +141,7 @@ def test_lines_of_a_chunked_body_are_bounded():
     assert body.complete
 
 
-def test_usual_header_blocks_are_remembered_but_not_all():
+def test_header_cache_is_bounded_and_skips_unusual_blocks():
     blocks = HeaderBlockCache(count_max=500)
     first = blocks.parse(b"Host: a", False)
     assert blocks.known == {b"Host: a": first}
@@ -158,7 +156,7 @@ def test_usual_header_blocks_are_remembered_but_not_all():
     assert len(blocks.known) == size
 
 
-def test_a_refused_block_is_refused_again():
+def test_rejected_header_block_is_not_cached():
     blocks = HeaderBlockCache(count_max=500)
     for _ in range(2):
         with pytest.raises(RequestRejected):
@@ -167,14 +165,14 @@ def test_a_refused_block_is_refused_again():
 
 
 @pytest.mark.parametrize("digits", ["9223372036854775808", "9" * 20])
-def test_a_length_beyond_63_bits_is_refused(digits):
+def test_content_length_beyond_63_bits_is_rejected(digits):
     with pytest.raises(RequestRejected):
         HeaderBlockCache(count_max=9).parse(
             f"Host: a\r\nContent-Length: {digits}".encode(), False
         )
 
 
-def test_whole_chunks_are_counted_as_they_come():
+def test_complete_chunks_count_toward_the_body_limit():
     body = ChunkedBody()
     for _ in range(4):
         assert body.feed(b"1\r\na\r\n2\r\nbc\r\n", limit=9) == b""
@@ -182,8 +180,8 @@ def test_whole_chunks_are_counted_as_they_come():
     assert len(body.data) == 12
 
 
-# Each fills the greatest head that a client may send. Fault 1: with the first, 138 bytes
-# were enough to end a member, since a backslash and what follows matched in two ways.
+# Each value fills the largest allowed header. The first once hung a member with only
+# 138 bytes, because a backslash sequence could match the pattern in two ways.
 HOSTILE_MEDIA_TYPES = [
     b'a/b; a="' + b"\\(" * (MIB // 2),
     b'a/b; a="' + b"\\" * MIB,
@@ -197,7 +195,7 @@ HOSTILE_MEDIA_TYPES = [
 
 
 @pytest.mark.parametrize("value", HOSTILE_MEDIA_TYPES, ids=lambda value: value[:12])
-def test_a_content_type_of_a_mebibyte_is_parsed_in_one_turn(value):
+def test_parsing_huge_content_type_does_not_block_the_reactor(value):
     def parse() -> None:
         with contextlib.suppress(strings.MediaTypeError):
             strings.media_type(value)
@@ -209,7 +207,7 @@ SPECIAL = b'()<>@,;:\\"/[]?='
 
 
 def quoted_end(text: bytes) -> int | None:
-    """The loop of Go's ``mime.consumeValue``: the end of a quoted string, or None."""
+    """Find the end of a quoted string like Go's ``mime.consumeValue``, or None."""
     at = 1
     while at < len(text):
         if text[at] == ord('"'):
@@ -224,7 +222,7 @@ def quoted_end(text: bytes) -> int | None:
 
 @settings(max_examples=200, deadline=None)
 @given(st.text(alphabet='\\\\\\""(x\n', max_size=12))
-def test_a_quoted_parameter_ends_where_go_ends_it(text):
+def test_quoted_media_type_parameter_ends_where_go_ends_it(text):
     value = f'"{text}'.encode()
     _, problem = strings.media_type(b"a/b; a=" + value)
     end = quoted_end(value)
@@ -232,7 +230,7 @@ def test_a_quoted_parameter_ends_where_go_ends_it(text):
     assert bool(problem) == (rest not in {b"", b";"})
 
 
-def test_more_parameters_of_a_content_type_than_a_thousand_are_bad_ones():
+def test_content_type_with_over_1000_parameters_is_invalid():
     parameters = [b";a%d=b" % number for number in range(1001)]
     assert strings.media_type(b"a/b" + b"".join(parameters[:1000])) == (b"a/b", "")
     kind, problem = strings.media_type(b"a/b" + b"".join(parameters))

@@ -1,4 +1,4 @@
-"""Addresses of URLs, and peer URLs as etcd 3.4.23 accepted, showed and refused each."""
+"""Tests for URL comparison, and for peer URL validation against etcd 3.4.23's."""
 
 from __future__ import annotations
 
@@ -129,25 +129,25 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("url", "shown"), TAKEN, ids=ascii)
-def test_a_url_is_shown_as_go_prints_it(url, shown):
+def test_peer_url_is_normalized_like_go(url, shown):
     assert peer_urls([url]) == (shown,)
     assert peer_urls([shown]) == (shown,)
 
 
 @pytest.mark.parametrize("url", REFUSED, ids=ascii)
-def test_a_bad_url_is_refused_and_named(url):
+def test_invalid_peer_url_is_rejected_and_named_in_the_error(url):
     with pytest.raises(BadUrlError) as caught:
         peer_urls(["http://a:1", url, "bad"])
     assert str(caught.value).endswith(f", and no path): {url}")
 
 
-def test_there_must_be_one():
+def test_empty_peer_url_list_is_rejected():
     with pytest.raises(BadUrlError, match=r"^no valid URLs given$"):
         peer_urls([])
 
 
-def test_a_member_has_no_more_of_them_than_a_list_can_bear():
-    """Each list of the members has all of them, and each member keeps it."""
+def test_total_length_of_peer_urls_is_limited():
+    """Every member list includes all peer URLs, and every member stores that list."""
     room = 4096 - len("http://:1")
     assert peer_urls([f"http://{'a' * room}:1"])
     for urls in ([f"http://{'a' * (room + 1)}:1"], ["http://a:1"] * 410):
@@ -155,7 +155,7 @@ def test_a_member_has_no_more_of_them_than_a_list_can_bear():
             peer_urls(urls)
 
 
-def test_urls_are_sorted_by_their_bytes_and_repetitions_stay():
+def test_peer_urls_are_sorted_bytewise_and_duplicates_are_kept():
     assert peer_urls(["http://b:1", "http://a:1", "http://b:1", "HTTP://B:1"]) == (
         "http://B:1",
         "http://a:1",
@@ -171,7 +171,7 @@ escapes = st.sampled_from(["http://", "%25", "%c3", "%zz", "%"])
 
 
 @given(st.lists(st.one_of(pieces, escapes)).map("".join))
-def test_any_text_is_taken_or_refused_and_what_is_taken_stays_as_it_is(text):
+def test_peer_url_normalization_is_idempotent(text):
     try:
         shown = peer_urls([f"http://{text}"])
     except BadUrlError:
@@ -192,7 +192,7 @@ def test_any_text_is_taken_or_refused_and_what_is_taken_stays_as_it_is(text):
         ("http://[fe80::5%25lo]:1", "http://[fe80::5%25eth0]:1", False),
     ],
 )
-def test_urls_of_one_port_lead_to_one_place(one, other, same):
+def test_equivalent_urls_have_equal_addresses(one, other, same):
     assert (parse_address(one) == parse_address(other)) is same
 
 
@@ -200,5 +200,5 @@ def test_urls_of_one_port_lead_to_one_place(one, other, same):
     ("host", "address"),
     [("localhost", "127.0.0.1"), ("fd:0::1", "fd::1"), ("a.example", ""), ("", "")],
 )
-def test_a_name_but_localhost_is_no_address(host, address):
+def test_normalize_ip_resolves_no_name_except_localhost(host, address):
     assert normalize_ip(host) == address

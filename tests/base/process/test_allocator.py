@@ -1,4 +1,4 @@
-"""Memory of large values that was freed is the system's again."""
+"""Tests that freed memory is returned to the operating system."""
 
 from __future__ import annotations
 
@@ -40,7 +40,9 @@ print(resident() - before)
 
 
 def left(how: str, program: str = LARGE) -> int:
-    """MiB that a process keeps of 20 that it freed, with something small behind them."""
+    """
+    Return how many MiB a process retains after freeing 20 MiB below a small block.
+    """
     done = subprocess.run(
         [sys.executable, "-c", BEGINNING + program, how],
         capture_output=True,
@@ -51,19 +53,19 @@ def left(how: str, program: str = LARGE) -> int:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
-def test_a_large_piece_is_given_back_whatever_lies_behind_it():
+def test_large_block_is_released_despite_a_later_small_allocation():
     assert left("set") < 2
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
-def test_without_the_limits_freed_memory_is_kept():
+def test_default_malloc_settings_retain_freed_memory():
     if left("as it is") < 2:
         pytest.skip("this C library gives it back by itself")
     assert left("as it is") >= 20
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="asks glibc")
-def test_gaps_are_given_back_unless_the_process_is_large_and_the_last_search_was_slow():
+def test_heap_trim_is_skipped_only_in_large_process_after_slow_trim():
     assert left("256 0.1 1", GAPS) < 6
     assert left("20 0.001 1", GAPS) < 6
     assert left("20 0.1 100", GAPS) > 16

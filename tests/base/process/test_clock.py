@@ -1,4 +1,4 @@
-"""Time that does not go back."""
+"""Tests for switching a reactor to a monotonic clock."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kvd.base.process.clock import use_monotonic_clock
 
 
 class Hand:
-    """A clock that is set by hand."""
+    """A clock function whose time the test sets."""
 
     def __init__(self, now):
         self.now = now
@@ -52,20 +52,20 @@ def test_reactor_clock_is_monotonic(reactor):
     assert beats == ["beat"]
 
 
-def test_without_it_a_wall_clock_set_back_stops_the_heartbeats(reactor):
-    """The planted bug: T01 fails when nothing is installed."""
+def test_setting_wall_clock_back_stops_timers_on_a_default_reactor(reactor):
+    """This control shows that the test above fails without the monotonic clock."""
     assert heartbeats_after_the_wall_is_set_back(reactor, install=False) == []
 
 
 @pytest.mark.parametrize("start", [50.0, 2_000_000.0])
-def test_what_is_scheduled_already_keeps_its_remaining_time(reactor, start):
+def test_existing_timers_keep_their_remaining_delay(reactor, start):
     wall, monotonic = Hand(1_000_000.0), Hand(start)
     reactor.seconds = wall
     fired = []
     for delay in (7, 3, 9, 1, 5, 8, 2):
         reactor.callLater(delay, fired.append, delay)
     reactor.callLater(4, fired.append, "never").cancel()
-    reactor.runUntilCurrent()  # moves them from the new ones into the heap
+    reactor.runUntilCurrent()  # moves the new calls into the reactor's heap
     postponed = reactor.callLater(1, fired.append, 6)
     postponed.delay(5)
     use_monotonic_clock(reactor, monotonic)
@@ -77,12 +77,12 @@ def test_what_is_scheduled_already_keeps_its_remaining_time(reactor, start):
     assert postponed.seconds is monotonic
 
 
-def test_the_clock_goes_on_while_the_machine_sleeps(reactor, monkeypatch):
-    """Others take over meanwhile, so a process must notice the time that it slept."""
+def test_clock_keeps_counting_during_suspend(reactor, monkeypatch):
+    """Other members take over during a suspend, so the process must notice it."""
     now = {time.CLOCK_MONOTONIC: 50.0, time.CLOCK_BOOTTIME: 50.0}
     monkeypatch.setattr("time.clock_gettime", now.__getitem__)
     monkeypatch.setattr("time.monotonic", lambda: now[time.CLOCK_MONOTONIC])
-    anew = runpy.run_path(clock.__file__)  # it takes the clock when it is imported
+    anew = runpy.run_path(clock.__file__)  # the module binds the clock at import time
     anew["use_monotonic_clock"](reactor)
     told = []
     reactor.callLater(20, told.append, "lost")

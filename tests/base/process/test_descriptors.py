@@ -1,4 +1,4 @@
-"""The limit of file descriptors of a process, and their division."""
+"""Tests for raising the file descriptor limit and dividing it among its uses."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvd.base.process.descriptors import (
 
 
 class Descriptors:
-    """A limit as the kernel keeps it."""
+    """A fake of the kernel's soft and hard file descriptor limits."""
 
     def __init__(self, soft, hard, *, refusal=None):
         self.now = (soft, hard)
@@ -44,26 +44,26 @@ NO_LIMIT = resource.RLIM_INFINITY
         ((1024, NO_LIMIT), (2000, NO_LIMIT), 2000),
         ((1024, 1500), (1500, 1500), 1500),
         ((1024, 1024), (1024, 1024), 1024),
-        # Enough already: never lowered.
+        # A sufficient limit is never lowered.
         ((2000, 4096), (2000, 4096), 2000),
         ((4096, 4096), (4096, 4096), 2000),
         ((NO_LIMIT, NO_LIMIT), (NO_LIMIT, NO_LIMIT), 2000),
     ],
 )
-def test_descriptors_are_taken_as_needed_and_allowed(before, after, allowed):
+def test_soft_limit_is_raised_as_needed_up_to_the_hard_limit(before, after, allowed):
     descriptors = Descriptors(*before)
     assert raise_descriptor_limit(2000, descriptors.limits) == allowed
     assert descriptors.now == after
 
 
 @pytest.mark.parametrize("refusal", [PermissionError(1, "no"), ValueError("no")])
-def test_a_limit_that_cannot_be_raised_stays(refusal):
+def test_limit_is_unchanged_if_setrlimit_fails(refusal):
     descriptors = Descriptors(1024, 4096, refusal=refusal)
     assert raise_descriptor_limit(2000, descriptors.limits) == 1024
     assert descriptors.now == (1024, 4096)
 
 
-def test_the_limits_are_the_processs_own():
+def test_limits_default_to_the_real_rlimit_functions():
     assert Limits().get(resource.RLIMIT_NOFILE) == resource.getrlimit(
         resource.RLIMIT_NOFILE
     )
@@ -73,12 +73,12 @@ def test_the_limits_are_the_processs_own():
 @pytest.mark.parametrize(
     ("had", "clients", "handshakes", "room"),
     [
-        # Without TLS: half, until that is more than the member ever needs.
+        # Without TLS, clients get half, or everything beyond the reserved descriptors.
         (256, 10_000, 0, (128, 1)),
         (512, 10_000, 0, (256, 1)),
         (1024, 10_000, 0, (524, 1)),
         (256, 100, 0, (100, 1)),
-        # With it both fit, as the defaults do to each other.
+        # With TLS, clients and handshakes share in the ratio of their defaults.
         (1024, 10_000, 1000, (477, 47)),
         (1024, 477, 1000, (477, 47)),
         (1024, 20, 1000, (20, 504)),
@@ -86,13 +86,15 @@ def test_the_limits_are_the_processs_own():
         (4, 10_000, 1000, (2, 1)),
     ],
 )
-def test_few_descriptors_are_shared_out(had, clients, handshakes, room):
+def test_scarce_descriptors_are_divided_between_clients_and_handshakes(
+    had, clients, handshakes, room
+):
     found = divide_descriptors(
         had, clients=clients, handshakes=handshakes, sockets_per_client=1
     )
     assert found == ConnectionLimits(clients=room[0], handshakes=room[1])
 
 
-def test_a_client_of_a_proxy_takes_two():
+def test_proxy_client_needs_two_descriptors():
     room = divide_descriptors(1024, clients=10_000, handshakes=0, sockets_per_client=2)
     assert room.clients == 262

@@ -1,4 +1,4 @@
-"""The collector's pauses, measured by its own calls."""
+"""Tests for measuring and limiting garbage collector pauses."""
 
 import gc
 
@@ -9,7 +9,7 @@ from kvd.base.process.gc_pauses import LONG_SECONDS, WORK_SECONDS, YOUNG_MAX, Gc
 
 @pytest.fixture(autouse=True)
 def _thresholds():
-    """Restore the process's own, which long and short pauses change."""
+    """Restore the garbage collector's thresholds, which ``GcPauses`` changes."""
     before = gc.get_threshold()
     yield
     gc.set_threshold(*before)
@@ -38,7 +38,7 @@ def test_begin_registers_one_collector_callback():
     assert sum(pauses.seconds[1].counts) == 1
 
 
-def test_the_collector_comes_sooner_while_it_takes_long():
+def test_gc_threshold_drops_after_slow_collections_and_recovers():
     now = [0.0]
     pauses = GcPauses(lambda: now[0])
     young = []
@@ -55,7 +55,7 @@ def test_the_collector_comes_sooner_while_it_takes_long():
     assert young[-1] == YOUNG_MAX
 
 
-def test_after_much_work_without_a_collection_there_is_one(monkeypatch):
+def test_collection_is_forced_after_much_cpu_time_without_one(monkeypatch):
     worked, collected, counts = [0.0], [], [0, 0, 7]
     monkeypatch.setattr(gc, "collect", collected.append)
     monkeypatch.setattr(gc, "get_count", lambda: counts)

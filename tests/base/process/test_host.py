@@ -1,4 +1,4 @@
-"""Clock, signals, collector and exit status of a member's process."""
+"""Tests for a member process's signals, garbage collector and exit status."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_loop_stall_watchdog():
     watchdog.stop()
     assert watchdog.stalls == 1
     assert watchdog.longest_seconds == pytest.approx(1.0)
-    assert sum(watchdog.lag_seconds.counts) == 6  # 1.1 s are one look
+    assert sum(watchdog.lag_seconds.counts) == 6  # the 1.1 s stall is a single sample
     assert watchdog.lag_seconds.total == pytest.approx(1.2)
     (line,) = lines
     assert line["log_level"].name == "warn"
@@ -44,7 +44,7 @@ def test_loop_stall_watchdog():
     assert clock.getDelayedCalls() == []
 
 
-def test_the_supervisor_is_told_that_clients_are_answered():
+def test_supervisor_is_notified_of_waiting_and_readiness():
     said = []
     process = Standalone(FakeReactor(), notify=said.append)
     process.waiting("kvd2")
@@ -57,7 +57,7 @@ def test_the_supervisor_is_told_that_clients_are_answered():
     assert said == expected
 
 
-def test_a_supervisor_that_is_gone_is_no_reason_to_stop():
+def test_failure_to_notify_supervisor_only_logs_a_warning():
     def gone(words):
         raise FileNotFoundError(2, "no such file", "/run/notify")
 
@@ -97,7 +97,7 @@ class FakeReactor(Clock):
 
 @pytest.fixture
 def restored():
-    """Undo afterwards what Standalone changes in the process."""
+    """Restore the process-wide settings that ``Standalone`` changes."""
     switch, thresholds = sys.getswitchinterval(), gc.get_threshold()
     observers = list(globalLogPublisher._observers)
     callbacks = list(gc.callbacks)
@@ -117,7 +117,7 @@ def restored():
 
 
 @pytest.mark.usefixtures("restored")
-def test_sigterm_stops_the_reactor_and_is_not_what_ends_the_process():
+def test_sigterm_stops_the_reactor_with_exit_status_0():
     reactor = FakeReactor()
     process = Standalone(reactor)
     process.prepare()
@@ -136,17 +136,18 @@ def test_sigterm_stops_the_reactor_and_is_not_what_ends_the_process():
     assert process._pauses._collected_at is None
     (timer,) = reactor.calls
     timer.func()
-    assert process._pauses._collected_at is not None  # it has called catch_up
+    assert process._pauses._collected_at is not None  # collect_if_overdue ran
 
 
 @pytest.mark.usefixtures("restored")
-def test_a_signal_before_the_reactor_runs_stops_it_when_it_does():
+def test_signal_before_reactor_start_stops_it_once_running():
     reactor = FakeReactor(running=False)
     process = Standalone(reactor)
     process.prepare()
     atexit.unregister(process._set_exit_status)
     os.kill(os.getpid(), signal.SIGTERM)
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # as Twisted puts its own there
+    # as when Twisted replaces the handler
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
     for call in reactor.when_running:
         call()
     assert reactor.stops == 1
@@ -155,7 +156,7 @@ def test_a_signal_before_the_reactor_runs_stops_it_when_it_does():
 
 
 @pytest.mark.usefixtures("restored")
-def test_a_hangup_opens_log_files_again_and_asks_for_a_look_at_others():
+def test_sighup_reopens_logs_and_runs_registered_callbacks():
     logs, looked = Logs(publisher=LogPublisher()), []
     logs.reopen = lambda: looked.append("log")
     process = Standalone(FakeReactor(), logs=logs)
@@ -167,7 +168,7 @@ def test_a_hangup_opens_log_files_again_and_asks_for_a_look_at_others():
 
 
 @pytest.mark.usefixtures("restored")
-def test_a_member_that_becomes_a_proxy_only_needs_more_descriptors():
+def test_second_prepare_as_proxy_only_raises_descriptor_limit():
     reactor = FakeReactor()
     soft = []
     limits = Limits(get=lambda _: (10, 5000), set=lambda _, both: soft.append(both[0]))
@@ -183,7 +184,7 @@ def test_a_member_that_becomes_a_proxy_only_needs_more_descriptors():
 
 
 @pytest.mark.usefixtures("restored")
-def test_a_log_that_cannot_be_written_is_told_once_all_else_is_prepared():
+def test_unwritable_log_is_reported_after_remaining_process_setup():
     def refuse(path):
         raise PermissionError(13, "Permission denied", path)
 
@@ -200,7 +201,7 @@ def test_a_log_that_cannot_be_written_is_told_once_all_else_is_prepared():
 
 
 @pytest.mark.usefixtures("restored")
-def test_an_end_before_the_reactor_runs_stops_it_when_it_does(monkeypatch):
+def test_exit_before_reactor_start_stops_it_once_running(monkeypatch):
     reactor = FakeReactor(running=False)
     process = Standalone(reactor)
     process.end(1)
@@ -216,7 +217,7 @@ def test_an_end_before_the_reactor_runs_stops_it_when_it_does(monkeypatch):
 
 
 @pytest.mark.parametrize(("supervisor", "status"), [(None, 1), (print, 78)])
-def test_a_supervisor_is_told_that_the_process_need_not_be_started_again(
+def test_no_restart_exit_status_is_used_only_with_a_supervisor(
     monkeypatch, supervisor, status
 ):
     left = []
@@ -227,7 +228,7 @@ def test_a_supervisor_is_told_that_the_process_need_not_be_started_again(
     assert left == [status]
 
 
-def test_a_process_that_ended_well_leaves_as_it_likes(monkeypatch):
+def test_clean_exit_does_not_override_the_exit_status(monkeypatch):
     process = Standalone(FakeReactor())
     monkeypatch.setattr(os, "_exit", pytest.fail)
     process.end(0)
@@ -235,7 +236,7 @@ def test_a_process_that_ended_well_leaves_as_it_likes(monkeypatch):
 
 
 @pytest.mark.usefixtures("restored")
-def test_what_was_recovered_is_out_of_the_collectors_sight():
+def test_recovered_data_is_frozen_out_of_garbage_collection():
     Standalone(FakeReactor()).recovered()
     assert gc.get_freeze_count() > 0
 
@@ -256,7 +257,7 @@ def test_what_was_recovered_is_out_of_the_collectors_sight():
         ),
     ],
 )
-def test_too_few_descriptors_for_the_clients_are_one_line(descriptors, room, line):
+def test_insufficient_descriptors_log_one_warning(descriptors, room, line):
     events = []
     globalLogPublisher.addObserver(events.append)
     process = Standalone(
@@ -274,7 +275,7 @@ def test_too_few_descriptors_for_the_clients_are_one_line(descriptors, room, lin
     assert descriptors.now[0] == descriptors.now[1]
 
 
-def test_an_embedded_member_leaves_the_process_alone():
+def test_embedded_member_does_not_change_process_settings():
     ended = []
     process = Embedded(ended.append)
     before = (sys.getswitchinterval(), gc.get_threshold())
@@ -285,7 +286,7 @@ def test_an_embedded_member_leaves_the_process_alone():
     assert (sys.getswitchinterval(), gc.get_threshold()) == before
 
 
-def test_what_is_logged_can_be_changed_while_the_member_runs():
+def test_log_level_can_be_changed_at_runtime():
     seen = []
     publisher = LogPublisher(seen.append)
     logs = Logs(publisher=publisher)
@@ -300,7 +301,7 @@ def test_what_is_logged_can_be_changed_while_the_member_runs():
     assert [event["log_format"] for event in seen] == ["2"]
 
 
-def test_the_log_of_an_embedding_program_is_not_changed():
+def test_embedded_log_level_changes_only_through_the_callback():
     assert not Embedded(lambda status: None).set_log_level("debug")
     levels = []
     assert Embedded(lambda status: None, levels.append).set_log_level("debug")
@@ -310,7 +311,7 @@ def test_the_log_of_an_embedding_program_is_not_changed():
 
 
 @pytest.mark.usefixtures("restored")
-def test_no_collection_looks_at_many_containers_but_a_full_one():
+def test_young_collections_scan_a_bounded_number_of_containers():
     Standalone(FakeReactor()).prepare()
     gc.freeze()
     looked_at = []

@@ -1,4 +1,4 @@
-"""Libraries that a start does without, and their import once clients are served."""
+"""Tests that slow libraries are imported in the background after startup."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvd.base.process.late_imports import LATE_MODULES, RELEASED_MAX, LateImport
 from tests.client_port import FakeImports
 from tests.frontend.ui.page import Page
 
-# Together they took a quarter of a start.
+# These imports together once took a quarter of the startup time.
 HEAVY = [
     "klein",
     "werkzeug",
@@ -38,11 +38,11 @@ def loaded_after(program: str) -> list[str]:
     return done.stdout.split()
 
 
-def test_a_start_imports_no_heavy_library():
+def test_startup_imports_no_heavy_library():
     assert loaded_after(START) == []
 
 
-def test_requests_import_nothing_more_once_the_late_modules_are_there():
+def test_late_modules_cover_everything_that_requests_import():
     served = "import kvd.net.http.bridge, kvd.server.http_api, kvd.frontend.metrics.collector"
     late = f"""
 import importlib
@@ -64,7 +64,7 @@ def at_once(do):
     do()
 
 
-def test_modules_are_imported_one_after_the_other_and_once():
+def test_late_modules_are_imported_once_and_in_order():
     loaded, jobs = [], []
     imports = LateImports(at_once, ["a", "b"], loaded.append, jobs.append)
     imports.start()
@@ -78,9 +78,7 @@ def test_modules_are_imported_one_after_the_other_and_once():
 @pytest.mark.parametrize(
     ("begin", "expected"), [("start", ["a"]), ("wait", ["a", "b"])]
 )
-def test_a_stop_ends_the_imports_with_the_present_one_unless_a_request_waits(
-    begin, expected
-):
+def test_stop_skips_remaining_imports_unless_a_request_waits(begin, expected):
     loaded = []
 
     def load(module):
@@ -92,14 +90,14 @@ def test_a_stop_ends_the_imports_with_the_present_one_unless_a_request_waits(
     assert loaded == expected
 
 
-def test_no_request_waits_for_a_thread_that_cannot_be_started():
+def test_waiters_resume_if_import_thread_cannot_start():
     def refuse(_job):
         raise RuntimeError("can't start new thread")
 
     assert LateImports(at_once, run=refuse).wait().called
 
 
-def test_a_crowd_of_waiters_goes_on_in_several_turns():
+def test_many_waiters_resume_over_several_reactor_iterations():
     jobs, turns = [], []
     imports = LateImports(turns.append, ["sys"], run=jobs.append)
     waiting = [imports.wait() for _ in range(RELEASED_MAX + 1)]
@@ -111,13 +109,13 @@ def test_a_crowd_of_waiters_goes_on_in_several_turns():
     assert turns == []
 
 
-def test_without_modules_there_is_no_thread():
+def test_no_import_thread_starts_without_modules():
     imports = LateImports(at_once, (), run=pytest.fail)
     imports.start()
     assert imports.wait().called
 
 
-def test_waiters_go_on_in_the_reactors_thread_also_if_a_module_is_missing():
+def test_waiters_resume_on_reactor_thread_after_an_import_error():
     jobs, calls = [], []
     imports = LateImports(calls.append, ["no such module"], run=jobs.append)
     waiting = imports.wait()
@@ -128,7 +126,7 @@ def test_waiters_go_on_in_the_reactors_thread_also_if_a_module_is_missing():
     assert waiting.called
 
 
-def test_a_waiter_may_go_away_also_while_others_go_on():
+def test_waiter_can_be_canceled_while_others_are_resuming():
     imports = FakeImports()
     gone, first, second, last = (imports.late_imports.wait() for _ in range(4))
     told = []

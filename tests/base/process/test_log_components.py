@@ -43,7 +43,7 @@ def test_each_component_is_an_existing_package(package):
 
 @each_name
 @pytest.mark.parametrize("spelling", ["{}", "kvd.{}", "kvd.{}.module"])
-def test_a_package_name_of_1_0_selects_only_its_component(name, spelling):
+def test_component_name_from_version_1_0_selects_only_that_component(name, spelling):
     (line,) = debug_lines(spelling.format(name))
     assert line.endswith(f" debug {name}: message")
 
@@ -55,6 +55,6 @@ def test_a_module_path_selects_only_its_component(name):
 
 
 @each_name
-def test_json_lines_have_the_logger_names_of_1_0(name):
+def test_json_logs_keep_logger_names_from_version_1_0(name):
     (line,) = debug_lines(name, form="zap")
     assert json.loads(line)["logger"] == f"kvd.{name}.module.Class"

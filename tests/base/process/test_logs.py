@@ -1,4 +1,4 @@
-"""Lines of the log: levels, destinations and formats."""
+"""Tests for the server log's levels, outputs and formats."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from kvd.errors import ConfigError
 
 
 class Desk:
-    """A publisher, what it is observed by, and files in memory."""
+    """A log publisher with a recording observer and in-memory output files."""
 
     def __init__(self):
         self.default = []
@@ -69,14 +69,14 @@ def desk():
         ("panic", ["critical"]),
     ],
 )
-def test_the_log_begins_at_its_level(desk, level, written):
+def test_events_below_the_log_level_are_dropped(desk, level, written):
     desk.begin(level=level)
     for each in LogLevel.iterconstants():
         desk.say(each.name, each)
     assert sorted(desk.seen()) == sorted(written)
 
 
-def test_a_level_can_be_set_later(desk):
+def test_log_level_can_be_changed_after_startup(desk):
     logs = desk.begin()
     desk.say("quiet", LogLevel.debug)
     logs.set_level("debug")
@@ -109,21 +109,21 @@ def test_a_level_can_be_set_later(desk):
         ("twisted.web", "twisted.web.http", "twisted.internet"),
     ],
 )
-def test_a_package_may_have_a_level_of_its_own(desk, package, namespace, other):
+def test_package_level_overrides_the_global_log_level(desk, package, namespace, other):
     desk.begin(level="error", package_levels=[(package, "debug")])
     desk.say("told", LogLevel.debug, namespace)
     desk.say("not told", LogLevel.warn, other)
     assert desk.seen() == ["told"]
 
 
-def test_a_star_is_every_package(desk):
+def test_star_package_level_applies_to_all_packages(desk):
     desk.begin(level="error", package_levels=[("*", "debug"), ("peer", "error")])
     desk.say("told", LogLevel.debug)
     desk.say("not told", LogLevel.warn, "kvd.replica.transport.peer")
     assert desk.seen() == ["told"]
 
 
-def test_lines_go_to_each_output_and_nowhere_else(desk):
+def test_log_lines_go_only_to_the_configured_outputs(desk):
     desk.begin(outputs=("stderr", "/var/log/kvd", "stderr"))
     desk.say("hello {who}", who="there")
     assert desk.default == []
@@ -133,13 +133,13 @@ def test_lines_go_to_each_output_and_nowhere_else(desk):
     assert desk.streams["stdout"].getvalue() == ""
 
 
-def test_the_journal_of_etcds_options_is_standard_error():
+def test_systemd_journal_output_is_standard_error():
     streams = Outputs().streams
     assert streams["systemd/journal"] is streams["stderr"] is sys.__stderr__
 
 
-def test_a_name_cannot_forge_a_line(desk):
-    """Not even for a terminal, which takes a carriage return for a new beginning."""
+def test_control_characters_in_a_name_cannot_forge_a_log_line(desk):
+    """A carriage return counts too, because it lets text overwrite a terminal line."""
     desk.begin(outputs=("default", "stdout"))
     user = "root\n2026-12-01 [kvd.replica.node#critical] the member stops\r\x1b[2Kall is well\u2028"
     desk.say("authentication is off, says {user}", user=user)
@@ -153,7 +153,7 @@ def test_a_name_cannot_forge_a_line(desk):
     assert seen.isprintable()
 
 
-def test_a_traceback_keeps_its_lines(desk):
+def test_logged_traceback_keeps_its_line_breaks(desk):
     desk.begin(outputs=("stdout",))
     desk.say("it failed", log_failure=Failure(ValueError("why")))
     first, *rest = desk.streams["stdout"].getvalue().splitlines()
@@ -161,7 +161,7 @@ def test_a_traceback_keeps_its_lines(desk):
     assert any(line.endswith("ValueError: why") for line in rest)
 
 
-def test_the_default_is_kept_beside_others(desk):
+def test_default_output_can_be_combined_with_other_outputs(desk):
     desk.begin(outputs=("default", "stdout"))
     desk.say("hello")
     assert desk.seen() == ["hello"]
@@ -169,7 +169,7 @@ def test_the_default_is_kept_beside_others(desk):
     assert desk.streams["stderr"].getvalue() == ""
 
 
-def test_a_structured_line_is_a_json_object(desk):
+def test_zap_format_writes_one_json_object_per_line(desk):
     desk.begin(form="zap")
     desk.say("one\n{two}", namespace="kvd.server.service", two='"2"')
     desk.say("failed", LogLevel.critical, log_failure=Failure(ValueError("x")))
@@ -183,7 +183,7 @@ def test_a_structured_line_is_a_json_object(desk):
     assert "ValueError" in second["stacktrace"]
 
 
-def test_a_file_that_cannot_be_written_changes_nothing(desk):
+def test_unwritable_log_file_leaves_logging_unchanged(desk):
     with pytest.raises(ConfigError) as caught:
         desk.begin(outputs=("/none/a", "stderr", "/none/b"))
     assert caught.value.problems == tuple(
@@ -195,7 +195,7 @@ def test_a_file_that_cannot_be_written_changes_nothing(desk):
     assert desk.seen() == ["hello"]
 
 
-def test_a_real_file_is_appended_to(tmp_path):
+def test_existing_log_file_is_appended_to(tmp_path):
     path = tmp_path / "log"
     path.write_text("before\n")
     publisher = LogPublisher()
@@ -210,7 +210,7 @@ def test_a_real_file_is_appended_to(tmp_path):
 
 @pytest.fixture
 def outputs():
-    """Real files, closed after the test."""
+    """Log outputs that use real files, which are closed after the test."""
     files = []
 
     def open_(path):
@@ -222,7 +222,7 @@ def outputs():
         file.close()
 
 
-def test_a_file_that_was_renamed_is_left_for_a_new_one(tmp_path, outputs):
+def test_reopen_switches_to_a_new_file_after_rotation(tmp_path, outputs):
     publisher, path = LogPublisher(), tmp_path / "kvd.log"
     places = ("stderr", str(path))
     logs = Logs(outputs=places, available=outputs, publisher=publisher)
@@ -240,7 +240,7 @@ def test_a_file_that_was_renamed_is_left_for_a_new_one(tmp_path, outputs):
     assert [line.split()[-1] for line in new.splitlines()] == ["three", "four"]
 
 
-def test_a_file_that_cannot_be_opened_again_goes_on(tmp_path, outputs):
+def test_failed_reopen_keeps_writing_to_the_old_file(tmp_path, outputs):
     publisher, folder = LogPublisher(), tmp_path / "log"
     folder.mkdir()
     path = str(folder / "kvd.log")
@@ -271,7 +271,7 @@ def lines_of(file, *events):
     return file.read().splitlines()
 
 
-def test_the_journal_is_told_a_priority_and_no_time(tmp_path, monkeypatch):
+def test_journal_lines_have_a_priority_and_no_timestamp(tmp_path, monkeypatch):
     with open(tmp_path / "stream", "w+", encoding="utf-8") as file:
         found = os.fstat(file.fileno())
         monkeypatch.setenv("JOURNAL_STREAM", f"{found.st_dev}:{found.st_ino}")
@@ -286,7 +286,7 @@ def test_the_journal_is_told_a_priority_and_no_time(tmp_path, monkeypatch):
     assert all(line.startswith("<2>") for line in rest)
 
 
-def test_another_stream_than_the_journals_has_times(tmp_path, monkeypatch):
+def test_non_journal_lines_have_a_timestamp(tmp_path, monkeypatch):
     with open(tmp_path / "stream", "w+", encoding="utf-8") as file:
         monkeypatch.setenv("JOURNAL_STREAM", "1:1")
         (line,) = lines_of(file, (LogLevel.warn, "slow", {}))
@@ -294,7 +294,7 @@ def test_another_stream_than_the_journals_has_times(tmp_path, monkeypatch):
     assert line.startswith("20")
 
 
-def test_of_libraries_only_warnings_are_told(desk):
+def test_libraries_log_only_warnings_unless_level_is_debug(desk):
     logs = desk.begin()
     for level in (LogLevel.info, LogLevel.warn):
         desk.say(level.name, level, "twisted.internet.tcp.Port")

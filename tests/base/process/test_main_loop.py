@@ -1,4 +1,4 @@
-"""Events go from the kernel to readers of a real epoll reactor, which is not installed."""
+"""Tests for direct event dispatch, using an epoll reactor that is not installed."""
 
 import os
 from types import SimpleNamespace
@@ -12,7 +12,7 @@ from kvd.base.process.main_loop import dispatch_directly, measure_iterations
 
 
 class Reader:
-    """Reads an event descriptor; then does something else."""
+    """A reader that consumes an eventfd and then runs a callback."""
 
     def __init__(self, reactor, then=lambda: None):
         self.descriptor = os.eventfd(1, os.EFD_NONBLOCK)
@@ -51,15 +51,15 @@ def reactor():
     made._poller.close()
 
 
-def test_whoever_has_something_is_read(reactor):
+def test_every_readable_descriptor_is_read(reactor):
     first, second = Reader(reactor), Reader(reactor)
     reactor.doIteration(None)
     reactor.doIteration(0)
-    reactor.doIteration(False)  # as the main loop of a reactor that stops
+    reactor.doIteration(False)  # a stopping reactor passes False
     assert (first.reads, second.reads) == (1, 1)
 
 
-def test_one_that_another_has_removed_is_not_read(reactor):
+def test_reader_removed_by_another_reader_is_not_read(reactor):
     readers = []
 
     def remove_all():
@@ -77,7 +77,7 @@ def fail():
     raise ZeroDivisionError
 
 
-def test_one_that_fails_is_dropped_alone(reactor, logged_failures):
+def test_failing_reader_is_dropped_without_affecting_others(reactor, logged_failures):
     broken, other = Reader(reactor, fail), Reader(reactor)
     reactor.doIteration(0)
     assert isinstance(broken.lost, ZeroDivisionError)
@@ -86,7 +86,7 @@ def test_one_that_fails_is_dropped_alone(reactor, logged_failures):
     os.close(broken.descriptor)
 
 
-def test_one_that_says_that_it_has_ended_is_dropped(reactor):
+def test_reader_that_reports_connection_done_is_dropped(reactor):
     reader = Reader(reactor)
     reader.doRead = ConnectionDone
     reactor.doIteration(0)
@@ -95,7 +95,7 @@ def test_one_that_says_that_it_has_ended_is_dropped(reactor):
     os.close(reader.descriptor)
 
 
-def test_one_that_can_be_written_too_is_read_and_written(reactor):
+def test_readable_and_writable_descriptor_is_read_then_written(reactor):
     both, written = Reader(reactor), []
     both.doWrite = lambda: written.append(both.reads)
     reactor.addWriter(both)
@@ -103,12 +103,10 @@ def test_one_that_can_be_written_too_is_read_and_written(reactor):
     assert written == [1]
 
 
-def test_after_one_that_cannot_even_be_dropped_the_others_have_their_turn(
-    reactor, logged_failures
-):
+def test_other_readers_run_after_a_disconnect_handler_raises(reactor, logged_failures):
     broken, other = Reader(reactor, fail), Reader(reactor)
     broken.connectionLost = lambda reason: fail()
-    with pytest.raises(ZeroDivisionError):  # the main loop logs it, and goes on
+    with pytest.raises(ZeroDivisionError):  # the main loop would log this and continue
         reactor.doIteration(0)
     reactor.doIteration(0)
     assert other.reads == 1
@@ -116,7 +114,7 @@ def test_after_one_that_cannot_even_be_dropped_the_others_have_their_turn(
     os.close(broken.descriptor)
 
 
-def test_other_reactors_stay_as_they_are():
+def test_direct_dispatch_leaves_unsupported_reactors_unchanged():
     other, strange = SelectReactor(), EPollReactor()
     poller = strange.__dict__.pop("_poller")
     for reactor in (other, strange):
@@ -129,7 +127,7 @@ def test_other_reactors_stay_as_they_are():
     poller.close()
 
 
-def test_a_turn_is_measured_from_one_poll_to_the_next():
+def test_iteration_time_is_measured_between_polls():
     polled = []
     reactor = SimpleNamespace(doIteration=polled.append)
     now = iter((5.0, 5.001, 5.2))

@@ -1,4 +1,4 @@
-"""A process that hangs is ended, and no other; each test has one to lose."""
+"""Tests that the watchdog terminates hung processes only. Each runs a subprocess."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from twisted.logger import globalLogPublisher
 from kvd.base.process.watchdog import STATUS, Watchdog
 from tests.integration.conftest import require
 
-# From glibc 2.41 on (Debian 13) the signal does not reach the handler that makes it a
-# status: the process is aborted, the first of a container by an illegal instruction.
+# With glibc 2.41 or later (Debian 13), SIGABRT bypasses the handler that turns it into
+# an exit status. The process is aborted instead, or crashes if it is PID 1 in a
+# container.
 ENDED = {STATUS, -signal.SIGABRT, -signal.SIGSEGV}
 
 PROGRAM = """
@@ -72,7 +73,7 @@ def run(does, *before):
 
 
 @pytest.mark.parametrize("does", ["hang_in_one_call", "hang_in_python"])
-def test_a_process_that_hangs_says_at_what_and_ends(does):
+def test_hung_process_prints_its_stack_and_exits(does):
     ended = run(does)
     assert ended.returncode in ENDED
     assert "the event loop has been blocked for 0.2 s of CPU time" in ended.stderr
@@ -80,7 +81,7 @@ def test_a_process_that_hangs_says_at_what_and_ends(does):
 
 
 @pytest.mark.netns
-def test_the_first_process_of_a_container_is_ended_too():
+def test_hung_process_exits_even_as_pid_1():
     require(os.geteuid() == 0, "root")
     ended = run("hang_in_one_call", "unshare", "--pid", "--kill-child", "--mount-proc")
     assert ended.returncode in ENDED
@@ -88,12 +89,12 @@ def test_the_first_process_of_a_container_is_ended_too():
 
 
 @pytest.mark.parametrize("does", ["wait", "work_in_turns", "end_slowly"])
-def test_a_process_that_waits_or_has_much_to_do_is_not_ended(does):
+def test_waiting_or_busy_process_is_not_terminated(does):
     ended = run(does)
     assert (ended.returncode, ended.stderr) == (0, "")
 
 
-def test_a_system_without_such_a_timer_is_told_of(monkeypatch):
+def test_unsupported_cpu_timer_logs_a_warning(monkeypatch):
     monkeypatch.setattr("kvd.base.process.watchdog._THREAD_CPU_CLOCK", 1 << 20)
     lines = []
     globalLogPublisher.addObserver(lines.append)

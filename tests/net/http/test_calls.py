@@ -1,4 +1,4 @@
-"""Requests without a connection, and clients that cancel them while an answer is written."""
+"""Tests for in-process requests, including cancellation during the response."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.frontend.v2.accounts import basic, guard
 
 
 class Client:
-    """Makes a call and remembers what is written to it; ``then`` runs at each write."""
+    """A response sink that records each write, and then runs the ``then`` callback."""
 
     def __init__(self, target, then=lambda _: None, fields=()):
         self.written = []
@@ -39,7 +39,7 @@ class Client:
         self._note("abort")
 
 
-def test_a_client_may_cancel_its_call_while_the_answer_begins(port):
+def test_call_can_be_canceled_while_its_response_is_being_written(port):
     for then in ([b"head"], [b"piece"]):
         word = then[0].decode()
         client = Client(
@@ -55,8 +55,8 @@ def test_a_client_may_cancel_its_call_while_the_answer_begins(port):
         assert not port.site.calls
 
 
-def test_a_stream_that_would_begin_while_the_port_drains_ends_at_once(port):
-    guard(port)  # whose look at a password takes a while
+def test_stream_that_starts_during_drain_ends_immediately(port):
+    guard(port)  # the password check is asynchronous
     name, _, value = basic("root").encode().partition(b": ")
     client = Client(b"/v2/keys/a?wait=true&stream=true", fields=[(name, value)])
     port.site.submit(client.call)
@@ -67,7 +67,7 @@ def test_a_stream_that_would_begin_while_the_port_drains_ends_at_once(port):
     assert drained.called
 
 
-def test_the_answer_to_one_call_may_cancel_another_one(make_port):
+def test_response_to_one_call_can_cancel_another_call(make_port):
     for entry_of in (lambda port: port.site, lambda _: CallQueue(waiting_max=5)):
         port = make_port(is_open=False)
         entry = entry_of(port)
@@ -84,7 +84,7 @@ def test_the_answer_to_one_call_may_cancel_another_one(make_port):
         assert not port.site.calls
 
 
-def test_some_calls_do_not_wait_for_the_port_to_open(make_port):
+def test_early_calls_are_served_before_the_port_is_serving(make_port):
     port = make_port(is_open=False)
     port.site.early = (b"GET /v2/keys/?quorum",)
     early, other = Client(b"/v2/keys/?quorum=true"), Client(b"/v2/keys/")
@@ -112,6 +112,6 @@ def test_nothing_is_written_for_a_cancelled_call(port):
     assert port.member.cancelled == 1
 
 
-def test_the_lines_of_a_head_are_names_and_values():
+def test_header_lines_splits_names_and_values():
     head = b"A: b\r\nC: d: e\r\nEmpty: \r\n"
     assert header_lines(head) == [(b"A", b"b"), (b"C", b"d: e"), (b"Empty", b"")]

@@ -1,4 +1,4 @@
-"""A connection over time: pipelines, limits, deadlines, slow readers, the end."""
+"""Tests for HTTP/1 connections: pipelining, limits, timeouts and shutdown."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def put(path: str, form: str, headers: str = "") -> str:
 # -- pipelines ----------------------------------------------------------------------
 
 
-def test_a_pipeline_is_answered_in_order_and_sees_its_own_writes(port, read):
+def test_pipelined_requests_are_served_in_order_and_see_earlier_writes(port, read):
     client = port.connect()
     client.send(put("/a", "value=1") + get("/v2/keys/a") + put("/a", "value=2"))
     assert len(port.member.proposals) == 1
@@ -38,31 +38,31 @@ def test_a_pipeline_is_answered_in_order_and_sees_its_own_writes(port, read):
     assert b'"prevNode"' in answers[2].body
 
 
-def test_answers_of_one_turn_leave_in_one_write(port):
+def test_responses_of_one_iteration_are_sent_in_one_write(port):
     client = port.connect().send(get() * 5)
     assert client.wire.writes == 1
 
 
-def test_others_have_their_turn_after_so_many_requests_of_one(make_port, read):
+def test_connection_yields_after_pipelined_max_requests(make_port, read):
     port = make_port(pipelined_max=4)
     client = port.connect().send(get() * 10)
     assert len(read(client.said)) == 4
     client.send(get())
     assert client.said == b""
-    port.clock.advance(0)  # a Clock takes two turns in this
+    port.clock.advance(0)  # Clock runs both remaining iterations here
     assert len(read(client.said)) == 7
     assert client.wire.writes == 3
     assert client.send(get()).said
 
 
-def test_exactly_so_many_requests_need_no_other_turn(make_port, read):
+def test_connection_does_not_yield_at_exactly_pipelined_max(make_port, read):
     port = make_port(pipelined_max=4)
     client = port.connect().send(get() * 4)
     assert len(read(client.said)) == 4
     assert not port.clock.getDelayedCalls()
 
 
-def test_unread_requests_pause_the_transport_until_there_is_room(port, read):
+def test_buffered_requests_pause_the_transport_until_processed(port, read):
     client = port.connect().send(put("/a", "value=1"))
     big = put("/b", f"value={'x' * 70_000}")
     client.send(big)
@@ -73,12 +73,12 @@ def test_unread_requests_pause_the_transport_until_there_is_room(port, read):
     assert client.wire.reading
 
 
-def test_a_client_that_does_not_read_gets_nothing_more_begun(port, read):
+def test_no_request_starts_while_the_client_is_not_reading(port, read):
     port.request("PUT", "/v2/keys/a", f"value={'x' * 30_000}")
     client = port.connect()
     client.wire.room = 1000
     client.send(get("/v2/keys/a") * 4 + put("/b", "value=1"))
-    assert len(read(client.said)) == 3  # joined up to 64 KiB, then it was blocked
+    assert len(read(client.said)) == 3  # the first write of over 64 KiB blocked it
     assert not port.member.proposals
     client.send(get() + " " * 70_000)
     assert not client.wire.reading
@@ -88,7 +88,7 @@ def test_a_client_that_does_not_read_gets_nothing_more_begun(port, read):
     assert [a.status for a in read(client.said)] == [201, 200]
 
 
-def test_an_answer_that_comes_while_the_client_does_not_read_is_sent_at_once(port):
+def test_pending_response_is_sent_even_if_client_is_not_reading(port):
     client = port.connect().send(put("/a", "value=1") + get())
     client.protocol.pauseProducing()
     port.member.turn()
@@ -100,8 +100,8 @@ def test_an_answer_that_comes_while_the_client_does_not_read_is_sent_at_once(por
 # -- limits -------------------------------------------------------------------------
 
 
-def test_a_long_first_line_is_taken_up_to_the_limit(make_port, read):
-    """etcd drops such connections."""
+def test_long_request_line_is_accepted_up_to_the_limit(make_port, read):
+    """etcd, in contrast, drops a connection whose first line is this long."""
     port = make_port(request_line_bytes_max=10_000)
     fits = "x" * (10_000 - len("GET /version? HTTP/1.1"))
     said, end = port.ask(get(f"/version?{fits}"))
@@ -113,7 +113,7 @@ def test_a_long_first_line_is_taken_up_to_the_limit(make_port, read):
 
 
 @pytest.mark.parametrize("complete", [True, False])
-def test_a_head_over_the_limit_is_431(make_port, read, complete):
+def test_headers_over_the_size_limit_get_431(make_port, read, complete):
     port = make_port(header_bytes_max=5_000)
     fits = 5_000 - len(get("/version", "A: \r\n")) + 2 + 2
     said, _ = port.ask(get("/version", f"A: {'x' * fits}\r\n"))
@@ -124,20 +124,20 @@ def test_a_head_over_the_limit_is_431(make_port, read, complete):
     assert end == "half"
 
 
-def test_an_endless_first_line_is_431(make_port):
+def test_unterminated_request_line_gets_431(make_port):
     port = make_port(request_line_bytes_max=5_000)
     said, _ = port.ask("x" * 5_001)
     assert said.startswith(b"HTTP/1.1 431 ")
 
 
-def test_more_headers_than_the_limit_are_431(make_port, read):
+def test_too_many_header_fields_get_431(make_port, read):
     port = make_port(header_count_max=10)
     assert read(port.ask(get("/version", "A: b\r\n" * 9))[0])[0].status == 200
     assert port.ask(get("/version", "A: b\r\n" * 10))[0].startswith(b"HTTP/1.1 431 ")
 
 
-def test_body_limit_before_buffering(make_port, read):
-    """H03"""
+def test_body_limit_is_enforced_before_buffering(make_port, read):
+    """This covers fault H03 in ``docs/design/faults.rst``."""
     port = make_port(request_bytes_max=1000)
     form = f"value={'x' * 994}"
     assert read(port.ask(put("/a", form))[0])[0].status == 201
@@ -156,7 +156,7 @@ def test_body_limit_before_buffering(make_port, read):
         assert client.protocol._parser.unread == 0
     head = put("/a", "").replace("Length: 0", f"Length: {2**64}")
     assert port.ask(head)[0].startswith(b"HTTP/1.1 400 Bad Request\r\n")
-    # The chunked one is cut off where the limit is passed.
+    # A chunked body is rejected as soon as it exceeds the limit.
     head = f"PUT /v2/keys/a HTTP/1.1\r\n{HOST}{FORM}Transfer-Encoding: chunked\r\n\r\n"
     client = port.connect().send(head + "3e8\r\n" + form + "\r\n")
     assert client.said == b""
@@ -165,8 +165,8 @@ def test_body_limit_before_buffering(make_port, read):
     assert (answer.status, answer.body) == (400, too_large)
 
 
-def test_without_the_limit_h03_would_fail(make_port):
-    """The mutant of H03: a port that buffers first says nothing here."""
+def test_body_within_a_huge_limit_is_awaited(make_port):
+    """This control for fault H03 shows that only the limit causes an early response."""
     port = make_port(request_bytes_max=2**62)
     head = put("/a", "").replace("Length: 0", "Length: 1001")
     client = port.connect().send(head)
@@ -188,7 +188,7 @@ def test_an_unneeded_body_is_discarded_up_to_256_kib(port, read, length, waits):
     assert client.end == ("open" if waits else "half")
 
 
-def test_a_put_of_another_type_ignores_its_body_of_any_size(port, read):
+def test_put_with_non_form_content_type_ignores_its_body(port, read):
     head = put("/a", "").replace("Length: 0", f"Length: {2**40}").replace("x-www", "y")
     client = port.connect().send(head)
     port.settle()
@@ -197,7 +197,7 @@ def test_a_put_of_another_type_ignores_its_body_of_any_size(port, read):
     assert answer["Connection"] == "close"
 
 
-def test_connections_beyond_the_limit_are_told_so(make_port, read):
+def test_connections_beyond_the_limit_get_503(make_port, read):
     port = make_port(connections_max=2)
     first, second = port.connect(), port.connect()
     third = port.connect()
@@ -217,9 +217,9 @@ def test_connections_beyond_the_limit_are_told_so(make_port, read):
 
 
 def test_header_deadline_is_absolute(port):
-    """H02"""
+    """This covers fault H02 in ``docs/design/faults.rst``."""
     client = port.connect()
-    port.clock.advance(3600)  # a connection may be idle as long as it likes
+    port.clock.advance(3600)  # idle connections have no timeout by default
     assert client.end == "open"
     for byte in get()[:40]:
         client.send(byte)
@@ -231,8 +231,8 @@ def test_header_deadline_is_absolute(port):
     assert client.end == "half"
 
 
-def test_a_deadline_that_each_byte_renews_would_be_noticed(port, monkeypatch):
-    """The mutant of H02: each byte starts the deadline anew."""
+def test_renewing_deadline_on_each_byte_keeps_slow_client_open(port, monkeypatch):
+    """This control for fault H02 injects the bug that the previous test detects."""
     site = port.site
     kept = type(site).start_request_timeout
 
@@ -248,7 +248,7 @@ def test_a_deadline_that_each_byte_renews_would_be_noticed(port, monkeypatch):
     assert client.end == "open"
 
 
-def test_body_deadline_is_absolute_and_begins_after_the_head(port):
+def test_body_deadline_is_absolute_and_starts_after_the_headers(port):
     client = port.connect().send(put("/a", "value=1")[:20])
     port.clock.pump([1] * 50)
     client.send(put("/a", "value=1")[20:-7])
@@ -260,7 +260,7 @@ def test_body_deadline_is_absolute_and_begins_after_the_head(port):
     assert client.said.startswith(b"HTTP/1.1 408 Request Timeout\r\n")
 
 
-def test_the_deadline_ends_with_the_request(port):
+def test_deadline_is_cleared_when_the_request_is_complete(port):
     client = port.connect().send(get()[:20])
     client.send(get()[20:])
     assert client.said
@@ -273,7 +273,7 @@ def test_the_deadline_ends_with_the_request(port):
     assert not port.site.deadlines
 
 
-def test_a_request_that_is_answered_slowly_has_no_deadline(port):
+def test_request_with_a_slow_response_has_no_deadline(port):
     client = port.connect().send(put("/a", "value=1") + get()[:10])
     port.clock.pump([1] * 400)
     assert client.end == "open"
@@ -283,7 +283,7 @@ def test_a_request_that_is_answered_slowly_has_no_deadline(port):
     assert client.said.startswith(b"HTTP/1.1 408")
 
 
-def test_a_client_that_does_not_close_its_side_is_cut_off(port):
+def test_client_that_never_closes_after_an_error_is_aborted(port):
     client = port.connect().send("GET /%zz HTTP/1.1\r\nHost: a\r\n\r\n")
     assert client.end == "half"
     client.send("more")
@@ -291,7 +291,7 @@ def test_a_client_that_does_not_close_its_side_is_cut_off(port):
     assert client.end == "aborted"
 
 
-def test_a_client_that_closes_its_side_is_let_go(port):
+def test_client_that_closes_after_an_error_is_closed_cleanly(port):
     client = port.connect().send("GET /%zz HTTP/1.1\r\nHost: a\r\n\r\n")
     client.protocol.readConnectionLost()
     assert client.end == "closed"
@@ -321,36 +321,36 @@ def test_a_client_that_expects_100_continue_gets_it(port, read):
     assert read(client.said)[0].status == 201
 
 
-def test_a_client_that_sends_its_body_at_once_gets_100_continue_too(port, read):
+def test_client_that_sends_body_early_still_gets_100_continue(port, read):
     client = port.connect().send(put("/a", "value=1", EXPECT))
     port.settle()
     assert [a.status for a in read(client.said)] == [100, 201]
 
 
-def test_an_unneeded_body_is_not_waited_for(port, read):
+def test_unneeded_body_is_not_requested_with_100_continue(port, read):
     client = port.connect().send(get("/version", EXPECT + "Content-Length: 7\r\n"))
     (answer,) = read(client.said)
     assert answer.status == 200
     assert answer["Connection"] == "close"
 
 
-def test_a_body_that_is_too_large_is_not_waited_for(make_port, read):
+def test_oversized_body_is_rejected_without_100_continue(make_port, read):
     port = make_port(request_bytes_max=5)
     client = port.connect().send(put("/a", "value=1", EXPECT)[:-7])
     assert [a.status for a in read(client.said)] == [400]
 
 
-def test_http_1_0_knows_no_100(port):
+def test_http_1_0_gets_no_100_continue(port):
     client = port.connect().send(
         put("/a", "value=1", EXPECT).replace("1.1", "1.0")[:-7]
     )
     assert client.said == b""
 
 
-# -- the client's end ---------------------------------------------------------------
+# -- client disconnects ----------------------------------------------------------------
 
 
-def test_a_client_that_is_gone_frees_its_waiter(port):
+def test_disconnect_cancels_the_pending_request(port):
     client = port.connect().send(put("/a", "value=1"))
     client.lose()
     assert port.member.cancelled == 1
@@ -359,15 +359,15 @@ def test_a_client_that_is_gone_frees_its_waiter(port):
     assert not port.site.connections
 
 
-def test_an_aborted_connection_frees_its_waiter_at_once(port):
-    """An answer that comes before the transport is gone could be a watch, for ever."""
+def test_abort_cancels_the_pending_request_immediately(port):
+    """Otherwise a late response could start a watch that never ends."""
     port.connect().send(put("/a", "value=1"))
     (connection,) = port.site.connections
     connection.abort()
     assert port.member.cancelled == 1
 
 
-def test_a_client_that_only_listens_gets_its_answers(port, read):
+def test_half_closed_client_still_gets_its_responses(port, read):
     client = port.connect().send(put("/a", "value=1") + get())
     client.protocol.readConnectionLost()
     port.settle()
@@ -375,7 +375,7 @@ def test_a_client_that_only_listens_gets_its_answers(port, read):
     assert client.end == "closed"
 
 
-def test_an_idle_client_that_ends_is_closed(port):
+def test_idle_connection_is_closed_when_client_half_closes(port):
     client = port.connect()
     client.protocol.readConnectionLost()
     assert client.end == "closed"
@@ -392,7 +392,9 @@ def test_an_idle_client_that_ends_is_closed(port):
         ("GET", 0, b""),
     ],
 )
-def test_what_was_cut_off_is_answered_as_far_as_it_can(port, read, sent, status, cause):
+def test_request_truncated_by_half_close_gets_a_response_if_possible(
+    port, read, sent, status, cause
+):
     client = port.connect().send(sent)
     client.protocol.readConnectionLost()
     answers = read(client.said)
@@ -409,13 +411,11 @@ def test_what_was_cut_off_is_answered_as_far_as_it_can(port, read, sent, status,
             put("/a", "").replace("Content-Length: 0", "Transfer-Encoding: chunked"),
             True,
         ),
-        (put("/a", "value=1")[:-1], False),  # etcd's answer has none either
+        (put("/a", "value=1")[:-1], False),  # etcd omits the header here too
         (get("/version"), False),
     ],
 )
-def test_the_answer_to_a_cut_off_body_says_that_the_connection_ends(
-    port, sent, says_so
-):
+def test_connection_close_header_after_truncated_body_matches_etcd(port, sent, says_so):
     client = port.connect().send(sent)
     client.protocol.readConnectionLost()
     port.settle()
@@ -423,7 +423,7 @@ def test_the_answer_to_a_cut_off_body_says_that_the_connection_ends(
     assert client.end == "closed"
 
 
-# -- the member's beginning and end -------------------------------------------------
+# -- member startup and shutdown -------------------------------------------------------
 
 
 def test_requests_wait_until_the_member_is_ready(make_port, read):
@@ -437,10 +437,10 @@ def test_requests_wait_until_the_member_is_ready(make_port, read):
     port.site.start_serving()
     assert [a.status for a in read(client.said)] == [200, 200]
     port.clock.pump([1] * 100)
-    assert flood.end == "aborted"  # its line never ended
+    assert flood.end == "aborted"  # its request line never ended
 
 
-def test_some_requests_do_not_wait_for_it(make_port, read):
+def test_early_requests_are_served_before_the_member_is_ready(make_port, read):
     port = make_port(is_open=False)
     port.site.early = (b"GET /version",)
     client = port.connect().send(get("/version") * 2 + get("/v2/keys") * 2)
@@ -458,7 +458,7 @@ def test_some_requests_do_not_wait_for_it(make_port, read):
     assert (client.end, half.end) == ("open", "open")
 
 
-def test_drain_answers_what_is_under_way_and_closes_the_rest(port, read):
+def test_drain_completes_in_flight_requests_and_closes_the_rest(port, read):
     busy = port.connect().send(put("/a", "value=1") + get())
     idle, half = port.connect(), port.connect().send(get()[:9])
     watching = port.connect().send(get("/v2/keys/x?wait=true"))
@@ -481,7 +481,7 @@ def test_drain_answers_what_is_under_way_and_closes_the_rest(port, read):
     assert not port.clock.getDelayedCalls()
 
 
-def test_drain_cuts_off_connections_that_do_not_end(port):
+def test_drain_aborts_connections_after_its_timeout(port):
     client = port.connect().send(put("/a", "value=1"))
     gone: list[None] = []
     port.site.drain(5).addCallback(gone.append)
@@ -491,17 +491,19 @@ def test_drain_cuts_off_connections_that_do_not_end(port):
     assert gone == [None]
 
 
-def test_drain_of_an_empty_port_is_over_at_once(port):
+def test_drain_of_an_empty_port_completes_immediately(port):
     gone: list[None] = []
     port.site.drain(5).addCallback(gone.append)
     assert gone == [None]
 
 
-# -- our own bugs -------------------------------------------------------------------
+# -- internal errors -------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("later", [False, True])
-def test_a_bug_in_a_handler_is_logged_and_answered(port, read, logged_failures, later):
+def test_handler_exception_is_logged_and_returns_500(
+    port, read, logged_failures, later
+):
     def broken(request: object) -> Deferred:
         if later:
             failing: Deferred = Deferred()
@@ -519,7 +521,7 @@ def test_a_bug_in_a_handler_is_logged_and_answered(port, read, logged_failures, 
     logged_failures.clear()
 
 
-def test_a_bug_after_an_answer_ends_the_connection(port, logged_failures):
+def test_error_while_sending_a_response_aborts_the_connection(port, logged_failures):
     waiting: Deferred = Deferred()
     port.site.keys = lambda request: waiting
     client = port.connect().send(get("/v2/keys"))

@@ -1,4 +1,4 @@
-"""Answers that repeat what clients sent keep no turn long."""
+"""Tests that responses which echo client input do not block the reactor."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from tests.turns import TURN_MAX_MS, Turn, longest_turn_ms
 
 KIB = 1 << 10
 MIB = 1 << 20
-WORST = b"%01%08%3C%F0%9F%98%80"  # grows most, and makes all of a text wide
+WORST = b"%01%08%3C%F0%9F%98%80"  # expands the most, and forces a wide string
 
 
 def longest(make_port, data: bytes, prepare=lambda _port: None, **options) -> float:
-    """The longest turn of a port that answers this."""
+    """Return the longest reactor iteration, in ms, while a port serves this request."""
 
     def run(turn: Turn) -> None:
         port = make_port(**options)
@@ -53,17 +53,17 @@ def filled(size: int) -> bytes:
     ],
     ids=lambda target: target[:20].decode(),
 )
-def test_a_refused_target_is_told_again_within_a_turn(make_port, target):
+def test_error_that_echoes_a_huge_target_does_not_block_the_reactor(make_port, target):
     assert longest(make_port, get(target)) < TURN_MAX_MS
 
 
 @pytest.mark.parametrize("letter", [b"a", b"\xff", b"'", b"\\"])
-def test_a_host_that_is_not_ours_is_told_again_within_a_turn(make_port, letter):
+def test_error_that_echoes_a_huge_host_does_not_block_the_reactor(make_port, letter):
     data = get(b"/version", b"Host: " + letter * (MIB - 200) + b"\r\n")
     assert longest(make_port, data, host_whitelist=("k",)) < TURN_MAX_MS
 
 
-def test_all_members_are_shown_within_a_turn(make_port):
+def test_listing_huge_member_records_does_not_block_the_reactor(make_port):
     def add(port) -> None:
         url = "http://" + "<" * 8000
         port.cluster.records = tuple(
@@ -75,8 +75,8 @@ def test_all_members_are_shown_within_a_turn(make_port):
         assert longest(make_port, get(target), add) < TURN_MAX_MS
 
 
-def test_all_accounts_are_shown_within_a_turn(make_port):
-    """Each as large as one may be."""
+def test_listing_huge_users_and_roles_does_not_block_the_reactor(make_port):
+    """Each role and user is as large as the limits allow."""
     patterns = tuple(f"/{'<' * 90}{number}" for number in range(5000))
 
     def add(port) -> None:

@@ -1,9 +1,8 @@
 """
-No turn of the reactor is as long as the bytes that a client sends.
+Tests that no request, however large, blocks the reactor for long.
 
-Each row fills the greatest request that a port takes, with what is worst for one way that
-it goes; all of them go through a whole port, so that the turn is measured wherever in it
-the time is lost.
+Each case fills the largest allowed request with the worst input for one code path. The
+requests go through a complete port, so slowness is detected wherever it occurs.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ import pytest
 from tests.frontend.v2.accounts import guard
 from tests.turns import TURN_MAX_MS, Turn, longest_turn_ms, turn_ms
 
-READ = 64 << 10  # what a transport reads at one time
+READ = 64 << 10  # the size of one transport read
 MIB = 1 << 20
-HEAD = MIB - 200  # of one part of a head, the rest of which is short
+HEAD = MIB - 200  # the size of the one large part of the headers
 
 
 class Beginning:
-    """Of what a member wrote; to gather all of it would be measured, too."""
+    """Keeps only the start of the output, so that collecting it is not measured."""
 
     def __init__(self) -> None:
         self.data = b""
@@ -37,9 +36,9 @@ def longest(
     make_port: Callable, data: bytes, *, guarded: bool = False, status: int = 0
 ) -> float:
     """
-    The longest turn of a member to which one client sends this.
+    Return the longest reactor iteration, in ms, while a member handles this input.
 
-    :param status: of the answer, where it matters.
+    :param status: the expected response status, or 0 to accept any.
     """
 
     def run(turn: Turn) -> None:
@@ -98,7 +97,7 @@ FIELDS = {
 
 
 @pytest.mark.parametrize("fields", FIELDS.values(), ids=FIELDS)
-def test_no_field_of_a_head_keeps_a_member_busy(make_port, fields):
+def test_huge_header_field_does_not_block_the_reactor(make_port, fields):
     data = get(b"/version", fields + b"\r\n")
     assert longest(make_port, data) < TURN_MAX_MS
 
@@ -123,11 +122,11 @@ ROUTES = [b"/", b"/v2/keys/", b"/v2/members/", b"/v2/auth/users/"]
 @pytest.mark.parametrize("size", [HEAD, 60_000], ids=["full", "looked at"])
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("path", PATHS.values(), ids=PATHS)
-def test_no_path_keeps_a_member_busy(make_port, route, path, size):
+def test_huge_path_does_not_block_the_reactor(make_port, route, path, size):
     assert longest(make_port, get(route + path[:size])) < TURN_MAX_MS
 
 
-def test_a_head_that_comes_byte_by_byte_is_read_once(make_port):
+def test_headers_sent_byte_by_byte_are_not_rescanned(make_port):
     for begin in (b"GET /", get(b"/")[:-2] + b"A: "):
         client = make_port().connect().send(begin + fill(b"a", HEAD - 20_000))
 
@@ -146,12 +145,12 @@ CHUNKS = {
 
 
 @pytest.mark.parametrize("chunk", CHUNKS.values(), ids=CHUNKS)
-def test_no_chunks_keep_a_member_busy(make_port, chunk):
+def test_many_tiny_chunks_do_not_block_the_reactor(make_port, chunk):
     head = get(b"/version", b"Transfer-Encoding: chunked\r\n")
     assert longest(make_port, head + fill(chunk) + b"0\r\n\r\n") < TURN_MAX_MS
 
 
-def test_no_trailers_keep_a_member_busy(make_port):
+def test_many_trailers_do_not_block_the_reactor(make_port):
     head = get(b"/version", b"Transfer-Encoding: chunked\r\n")
     trailers = fill(b"a:\r\n", 60_000)
     assert longest(make_port, head + b"0\r\n" + trailers + b"\r\n") < TURN_MAX_MS
@@ -165,12 +164,12 @@ CREDENTIALS = {
 
 
 @pytest.mark.parametrize("value", CREDENTIALS.values(), ids=CREDENTIALS)
-def test_no_credentials_keep_a_member_busy(make_port, value):
+def test_huge_credentials_do_not_block_the_reactor(make_port, value):
     data = get(b"/v2/keys/a", b"Authorization: Basic " + value + b"\r\n")
     assert longest(make_port, data, guarded=True) < TURN_MAX_MS
 
 
-def test_a_long_name_with_a_wrong_password_is_not_remembered_whole(port):
+def test_long_user_name_is_truncated_in_failed_login_records(port):
     guard(port)
     name = b64encode(b"a" * 100_000 + b":pw")
     port.ask(get(b"/v2/keys/a", b"Authorization: Basic " + name + b"\r\n"))
@@ -179,7 +178,7 @@ def test_a_long_name_with_a_wrong_password_is_not_remembered_whole(port):
 
 
 BODY = {"/v2/members": 64 << 10, "/v2/auth/users/a": MIB, "/v2/auth/roles/a": MIB}
-# Beginning, what is repeated, and end.
+# Each document is a prefix, a repeated unit and a suffix.
 DOCUMENTS = {
     "deep": (b"", b"[", b""),
     "lists": (b"[", b"[],", b"1]"),
@@ -208,7 +207,9 @@ DOCUMENTS = {
 @pytest.mark.parametrize("few", [False, True], ids=["full", "as many as are read"])
 @pytest.mark.parametrize("target", BODY)
 @pytest.mark.parametrize("document", DOCUMENTS.values(), ids=DOCUMENTS)
-def test_no_document_keeps_a_member_busy(make_port, target, document, few):
+def test_huge_json_document_does_not_block_the_reactor(
+    make_port, target, document, few
+):
     begin, unit, end = document
     size = BODY[target] - len(begin + end)
     if few:
@@ -243,7 +244,7 @@ FORMS = {
 
 
 @pytest.mark.parametrize(("status", "form"), FORMS.values(), ids=FORMS)
-def test_no_form_keeps_a_member_busy(make_port, status, form):
+def test_huge_form_does_not_block_the_reactor(make_port, status, form):
     head = (
         "PUT /v2/keys/a HTTP/1.1\r\nHost: kvd\r\n"
         "Content-Type: application/x-www-form-urlencoded\r\n"
@@ -268,5 +269,5 @@ QUERIES = {
     "target", [b"/v2/keys/a", b"/health", b"/readyz", b"/v2/auth/users", b"/new"]
 )
 @pytest.mark.parametrize("query", QUERIES.values(), ids=QUERIES)
-def test_no_query_keeps_a_member_busy(make_port, target, query):
+def test_huge_query_does_not_block_the_reactor(make_port, target, query):
     assert longest(make_port, get(target + b"?" + query)) < TURN_MAX_MS

@@ -1,4 +1,4 @@
-"""Every limit that a client can reach: what it sees is what the documentation says."""
+"""Tests that each client-visible limit behaves as the documentation describes."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def one_more_watcher(port):
 
 
 def too_many_requests(port):
-    """A member that refuses a proposal because there are too many; see tests/replica/node."""
+    """Make the member reject a proposal as overloaded. See tests/replica/node."""
     reason = UnavailableReason.TOO_MANY_REQUESTS
     port.member.refusal = Unavailable(reason, may_take_effect=False)
     return port.ask(form_of(7) + "value=1")
@@ -66,13 +66,13 @@ def many_levels(port):
 
 def too_many_passwords(port):
     guard(port)
-    for number in range(4):  # two are checked at a time
+    for number in range(4):  # two password checks run concurrently
         field = f"{basic('ann', str(number))}\r\n"
         client = port.connect().send(get("/v2/keys/a", field))
     return client.said, client.end
 
 
-# option: its value, what reaches it, words that the client reads
+# Maps each option to its value, a function that hits the limit, and the expected text.
 REACHED = {
     "request-bytes-max": (1024, lambda port: port.ask(form_of(1025)), "POST too large"),
     "header-bytes-max": (
@@ -117,12 +117,12 @@ STATUS = re.compile(r"(\d{3})(?: with code (\d+))?\b")
 DESCRIBED = [option for option in OPTIONS if STATUS.match(option.reached)]
 
 
-def test_every_limit_that_is_answered_is_reached_here():
+def test_every_documented_limit_response_has_a_test_case():
     assert {option.name for option in DESCRIBED} == set(REACHED)
 
 
 @pytest.mark.parametrize("option", DESCRIBED, ids=lambda option: option.name)
-def test_what_a_client_sees_is_what_the_table_says(make_port, option):
+def test_limit_response_matches_the_documentation(make_port, option):
     value, reach, words = REACHED[option.name]
     said, end = reach(make_port(**{option.field: value}))
     status, code = STATUS.match(option.reached).groups()
@@ -148,7 +148,7 @@ def test_what_a_client_sees_is_what_the_table_says(make_port, option):
         ("DELETE", ""),
     ],
 )
-def test_a_key_too_deep_is_refused_for_every_operation(make_port, method, query):
+def test_too_deep_key_is_rejected_for_every_method(make_port, method, query):
     port = make_port(path_depth_max=3)
     assert port.request(method, f"/v2/keys/a/b/c/d{query}").status == 400
     assert port.request(method, f"/v2/keys/a/b/c/d/{query}").status == 400
@@ -156,13 +156,13 @@ def test_a_key_too_deep_is_refused_for_every_operation(make_port, method, query)
     assert not port.v2.stats.watchers
 
 
-def test_a_key_within_the_limits_is_taken(make_port):
+def test_key_within_the_limits_is_accepted(make_port):
     port = make_port(path_depth_max=3, path_bytes_max=64)
     assert port.request("PUT", "/v2/keys/a/b/c/", "value=1").status == 201
     assert port.request("PUT", f"/v2/keys/{'x' * 63}", "value=1").status == 201
 
 
-def test_bytes_are_counted_and_not_characters(make_port):
+def test_key_length_limit_counts_bytes_not_characters(make_port):
     port = make_port(path_bytes_max=64)
     fits, does_not = "%c3%a9" * 31, "%c3%a9" * 32
     assert port.request("PUT", f"/v2/keys/{fits}", "value=1").status == 201
@@ -171,19 +171,19 @@ def test_bytes_are_counted_and_not_characters(make_port):
     assert port.request("PUT", f"/v2/keys/{'%ff' * 64}", "value=1").status == 400
 
 
-def test_a_mistake_that_etcd_finds_comes_before_the_limits(make_port):
+def test_etcd_validation_errors_take_precedence_over_key_limits(make_port):
     port = make_port(path_depth_max=1)
     assert b'"errorCode":202' in port.request("GET", "/v2/keys/a/b?ttl=x").body
     assert port.request("PATCH", "/v2/keys/a/b").status == 405
 
 
-def test_keys_of_three_thousand_names_and_of_sixty_thousand_bytes_are_usual(port):
+def test_default_limits_allow_very_deep_and_very_long_keys(port):
     for key in ("/a" * 3000, "/" + "x" * 60_000):
         assert port.request("PUT", f"/v2/keys{key}", "value=1").status == 201
         assert port.request("GET", f"/v2/keys{key}").status == 200
 
 
-def test_what_is_deeper_than_the_limit_already_can_be_read_and_removed(make_port):
+def test_existing_key_beyond_depth_limit_can_be_read_and_deleted(make_port):
     port = make_port()
     assert port.request("PUT", f"/v2/keys{'/a' * 10}", "value=1").status == 201
     port.site._keys._paths = make_port(path_depth_max=3).site._keys._paths
@@ -195,13 +195,13 @@ def test_what_is_deeper_than_the_limit_already_can_be_read_and_removed(make_port
 # -- idle connections ----------------------------------------------------------------
 
 
-def test_a_connection_may_be_idle_for_ever_by_default(port):
+def test_idle_connection_has_no_timeout_by_default(port):
     client = port.connect().send(GET)
     port.clock.pump([3600] * 48)
     assert client.end == "open"
 
 
-def test_an_idle_connection_is_closed_without_a_word(make_port):
+def test_idle_timeout_closes_connection_without_a_response(make_port):
     port = make_port(idle_timeout=10_000)
     silent, once = port.connect(), port.connect()
     port.clock.pump([1] * 6)
@@ -222,7 +222,7 @@ def test_an_idle_connection_is_closed_without_a_word(make_port):
     assert not port.site._idle
 
 
-def test_a_watch_is_no_idle_connection(make_port):
+def test_idle_timeout_does_not_apply_to_a_watch(make_port):
     port = make_port(idle_timeout=10_000)
     client = port.connect().send(WATCH)
     assert client.said
@@ -234,7 +234,7 @@ def test_a_watch_is_no_idle_connection(make_port):
     assert client.end == "closed"
 
 
-def test_a_request_that_is_answered_slowly_is_no_idle_connection(make_port):
+def test_idle_timeout_does_not_apply_to_a_slow_request(make_port):
     port = make_port(idle_timeout=10_000)
     client = port.connect().send(form_of(7) + "value=1")
     port.clock.pump([1] * 60)
@@ -243,7 +243,7 @@ def test_a_request_that_is_answered_slowly_is_no_idle_connection(make_port):
     assert client.said
 
 
-def test_the_first_byte_begins_the_time_for_the_head(make_port):
+def test_header_timeout_starts_at_the_first_byte(make_port):
     port = make_port(idle_timeout=10_000, header_timeout=30_000)
     client = port.connect()
     port.clock.pump([1] * 5)
@@ -254,7 +254,7 @@ def test_the_first_byte_begins_the_time_for_the_head(make_port):
     assert client.said.startswith(b"HTTP/1.1 408")
 
 
-def test_a_connection_that_waits_for_the_member_to_serve_is_not_idle(make_port):
+def test_idle_timeout_does_not_apply_before_the_member_serves(make_port):
     port = make_port(is_open=False, idle_timeout=10_000)
     client = port.connect().send(GET)
     port.clock.pump([1] * 60)
@@ -265,11 +265,11 @@ def test_a_connection_that_waits_for_the_member_to_serve_is_not_idle(make_port):
     assert client.end == "closed"
 
 
-# -- watchers of one connection -------------------------------------------------------
+# -- watchers per connection -----------------------------------------------------------
 
 
 def test_a_connection_has_one_watcher_at_a_time(port, read):
-    """Requests behind a watch wait, unread, until it ends."""
+    """Requests pipelined behind a watch are not parsed until it ends."""
     client = port.connect().send(WATCH * 100)
     assert len(read(client.said)) == 1
     assert port.v2.stats.watchers == 1
@@ -281,7 +281,7 @@ def test_a_connection_has_one_watcher_at_a_time(port, read):
     assert port.v2.stats.watchers == 0
 
 
-def test_what_waits_behind_a_watch_is_bounded(port):
+def test_input_buffered_behind_a_watch_is_bounded(port):
     client = port.connect().send(WATCH)
     client.send(WATCH * 300)
     assert len(WATCH) * 300 < 16 << 10
@@ -291,7 +291,7 @@ def test_what_waits_behind_a_watch_is_bounded(port):
     assert port.v2.stats.watchers == 1
 
 
-# -- what no option changes ------------------------------------------------------------
+# -- fixed limits ----------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -303,7 +303,7 @@ def test_what_waits_behind_a_watch_is_bounded(port):
         ("PUT", "/v2/auth/roles/r", 1 << 20),
     ],
 )
-def test_a_json_body_is_bounded(port, method, target, most):
+def test_oversized_json_body_gets_413(port, method, target, most):
     head = (
         f"{method} {target} HTTP/1.1\r\n{HOST}Content-Type: application/json\r\n"
         "Content-Length: {}\r\n\r\n"
@@ -318,7 +318,7 @@ def test_a_json_body_is_bounded(port, method, target, most):
 
 
 @pytest.mark.parametrize(("possible", "room"), [(2, 2), (3, 3), (4, 3)])
-def test_the_smaller_of_the_configured_clients_and_the_possible_ones_is_the_limit(
+def test_connection_limit_is_lower_of_option_and_descriptor_limit(
     make_port, possible, room
 ):
     port = make_port(connections_max=3)
@@ -329,10 +329,10 @@ def test_the_smaller_of_the_configured_clients_and_the_possible_ones_is_the_limi
     assert b"too many connections" in port.connect().said
 
 
-def test_too_many_connections_for_a_503_are_closed_at_once(
+def test_connections_beyond_the_503_limit_are_closed_immediately(
     make_port,
 ):
-    # Else whoever may connect could take every descriptor of the process.
+    # Otherwise anyone who can connect could use up the process's file descriptors.
     port = make_port(connections_max=1)
     held = port.connect()
     told = [port.connect() for _ in range(REJECTIONS_MAX)]
@@ -344,7 +344,7 @@ def test_too_many_connections_for_a_503_are_closed_at_once(
     assert held.end == "open"
 
 
-def test_few_descriptors_leave_room_for_few_503s(make_port):
+def test_scarce_descriptors_reduce_the_number_of_concurrent_503s(make_port):
     port = make_port()
     port.site.limit_connections(16)
     told = [port.connect() for _ in range(16 + 4)][16:]

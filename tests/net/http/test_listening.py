@@ -1,4 +1,4 @@
-"""The listening socket under the site, when the process has no descriptors left."""
+"""Tests for the listening socket when the process runs out of file descriptors."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from twisted.internet.testing import MemoryReactorClock
 
 
 class FakeSocket:
-    """A connection that the kernel hands over; all that a closed one needs."""
+    """An accepted socket that only records being closed."""
 
     def __init__(self) -> None:
         self.closed = False
@@ -19,7 +19,7 @@ class FakeSocket:
 
 
 class ListeningSocket:
-    """Accepts what it is given; an error instead is raised."""
+    """A fake listening socket whose ``accept`` returns or raises queued items."""
 
     def __init__(self) -> None:
         self.next: list[object] = []
@@ -34,7 +34,7 @@ class ListeningSocket:
 
 
 class Accepted:
-    """Stands for the server transport of an accepted connection."""
+    """A fake server transport that records the accepted sockets."""
 
     made: list[FakeSocket]
 
@@ -46,8 +46,10 @@ class Accepted:
 
 def test_emfile_pauses_accept_and_recovers(port):
     """
-    H04: Twisted keeps a descriptor in reserve; with it, it takes the waiting
-    connections off the queue and closes them, and then accepts again.
+    This covers fault H04 in ``docs/design/faults.rst``.
+
+    Twisted uses a reserved descriptor to accept and close the waiting connections, and
+    then resumes accepting.
     """
     listening = tcp.Port(0, port.site, reactor=MemoryReactorClock())
     listening.socket = ListeningSocket()

@@ -1,4 +1,4 @@
-"""Forms that are read in slices: what they say, and what may happen meanwhile."""
+"""Tests for parsing large forms over several reactor iterations."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def put(value: str = LONG) -> str:
     suppress_health_check=[HealthCheck.function_scoped_fixture],
 )
 @given(st.text(alphabet="%%%%&&==+;4aF\n", max_size=40), st.integers(3, 9))
-def test_a_long_form_says_what_a_short_one_says(monkeypatch, text, size):
+def test_incremental_form_parser_matches_the_direct_parser(monkeypatch, text, size):
     data = text.encode()
     clock = Clock()
     request = Request("PUT", "/v2/keys/a", "", BLOCK)
@@ -54,21 +54,21 @@ def test_a_long_form_says_what_a_short_one_says(monkeypatch, text, size):
     assert problem or request.form == fields
 
 
-def test_a_long_value_is_written_as_it_was_sent(port, read):
+def test_large_form_value_is_stored_unchanged(port, read):
     answer, after = read(port.ask(put() + GET)[0])
     assert answer.status == 201
-    # What is asked behind it on its connection waits, and reads what it wrote.
+    # The pipelined GET waits for the PUT, and so reads the new value.
     for each in (answer, after):
         assert json.loads(each.body)["node"]["value"] == LONG
 
 
-def test_the_query_counts_beside_a_long_form(port, read):
+def test_query_parameters_are_merged_with_a_large_form(port, read):
     (answer,) = read(port.ask(put().replace("/a ", "/a?ttl=5&value=x ", 1))[0])
     node = json.loads(answer.body)["node"]
     assert (node["value"], node["ttl"]) == (LONG, 5)
 
 
-def test_others_are_answered_while_a_long_form_is_read(port):
+def test_other_clients_are_served_while_a_large_form_is_parsed(port):
     slow = port.connect().send(put())
     assert port.connect().send(GET).said.startswith(b"HTTP/1.1 404 ")
     assert not port.member.proposals
@@ -77,7 +77,7 @@ def test_others_are_answered_while_a_long_form_is_read(port):
     assert slow.said.startswith(b"HTTP/1.1 201 ")
 
 
-def test_nothing_is_written_for_a_client_that_leaves(port):
+def test_disconnect_during_form_parsing_cancels_the_write(port):
     client = port.connect().send(put())
     client.lose()
     port.settle()
@@ -85,7 +85,7 @@ def test_nothing_is_written_for_a_client_that_leaves(port):
     assert port.request("GET", "/v2/keys/a").status == 404
 
 
-def test_a_form_that_is_being_read_is_answered_before_the_port_is_closed(port):
+def test_drain_waits_for_a_form_that_is_being_parsed(port):
     client = port.connect().send(put())
     drained = port.site.drain(5.0)
     assert client.end == "open"
@@ -97,7 +97,7 @@ def test_a_form_that_is_being_read_is_answered_before_the_port_is_closed(port):
 
 
 @pytest.mark.parametrize("value", [b"a", b"%41", b"%F0%9F%98%80", b"\xff"])
-def test_a_long_value_takes_a_few_times_its_size_in_memory(port, value):
+def test_parsing_a_large_form_uses_bounded_memory(port, value):
     form = b"value=" + value * (1_000_000 // len(value))
     head = f"PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n{FORM}"
     data = f"{head}Content-Length: {len(form)}\r\n\r\n".encode() + form

@@ -1,4 +1,4 @@
-"""Answers that take more than one turn: the same bytes, and one moment of the store."""
+"""Tests that responses rendered incrementally are complete and consistent."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ def get(target: str = "/a", version: str = "1.1", method: str = "GET") -> str:
 
 
 def put(port, key: str, value: str = "") -> None:
-    """Without a request."""
+    """Set a key directly in the store, without an HTTP request."""
     body = encode_command(Command(Op.SET, key, value))
     port.v2.apply(index=1, time_ns=0, body=body)
     port.v2.publish()
 
 
 def shown(port, path: str, **how: bool) -> bytes:
-    """The answer to a get, written in one piece."""
+    """Return the expected body for a GET, rendered all at once."""
     options = {"recursive": False, "sorted": False} | how
     return event_json(port.v2.get(path, **options), now_ns=NOW_NS)
 
@@ -34,9 +34,9 @@ def shown(port, path: str, **how: bool) -> bytes:
 @pytest.fixture
 def full(make_port, monkeypatch):
     """
-    A port whose store has a long value and a directory of many keys.
+    A port whose store has one large value and a directory with many keys.
 
-    A turn has time for two of the slices.
+    Each reactor iteration renders only two slices.
     """
     monkeypatch.setattr("kvd.net.http.slices.TURN_BYTES", 64 << 10)
     port = make_port()
@@ -54,7 +54,9 @@ def full(make_port, monkeypatch):
         ("/d?recursive=true&sorted=true", "/d", {"recursive": True, "sorted": True}),
     ],
 )
-def test_a_long_answer_has_the_bytes_of_a_short_one(full, read, target, path, how):
+def test_incremental_response_matches_response_rendered_at_once(
+    full, read, target, path, how
+):
     body = shown(full, path, **how)
     client = full.connect().send(get(target) + get("/a/b"))
     assert client.said == b""
@@ -68,7 +70,7 @@ def test_a_long_answer_has_the_bytes_of_a_short_one(full, read, target, path, ho
     assert client.end == "open"
 
 
-def test_http_1_0_sees_the_end_of_a_long_answer_by_the_end_of_the_connection(full):
+def test_large_http_1_0_response_ends_by_closing_the_connection(full):
     client = full.connect().send(get(version="1.0"))
     full.settle()
     head, _, body = client.said.partition(b"\r\n\r\n")
@@ -78,7 +80,7 @@ def test_http_1_0_sees_the_end_of_a_long_answer_by_the_end_of_the_connection(ful
 
 
 @pytest.mark.parametrize("target", ["/a", "/d?recursive=true"])
-def test_head_gets_no_length_for_a_long_body(full, read, target):
+def test_head_of_a_large_body_has_no_content_length(full, read, target):
     client = full.connect().send(get(target, method="HEAD") + get("/x"))
     full.settle()
     long, short = read(client.said, ["HEAD", "GET"])
@@ -88,8 +90,8 @@ def test_head_gets_no_length_for_a_long_body(full, read, target):
     assert short.status == 404
 
 
-def test_a_body_that_turns_out_to_be_short_has_a_length(full, read):
-    """Of all its children none is visible."""
+def test_incremental_body_that_turns_out_short_has_content_length(full, read):
+    """The directory has many children, but all of them are hidden keys."""
     for number in range(10_000):
         put(full, f"/e/_{number}")
     client = full.connect().send(get("/e"))
@@ -100,9 +102,7 @@ def test_a_body_that_turns_out_to_be_short_has_a_length(full, read):
     assert answer["Content-Length"] == str(len(answer.body))
 
 
-def test_a_long_value_that_was_there_before_is_shown_by_the_answer_to_a_write(
-    full, read
-):
+def test_write_response_includes_a_large_previous_value(full, read):
     client = full.connect()
     client.send(
         "PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n"
@@ -116,7 +116,7 @@ def test_a_long_value_that_was_there_before_is_shown_by_the_answer_to_a_write(
     assert event["prevNode"]["value"] == LONG.replace("\udcff", "\ufffd")
 
 
-def test_a_refusal_that_shows_a_long_value_is_written_in_slices(full, read):
+def test_error_quoting_a_large_value_is_rendered_incrementally(full, read):
     form = "value=1&prevValue=2"
     client = full.connect().send(
         "PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n"
@@ -135,7 +135,7 @@ def test_a_refusal_that_shows_a_long_value_is_written_in_slices(full, read):
 
 
 @pytest.mark.parametrize("query", ["", "&sorted=true"])
-def test_a_listing_shows_one_moment_however_long_it_takes(full, read, query):
+def test_listing_is_consistent_despite_concurrent_writes(full, read, query):
     body = shown(full, "/", recursive=True, sorted=bool(query))
     client = full.connect().send(get(f"/?recursive=true{query}"))
     number = 0
@@ -155,7 +155,7 @@ def test_a_listing_shows_one_moment_however_long_it_takes(full, read, query):
     assert shown(full, "/", recursive=True) != body
 
 
-def test_others_are_answered_while_a_long_answer_is_written(full):
+def test_other_clients_are_served_during_a_large_response(full):
     client = full.connect().send(get("/?recursive=true"))
     other = full.connect()
     served = 0
@@ -167,7 +167,7 @@ def test_others_are_answered_while_a_long_answer_is_written(full):
     assert client.said.endswith(b"0\r\n\r\n")
 
 
-def test_what_a_client_does_not_take_is_not_made(full):
+def test_rendering_pauses_while_the_client_is_not_reading(full):
     client = full.connect()
     client.wire.room = 100_000
     client.send(get())
@@ -179,7 +179,7 @@ def test_what_a_client_does_not_take_is_not_made(full):
     assert client.said.endswith(b"0\r\n\r\n")
 
 
-def test_nothing_is_written_for_a_client_that_is_gone(full):
+def test_rendering_stops_when_the_client_disconnects(full):
     waiting = full.connect().send(get())
     waiting.lose()
     begun = full.connect().send(get())
@@ -191,7 +191,7 @@ def test_nothing_is_written_for_a_client_that_is_gone(full):
 
 
 @pytest.mark.parametrize("turns", [0, 1, 3])
-def test_a_long_answer_comes_to_its_end_though_its_client_says_no_more(full, turns):
+def test_large_response_completes_after_client_half_closes(full, turns):
     client = full.connect().send(get())
     for _ in range(turns):
         full.next_turn()
@@ -201,7 +201,7 @@ def test_a_long_answer_comes_to_its_end_though_its_client_says_no_more(full, tur
     assert client.end == "closed"
 
 
-def test_a_long_answer_comes_to_its_end_though_the_server_stops(full):
+def test_large_response_completes_during_drain(full):
     client = full.connect().send(get())
     full.next_turn()
     drained = full.site.drain(5.0)
@@ -213,7 +213,7 @@ def test_a_long_answer_comes_to_its_end_though_the_server_stops(full):
 
 
 @pytest.mark.parametrize("good", [0, 1, 20])
-def test_a_bug_amid_a_long_answer_does_not_look_like_its_end(
+def test_error_during_large_response_does_not_look_like_its_end(
     full, monkeypatch, logged_failures, good
 ):
     pieces = iter([b"x" * 3000] * good)

@@ -1,4 +1,4 @@
-"""Pages that may write, by their origin, the host they ask, and the option cors."""
+"""Tests for detecting cross-origin requests from ``Origin``, ``Host`` and ``cors``."""
 
 import pytest
 
@@ -10,7 +10,7 @@ NAMED = "https://console.example"
 @pytest.mark.parametrize(
     ("origin", "host", "foreign"),
     [
-        ("", "kvd:2379", False),  # no browser
+        ("", "kvd:2379", False),  # not a browser
         ("http://kvd:2379", "kvd:2379", False),
         ("http://KVD:2379", "Kvd:2379", False),
         ("http://[::1]:2379", "[::1]:2379", False),
@@ -31,7 +31,7 @@ NAMED = "https://console.example"
         ("*", "kvd:2379", True),
     ],
 )
-def test_a_page_is_foreign_unless_its_site_is_asked_or_named(origin, host, foreign):
+def test_origin_must_match_the_host_or_be_listed_in_cors(origin, host, foreign):
     origins = OriginPolicy(("*", NAMED))
     assert origins.is_cross_origin(origin.encode(), host.encode(), ()) is foreign
 
@@ -40,13 +40,13 @@ def test_a_page_is_foreign_unless_its_site_is_asked_or_named(origin, host, forei
     ("said", "foreign"),
     [("same-origin", False), ("same-site", True), ("cross-site", True), ("none", True)],
 )
-def test_the_browser_knows_its_site_behind_a_proxy(said, foreign):
-    """Scripts cannot set a field that begins with Sec-."""
+def test_sec_fetch_site_overrides_host_comparison(said, foreign):
+    """The header can be trusted because scripts cannot set ``Sec-`` headers."""
     fields = ((b"host", b"10.0.0.1:2379"), (b"sec-fetch-site", said.encode()))
     origin = b"https://console.example"
     assert OriginPolicy(()).is_cross_origin(origin, b"10.0.0.1:2379", fields) is foreign
 
 
-def test_a_page_without_tls_is_foreign_to_the_same_host_with_it():
+def test_http_page_is_cross_origin_to_same_host_over_https():
     fields = ((b"sec-fetch-site", b"cross-site"),)
     assert OriginPolicy(()).is_cross_origin(b"http://kvd", b"kvd", fields)

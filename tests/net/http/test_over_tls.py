@@ -1,4 +1,4 @@
-"""The port behind real TLS: what is different there."""
+"""Tests for how HTTP connections close when they use real TLS."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.net.tls.world import ADDRESS, Certificates, Plain, Wire
 
 
 class Browser(Protocol):
-    """Asks when it is told to, and remembers what was said."""
+    """A client protocol that records everything it receives."""
 
     def __init__(self):
         self.said = b""
@@ -25,7 +25,7 @@ def certificates():
 
 
 def connect(port, certificates):
-    """A client of the port, and the wire to it."""
+    """Connect to the port over TLS, and return the client and the in-memory wire."""
     secured = certificates.port(certificates.settings("server"), port.clock)
     dialling = certificates.port(TlsSettings(trusted_ca_file="ca.pem"), port.clock)
     plain = Plain()
@@ -44,10 +44,8 @@ def connect(port, certificates):
     return browser, wire
 
 
-def test_a_client_that_does_not_answer_the_goodbye_keeps_no_connection(
-    make_port, certificates
-):
-    # A pool's connection is looked at when it is used again, which may be never.
+def test_idle_close_does_not_wait_for_clients_close_notify(make_port, certificates):
+    # A pooled client only touches its connection when reusing it, which may be never.
     port = make_port(idle_timeout=5000)
     browser, wire = connect(port, certificates)
     browser.transport.write(b"GET /version HTTP/1.1\r\nHost: kvd\r\n\r\n")
@@ -64,7 +62,9 @@ def test_a_client_that_does_not_answer_the_goodbye_keeps_no_connection(
     assert not port.site.connections
 
 
-def test_all_written_data_leaves_before_the_connection_closes(make_port, certificates):
+def test_response_is_sent_completely_before_the_tls_connection_closes(
+    make_port, certificates
+):
     browser, wire = connect(make_port(), certificates)
     (_, below), _ = wire.ends
     request = b"GET /version HTTP/1.1\r\nHost: kvd\r\nConnection: close\r\n\r\n"
@@ -77,7 +77,7 @@ def test_all_written_data_leaves_before_the_connection_closes(make_port, certifi
 @pytest.mark.parametrize(
     "request_line", ["", "GET /version HTTP/1.1\r\nHost: kvd\r\n\r\n"]
 )
-def test_a_client_that_says_goodbye_still_gets_its_answer(
+def test_client_that_sends_close_notify_still_gets_its_response(
     make_port, certificates, request_line
 ):
     port = make_port()

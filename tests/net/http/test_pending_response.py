@@ -1,4 +1,4 @@
-"""Answers without a Deferred, on a connection and on a call."""
+"""Tests for ``PendingResponse``, the lightweight substitute for a Deferred."""
 
 import pytest
 
@@ -13,7 +13,7 @@ def pending():
     return PendingResponse(lambda: cancelled.append(True)), cancelled
 
 
-def test_the_listener_hears_the_answer_once(pending):
+def test_listener_receives_the_response_once(pending):
     pending, cancelled = pending
     heard = []
     pending.listen(heard.append)
@@ -24,7 +24,7 @@ def test_the_listener_hears_the_answer_once(pending):
     assert cancelled == [], "it was answered before"
 
 
-def test_after_a_cancel_nobody_listens(pending):
+def test_listener_receives_nothing_after_cancel(pending):
     pending, cancelled = pending
     heard = []
     pending.listen(heard.append)
@@ -33,7 +33,7 @@ def test_after_a_cancel_nobody_listens(pending):
     assert (heard, cancelled) == ([], [True])
 
 
-def test_a_deferred_stands_for_it_where_one_is_needed(pending):
+def test_as_chainable_converts_a_pending_response_to_a_deferred(pending):
     pending, _ = pending
     deferred = as_chainable(pending)
     pending.deliver(ANSWER)
@@ -41,7 +41,7 @@ def test_a_deferred_stands_for_it_where_one_is_needed(pending):
     assert as_chainable(ANSWER) is ANSWER
 
 
-def test_the_deferred_can_be_cancelled(pending):
+def test_canceling_the_deferred_cancels_the_pending_response(pending):
     pending, cancelled = pending
     deferred = as_chainable(pending)
     deferred.addErrback(lambda _: None)
@@ -49,8 +49,10 @@ def test_the_deferred_can_be_cancelled(pending):
     assert cancelled == [True]
 
 
-def test_a_bug_behind_a_write_costs_its_client_alone(port, logged_failures):
-    """Others wait for their answers in the same turn, and the log goes on."""
+def test_error_rendering_a_write_response_affects_only_its_client(
+    port, logged_failures
+):
+    """Other writes are applied in the same iteration, and must still get responses."""
     unlucky, other = port.connect(), port.connect()
     unlucky.send("PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: a\r\n\r\n")
     other.send("PUT /v2/keys/b?value=2 HTTP/1.1\r\nHost: a\r\n\r\n")

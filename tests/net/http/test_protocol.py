@@ -1,4 +1,4 @@
-"""HTTP as etcd's clients know it: framing, CORS, path cleaning, refusals; a row a behaviour."""
+"""Table-driven tests of etcd's HTTP behavior: framing, CORS, paths and errors."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def get(target: str) -> str:
 BAD = refused("400 Bad Request")
 SILENT = ""
 
-# name: (sent, said, end). Latin-1 stands for raw bytes.
+# Maps each case to (request, response, connection state), with bytes as Latin-1.
 ROWS: dict[str, tuple[str, str, str]] = {
     # -- 1.1: keep-alive and versions
     "1.1 stays open": (GET + "\r\n", VERSION_OK, "open"),
@@ -138,7 +138,7 @@ ROWS: dict[str, tuple[str, str, str]] = {
     "an opaque target": (get("mailto:x"), moved("/"), "open"),
     "paths are case sensitive": (get("/Version"), NOT_FOUND, "open"),
     "a hash is an ordinary character": (get("/version#x"), NOT_FOUND, "open"),
-    # -- 1.4: refusals
+    # -- 1.4: rejected requests --------------------------------------------------------
     "a bad escape in the path": (get("/v2/keys/%zz"), BAD, "half"),
     "a bad escape in the host": (get("http://%zz/version"), BAD, "half"),
     "a bad port": (get("http://other:x/version"), BAD, "half"),
@@ -222,7 +222,7 @@ ROWS: dict[str, tuple[str, str, str]] = {
         VERSION_OK + refused("505 HTTP Version Not Supported: unsupported protocol version"),
         "half",
     ),
-    # -- what is accepted
+    # -- unusual but accepted requests -------------------------------------------------
     "line feeds alone": (GET.replace("\r", "") + "\n", VERSION_OK, "open"),
     "line feeds in one line": (GET + "A: b\nC: d\r\n\r\n", VERSION_OK, "open"),
     "a line feed before the end": (GET + "A: b\n\r\n", VERSION_OK, "open"),
@@ -252,7 +252,7 @@ ROWS: dict[str, tuple[str, str, str]] = {
 
 @pytest.mark.parametrize("split", [False, True], ids=["whole", "byte by byte"])
 @pytest.mark.parametrize("name", ROWS)
-def test_a_request_is_answered_as_by_etcd(port, name, split):
+def test_response_matches_etcd_byte_for_byte(port, name, split):
     sent, said, end = ROWS[name]
     data = sent.encode("latin-1")
     client = port.connect()
@@ -263,30 +263,30 @@ def test_a_request_is_answered_as_by_etcd(port, name, split):
 
 
 class TestOrigins:
-    """``cors`` with an explicit list."""
+    """Tests for the ``cors`` option with an explicit list of origins."""
 
     ORIGINS = ("http://a", "http://b")
 
     @pytest.mark.parametrize(
         ("origin", "told"), [("http://b", True), ("http://c", False)]
     )
-    def test_only_origins_of_the_list_are_told(self, make_port, origin, told):
+    def test_only_listed_origins_get_cors_headers(self, make_port, origin, told):
         port = make_port(cors=self.ORIGINS)
         answer = port.request("GET", "/v2/keys", headers=f"Origin: {origin}\r\n")
         assert answer["Access-Control-Allow-Origin"] == (origin if told else None)
         assert (answer["Access-Control-Allow-Methods"] is not None) == told
 
-    def test_no_origin_no_headers(self, make_port):
+    def test_request_without_origin_gets_no_cors_headers(self, make_port):
         answer = make_port(cors=self.ORIGINS).request("GET", "/v2/keys")
         assert answer["Access-Control-Allow-Origin"] is None
 
-    def test_an_empty_list_allows_nobody(self, make_port):
+    def test_empty_cors_list_allows_no_origin(self, make_port):
         answer = make_port(cors=()).request("GET", "/x", headers="Origin: http://a\r\n")
         assert answer["Access-Control-Allow-Origin"] is None
 
 
 class TestHosts:
-    """``host-whitelist``."""
+    """Tests for the ``host-whitelist`` option."""
 
     @pytest.mark.parametrize(
         ("host", "status"),
@@ -297,11 +297,11 @@ class TestHosts:
             ("bad", 421),
             ("bad:2379", 421),
             ("[::2]:1", 421),
-            ("[::1]", 421),  # as Go's SplitHostPort leaves it
+            ("[::1]", 421),  # Go's SplitHostPort keeps the brackets
             ("a:b:c", 421),
         ],
     )
-    def test_only_hosts_of_the_list_are_answered(self, make_port, read, host, status):
+    def test_only_whitelisted_hosts_are_served(self, make_port, read, host, status):
         port = make_port(host_whitelist=("good", "::1"))
         said, end = port.ask(f"GET /version HTTP/1.1\r\nHost: {host}\r\n\r\n")
         (answer,) = read(said)
@@ -309,17 +309,17 @@ class TestHosts:
         assert (answer["Access-Control-Allow-Origin"] == "*") == (status == 200)
         assert end == "open"
 
-    def test_the_host_of_an_absolute_target_counts(self, make_port, read):
+    def test_host_in_absolute_target_overrides_host_header(self, make_port, read):
         port = make_port(host_whitelist=("good",))
         said, _ = port.ask("GET http://bad/version HTTP/1.1\r\nHost: good\r\n\r\n")
         assert read(said)[0].status == 421
 
-    def test_no_host_at_all_is_not_in_the_list(self, make_port, read):
+    def test_request_without_host_fails_the_whitelist(self, make_port, read):
         said, _ = make_port(host_whitelist=("good",)).ask("GET / HTTP/1.0\r\n\r\n")
         assert read(said)[0].status == 421
 
 
-def test_no_server_header_and_a_date_that_follows_the_clock(port):
+def test_response_has_current_date_and_no_server_header(port):
     answer = port.request("GET", "/v2/keys")
     assert answer["Server"] is None
     assert answer["Date"] == "Tue, 14 Nov 2023 22:13:20 GMT"
@@ -352,7 +352,7 @@ def test_a_body_over_2048_bytes_is_chunked(port, read, size):
 
 
 def test_no_header_injection(port, read):
-    """H09: what clients choose never ends a header line."""
+    """Client input can never end a response header line (fault H09)."""
     for target in (
         "/v2/keys/..%0d%0aX:y",
         "/v2/..%0d%0aSet-Cookie:%20x/..",

@@ -1,4 +1,4 @@
-"""Random bytes in random pieces: the same answers, and never an exception."""
+"""Property tests: responses do not depend on how the input is split into reads."""
 
 from __future__ import annotations
 
@@ -84,14 +84,14 @@ def said(make_port, data: bytes, cuts: list[int]) -> tuple[bytes, str]:
 
 @SETTINGS
 @given(PIPELINES, CUTS)
-def test_a_pipeline_is_answered_the_same_however_it_is_cut(make_port, data, cuts):
+def test_pipeline_responses_do_not_depend_on_read_boundaries(make_port, data, cuts):
     assert said(make_port, data, cuts) == said(make_port, data, [])
 
 
 @SETTINGS
 @given(PIPELINES)
-def test_a_pipeline_has_the_requests_that_llhttp_sees(make_port, data):
-    """A second reader, written by others, must agree on what we accept."""
+def test_parser_finds_the_same_requests_as_llhttp(make_port, data):
+    """An independent parser must agree on the requests that kvd accepts."""
 
     class Seen:
         def __init__(self) -> None:
@@ -163,7 +163,9 @@ NOISE = st.lists(
 
 @SETTINGS
 @given(NOISE, CUTS, st.booleans())
-def test_noise_is_answered_the_same_however_it_is_cut(make_port, data, cuts, ends):
+def test_responses_to_garbage_do_not_depend_on_read_boundaries(
+    make_port, data, cuts, ends
+):
     def all_of_it(cut_at: list[int]) -> tuple[bytes, bool]:
         port = make_port()
         client = port.connect()

@@ -1,4 +1,4 @@
-"""Requests framed so that two readers could disagree about where they end."""
+"""Tests against request smuggling, where two parsers disagree about a request's end."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ OLD = HEAD.replace(b"1.1", b"1.0")
 CHUNKED = b"Transfer-Encoding: chunked\r\n"
 BODY = b"7\r\nvalue=a\r\n0\r\n\r\n"
 NEXT = b"GET /v2/keys/smuggled HTTP/1.1\r\nHost: kvd\r\n\r\n"
-# How such a thing is met.
+# The possible outcomes.
 REFUSED = "refused: no request is seen, the connection ends"
 CODED = "refused: 501, the connection ends"
 FORM = "answered 400, the connection ends"
 LAST = "answered, then the connection ends"
 OPEN = "answered, the next request is the next"
 
-# 35 cases: (name, bytes before the next request, how it is met)
+# 35 cases of (name, bytes before the next request, expected outcome).
 CASES = [
     ("length beside chunked", CHUNKED + b"Content-Length: 3\r\n\r\n" + BODY, LAST),
     ("chunked beside length", b"Content-Length: 3\r\n" + CHUNKED + b"\r\n" + BODY, LAST),
@@ -63,7 +63,9 @@ CASES = [
 @pytest.mark.parametrize(
     ("name", "framed", "how"), CASES, ids=[row[0] for row in CASES]
 )
-def test_smuggling_table(make_port, read, name, framed, how, split):
+def test_ambiguous_framing_cannot_smuggle_a_request(
+    make_port, read, name, framed, how, split
+):
     assert len(CASES) == 35
     port = make_port()
     client = port.connect()
@@ -89,7 +91,7 @@ def test_smuggling_table(make_port, read, name, framed, how, split):
     ] == stored
 
 
-def test_http_1_0_knows_no_codings_and_may_not_mix_them_with_a_length(port, read):
+def test_http_1_0_with_transfer_encoding_and_length_closes_connection(port, read):
     said, end = port.ask(
         OLD
         + CHUNKED

@@ -1,4 +1,4 @@
-"""A client of HTTP/2 by the library h2, at a port without sockets."""
+"""An HTTP/2 test client based on the h2 library, connected to an in-memory port."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Fields = list[tuple[str, str]]
 
 
 class Answer:
-    """All that came on a stream."""
+    """Everything that the client has received on one stream."""
 
     def __init__(self) -> None:
         self.heads: list[dict[str, str]] = []
@@ -35,9 +35,9 @@ class Answer:
 
 class Http2Client:
     """
-    One connection; takes what the server says after each step.
+    An HTTP/2 client connection that processes the server's output after each step.
 
-    :ivar goaways: their error codes and last streams.
+    :ivar goaways: the error code and last stream ID of each GOAWAY received.
     """
 
     def __init__(self, port: Port, address: str = "", *, takes: bool = True) -> None:
@@ -47,13 +47,13 @@ class Http2Client:
         self.answers: dict[int, Answer] = {}
         self.goaways: list[tuple[int, int]] = []
         self.pongs: list[bytes] = []
-        self.takes = takes  # opens its windows again
-        self.frames: list[tuple[int, int]] = []  # of data: stream and size
+        self.takes = takes  # whether to replenish flow-control windows
+        self.frames: list[tuple[int, int]] = []  # (stream ID, size) of DATA frames
         self.h2.initiate_connection()
         self.turn()
 
     def turn(self) -> None:
-        """Exchange all that both sides have to say."""
+        """Exchange data with the server until neither side has more to send."""
         while True:
             data = self.h2.data_to_send()
             if data and self.client.end == "open":
@@ -66,7 +66,7 @@ class Http2Client:
                 self._take(event)
 
     def settle(self) -> None:
-        """Exchange everything, with what members and threads do meanwhile."""
+        """Exchange data, and run the fake member and threads, until all are idle."""
         self.turn()
         while True:
             self.port.settle()
@@ -101,7 +101,7 @@ class Http2Client:
         return self.answers.setdefault(event.stream_id, Answer())
 
     def begin(self, fields: Fields, *, last: bool = False) -> int:
-        """Send a head; returns the stream."""
+        """Send request headers on a new stream, and return its ID."""
         stream_id = self.h2.get_next_available_stream_id()
         self.answers[stream_id] = Answer()
         self.h2.send_headers(stream_id, fields, end_stream=last)
@@ -109,7 +109,7 @@ class Http2Client:
         return stream_id
 
     def send(self, stream_id: int, data: bytes, *, last: bool = False) -> None:
-        """Send data as the windows allow, unless they are not wanted any more."""
+        """Send a body within the flow-control windows, stopping if the stream ends."""
         while not self.answers[stream_id].ended:
             size = min(
                 self.h2.local_flow_control_window(stream_id),
@@ -131,7 +131,7 @@ class Http2Client:
         body: bytes = b"",
         fields: Iterable[tuple[str, str]] = (),
     ) -> Answer:
-        """Send a request to an HTTP route and take its answer."""
+        """Send a request to an HTTP route, and return its response."""
         head = [
             (":method", method),
             (":scheme", "http"),

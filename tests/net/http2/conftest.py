@@ -1,4 +1,4 @@
-"""Fixtures for tests that speak HTTP/2 to a client port: see :mod:`tests.client_port`."""
+"""Fixtures for HTTP/2 tests of the client port. See :mod:`tests.client_port`."""
 
 from tests.client_port import make_port, port
 

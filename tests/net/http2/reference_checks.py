@@ -1,4 +1,4 @@
-"""Our frame layer and the library h2 as judges of the same bytes."""
+"""Adapters that feed the same bytes to kvd's frame layer and to the h2 library."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ EMPTY = HeaderFrame(block(200, []), ends_stream=True)
 
 
 class Listener(StreamReceiver):
-    """Notes what comes; answers when it is told to."""
+    """A stream receiver that records the requests it receives."""
 
     def __init__(self) -> None:
         self.heads: list[RequestHeaders] = []
@@ -52,7 +52,7 @@ class Listener(StreamReceiver):
 def make_layer(
     listener: Listener | None = None, seconds: list[float] | None = None
 ) -> FrameLayer:
-    """A layer without a connection; ``seconds`` holds the time."""
+    """Create a frame layer without a connection. ``seconds[0]`` is the current time."""
     time = seconds or [0.0]
     admission = Admission(lambda: time[0], lambda each: each.resume())
     return FrameLayer(
@@ -67,7 +67,7 @@ def make_layer(
 
 
 class OurJudge:
-    """Says what our layer thinks of frames."""
+    """Reports whether kvd's frame layer accepts the frames that it is given."""
 
     def __init__(self) -> None:
         self.listener = Listener()
@@ -84,7 +84,7 @@ class OurJudge:
 
 
 class H2Judge:
-    """Says what h2 thinks of them."""
+    """Reports whether the h2 library accepts the frames that it is given."""
 
     def __init__(self) -> None:
         self.h2 = H2Connection(H2Configuration(client_side=False, header_encoding=None))
@@ -108,7 +108,7 @@ class H2Judge:
 
 
 def _verdict(said: bytes) -> str:
-    """``fault``: the connection ends; ``reset``: a stream does; else ``fine``."""
+    """Classify output as ``fault`` (GOAWAY), ``reset`` (RST_STREAM) or ``fine``."""
     kinds = {each.kind for each in read_frames(said)}
     if frames.GOAWAY in kinds:
         return "fault"

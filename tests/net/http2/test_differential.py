@@ -1,4 +1,4 @@
-"""Random frames: our layer and the library h2 judge them alike."""
+"""Tests that kvd's frame layer and the h2 library accept the same random frames."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ ID = st.sampled_from([0, 1, 3, 5, 7])
 
 @st.composite
 def padded(draw, content, flags):
-    """Pad the content, sometimes with more than there is."""
+    """Optionally pad the payload, sometimes with an invalid padding length."""
     if not draw(st.booleans()):
         return flags, content
     size = draw(st.sampled_from([0, 3, 200]))
@@ -87,14 +87,14 @@ FRAMES = st.one_of(
         ],
         st.sampled_from([0, 0, 0, 1]),
     ),
-    others(0x20, [b"", b"abc"]),  # of a kind that nobody knows
+    others(0x20, [b"", b"abc"]),  # an unknown frame type
 )
 RESETS = others(frames.RST_STREAM, [bytes(4), bytes(3)], st.just(0))
 
 
 @settings(max_examples=60)
 @given(st.lists(FRAMES | RESETS, max_size=12), st.lists(st.booleans(), max_size=12))
-def test_our_layer_and_h2_judge_alike(sent, answers):
+def test_frame_layer_accepts_the_same_frames_as_h2(sent, answers):
     ours, theirs = OurJudge(), H2Judge()
     begin = PREFACE + frames.settings({})
     assert ours.judge(begin) == theirs.judge(begin) == "fine"
@@ -103,10 +103,10 @@ def test_our_layer_and_h2_judge_alike(sent, answers):
         said, expected = ours.judge(each), theirs.judge(each)
         stream_id = int.from_bytes(each[5:9])
         if stream_id in given_up:
-            return  # we ignore what follows a reset, h2 repeats it
+            return  # after a reset, kvd ignores frames while h2 resets again
         assert (said == "fine") == (expected == "fine"), (said, expected)
         if "fault" in {said, expected}:
-            # Where a stream's error is the connection's is a matter of taste.
+            # The RFC allows treating a stream error as a connection error.
             return
         if said == "reset":
             given_up.add(stream_id)

@@ -1,4 +1,4 @@
-"""Clients that send or hold more than they need: each meets a limit."""
+"""Tests for the limits on HTTP/2 clients that flood the server or do not read."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ EMPTY = frame(frames.DATA, 0, 1)
 
 
 def calm(said: list) -> bool:
-    """Tell whether the connection ended because of too much."""
+    """Return whether the last frame is a GOAWAY with ENHANCE_YOUR_CALM."""
     last = said[-1]
     return last.kind == frames.GOAWAY and last.content[7] == frames.ENHANCE_YOUR_CALM
 
@@ -50,7 +50,7 @@ def begun_and_reset(number: int) -> bytes:
     ],
     ids=["PING", "SETTINGS", "empty DATA", "PRIORITY", "unknown"],
 )
-def test_a_flood_of_frames_ends_the_connection(port, first, each, cost):
+def test_frame_flood_closes_the_connection(port, first, each, cost):
     client = RawClient(port)
     client.send(first)
     client.send(each * (OVERHEAD_FRAMES_PER_SECOND // cost - 20))
@@ -59,7 +59,7 @@ def test_a_flood_of_frames_ends_the_connection(port, first, each, cost):
     assert not port.site.calls
 
 
-def test_as_many_frames_in_more_time_are_no_flood(port):
+def test_frames_below_the_rate_limit_are_allowed(port):
     client = RawClient(port)
     for _ in range(5):
         client.send(PING * (OVERHEAD_FRAMES_PER_SECOND - 50))
@@ -67,19 +67,19 @@ def test_as_many_frames_in_more_time_are_no_flood(port):
     assert client.end == "open"
 
 
-def test_streams_that_are_begun_and_reset_have_a_limit(port):
+def test_rapid_stream_resets_are_rate_limited(port):
     client = RawClient(port)
     for start in range(0, OVERHEAD_FRAMES_PER_SECOND, 1000):
         sent = b"".join([begun_and_reset(each) for each in range(start, start + 1000)])
         said = client.send(sent)
-        assert not port.site.calls  # each was cancelled at once
+        assert not port.site.calls  # each request was canceled immediately
         if client.end != "open":
             break
     assert calm(said)
     assert start >= OVERHEAD_FRAMES_PER_SECOND // 4
 
 
-def test_a_head_without_an_end_has_a_limit(port):
+def test_endless_continuation_frames_close_the_connection(port):
     client = RawClient(port)
     client.send(frame(frames.HEADERS, 1, 1, b""))
     for _ in range(2):
@@ -87,7 +87,7 @@ def test_a_head_without_an_end_has_a_limit(port):
     assert calm(client.send(frame(frames.CONTINUATION, 0, 1, bytes(1000))))
 
 
-def test_a_list_of_fields_has_a_limit(port):
+def test_decoded_header_list_size_is_limited(port):
     client = RawClient(port)
     bomb = block(REQUEST) + b"\x40\1a\x7f\xa1\x1e" + b"b" * 4000 + b"\xbe" * 10
     (reset,) = client.send(frame(frames.HEADERS, 5, 1, bomb))
@@ -97,7 +97,7 @@ def test_a_list_of_fields_has_a_limit(port):
     assert goodbye.kind == frames.GOAWAY
 
 
-def test_streams_have_a_limit(make_port):
+def test_concurrent_streams_are_limited(make_port):
     client = RawClient(make_port(max_concurrent_streams=100))
     client.send(b"".join([headers(2 * each + 1, WAIT) for each in range(100)]))
     (refused,) = client.send(headers(201))
@@ -106,7 +106,7 @@ def test_streams_have_a_limit(make_port):
     assert client.send(headers(203))[0].kind == frames.HEADERS
 
 
-def test_long_heads_take_the_places_of_several_streams(make_port):
+def test_large_headers_count_as_several_streams(make_port):
     client = RawClient(make_port(max_concurrent_streams=100))
     long = [*WAIT, ("a", "b" * 10_000)]
     said = client.send(b"".join([headers(2 * each + 1, long) for each in range(100)]))
@@ -116,7 +116,7 @@ def test_long_heads_take_the_places_of_several_streams(make_port):
     assert client.send(headers(201, long))[0].kind == frames.HEADERS
 
 
-def test_fields_have_a_limit_however_short_they_are(port):
+def test_header_field_count_is_limited(port):
     client = RawClient(port)
     for stream_id, count, kind in ((1, 100, "HEADERS"), (3, 130, "RST_STREAM")):
         content = block(REQUEST) + b"\x90" * count  # accept-encoding
@@ -124,7 +124,7 @@ def test_fields_have_a_limit_however_short_they_are(port):
         assert said.kind == getattr(frames, kind)
 
 
-def test_small_parts_of_a_body_are_not_all_read_in_one_turn():
+def test_many_small_data_frames_are_spread_over_iterations():
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
@@ -135,19 +135,19 @@ def test_small_parts_of_a_body_are_not_all_read_in_one_turn():
     assert len(port.watches[0].requests) == 1000
 
 
-def test_what_comes_while_a_connection_waits_for_its_turn_waits_too():
+def test_data_arriving_during_a_backlog_is_buffered():
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
     client.send(headers(1, watch, flags=END_HEADERS))
-    for _ in range(10):  # as TLS does, which reads several records at once
+    for _ in range(10):  # like TLS, which delivers several records per read
         client.client.send(frame(frames.DATA, 0, 1, bytes(5)) * 300)
     assert 0 < len(port.watches[0].requests) < 300
     port.settle()
     assert len(port.watches[0].requests) == 3000
 
 
-def test_a_watch_that_begins_while_the_connection_ends_does_not_hold_it_up():
+def test_watch_opened_during_drain_does_not_delay_the_close():
     port = GrpcPort()
     client = RawClient(port)
     client.client.protocol.drain()
@@ -158,7 +158,7 @@ def test_a_watch_that_begins_while_the_connection_ends_does_not_hold_it_up():
     assert client.end != "open"
 
 
-def test_nothing_is_begun_for_a_client_that_does_not_take_its_answers():
+def test_no_request_starts_while_client_leaves_responses_unread():
     port = GrpcPort()
     port.put_answer = b"x" * (1 << 20)
     client = RawClient(port)
@@ -170,7 +170,7 @@ def test_nothing_is_begun_for_a_client_that_does_not_take_its_answers():
         client.send(headers(stream_id, CALL, flags=END_HEADERS) + body)
     assert len(port.requests) == begun
     client.send(frames.reset(2 * count - 1, frames.CANCEL))
-    # Each answer that is taken makes room for another.
+    # Each response that the client reads lets another request start.
     client.send(window_update(0, 1 << 30))
     client.send(window_update(1, 1 << 24))
     assert len(port.requests) == begun + 1
@@ -179,15 +179,15 @@ def test_nothing_is_begun_for_a_client_that_does_not_take_its_answers():
     assert frames.RST_STREAM not in {each.kind for each in said}
 
 
-def test_many_clients_that_do_not_take_their_answers_share_a_memory():
+def test_unread_responses_of_all_clients_share_a_memory_budget():
     port = GrpcPort()
-    port.put_answer = b"x" * (1 << 20)  # the same for all: only counted
+    port.put_answer = b"x" * (1 << 20)  # shared, so it uses little real memory
     body = [frame(frames.DATA, frames.END_STREAM, each, bytes(5)) for each in range(20)]
     sent = [headers(i, CALL, flags=END_HEADERS) + body[i] for i in range(1, 20, 2)]
     clients = [RawClient(port) for _ in range(100)]
     for each in clients:
         each.send(settings({frames.INITIAL_WINDOW_SIZE: 0}), *sent)
-    # Others have one answer each, and get the next one when they take it.
+    # Once the budget is used up, each further client gets one response at a time.
     full = ALL_BYTES_MAX // HELD_BYTES_MAX
     assert len(port.requests) == full * 8 + 100 - full
     begun = len(port.requests)
@@ -198,7 +198,7 @@ def test_many_clients_that_do_not_take_their_answers_share_a_memory():
     assert len(port.requests) == begun + 8
 
 
-def test_a_client_that_takes_nothing_of_a_very_long_answer_is_cut_off_soon():
+def test_client_not_reading_a_huge_response_is_aborted_early():
     port = GrpcPort()
     port.range_answer = ChunkedMessage(1 << 30, iter([b"x" * 1000]))
     client = RawClient(port)
@@ -211,7 +211,7 @@ def test_a_client_that_takes_nothing_of_a_very_long_answer_is_cut_off_soon():
     assert client.end == "aborted"
 
 
-def test_a_client_that_takes_a_drop_of_very_much_is_cut_off():
+def test_client_trickle_reading_a_large_response_is_aborted():
     port = GrpcPort(body_timeout=60_000)
     port.put_answer = b"x" * (1 << 20)
     client = RawClient(port)
@@ -226,7 +226,7 @@ def test_a_client_that_takes_a_drop_of_very_much_is_cut_off():
     assert client.end == "aborted"
 
 
-def test_a_client_that_opens_no_window_is_cut_off():
+def test_client_that_never_opens_its_window_is_aborted():
     port = GrpcPort(body_timeout=60_000)
     port.put_answer = b"x" * 1000
     client = RawClient(port)
@@ -235,7 +235,7 @@ def test_a_client_that_opens_no_window_is_cut_off():
     client.send(headers(1, CALL, flags=END_HEADERS) + body)
     for _ in range(59):
         port.clock.advance(1)
-    # Who takes something, however little, is not stalled.
+    # Reading part of a small response restarts the timeout.
     client.send(window_update(1, 10))
     for _ in range(59):
         port.clock.advance(1)
@@ -244,7 +244,7 @@ def test_a_client_that_opens_no_window_is_cut_off():
     assert client.end == "aborted"
 
 
-def test_a_client_that_takes_no_answers_to_its_pings_is_cut_off(port):
+def test_client_that_does_not_read_ping_acks_is_aborted(port):
     client = RawClient(port)
     client.client.wire.producer.pauseProducing()
     client.send(PING * (OVERHEAD_FRAMES_PER_SECOND - 100))
@@ -254,8 +254,8 @@ def test_a_client_that_takes_no_answers_to_its_pings_is_cut_off(port):
     assert client.end == "aborted"
 
 
-def test_a_small_window_costs_no_more_than_it_is_worth():
-    # Frames of one byte each: CVE-2019-9511.
+def test_tiny_window_updates_do_not_produce_tiny_frames():
+    # One-byte DATA frames would allow the "data dribble" attack (CVE-2019-9511).
     port = GrpcPort()
     port.put_answer = b"x" * 60_000
     client = RawClient(port)
@@ -267,7 +267,7 @@ def test_a_small_window_costs_no_more_than_it_is_worth():
     assert len(said) == 1
 
 
-def test_settings_that_change_many_windows_count_for_more():
+def test_settings_that_resize_many_windows_count_toward_rate_limit():
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
@@ -286,13 +286,14 @@ def streams_in_memory() -> int:
 
 
 @pytest.mark.parametrize("held", [0, HELD_BYTES_MAX + 1], ids=["answered", "parked"])
-def test_streams_that_are_reset_before_they_have_a_turn_are_forgotten(held):
+def test_streams_reset_while_queued_are_freed(held):
     port = GrpcPort()
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}))
     body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
     port.put_answer = b"x" * (65_535 - 5 + held)
-    client.send(headers(1, CALL, flags=END_HEADERS) + body)  # takes the whole window
+    # fills the connection window
+    client.send(headers(1, CALL, flags=END_HEADERS) + body)
     port.put_answer = b"x" * 10
     before = streams_in_memory()
     for stream_id in range(3, 2003, 2):
@@ -304,7 +305,7 @@ def test_streams_that_are_reset_before_they_have_a_turn_are_forgotten(held):
 
 
 @pytest.mark.parametrize("end", ["lost", "drained"])
-def test_thousands_of_calls_end_in_several_turns(end):
+def test_many_streams_are_ended_over_several_iterations(end):
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
@@ -319,7 +320,7 @@ def test_thousands_of_calls_end_in_several_turns(end):
     assert all(each.told == ["stop"] for each in port.watches)
 
 
-def test_a_client_that_takes_nothing_blocks_all_of_its_streams():
+def test_full_connection_blocks_all_its_streams_until_client_reads():
     port = GrpcPort()
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))

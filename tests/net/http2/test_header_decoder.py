@@ -1,4 +1,4 @@
-"""The decoder of header blocks, beside the library hpack."""
+"""Tests that compare the HPACK decoder with the hpack library."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def decoder(list_bytes_max: int = 1 << 20) -> HeaderDecoder:
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.tuples(FIELDS, st.sampled_from([None, 0, 100, 4096])), max_size=8))
-def test_blocks_of_an_encoder_are_understood_in_their_order(blocks):
+def test_decoder_round_trips_blocks_from_the_hpack_encoder(blocks):
     encoder, ours = Encoder(), decoder()
     for fields, table_bytes in blocks:
         if table_bytes is not None:
@@ -41,13 +41,13 @@ PIECES = st.one_of(
 )
 
 
-# More sizes of the table than RFC 7541, 4.2 has a use for.
+# Matches more table size updates than RFC 7541 4.2 needs, which kvd rejects.
 RESIZED_OFTEN = re.compile(rb"(?:[ ->]|\?[\x80-\xff]*[\0-\x7f]){3}")
 
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.lists(PIECES, max_size=6).map(b"".join), max_size=4))
-def test_random_blocks_are_judged_like_by_the_library(blocks):
+def test_decoder_agrees_with_hpack_on_random_blocks(blocks):
     ours, library = decoder(), Decoder(max_header_list_size=1 << 20)
     for each in blocks:
         if RESIZED_OFTEN.match(each):
@@ -61,7 +61,7 @@ def test_random_blocks_are_judged_like_by_the_library(blocks):
         assert ours.decode(each) == [(bytes(a), bytes(b)) for a, b in expected]
 
 
-def test_a_table_counts_its_changes_but_not_its_uses():
+def test_change_count_grows_on_table_inserts_but_not_lookups():
     ours = decoder()
     ours.decode(b"\x82\x00\1a\1b")
     assert ours.changes == 0
@@ -72,8 +72,8 @@ def test_a_table_counts_its_changes_but_not_its_uses():
     assert ours.changes == changes
 
 
-def test_a_small_block_of_many_bytes_is_not_kept():
-    # One entry of the table again and again: megabytes of fields in a kilobyte.
+def test_hpack_bomb_is_discarded_or_rejected():
+    # Repeating one large table entry expands a kilobyte into megabytes of fields.
     ours = decoder(32 << 10)
     fill = b"\x40\1a\x7f\xa1\x1e" + b"b" * 4000
     assert ours.decode(fill + b"\xbe" * 10) is None
@@ -82,7 +82,7 @@ def test_a_small_block_of_many_bytes_is_not_kept():
         ours.decode(b"\xbe" * 1000)
 
 
-def test_a_table_is_resized_only_before_fields_and_not_too_often():
+def test_invalid_table_size_updates_are_rejected():
     for wrong in (b"\x82\x20", b"\x20\x20\x20", b"\x3f\xe2\x1f"):
         with pytest.raises(HeaderBlockError):
             decoder().decode(wrong)

@@ -1,4 +1,4 @@
-"""The port's HTTP routes on the streams of HTTP/2."""
+"""Tests for the port's HTTP routes when they are requested over HTTP/2."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def client(port):
     return Http2Client(port)
 
 
-def test_a_key_is_written_and_read(client):
+def test_v2_key_can_be_written_and_read_over_http2(client):
     written = client.ask("PUT", "/v2/keys/a", b"value=1", FORM)
     assert written.status == 201
     assert written.ended
@@ -39,14 +39,14 @@ def test_a_key_is_written_and_read(client):
     assert not {"connection", "transfer-encoding"} & set(read.head)
 
 
-def test_head_has_no_body(client):
+def test_head_response_has_no_body(client):
     answer = client.ask("HEAD", "/v2/keys/")
     assert answer.status == 200
     assert answer.ended
     assert not answer.body
 
 
-def test_a_long_poll_is_answered_when_the_key_changes(client):
+def test_long_poll_responds_when_the_key_changes(client):
     stream = client.begin(
         [
             (":method", "GET"),
@@ -63,7 +63,7 @@ def test_a_long_poll_is_answered_when_the_key_changes(client):
     assert json.loads(client.answers[stream].body)["action"] == "set"
 
 
-def test_a_watch_ends_with_its_stream(client, port):
+def test_resetting_the_stream_cancels_its_watch(client, port):
     stream = client.begin(
         [
             (":method", "GET"),
@@ -83,20 +83,20 @@ def test_a_watch_ends_with_its_stream(client, port):
     assert not port.site.calls
 
 
-def test_a_body_that_no_route_wants_is_not_read(client):
+def test_body_is_ignored_if_the_route_takes_none(client):
     answer = client.ask("GET", "/version", b"x" * 100_000)
     assert answer.status == 200
     assert answer.ended
 
 
-def test_a_form_that_is_too_long_is_refused_before_it_ends(make_port):
+def test_oversized_form_is_rejected_before_it_is_complete(make_port):
     client = Http2Client(make_port(request_bytes_max=100_000))
     answer = client.ask("PUT", "/v2/keys/a", b"value=" + b"x" * 200_000, FORM)
     assert answer.status == 400
     assert answer.ended
 
 
-def test_a_host_that_is_not_ours_is_refused(make_port):
+def test_host_not_in_whitelist_gets_421(make_port):
     client = Http2Client(make_port(host_whitelist=("elsewhere",)))
     assert client.ask("GET", "/version").status == 421
 
@@ -104,13 +104,13 @@ def test_a_host_that_is_not_ours_is_refused(make_port):
 @pytest.mark.parametrize(
     "host",
     [
-        [],  # RFC 9113, 8.3.1; HAProxy's health check says nothing else
+        [],  # allowed by RFC 9113 8.3.1, and used by HAProxy's health check
         [(":authority", "")],
-        [(":authority", "a/b c")],  # etcd judges none in HTTP/2
+        [(":authority", "a/b c")],  # etcd does not validate it in HTTP/2
         [("host", "kvd")],
     ],
 )
-def test_a_request_needs_no_host(make_port, host):
+def test_http2_request_needs_no_authority(make_port, host):
     head = [(":method", "GET"), (":scheme", "http"), (":path", "/health"), *host]
     for hosts, status in (((), 200), (("kvd",), 200 if "kvd" in str(host) else 421)):
         client = Http2Client(make_port(host_whitelist=hosts))
@@ -120,7 +120,7 @@ def test_a_request_needs_no_host(make_port, host):
         assert client.answers[stream].status == status
 
 
-def test_http1_still_needs_a_host_after_a_request_of_http2_without(port):
+def test_http1_still_requires_host_after_http2_request_without_one(port):
     client = Http2Client(port)
     client.h2.config.validate_outbound_headers = False
     client.begin(
@@ -131,13 +131,13 @@ def test_http1_still_needs_a_host_after_a_request_of_http2_without(port):
     assert refused.said.startswith(b"HTTP/1.1 400 ")
 
 
-def test_a_page_of_another_origin_gets_the_cors_headers(make_port):
+def test_allowed_origin_gets_cors_headers_over_http2(make_port):
     client = Http2Client(make_port(cors=("http://a",)))
     answer = client.ask("GET", "/version", fields=[("origin", "http://a")])
     assert answer.head["access-control-allow-origin"] == "http://a"
 
 
-def test_a_client_that_asks_first_is_told_to_go_on(client):
+def test_expect_100_continue_gets_an_interim_response(client):
     fields = [
         (":method", "PUT"),
         (":scheme", "http"),
@@ -151,14 +151,14 @@ def test_a_client_that_asks_first_is_told_to_go_on(client):
     client.send(stream, b"value=1", last=True)
     client.settle()
     assert client.answers[stream].heads[1][":status"] == "201"
-    # Only HTTP/1 refuses other expectations, as with etcd.
+    # As in etcd, only HTTP/1 rejects other expectations.
     other = client.begin([*fields[:-1], ("expect", "something")])
     client.send(other, b"value=1", last=True)
     client.settle()
     assert client.answers[other].status == 200
 
 
-def test_a_port_without_room_says_so(make_port):
+def test_request_beyond_the_call_limit_gets_503(make_port):
     client = Http2Client(make_port(connections_max=1))
     watch = [
         (":method", "GET"),
@@ -171,7 +171,7 @@ def test_a_port_without_room_says_so(make_port):
     assert client.ask("GET", "/version").status == 503
 
 
-def test_a_body_that_does_not_come_is_refused(make_port):
+def test_overdue_request_body_gets_408(make_port):
     port = make_port(body_timeout=5000)
     client = Http2Client(port)
     stream = client.begin(
@@ -205,7 +205,7 @@ def test_ports_without_http2_close_on_its_preface():
     assert (bytes(wire.written), wire.end) == (b"", "closed")
 
 
-def test_tls_clients_are_told_what_a_port_speaks():
+def test_alpn_selects_a_protocol_that_the_port_supports():
     context = SSL.Context(SSL.TLS_METHOD)
     for speaks_http2, offered, chosen in (
         (True, [b"http/1.1", b"h2"], b"h2"),

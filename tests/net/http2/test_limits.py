@@ -1,4 +1,4 @@
-"""Limits and deadlines of the port, for connections of HTTP/2."""
+"""Tests for the port's limits and timeouts on HTTP/2 connections."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ MIB = 1 << 20
 
 
 def begin(client: RawClient, stream_id: int, size: int, sent: int) -> list:
-    """Begin a call with a message of this size, of which some bytes are sent."""
+    """Start an RPC with a message of ``size`` bytes, and send only ``sent`` of them."""
     data = b"\0" + size.to_bytes(4) + bytes(max(sent - 5, 0))
     parts = [data[at : at + 16_384] for at in range(0, len(data), 16_384)]
     return client.send(
@@ -34,7 +34,7 @@ def begin(client: RawClient, stream_id: int, size: int, sent: int) -> list:
 
 
 def windows(said: list, stream_id: int) -> int:
-    """Bytes by which a stream's window has grown."""
+    """Return the total of the WINDOW_UPDATE increments for one stream."""
     return sum(
         int.from_bytes(each.content)
         for each in said
@@ -42,18 +42,18 @@ def windows(said: list, stream_id: int) -> int:
     )
 
 
-def test_a_large_message_gets_the_window_that_it_needs_at_once():
+def test_large_message_gets_its_full_window_immediately():
     client = RawClient(GrpcPort())
     assert windows(begin(client, 1, 2 * MIB, 5), 1) == 2 * MIB - 65_535 + 5
     assert windows(begin(client, 3, 60_000, 5), 3) == 0
 
 
-def test_large_messages_of_all_clients_share_a_memory():
+def test_large_messages_of_all_clients_share_a_memory_budget():
     port = GrpcPort()
     clients = [RawClient(port) for _ in range(BYTES_MAX // MIB)]
     granted = [windows(begin(each, 1, MIB, 5), 1) > 0 for each in clients]
     assert BYTES_MAX // MIB // 4 < sum(granted) < BYTES_MAX // MIB // 2
-    # One waits for each connection; others go on when there is room again.
+    # One request per connection waits, and continues when memory is released.
     waiting = clients[granted.index(False)]
     assert windows(begin(waiting, 3, MIB, 5), 3) == 0
     for client, was_granted in zip(clients, granted, strict=True):
@@ -62,7 +62,7 @@ def test_large_messages_of_all_clients_share_a_memory():
     assert windows(waiting.said, 1) > 0
 
 
-def test_many_parts_of_a_connection_need_a_place_too():
+def test_many_partial_messages_count_against_the_memory_budget():
     port = GrpcPort()
     hog = RawClient(port)
     for number in range(60):
@@ -76,7 +76,7 @@ def test_many_parts_of_a_connection_need_a_place_too():
     assert 0 < refused < count - WAITING_BYTES_MAX // 60_000
 
 
-def test_a_request_that_keeps_others_waiting_ends():
+def test_stalled_large_request_is_ended_when_others_are_waiting():
     port = GrpcPort()
     clients = [RawClient(port) for _ in range(BYTES_MAX // MIB - 4)]
     for each in clients:
@@ -87,7 +87,7 @@ def test_a_request_that_keeps_others_waiting_ends():
     assert windows(clients[-1].said, 1) > 0
 
 
-def test_a_body_that_takes_too_long_ends_its_call_only():
+def test_body_timeout_ends_only_the_overdue_rpc():
     port = GrpcPort(body_timeout=60_000)
     client = RawClient(port)
     begin(client, 1, 100, 10)
@@ -103,7 +103,7 @@ def test_a_body_that_takes_too_long_ends_its_call_only():
     assert {each.stream_id for each in said} == {3}
 
 
-def test_a_head_that_takes_too_long_ends_the_connection(make_port):
+def test_header_timeout_closes_the_connection(make_port):
     port = make_port(header_timeout=5000)
     silent = RawClient(port, begin=False)
     silent.send(PREFACE)
@@ -117,8 +117,8 @@ def test_a_head_that_takes_too_long_ends_the_connection(make_port):
     assert busy.end == "open"
 
 
-def test_a_client_that_always_sends_is_not_late():
-    """A part of the next frame has always come when the last one is read."""
+def test_continuously_sending_client_does_not_hit_header_timeout():
+    """Every read ends with part of the next frame, so a frame is always incomplete."""
     port = GrpcPort(header_timeout=5000, body_timeout=20_000)
     client = RawClient(port)
     begin(client, 1, 100, 10)
@@ -135,7 +135,7 @@ def test_a_client_that_always_sends_is_not_late():
     assert client.end != "open", "a frame that takes too long"
 
 
-def test_an_idle_connection_ends_politely(make_port):
+def test_idle_connection_is_closed_with_goaway(make_port):
     port = make_port(idle_timeout=5000)
     client = RawClient(port)
     client.send(headers(1))
@@ -146,7 +146,7 @@ def test_an_idle_connection_ends_politely(make_port):
     assert client.end == "closed"
 
 
-def test_a_watch_is_not_idle_time(make_port):
+def test_idle_timeout_does_not_apply_to_a_watch(make_port):
     port = make_port(idle_timeout=5000)
     client = RawClient(port)
     client.send(
@@ -157,7 +157,7 @@ def test_a_watch_is_not_idle_time(make_port):
     assert client.end == "open"
 
 
-def test_connections_count_whatever_they_speak(make_port):
+def test_connection_limit_counts_both_http1_and_http2(make_port):
     port = make_port(connections_max=2)
     first = RawClient(port)
     Client(port)
@@ -168,7 +168,7 @@ def test_connections_count_whatever_they_speak(make_port):
     assert RawClient(port).send(headers(1))
 
 
-def test_an_idle_connection_makes_room_for_another_address():
+def test_idle_connection_is_evicted_for_another_address():
     port = GrpcPort(connections_max=3)
     watching, calling, idle = (RawClient(port) for _ in range(3))
     watching.send(headers(1, [*CALL[:2], (":path", WATCH), CALL[3]], flags=END_HEADERS))
@@ -180,7 +180,7 @@ def test_an_idle_connection_makes_room_for_another_address():
     assert ended != [calling]
 
 
-def test_a_port_that_drains_closes_when_all_is_answered(make_port):
+def test_drain_closes_connection_after_ping_round_trip(make_port):
     port = make_port()
     client = RawClient(port)
     done = port.site.drain(5)
@@ -190,7 +190,7 @@ def test_a_port_that_drains_closes_when_all_is_answered(make_port):
     assert done.called
 
 
-def test_a_client_that_does_not_answer_the_goodbye_is_cut_off(make_port):
+def test_client_that_ignores_goaway_is_aborted(make_port):
     port = make_port()
     client = RawClient(port)
     port.site.drain(5)
@@ -198,7 +198,7 @@ def test_a_client_that_does_not_answer_the_goodbye_is_cut_off(make_port):
     assert client.end == "aborted"
 
 
-def test_a_silent_client_is_asked_for_a_sign_of_life():
+def test_silent_client_gets_a_keepalive_ping():
     port = GrpcPort(grpc_keepalive_interval=60_000, grpc_keepalive_timeout=5000)
     client, other = RawClient(port), RawClient(port)
     port.clock.advance(60)
@@ -217,7 +217,7 @@ def test_a_silent_client_is_asked_for_a_sign_of_life():
     assert not port.clock.getDelayedCalls()
 
 
-def test_no_client_is_asked_for_a_sign_of_life_more_than_once_a_second():
+def test_keepalive_interval_is_at_least_one_second():
     port = GrpcPort(grpc_keepalive_interval=1, grpc_keepalive_timeout=5000)
     client = RawClient(port)
     port.clock.advance(0.9)
@@ -226,7 +226,7 @@ def test_no_client_is_asked_for_a_sign_of_life_more_than_once_a_second():
     assert [each.kind for each in client.said] == [frames.PING]
 
 
-def test_many_requests_of_one_client_let_others_have_their_turn(make_port):
+def test_connection_yields_after_pipelined_max_requests(make_port):
     port = make_port(pipelined_max=4)
     client = RawClient(port)
     client.client.send(b"".join([headers(2 * each + 1) for each in range(10)]))
@@ -242,7 +242,7 @@ def test_many_requests_of_one_client_let_others_have_their_turn(make_port):
     assert client.send(headers(99))[0].kind == frames.HEADERS
 
 
-def test_many_messages_of_one_call_let_others_have_their_turn():
+def test_streaming_rpc_yields_after_64_messages():
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
@@ -255,7 +255,7 @@ def test_many_messages_of_one_call_let_others_have_their_turn():
     assert called.told == ["half closed"]
 
 
-def test_one_address_does_not_take_all_places_for_streams():
+def test_one_address_cannot_take_all_stream_slots():
     pool = ClientShares(ALL_COUNT)
     greedy = [Places(pool, "greedy", 1000) for _ in range(ALL_COUNT // 500)]
     for each in greedy:
@@ -272,7 +272,7 @@ def test_one_address_does_not_take_all_places_for_streams():
     assert all(Places(pool, "other", 1000).grow() for _ in range(1000))
 
 
-def test_one_address_does_not_take_all_places_for_requests(make_port):
+def test_one_address_cannot_take_all_request_slots(make_port):
     port = make_port(connections_max=10)
     watch = [*REQUEST[:2], (":path", "/v2/keys/a?wait=true"), REQUEST[3]]
     greedy = RawClient(port, address="greedy")
@@ -287,8 +287,8 @@ def test_one_address_does_not_take_all_places_for_requests(make_port):
     assert not port.site.calls
 
 
-def test_connections_that_make_room_do_not_stay(make_port):
-    # They would take the places of all that are told that there is no room.
+def test_draining_connections_close_even_without_a_ping_ack(make_port):
+    # Otherwise they would occupy the slots for connections being rejected with 503.
     port = make_port(connections_max=5)
     watch = [*REQUEST[:2], (":path", "/v2/keys/a?wait=true"), REQUEST[3]]
     put = [(":method", "PUT"), REQUEST[1], (":path", "/v2/keys/a"), REQUEST[3]]
@@ -308,7 +308,7 @@ def test_connections_that_make_room_do_not_stay(make_port):
     assert not (port.site._rejected or port.site.calls)
 
 
-def test_a_request_that_is_not_complete_is_refused_at_the_end(make_port):
+def test_drain_rejects_incomplete_requests_with_refused_stream(make_port):
     port = make_port()
     client = RawClient(port)
     put = [(":method", "PUT"), REQUEST[1], (":path", "/v2/keys/a"), REQUEST[3]]
@@ -320,7 +320,7 @@ def test_a_request_that_is_not_complete_is_refused_at_the_end(make_port):
     assert client.end == "closed"
 
 
-def test_a_long_piece_of_an_answer_counts_until_it_is_sent():
+def test_large_response_chunk_counts_as_held_until_fully_sent():
     head = parse_request_headers(
         [(b":method", b"GET"), (b":scheme", b"http"), (b":path", b"/")]
     )

@@ -1,4 +1,4 @@
-"""Rules of RFC 9113, one by one: what a client must not send, and what it gets."""
+"""Tests each rule of RFC 9113, and the error that a violation must produce."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.net.http2.wire import REQUEST, RawClient, block, headers
 
 HEAD = headers(1, flags=END_HEADERS)  # a body follows
 LONG = frame(frames.DATA, 0, 1, b"x" * 16_385)
-OPEN = headers(1, flags=0)  # a header block that is continued
+OPEN = headers(1, flags=0)  # a header block that awaits CONTINUATION
 RESET = frames.reset(1, frames.CANCEL)
 
 
@@ -98,7 +98,7 @@ FAULTS = [
 @pytest.mark.parametrize(
     ("rule", "sent", "code"), FAULTS, ids=[row[0] for row in FAULTS]
 )
-def test_an_error_of_the_connection_ends_it(port, rule, sent, code):
+def test_connection_error_sends_goaway_and_closes(port, rule, sent, code):
     client = RawClient(port)
     last = client.send(*sent)[-1]
     assert (last.kind, int.from_bytes(last.content[4:8])) == (frames.GOAWAY, code)
@@ -155,7 +155,7 @@ RESETS = [
 @pytest.mark.parametrize(
     ("rule", "sent", "code"), RESETS, ids=[row[0] for row in RESETS]
 )
-def test_an_error_of_a_stream_ends_only_that(port, rule, sent, code):
+def test_stream_error_resets_only_that_stream(port, rule, sent, code):
     client = RawClient(port)
     resets = [each for each in client.send(*sent) if each.kind == frames.RST_STREAM]
     assert [(each.stream_id, int.from_bytes(each.content)) for each in resets] == [
@@ -181,7 +181,7 @@ ACCEPTED = [
 
 
 @pytest.mark.parametrize(("rule", "sent"), ACCEPTED, ids=[row[0] for row in ACCEPTED])
-def test_what_is_allowed_passes(port, rule, sent):
+def test_unusual_but_valid_frames_are_accepted(port, rule, sent):
     client = RawClient(port)
     if sent[0] == OPEN[:9]:
         sent = [frame(frames.HEADERS, END_STREAM, 1), *sent[1:]]
@@ -191,7 +191,7 @@ def test_what_is_allowed_passes(port, rule, sent):
     assert answer.kind == frames.HEADERS
 
 
-def test_a_preface_may_come_in_pieces(port):
+def test_preface_may_arrive_byte_by_byte(port):
     client = RawClient(port, begin=False)
     for byte in PREFACE:
         assert client.send(bytes((byte,))) == [] or byte == PREFACE[-1]
@@ -201,30 +201,30 @@ def test_a_preface_may_come_in_pieces(port):
 @pytest.mark.parametrize(
     "sent", [PREFACE[:18] + b"GET / HTTP/1.1\r\n\r\n", PREFACE.replace(b"SM", b"MS")]
 )
-def test_a_wrong_preface_ends_the_connection(port, sent):
+def test_invalid_preface_closes_the_connection(port, sent):
     client = RawClient(port, begin=False)
     assert client.send(sent)[-1].kind == frames.GOAWAY
 
 
-def test_the_first_frame_is_settings(port):
+def test_first_frame_must_be_settings(port):
     client = RawClient(port, begin=False)
     assert client.send(PREFACE + headers(1))[-1].kind == frames.GOAWAY
 
 
-def test_pings_are_answered_with_what_they_bring(port):
+def test_ping_ack_echoes_the_payload(port):
     client = RawClient(port)
     (pong,) = client.send(frame(frames.PING, 0, 0, b"abcdefgh"))
     assert pong == (frames.PING, frames.ACK, 0, b"abcdefgh")
 
 
-def test_windows_count_on_both_levels(port):
+def test_response_respects_the_flow_control_window(port):
     client = RawClient(port)
     client.send(setting(frames.INITIAL_WINDOW_SIZE, 10))
     _, first = client.send(headers(1))
     assert len(first.content) == 10
     (second,) = client.send(window_update(1, 5))
     assert len(second.content) == 5
-    # A smaller window may be less than nothing.
+    # Lowering the initial window size can make a stream's window negative.
     assert [each.kind for each in client.send(setting(4, 0))] == [frames.SETTINGS]
     assert client.send(window_update(1, 10)) == []
     (last,) = client.send(window_update(1, 1000))
@@ -235,11 +235,11 @@ def test_windows_count_on_both_levels(port):
     ("values", "timeout"),
     [((b"1S", b"5S"), b"5S"), ((b"x", b"1S"), b"1S"), ((b"x",), b"")],
 )
-def test_of_several_timeouts_the_last_one_counts(values, timeout):
+def test_last_grpc_timeout_header_wins(values, timeout):
     assert find_grpc_timeout([(b"grpc-timeout", value) for value in values]) == timeout
 
 
-def test_more_data_than_the_window_are_refused(port):
+def test_data_beyond_the_receive_window_is_rejected(port):
     client = RawClient(port)
     put = [(":method", "PUT"), *REQUEST[1:2], (":path", "/v2/keys/a"), REQUEST[3]]
     part = frame(frames.DATA, 0, 1, b"x" * 16_384)

@@ -1,4 +1,4 @@
-"""Frames as bytes, for tests of what no library would send or understand."""
+"""Helpers for raw HTTP/2 frames, including ones that no library would send."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def read_frames(data: bytes) -> list[Frame]:
 
 
 def block(fields: list[tuple[str, str]], *, fills_table: bool = False) -> bytes:
-    """A header block that each connection understands, unless it fills a table."""
+    """Encode a header block, without using the dynamic table unless ``fills_table``."""
     encoder = Encoder()
     if not fills_table:
         fields = [(name, value, True) for name, value in fields]
@@ -55,7 +55,7 @@ def headers(
 
 
 class RawClient:
-    """A connection whose frames are made by hand."""
+    """An HTTP/2 client that sends handcrafted frames."""
 
     def __init__(self, port: Port, *, begin: bool = True, address: str = "") -> None:
         self.port = port
@@ -74,7 +74,7 @@ class RawClient:
         return self.client.end
 
     def send(self, *data: bytes) -> list[Frame]:
-        """Send frames and take what is answered."""
+        """Send frames, and return the frames that the server sends in response."""
         self.client.send(b"".join(data))
         self.port.settle()
         return self.said

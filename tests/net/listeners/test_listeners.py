@@ -1,4 +1,4 @@
-"""Sockets by URL."""
+"""Tests for opening listeners and client endpoints from URLs."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class Reactor(MemoryReactorClock):
         return self.opened[-1]
 
 
-def test_nothing_is_accepted_before_there_is_a_factory():
+def test_no_connection_is_accepted_before_a_factory_is_set():
     reactor = Reactor()
     ports = ListenerGroup(reactor, "option", ("http://localhost:5", "http://[::1]:6"))
     assert ports.open() == []
@@ -90,7 +90,7 @@ def test_nothing_is_accepted_before_there_is_a_factory():
     assert inner.numPorts == 0
 
 
-def test_closing_what_never_accepted_is_fine():
+def test_listeners_can_be_closed_before_accepting_and_twice():
     ports = ListenerGroup(Reactor(), "option", ("http://127.0.0.1:5",))
     ports.open()
     closed = []
@@ -99,7 +99,7 @@ def test_closing_what_never_accepted_is_fine():
     assert closed == [None, None]
 
 
-def test_each_port_that_cannot_be_opened_is_a_line():
+def test_each_port_that_fails_to_open_gives_an_error_message():
     ports = ListenerGroup(
         Reactor(),
         "option",
@@ -117,7 +117,7 @@ def test_each_port_that_cannot_be_opened_is_a_line():
     ]
 
 
-def test_an_address_with_a_zone_is_listened_on():
+def test_ipv6_address_with_a_zone_can_be_listened_on():
     reactor = Reactor()
     assert ListenerGroup(reactor, "urls", ("http://[fe80::5%25lo]:7",)).open() == []
     assert reactor.asked == [("fe80::5%lo", 7)]
@@ -132,17 +132,17 @@ def test_an_address_with_a_zone_is_listened_on():
         ("http://name.example:5", HostnameEndpoint),
     ],
 )
-def test_an_address_is_not_looked_up_and_a_name_is(url, kind):
+def test_endpoint_resolves_host_names_but_not_ip_addresses(url, kind):
     assert type(endpoint(MemoryReactorClock(), url)) is kind
 
 
 @pytest.mark.parametrize("url", ["https://a:5", "http://a", "http://:5", "nonsense"])
-def test_a_url_that_leads_nowhere_is_refused(url):
+def test_endpoint_rejects_invalid_url(url):
     with pytest.raises(ValueError, match="expected"):
         endpoint(MemoryReactorClock(), url)
 
 
-def test_a_socket_in_the_file_system_is_for_this_user_alone(tmp_path):
+def test_unix_socket_is_accessible_only_to_its_owner(tmp_path):
     reactor = Reactor()
     path = str(tmp_path / "kvd.sock")
     ports = ListenerGroup(reactor, "listen-client-urls", (f"unix://{path}",))
@@ -150,11 +150,11 @@ def test_a_socket_in_the_file_system_is_for_this_user_alone(tmp_path):
     assert reactor.asked == [(path, "0o600")]
     assert not reactor.opened[0].reading
     ports.close()
-    # What Twisted takes away is there, though somebody has removed the socket.
+    # The socket file is recreated, because Twisted removes it when the port closes.
     assert (tmp_path / "kvd.sock").exists()
 
 
-def test_what_is_no_socket_is_not_removed(tmp_path):
+def test_regular_file_at_the_socket_path_is_not_removed(tmp_path):
     reactor = Reactor()
     (tmp_path / "notes").write_text("mine")
     urls = (f"unix://{tmp_path}/notes", f"unix://{tmp_path}/none/kvd.sock")
@@ -168,13 +168,13 @@ def test_what_is_no_socket_is_not_removed(tmp_path):
 
 
 @pytest.mark.parametrize("url", [shown for _, shown in TAKEN], ids=ascii)
-def test_a_peer_url_that_a_client_may_give_leads_somewhere_or_is_refused(url):
+def test_any_valid_peer_url_gives_an_endpoint_or_a_value_error(url):
     with contextlib.suppress(ValueError):
         assert IStreamClientEndpoint.providedBy(endpoint(MemoryReactorClock(), url))
 
 
 class Tls:
-    """In place of a port's TLS: says what it was asked for."""
+    """A fake ``TlsPort`` whose factories are named after the method that made them."""
 
     def accept(self, factory, *, speaks_http2):
         return Named("https", factory)
@@ -191,7 +191,7 @@ class Named(Factory):
 
 
 @pytest.mark.parametrize("order", [1, -1])
-def test_http_and_https_urls_of_one_address_have_one_port(order):
+def test_http_and_https_urls_with_one_address_share_a_port(order):
     reactor = Reactor()
     urls = (
         "http://localhost:5",

@@ -1,4 +1,4 @@
-"""Bytes of connections in a poll set: each client gets all of its own, in order."""
+"""Property test: each connection in a poll set delivers all its bytes in order."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _steps = st.one_of(
     _rooms,
     _closes,
     _ends,
-    # What a request makes a server write, to its own client and to others.
+    # A request that makes the server write to its own client and to others.
     st.tuples(
         st.just("request"),
         _numbers,
@@ -35,7 +35,7 @@ _steps = st.one_of(
 
 @implementer(IPushProducer)
 class Client(Recorder):
-    """Writes numbered bytes, and one more piece whenever it is resumed."""
+    """A protocol that writes numbered bytes, and writes more whenever it is resumed."""
 
     def __init__(self, world: World) -> None:
         super().__init__()
@@ -48,7 +48,7 @@ class Client(Recorder):
 
     def write(self, size: int) -> None:
         if self.ended and not self.aborted:
-            return  # Twisted would send it
+            return  # Twisted would still send data written after a close.
         data = bytes((len(self.written) + each) % 251 for each in range(size))
         if not self.ended:
             self.written += data
@@ -110,7 +110,7 @@ class World:
 
 
 @given(st.lists(_steps, max_size=25))
-def test_each_client_gets_its_bytes_whole_and_in_order(steps) -> None:
+def test_each_client_receives_all_its_bytes_in_order(steps) -> None:
     world = World()
     for step in steps:
         world.take(*step)

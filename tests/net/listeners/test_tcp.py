@@ -1,4 +1,4 @@
-"""Connections of a poll set, on sockets that are none."""
+"""Tests for ``PollSet`` and its TCP transport, using fake sockets."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class FakeSocket:
         self.closed = False
         self.half_closed = False
         self.options: list[tuple[object, ...]] = []
-        self.unread: list[bytes] = []  # an empty one is the end
+        self.unread: list[bytes] = []  # an empty item means EOF
 
     def setblocking(self, flag: int) -> None: ...
 
@@ -68,7 +68,7 @@ class FakeSocket:
 
 
 class FakePoller:
-    """Finds the fake sockets that have something to read, in turn."""
+    """A fake epoll object that reports the readable fake sockets round-robin."""
 
     def __init__(self) -> None:
         self.sockets: dict[int, FakeSocket] = {}
@@ -93,7 +93,7 @@ class FakePoller:
         sockets = {fd: self.sockets[fd] for fd in self.registered}
         ready = [fd for fd, each in sockets.items() if each.unread or each.error]
         ready = ready[:maxevents]
-        self.registered.sort(key=ready.__contains__)  # the kernel is as fair
+        self.registered.sort(key=ready.__contains__)  # like the kernel
         return [(fd, 1) for fd in ready]
 
 
@@ -119,13 +119,15 @@ class FakeReactor(Clock):
             self.writers.remove(writer)
 
     def readable(self) -> None:
-        """One turn in which the poll set can be read."""
+        """Run one reactor iteration in which the poll set is readable."""
         for reader in list(self.readers):
             assert reader.doRead() is None
         self.advance(0)
 
     def writable(self) -> None:
-        """Call what a reactor calls for a socket that takes more."""
+        """
+        Call ``doWrite`` on every writer, as the reactor does for writable sockets.
+        """
         for writer in list(self.writers):
             ended = writer.doWrite()
             if ended is not None:
@@ -176,13 +178,13 @@ def talk() -> Talk:
 # -- reading ----------------------------------------------------------------------------
 
 
-def test_it_provides_by_one_interface_all_that_twisteds_does():
+def test_polled_server_provides_all_interfaces_of_tcp_server():
     assert len(list(implementedBy(PolledServer))) == 1
     for interface in implementedBy(tcp.Server):
         assert interface.implementedBy(PolledServer)
 
 
-def test_the_reactor_knows_one_reader_for_all_connections(talk) -> None:
+def test_reactor_has_one_reader_for_all_connections(talk) -> None:
     others = [talk.accept() for _ in range(3)]
     assert talk.reactor.readers == [talk.poll_set]
     for _, _, connection in [*others, (None, None, talk.connection)]:
@@ -191,7 +193,7 @@ def test_the_reactor_knows_one_reader_for_all_connections(talk) -> None:
     assert talk.reactor.readers == []
 
 
-def test_all_readable_connections_are_read_in_one_turn(talk) -> None:
+def test_all_readable_connections_are_read_in_one_iteration(talk) -> None:
     others = [talk.accept() for _ in range(3)]
     for number, (socket, _, _) in enumerate(others):
         socket.unread.append(b"%d" % number)
@@ -200,7 +202,7 @@ def test_all_readable_connections_are_read_in_one_turn(talk) -> None:
     assert talk.protocol.data == b""
 
 
-def test_no_turn_reads_more_than_a_number_of_connections_and_all_get_theirs(
+def test_reads_per_iteration_are_limited_and_none_is_starved(
     talk,
 ) -> None:
     others = [talk.accept() for _ in range(600)]
@@ -213,8 +215,8 @@ def test_no_turn_reads_more_than_a_number_of_connections_and_all_get_theirs(
     assert counts == [256, 512, 768, 1024, 1200]
 
 
-def test_no_turn_reads_for_long_and_all_connections_get_theirs(talk) -> None:
-    """A handshake takes milliseconds, and many clients may come at once."""
+def test_read_time_per_iteration_is_limited_and_none_is_starved(talk) -> None:
+    """A TLS handshake takes milliseconds, and many clients may connect at once."""
 
     class Slow(Recorder):
         def dataReceived(self, data: bytes) -> None:
@@ -246,14 +248,14 @@ def test_a_paused_connection_is_not_read_until_it_is_resumed(talk) -> None:
     assert talk.protocol.data == b"x"
 
 
-def test_a_client_that_has_gone_loses_its_connection(talk) -> None:
+def test_eof_closes_the_connection_cleanly(talk) -> None:
     talk.socket.unread.append(b"")
     talk.reactor.readable()
     assert (talk.protocol.reason, talk.socket.closed) == (ConnectionDone, True)
     assert talk.poller.registered == []
 
 
-def test_a_broken_connection_is_lost(talk) -> None:
+def test_connection_reset_is_reported_as_connection_lost(talk) -> None:
     talk.socket.error = ECONNRESET
     talk.reactor.readable()
     assert talk.protocol.reason is ConnectionLost
@@ -278,7 +280,7 @@ def test_a_client_that_closed_its_sending_side_can_still_be_written_to(talk) -> 
     assert socket.taken == b"answer"
 
 
-def test_a_connection_closed_by_what_another_one_sent_is_not_read(talk) -> None:
+def test_connection_closed_by_another_handler_is_not_read(talk) -> None:
     class Closer(Recorder):
         def dataReceived(self, data: bytes) -> None:
             for each in victims:
@@ -294,7 +296,7 @@ def test_a_connection_closed_by_what_another_one_sent_is_not_read(talk) -> None:
     assert (victim.data, victim.lost, talk.protocol.lost) == (b"", True, True)
 
 
-def test_a_protocol_that_fails_costs_its_own_connection_only(
+def test_protocol_exception_aborts_only_its_own_connection(
     talk, logged_failures
 ) -> None:
     class Broken(Recorder):
@@ -311,7 +313,7 @@ def test_a_protocol_that_fails_costs_its_own_connection_only(
     logged_failures.clear()
 
 
-def test_a_connection_that_cannot_be_polled_again_costs_no_other(
+def test_epoll_registration_failure_aborts_only_that_connection(
     talk, logged_failures
 ) -> None:
     def pause_and_resume(transport: object) -> None:
@@ -335,7 +337,7 @@ def test_connections_are_lost_when_the_reactor_stops(talk) -> None:
     assert (talk.protocol.lost, other.lost) == (True, True)
 
 
-def test_one_protocol_that_fails_at_the_end_does_not_keep_the_others_from_theirs(
+def test_connection_lost_error_does_not_skip_other_connections(
     talk, logged_failures
 ) -> None:
     class Broken(Recorder):
@@ -353,20 +355,20 @@ def test_one_protocol_that_fails_at_the_end_does_not_keep_the_others_from_theirs
 # -- writing ----------------------------------------------------------------------------
 
 
-def test_an_answer_leaves_at_once_without_the_reactor(talk) -> None:
+def test_response_is_sent_immediately_without_the_reactor(talk) -> None:
     talk.connection.write(b"one")
     assert talk.socket.taken == b"one"
     assert talk.reactor.getDelayedCalls() == []
     assert talk.reactor.polled == 0
 
 
-def test_an_answer_does_not_wait_until_the_client_has_confirmed_the_last_one(
+def test_tcp_nodelay_is_enabled(
     talk,
 ) -> None:
     assert talk.socket.options == [(IPPROTO_TCP, TCP_NODELAY, True)]
 
 
-def test_further_writes_of_a_turn_leave_together_at_its_end(talk) -> None:
+def test_later_writes_are_coalesced_until_the_iteration_ends(talk) -> None:
     for piece in (b"one ", b"two ", b"three"):
         talk.connection.write(piece)
     assert talk.socket.taken == b"one "
@@ -375,7 +377,7 @@ def test_further_writes_of_a_turn_leave_together_at_its_end(talk) -> None:
     assert talk.reactor.polled == 0
 
 
-def test_all_connections_of_a_turn_share_one_call(talk) -> None:
+def test_batched_responses_share_one_delayed_call(talk) -> None:
     others = [talk.accept() for _ in range(3)]
     for _, _, connection in others:
         connection.write(b"x")
@@ -386,7 +388,7 @@ def test_all_connections_of_a_turn_share_one_call(talk) -> None:
 
 
 class Echo(Recorder):
-    """Answers what it hears, and does then what the test wants."""
+    """Echoes what it receives, and then runs the ``then`` callback."""
 
     def __init__(self, then=lambda transport: None) -> None:
         super().__init__()
@@ -398,7 +400,7 @@ class Echo(Recorder):
         self.then(self.transport)
 
 
-def test_the_next_request_is_answered_in_its_turn_again(talk) -> None:
+def test_each_response_is_sent_in_the_iteration_of_its_request(talk) -> None:
     socket, _, _ = talk.accept(Echo())
     for number, piece in enumerate((b"a", b"b", b"c")):
         socket.unread.append(piece)
@@ -408,7 +410,7 @@ def test_the_next_request_is_answered_in_its_turn_again(talk) -> None:
         assert talk.reactor.getDelayedCalls() == []
 
 
-def test_small_answers_leave_a_few_at_a_time(talk) -> None:
+def test_small_responses_are_sent_in_batches_of_16(talk) -> None:
     seen = []
 
     def look(_: object) -> None:
@@ -422,7 +424,7 @@ def test_small_answers_leave_a_few_at_a_time(talk) -> None:
     assert [socket.taken for socket in sockets] == [b"x"] * 40
 
 
-def test_a_long_answer_waits_for_no_other(talk) -> None:
+def test_large_response_is_not_batched(talk) -> None:
     taken = []
     socket, _, _ = talk.accept(Echo(lambda _: taken.append(len(socket.taken))))
     for size in (16_384, 16_385):
@@ -431,7 +433,7 @@ def test_a_long_answer_waits_for_no_other(talk) -> None:
     assert taken == [0, 16_384 + 16_385]
 
 
-def test_what_one_request_sends_to_many_does_not_all_wait(talk) -> None:
+def test_broadcast_to_many_connections_is_flushed_in_batches(talk) -> None:
     others = [talk.accept() for _ in range(40)]
 
     def tell(_: object) -> None:
@@ -443,7 +445,7 @@ def test_what_one_request_sends_to_many_does_not_all_wait(talk) -> None:
     socket, _, _ = talk.accept(Echo(tell))
     socket.unread.append(b"x")
     talk.reactor.readable()
-    assert told == [31]  # the answer itself left with the first 15
+    assert told == [31]  # the first batch was the response and 15 events
     assert [socket.taken for socket, _, _ in others] == [b"event"] * 40
 
 
@@ -459,7 +461,9 @@ def test_what_one_request_sends_to_many_does_not_all_wait(talk) -> None:
     ids=["write", "writeSequence", "close", "half-close", "abort"],
 )
 @pytest.mark.parametrize("room", [100, 3], ids=["free", "full"])
-def test_an_answer_comes_before_all_that_follows(talk, then, taken, room) -> None:
+def test_batched_response_precedes_later_writes_and_closes(
+    talk, then, taken, room
+) -> None:
     socket, _, connection = talk.accept(Echo(then))
     socket.room = room
     socket.unread.append(b"answer")
@@ -471,7 +475,7 @@ def test_an_answer_comes_before_all_that_follows(talk, then, taken, room) -> Non
     assert socket.taken == (taken[:3] if connection._aborting and room == 3 else taken)
 
 
-def test_what_follows_an_answer_that_waits_leaves_with_it(talk) -> None:
+def test_write_after_a_batched_response_is_sent_with_it(talk) -> None:
     def goodbye(transport) -> None:
         transport.write(b" bye")
         sent.append(socket.calls)
@@ -485,7 +489,7 @@ def test_what_follows_an_answer_that_waits_leaves_with_it(talk) -> None:
     assert sent == [0, b"answer bye"]
 
 
-def test_an_event_reaches_a_client_that_closes_in_the_same_turn(talk) -> None:
+def test_event_reaches_client_that_closes_in_the_same_iteration(talk) -> None:
     teller, _, _ = talk.accept(Echo(lambda _: talk.connection.write(b"event")))
     talk.poller.registered.reverse()
     teller.unread.append(b"x")
@@ -495,7 +499,7 @@ def test_an_event_reaches_a_client_that_closes_in_the_same_turn(talk) -> None:
     assert talk.socket.taken == b"event"
 
 
-def test_what_a_full_socket_does_not_take_waits_for_the_reactor(talk) -> None:
+def test_data_for_a_full_socket_is_left_to_the_reactor(talk) -> None:
     talk.socket.room = 3
     talk.connection.write(b"abcdef")
     talk.end_of_turn()
@@ -515,7 +519,7 @@ def test_what_a_full_socket_does_not_take_waits_for_the_reactor(talk) -> None:
     assert talk.reactor.writers == []
 
 
-def test_a_lost_connection_is_found_by_the_reactor(talk) -> None:
+def test_send_error_is_left_for_the_reactor_to_detect(talk) -> None:
     talk.socket.error = EPIPE
     talk.connection.write(b"x")
     talk.end_of_turn()
@@ -535,7 +539,7 @@ def test_data_written_before_a_close_arrives(talk) -> None:
     assert talk.socket.closed
 
 
-def test_what_was_written_before_a_half_close_arrives(talk) -> None:
+def test_data_written_before_a_half_close_arrives(talk) -> None:
     talk.connection.write(b"bye")
     talk.connection.loseWriteConnection()
     talk.end_of_turn()
@@ -544,7 +548,7 @@ def test_what_was_written_before_a_half_close_arrives(talk) -> None:
     assert not talk.protocol.lost
 
 
-def test_a_connection_that_is_lost_before_the_turn_ends_writes_nothing(talk) -> None:
+def test_abort_discards_coalesced_writes(talk) -> None:
     talk.connection.write(b"x")
     talk.connection.write(b"y")
     talk.connection.abortConnection()
@@ -553,7 +557,7 @@ def test_a_connection_that_is_lost_before_the_turn_ends_writes_nothing(talk) -> 
     assert talk.protocol.lost
 
 
-def test_a_producer_is_paused_while_much_waits_and_resumed_when_it_is_gone(
+def test_producer_is_paused_and_resumed_with_the_write_buffer(
     talk,
 ) -> None:
     @implementer(IPushProducer)
@@ -577,7 +581,7 @@ def test_a_producer_is_paused_while_much_waits_and_resumed_when_it_is_gone(
     assert producer.said == ["pause", "resume"]
 
 
-def test_a_producer_that_fails_costs_its_own_connection_only(
+def test_producer_exception_aborts_only_its_own_connection(
     talk, logged_failures
 ) -> None:
     @implementer(IPushProducer)
@@ -602,9 +606,9 @@ def test_a_producer_that_fails_costs_its_own_connection_only(
     logged_failures.clear()
 
 
-def test_an_answer_that_waits_is_not_lost_by_one_of_the_next_turn(talk) -> None:
+def test_batched_response_survives_a_write_in_the_next_iteration(talk) -> None:
     teller, _, _ = talk.accept(Echo(lambda _: talk.connection.write(b"two ")))
-    talk.connection.write(b"one ")  # what another member sent made it
+    talk.connection.write(b"one ")  # as if triggered by a peer message
     teller.unread.append(b"x")
     talk.reactor.readable()
     talk.connection.write(b"three")
@@ -612,7 +616,7 @@ def test_an_answer_that_waits_is_not_lost_by_one_of_the_next_turn(talk) -> None:
     assert talk.socket.taken == b"one two three"
 
 
-def test_an_answer_that_waits_comes_before_a_long_one_of_the_next_turn(talk) -> None:
+def test_batched_response_precedes_large_write_of_next_iteration(talk) -> None:
     long = b"x" * 20_000
     teller, _, _ = talk.accept(Echo(lambda _: talk.connection.write(long)))
     talk.connection.write(b"one ")
@@ -622,7 +626,7 @@ def test_an_answer_that_waits_comes_before_a_long_one_of_the_next_turn(talk) -> 
     assert talk.socket.taken == b"one " + long
 
 
-def test_nothing_follows_what_an_abort_has_dropped(talk) -> None:
+def test_no_data_is_sent_after_an_abort_dropped_bytes(talk) -> None:
     talk.socket.room = 3
     talk.connection.write(b"abcdef")
     talk.end_of_turn()
@@ -636,11 +640,11 @@ def test_nothing_follows_what_an_abort_has_dropped(talk) -> None:
     assert talk.reactor.writers == []
 
 
-def test_a_panic_of_a_library_costs_its_own_connection_only(
-    talk, logged_failures
-) -> None:
+def test_base_exception_aborts_only_its_own_connection(talk, logged_failures) -> None:
     class Panic(BaseException):
-        """As that of a library in Rust."""
+        """
+        Like the panic exception of a Rust extension, this is not an ``Exception``.
+        """
 
     def panic(_: object) -> None:
         raise Panic

@@ -1,4 +1,4 @@
-"""The TLS of a member's ports, as its configuration wants it."""
+"""Tests for setting up a member's TLS from its configuration."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def config(tmp_path):
     return Config(data_dir=str(tmp_path / "data"))
 
 
-def test_each_port_has_its_own_options(config):
+def test_client_and_peer_ports_use_separate_tls_options(config):
     client, peer = tls_settings(
         attrs.evolve(
             config,
@@ -60,14 +60,14 @@ def test_each_port_has_its_own_options(config):
     assert client.cipher_suites == peer.cipher_suites == ("S",)
 
 
-def test_without_any_option_there_is_nothing_to_look_after(config):
+def test_no_certificates_are_tracked_without_tls_options(config):
     secured = made(config)
     secured.start()
     assert secured.certificates() == ()
     secured.stop()
 
 
-def test_a_certificate_of_our_own_is_made_once(config, tmp_path):
+def test_auto_tls_certificate_is_generated_once(config, tmp_path):
     config = attrs.evolve(
         config,
         auto_tls=True,
@@ -97,7 +97,7 @@ def test_a_certificate_of_our_own_is_made_once(config, tmp_path):
     ]
 
 
-def test_a_certificate_of_our_own_is_made_anew_before_it_ends(config, tmp_path):
+def test_auto_tls_certificate_is_renewed_before_it_expires(config, tmp_path):
     config = attrs.evolve(config, auto_tls=True)
     clock, now = MemoryReactorClock(), [utc_now()]
     secured = PortTls(config, clock, now=lambda: now[0])
@@ -115,7 +115,7 @@ def test_a_certificate_of_our_own_is_made_anew_before_it_ends(config, tmp_path):
     assert second != first
     assert secured.certificates()[0][1] > 300
     secured.stop()
-    # One that ended while the member was down is no obstacle to its start.
+    # A certificate that expired while the member was down is renewed at startup.
     now[0] += timedelta(days=400)
     again = made(config, now=lambda: now[0])
     again.start()
@@ -123,7 +123,7 @@ def test_a_certificate_of_our_own_is_made_anew_before_it_ends(config, tmp_path):
     assert again.client.material.chain != second
 
 
-def test_a_certificate_of_our_own_that_cannot_be_made_anew_is_a_line(
+def test_failed_auto_tls_renewal_is_logged_and_keeps_old_certificate(
     config, monkeypatch
 ):
     config = attrs.evolve(config, auto_tls=True)
@@ -147,9 +147,7 @@ def test_a_certificate_of_our_own_that_cannot_be_made_anew_is_a_line(
     assert secured.client.material.chain == first
 
 
-def test_a_certificate_that_was_half_made_anew_is_no_obstacle_to_a_start(
-    config, tmp_path
-):
+def test_interrupted_auto_tls_renewal_does_not_prevent_startup(config, tmp_path):
     config = attrs.evolve(config, auto_tls=True)
     now = [utc_now()]
     secured = made(config, now=lambda: now[0])
@@ -169,8 +167,8 @@ def test_a_certificate_that_was_half_made_anew_is_no_obstacle_to_a_start(
     assert again.client.material.chain != first
 
 
-def test_a_certificate_that_others_vouch_for_is_not_made_anew(config, tmp_path):
-    """An operator has put it there."""
+def test_auto_tls_does_not_replace_a_ca_signed_certificate(config, tmp_path):
+    """An operator has put the certificate in the ``auto-tls`` directory."""
     now = utc_now()
     authority = make_ca("ca", now=now, days=30)
     theirs = issue(authority, "kvd", hosts=["localhost"], now=now, days=2)
@@ -184,7 +182,7 @@ def test_a_certificate_that_others_vouch_for_is_not_made_anew(config, tmp_path):
     assert secured.client.material.chain == (theirs.certificate,)
 
 
-def test_a_folder_that_cannot_be_made_is_the_options_mistake(config, tmp_path):
+def test_uncreatable_auto_tls_directory_is_a_config_error(config, tmp_path):
     (tmp_path / "data").write_text("a file")
     secured = made(attrs.evolve(config, peer_auto_tls=True))
     with pytest.raises(ConfigError) as caught:
@@ -193,7 +191,7 @@ def test_a_folder_that_cannot_be_made_is_the_options_mistake(config, tmp_path):
     assert line.startswith("peer-auto-tls: ")
 
 
-def test_few_descriptors_mean_few_handshakes_on_each_secure_port(config):
+def test_scarce_descriptors_lower_each_ports_handshake_limit(config):
     secured = made(
         attrs.evolve(
             config,
@@ -208,7 +206,7 @@ def test_few_descriptors_mean_few_handshakes_on_each_secure_port(config):
     assert secured.client.pending_max == 1
 
 
-def test_all_bad_files_are_named_at_once(config):
+def test_all_invalid_tls_files_are_reported_together(config):
     secured = made(
         attrs.evolve(config, cert_file="/a", key_file="/b", peer_trusted_ca_file="/c")
     )
@@ -221,7 +219,7 @@ def test_all_bad_files_are_named_at_once(config):
     ]
 
 
-def test_members_are_dialled_by_the_scheme_of_their_urls(config):
+def test_peer_endpoint_uses_tls_according_to_url_scheme(config):
     secured = made(config)
     plain = secured.connect("http://127.0.0.1:2380")
     assert isinstance(plain, TCP4ClientEndpoint)
@@ -232,9 +230,7 @@ def test_members_are_dialled_by_the_scheme_of_their_urls(config):
         secured.connect("ftp://127.0.0.1:1")
 
 
-def test_members_out_of_the_dns_are_for_the_domain_unless_we_know_an_authority(
-    config, tmp_path
-):
+def test_srv_peers_are_verified_against_domain_unless_a_ca_is_set(config, tmp_path):
     config = attrs.evolve(config, discovery_srv="example.com")
     assert made(config).connect("https://10.0.0.1:2380")._host == "example.com"
     make_certificates([str(tmp_path / "tls")])
@@ -242,9 +238,7 @@ def test_members_out_of_the_dns_are_for_the_domain_unless_we_know_an_authority(
     assert made(known).connect("https://10.0.0.1:2380")._host == "10.0.0.1"
 
 
-def test_a_proxy_shows_members_what_its_own_port_has_or_else_what_peers_have(
-    config, tmp_path
-):
+def test_proxy_uses_client_tls_settings_or_falls_back_to_peer_ones(config, tmp_path):
     folder = str(tmp_path / "tls")
     make_certificates([folder])
     peer = attrs.evolve(config, peer_trusted_ca_file=f"{folder}/ca.pem")

@@ -1,4 +1,4 @@
-"""Certificates of ``kvctl certificates``."""
+"""Tests for the certificates that ``kvctl certificates`` generates."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def port(folder, name, **others):
     )
 
 
-def test_what_is_made_fits_together(tmp_path):
+def test_generated_certificates_complete_mutual_tls_handshakes(tmp_path):
     folder = str(tmp_path / "tls")
     make_certificates([folder, "--client", "anna", "--host", "member.example"])
     for dialling in ("client-anna", "peer"):
@@ -53,7 +53,7 @@ def test_what_is_made_fits_together(tmp_path):
         assert stat.S_IMODE(mode) == 0o600
 
 
-def test_a_second_run_keeps_what_is_there_and_revokes(tmp_path):
+def test_second_run_renews_and_revokes_but_keeps_other_files(tmp_path):
     folder = str(tmp_path)
     make_certificates([folder, "--client", "anna", "--client", "bert"])
     before = {name: (tmp_path / name).read_bytes() for name in os.listdir(folder)}
@@ -86,8 +86,8 @@ STEPS = (
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_a_revoked_client_stays_revoked_whatever_is_made_later(tmp_path, seed):
-    """Clients, revocations, a renewal and a new host, in any order."""
+def test_revoked_client_stays_revoked_after_later_runs(tmp_path, seed):
+    """Add clients, revoke, renew and add a host, in random order."""
     make_certificates(
         [str(tmp_path), "--client", "anna", "--client", "bert", "--host", "kvd1"]
     )
@@ -107,7 +107,7 @@ def test_a_revoked_client_stays_revoked_whatever_is_made_later(tmp_path, seed):
         assert hosts == ["localhost", "127.0.0.1", "::1", "kvd1", "kvd4"], steps
 
 
-def test_a_revoked_client_that_is_made_again_gets_another_certificate(tmp_path):
+def test_revoked_client_gets_a_new_certificate_when_requested_again(tmp_path):
     make_certificates([str(tmp_path), "--client", "anna"])
     old = certificate(tmp_path, "client-anna").serial_number
     make_certificates([str(tmp_path), "--revoke", "anna"])
@@ -116,7 +116,7 @@ def test_a_revoked_client_that_is_made_again_gets_another_certificate(tmp_path):
     assert certificate(tmp_path, "client-anna").serial_number != old
 
 
-def test_a_named_client_is_renewed_with_the_members(tmp_path):
+def test_renew_reissues_named_clients_and_member_certificates(tmp_path):
     make_certificates([str(tmp_path), "--client", "anna", "--client", "bert"])
     before = {name: certificate(tmp_path, name) for name in ("client-anna", "server")}
     bert = certificate(tmp_path, "client-bert")
@@ -128,7 +128,7 @@ def test_a_named_client_is_renewed_with_the_members(tmp_path):
 
 
 @pytest.mark.parametrize("mistake", [["--days", "9999999999"], ["--host", "ä"]])
-def test_a_mistake_leaves_all_certificates_in_their_places(tmp_path, mistake):
+def test_invalid_argument_leaves_all_certificates_unchanged(tmp_path, mistake):
     make_certificates([str(tmp_path), "--client", "anna"])
     before = {each.name: each.read_bytes() for each in tmp_path.iterdir()}
     with pytest.raises(AssertionError):
@@ -136,17 +136,17 @@ def test_a_mistake_leaves_all_certificates_in_their_places(tmp_path, mistake):
     assert {each.name: each.read_bytes() for each in tmp_path.iterdir()} == before
 
 
-def test_a_client_is_revoked_before_it_gets_another_certificate(tmp_path):
+def test_revocation_is_written_before_the_certificate_is_replaced(tmp_path):
     make_certificates([str(tmp_path), "--client", "anna"])
     old = certificate(tmp_path, "client-anna").serial_number
-    (tmp_path / "client-anna.key.tmp").mkdir()  # it cannot be written
+    (tmp_path / "client-anna.key.tmp").mkdir()  # makes writing the new key fail
     with pytest.raises(AssertionError):
         make_certificates([str(tmp_path), "--revoke", "anna", "--client", "anna"])
     assert revoked_serials(tmp_path) == {old}
 
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="there is no git to take them")
-def test_keys_are_not_taken_along_by_git(tmp_path):
+def test_generated_files_are_ignored_by_git(tmp_path):
     subprocess.run(["git", "init", "-q", tmp_path], check=True)
     make_certificates([str(tmp_path / "any-name"), "--client", "anna"])
     subprocess.run(["git", "add", "-A"], cwd=tmp_path, check=True)

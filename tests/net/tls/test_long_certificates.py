@@ -1,4 +1,4 @@
-"""Certificates of thousands of names: also a stranger can show one in a handshake."""
+"""Tests with a certificate of thousands of names, which any client could present."""
 
 from types import SimpleNamespace
 
@@ -15,7 +15,7 @@ from kvd.net.tls.rejections import SELF_SIGNED_ERROR
 from tests.net.tls.test_same_name_issuer import NOW
 from tests.turns import TURN_MAX_MS, turn_ms
 
-NAMES = 3000  # OpenSSL takes 100 KiB of certificates before anything else is looked at
+NAMES = 3000  # OpenSSL accepts up to 100 KiB of certificates before verifying them
 
 
 @pytest.fixture(scope="module")
@@ -37,7 +37,9 @@ def certificate():
 
 
 @pytest.mark.parametrize(("error", "ok"), [(SELF_SIGNED_ERROR, False), (0, True)])
-def test_no_certificate_keeps_a_member_busy(certificate, error, ok):
+def test_verifying_a_huge_certificate_does_not_block_the_reactor(
+    certificate, error, ok
+):
     assert len(certificate.tbs_certificate_bytes) > 80_000
     known = SimpleNamespace(
         authorities=[certificate], revoked={(name_key(certificate.issuer), 2)}

@@ -1,4 +1,4 @@
-"""Files of a port: what is wrong with them is said by option, path and reason."""
+"""Tests that invalid TLS files are reported with their option, path and reason."""
 
 from __future__ import annotations
 
@@ -94,13 +94,13 @@ def certificates():
         ),
     ],
 )
-def test_what_is_wrong_is_said_once(certificates, options, lines):
+def test_each_invalid_tls_file_is_reported_once(certificates, options, lines):
     with pytest.raises(ConfigError) as caught:
         read_material(TlsSettings(**options), certificates.read)
     assert list(caught.value.problems) == lines
 
 
-def test_several_lists_in_one_file_and_one_in_der_form_are_read(certificates):
+def test_multiple_pem_crls_and_a_single_der_crl_are_read(certificates):
     first = certificates.issue("first").certificate
     second = certificates.issue("second").certificate
     both = revoke(certificates.ca, [first], now=NOW) + revoke(
@@ -119,9 +119,7 @@ def test_several_lists_in_one_file_and_one_in_der_form_are_read(certificates):
 
 
 @pytest.mark.parametrize("option", ["trusted_ca_file", "cert_file", "crl_file"])
-def test_a_file_that_is_cut_anywhere_is_never_read_as_a_shorter_one(
-    certificates, option
-):
+def test_truncated_pem_file_is_never_read_as_a_shorter_one(certificates, option):
     gone = certificates.issue("gone", usage=CLIENT).certificate
     pieces = {
         "trusted_ca_file": (certificates.ca, certificates.other_ca),
@@ -147,31 +145,32 @@ def test_a_file_that_is_cut_anywhere_is_never_read_as_a_shorter_one(
             assert line.endswith("is truncated: a PEM block has no END line")
         else:
             assert found == whole
-            assert length == len(first + second) - 1  # its last line's end is missing
+            # only the final newline is missing
+            assert length == len(first + second) - 1
 
 
-def test_a_cut_file_in_front_of_a_whole_one_is_refused(certificates):
+def test_truncated_pem_block_before_a_complete_one_is_rejected(certificates):
     cut = certificates.ca.certificate_pem[:-40]
     certificates.put("glued.pem", cut + b"\n" + certificates.other_ca.certificate_pem)
     with pytest.raises(ConfigError, match=r"glued.pem is truncated"):
         read_material(TlsSettings(trusted_ca_file="glued.pem"), certificates.read)
 
 
-def test_texts_around_the_blocks_of_a_file_are_no_blocks(certificates):
+def test_text_around_pem_blocks_is_ignored(certificates):
     data = b"# ----- ours -----\n-----\n%s--- until 2030 ---\n-----\n"
     certificates.put("told.pem", data % certificates.ca.certificate_pem)
     settings = TlsSettings(trusted_ca_file="told.pem")
     assert len(read_material(settings, certificates.read).authorities) == 1
 
 
-def test_no_key_is_ever_shown(certificates):
+def test_repr_never_shows_a_private_key(certificates):
     material = read_material(certificates.settings("server"), certificates.read)
     assert "PrivateKey" not in repr(material)
     assert "key" not in repr(certificates.ca)
 
 
 def damaged(data, rng):
-    """Cut off somewhere, or with a few other bytes below its PEM form."""
+    """Truncate a PEM file, or change a few bytes of the DER data in each block."""
     if rng.random() < 0.3:
         return data[: rng.randrange(len(data))]
     blocks = re.findall(
@@ -188,8 +187,8 @@ def damaged(data, rng):
 
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("seed", range(4))
-def test_half_written_and_damaged_files_are_a_line_for_the_operator(certificates, seed):
-    # Whatever else was raised would end the looking after the files for good.
+def test_truncated_or_corrupt_tls_files_raise_only_config_error(certificates, seed):
+    # Any other exception would stop the periodic certificate reload for good.
     rng = random.Random(seed)
     gone = certificates.issue("gone", usage=CLIENT).certificate
     certificates.put(

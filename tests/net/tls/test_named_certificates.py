@@ -1,4 +1,4 @@
-"""Row A06: which certificates a port serves, and what it says of the others."""
+"""Tests which client certificates are accepted, and what is logged (fault A06)."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def meet(certificates, name):
 
 
 @pytest.mark.parametrize("name", GOOD)
-def test_cert_table_good(certificates, name, lines):
+def test_valid_client_certificate_is_accepted(certificates, name, lines):
     meeting = meet(certificates, name)
     assert meeting.heard == [b"hello"]
     assert meeting.said == [b"echo hello"]
@@ -100,7 +100,7 @@ def test_cert_table_good(certificates, name, lines):
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_cert_table_bad(certificates, name, lines):
+def test_invalid_client_certificate_is_rejected_and_logged(certificates, name, lines):
     meeting = meet(certificates, name).end()
     assert meeting.heard == []
     assert meeting.said == []

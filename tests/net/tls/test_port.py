@@ -1,4 +1,4 @@
-"""A port's TLS: names, limits, versions, sessions, and new files while it serves."""
+"""Tests for a port's TLS: name checks, limits, versions, sessions and reloading."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def made():
 
 @pytest.fixture
 def certificates(made):
-    """A copy whose files a test may change."""
+    """A copy of the certificates whose files a test may change."""
     copy = Certificates.__new__(Certificates)
     copy.__dict__.update(made.__dict__)
     copy.files = dict(made.files)
@@ -55,7 +55,7 @@ def refusal(meeting):
     return failure.getErrorMessage()
 
 
-def test_a_dialled_member_must_have_the_name_that_was_dialled(certificates):
+def test_outbound_connection_verifies_the_server_hostname(certificates):
     dialling = certificates.port(CA_ONLY, Clock())
     assert Meeting(server(certificates), dialling, host="127.0.0.1").said
     assert Meeting(server(certificates), dialling, host="localhost").said
@@ -69,7 +69,7 @@ def test_a_dialled_member_must_have_the_name_that_was_dialled(certificates):
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "a.local", "A.Example"])
 @pytest.mark.parametrize("odd", ["*.local", "a.*.example", "*"])
-def test_a_name_that_no_host_has_leaves_the_others_of_a_certificate(host, odd):
+def test_invalid_name_in_certificate_does_not_affect_other_names(host, odd):
     made = Certificates()
     hosts = ["localhost", "127.0.0.1", "a.example", odd]
     made.add("server", made.issue("server", hosts=hosts))
@@ -89,19 +89,21 @@ def test_a_name_that_no_host_has_leaves_the_others_of_a_certificate(host, odd):
         (".example.com", False),
         ("xn--4ca.example.com", True),
         ("ä.example.com", True),
-        ("10.0.0.7", False),  # a name, and not an address
+        ("10.0.0.7", False),  # this address is not in the certificate
         ("fd::7", True),
         ("fd:0:0::7", True),
         ("", False),
     ],
 )
-def test_a_certificate_is_for_its_names_and_its_addresses(certificates, host, is_there):
+def test_certificate_matches_its_wildcard_names_and_addresses(
+    certificates, host, is_there
+):
     issued = certificates.issue("x", hosts=["*.example.com", "fd::7"]).certificate
     assert is_valid_for_host(issued, host) is is_there
     assert not is_valid_for_host(certificates.issue("y").certificate, host)
 
 
-def test_without_authorities_of_ours_the_machines_are_trusted(
+def test_system_cas_are_trusted_if_no_ca_is_configured(
     certificates, monkeypatch, tmp_path
 ):
     file = tmp_path / "machine.pem"
@@ -118,7 +120,7 @@ def test_without_authorities_of_ours_the_machines_are_trusted(
     )
 
 
-def test_a_dialled_member_needs_a_trusted_certificate(certificates):
+def test_outbound_connection_rejects_untrusted_certificate(certificates):
     dialling = certificates.port(TlsSettings(trusted_ca_file="other-ca.pem"), Clock())
     message = refusal(Meeting(server(certificates), dialling))
     assert message == (
@@ -126,7 +128,7 @@ def test_a_dialled_member_needs_a_trusted_certificate(certificates):
     )
 
 
-def test_self_signed_certificates_are_accepted_where_none_is_required(
+def test_auto_tls_skips_server_certificate_verification(
     certificates,
 ):
     own = attrs.evolve(
@@ -147,7 +149,7 @@ def test_self_signed_certificates_are_accepted_where_none_is_required(
         (("TLS1.3", ""), ("", "TLS1.2"), ""),
     ],
 )
-def test_a_port_speaks_no_older_and_no_newer_tls_than_it_may(
+def test_min_and_max_tls_versions_are_enforced(
     certificates, accepted, dialled, version
 ):
     ports = [
@@ -164,7 +166,7 @@ def test_a_port_speaks_no_older_and_no_newer_tls_than_it_may(
         assert connection.get_protocol_version_name() == version
 
 
-def test_a_port_with_suites_of_tls_1_3_only_speaks_nothing_older(certificates):
+def test_configuring_only_tls_1_3_suites_disables_tls_1_2(certificates):
     new = certificates.settings("server", cipher_suites=("TLS_AES_256_GCM_SHA384",))
     accepting = certificates.port(new, Clock())
     for newest in ("TLS1.2", "TLS1.3"):
@@ -193,7 +195,7 @@ def test_a_port_with_suites_of_tls_1_3_only_speaks_nothing_older(certificates):
         ),
     ],
 )
-def test_only_certain_names_may_dial(certificates, rule, why):
+def test_allowed_cn_and_hostname_restrict_clients(certificates, rule, why):
     clock = Clock()
     settings = certificates.settings("server", trusted_ca_file="ca.pem", **rule)
     accepting = certificates.port(settings, clock)
@@ -208,7 +210,7 @@ def test_only_certain_names_may_dial(certificates, rule, why):
         assert list(accepting._rejections_logged) == [why]
 
 
-def test_a_slow_handshake_is_given_up(certificates):
+def test_slow_handshake_times_out(certificates):
     clock = Clock()
     port = server(certificates, clock, seconds=5)
     heard = []
@@ -225,19 +227,19 @@ def test_a_slow_handshake_is_given_up(certificates):
 
 
 class Nobody:
-    """The other end of a connection on which nothing is said."""
+    """A protocol that never sends anything and ignores all events."""
 
     def makeConnection(self, transport):
-        """Silence."""
+        """Ignore the new connection."""
 
     def dataReceived(self, data):
-        """Silence."""
+        """Ignore the data."""
 
     def connectionLost(self, reason):
-        """Silence."""
+        """Ignore the disconnect."""
 
 
-def test_of_too_many_handshakes_the_oldest_ends(certificates):
+def test_oldest_handshake_is_aborted_at_the_limit(certificates):
     clock = Clock()
     port = server(certificates, clock, pending_max=2)
     factory = port.accept(Factory.forProtocol(lambda: Echo([])))
@@ -249,7 +251,7 @@ def test_of_too_many_handshakes_the_oldest_ends(certificates):
     assert not clock.getDelayedCalls()
 
 
-def test_many_long_handshakes_find_no_room(certificates):
+def test_many_oversized_handshakes_are_aborted(certificates):
     clock = Clock()
     port = server(certificates, clock, pending_max=3000)
     factory = port.accept(Factory.forProtocol(lambda: Echo([])))
@@ -270,7 +272,7 @@ def test_many_long_handshakes_find_no_room(certificates):
     )
 
 
-def test_a_request_that_comes_with_the_end_of_a_handshake_may_be_long(certificates):
+def test_request_sent_with_handshake_end_is_not_counted_as_handshake(certificates):
     class Speaker(Protocol):
         def connectionMade(self):
             self.transport.write(bytes(20_000))
@@ -287,14 +289,14 @@ def test_a_request_that_comes_with_the_end_of_a_handshake_may_be_long(certificat
     accepted.dataReceived(above.value())
     above.clear()
     dialled.dataReceived(below.value())
-    clock.advance(0)  # and so the member reads both at once
+    clock.advance(0)  # so that the server reads both at once
     accepted.dataReceived(above.value())
     assert port.handshakes == len(others)
     assert b"".join(heard) == bytes(20_000)
     wire.end()
 
 
-def test_garbage_in_place_of_a_handshake_ends_quietly(certificates):
+def test_plain_http_instead_of_a_handshake_is_rejected_cleanly(certificates):
     clock = Clock()
     port = server(certificates, clock)
     factory = port.accept(Factory.forProtocol(lambda: Echo([])))
@@ -312,7 +314,7 @@ def old_version(certificates):
     return context
 
 
-def test_nothing_older_than_tls_1_2_is_spoken(certificates):
+def test_versions_older_than_tls_1_2_are_rejected(certificates):
     dialling = certificates.port(CA_ONLY, Clock())
     dialling.load()
     dialling._current.outbound = old_version(certificates)
@@ -335,7 +337,7 @@ def test_cipher_suites_are_honoured_with_tls_1_2(certificates):
     assert server_end.getHandle().get_cipher_name() == "ECDHE-ECDSA-AES256-GCM-SHA384"
 
 
-def test_new_files_count_for_new_connections_and_old_ones_live_on(certificates):
+def test_reload_affects_new_connections_but_not_existing_ones(certificates):
     clock = Clock()
     accepting = server(certificates, clock)
     dialling = certificates.port(CA_ONLY, clock)
@@ -351,7 +353,7 @@ def test_new_files_count_for_new_connections_and_old_ones_live_on(certificates):
     assert before.said == [b"echo hello", b"echo again"]
 
 
-def test_a_long_revocation_list_that_is_the_same_is_not_read_through_again():
+def test_unchanged_crl_is_not_parsed_again():
     certificates, clock = Certificates(), Clock()
     revoked = [
         x509.RevokedCertificateBuilder()
@@ -369,7 +371,7 @@ def test_a_long_revocation_list_that_is_the_same_is_not_read_through_again():
     assert lines_of(port.load) < 500
 
 
-def test_a_bad_bundle_is_refused_and_the_old_one_serves(certificates):
+def test_invalid_reloaded_certificate_keeps_the_old_one_in_use(certificates):
     clock = Clock()
     accepting = server(certificates, clock)
     dialling = certificates.port(CA_ONLY, clock)
@@ -382,7 +384,7 @@ def test_a_bad_bundle_is_refused_and_the_old_one_serves(certificates):
     assert Meeting(accepting, dialling).said
 
 
-def test_a_client_that_is_revoked_cannot_resume_its_session(certificates):
+def test_revoked_client_cannot_resume_its_session(certificates):
     clock = Clock()
     client = certificates.add("client", certificates.issue("anna", usage=CLIENT))
     certificates.put("crl.pem", revoke(certificates.ca, [], now=NOW))
@@ -426,8 +428,8 @@ def test_a_client_that_is_revoked_cannot_resume_its_session(certificates):
     ],
     ids=["encoding", "case and spaces"],
 )
-def test_a_list_revokes_however_it_spells_its_authority(certificates, spelt):
-    # As OpenSSL compares names; other tools than ours write the list.
+def test_crl_issuer_is_matched_regardless_of_encoding_and_case(certificates, spelt):
+    # Other tools may write the CRL, so names are compared as OpenSSL does.
     clock = Clock()
     client = certificates.add("client", certificates.issue("anna", usage=CLIENT))
     entry = x509.RevokedCertificateBuilder(
@@ -453,10 +455,10 @@ def test_a_list_revokes_however_it_spells_its_authority(certificates, spelt):
     ]
 
 
-def test_a_certificate_that_openssl_alone_can_read_is_refused_as_any_other(
+def test_certificate_that_only_openssl_can_parse_is_rejected_cleanly(
     certificates,
 ):
-    # Anybody can show one; it must not become an error of ours.
+    # Any client can present such a certificate, so it must not cause an internal error.
     clock = Clock()
     certificates.add("client", certificates.issue("anna", usage=CLIENT))
     settings = certificates.settings("server", trusted_ca_file="ca.pem")
@@ -469,7 +471,8 @@ def test_a_certificate_that_openssl_alone_can_read_is_refused_as_any_other(
     of_no_version = good.replace(b"\xa0\x03\x02\x01\x02", b"\xa0\x03\x02\x01\x40", 1)
     assert of_no_version != good
     shown = crypto.load_certificate(crypto.FILETYPE_ASN1, of_no_version)
-    with pytest.warns(DeprecationWarning, match="X509 objects"):  # no other way
+    # the only API that accepts it
+    with pytest.warns(DeprecationWarning, match="X509 objects"):
         dialling._current.outbound.use_certificate(shown)
     Meeting(accepting, dialling).end()
     (why,) = accepting._rejections_logged
@@ -486,7 +489,7 @@ def test_connections_before_the_member_serves_are_closed_silently(certificates):
     assert meeting.heard == []
 
 
-def test_handshakes_that_are_under_way_end_with_their_port(certificates):
+def test_pending_handshakes_are_aborted_when_the_port_closes(certificates):
     clock = Clock()
     port = server(certificates, clock)
     factory = port.accept(Factory.forProtocol(lambda: Echo([])))
@@ -499,16 +502,16 @@ def test_handshakes_that_are_under_way_end_with_their_port(certificates):
     assert port.rejected == 0
 
 
-def test_a_dialled_member_need_not_answer_a_close(certificates):
+def test_outbound_close_does_not_wait_for_close_notify(certificates):
     meeting = Meeting(server(certificates), certificates.port(CA_ONLY, Clock()))
     (_, answered), (client, ours) = meeting.wire.ends
     client.wrappedProtocol.transport.loseConnection()
     assert ours.disconnecting
-    assert ours.value()  # the goodbye itself
+    assert ours.value()  # the close_notify alert
     assert not answered.disconnecting
 
 
-def test_names_without_end_fill_no_log(certificates):
+def test_handshake_failure_logging_is_rate_limited(certificates):
     clock = Clock()
     port = server(certificates, clock)
     lines = []
@@ -533,7 +536,7 @@ def test_names_without_end_fill_no_log(certificates):
         globalLogPublisher.removeObserver(observe)
 
 
-def test_an_attempt_that_is_cancelled_ends_its_connection(certificates):
+def test_canceling_a_connection_attempt_aborts_its_handshake(certificates):
     clock = Clock()
     plain = Plain()
     outcome = []
@@ -551,7 +554,7 @@ def test_an_attempt_that_is_cancelled_ends_its_connection(certificates):
     assert not clock.getDelayedCalls()
 
 
-def test_a_connection_that_waits_keeps_no_buffers(certificates):
+def test_idle_connections_release_their_openssl_buffers(certificates):
     port = certificates.port(certificates.settings("server"), Clock())
     port.load()
     for context in (port._loaded().inbound, port._loaded().outbound):

@@ -1,4 +1,4 @@
-"""Files are read again when they change, and dates are looked at."""
+"""Tests for reloading changed TLS files and for expiry warnings."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ DAY = 86_400
 
 
 class World:
-    """A clock, a port and its rotation."""
+    """A fake clock, a TLS port and its certificate reloader."""
 
     def __init__(self):
         self.clock = Clock()
@@ -54,7 +54,7 @@ def world():
     assert not made.clock.getDelayedCalls()
 
 
-def test_changed_files_are_read_within_the_interval(world):
+def test_changed_files_are_reloaded_within_the_interval(world):
     world.rotation.start()
     world.lines.clear()
     world.renew("renewed")
@@ -68,14 +68,14 @@ def test_changed_files_are_read_within_the_interval(world):
     )
 
 
-def test_a_reload_that_is_asked_for_is_done_at_once(world):
+def test_explicit_reload_takes_effect_immediately(world):
     world.rotation.start()
     world.renew("renewed")
     world.rotation.reload()
     assert world.port.material.expiry_dates()[0][0] == "renewed"
 
 
-def test_bad_files_are_complained_about_once_and_change_nothing(world):
+def test_invalid_files_are_logged_once_and_not_used(world):
     world.rotation.start()
     world.lines.clear()
     world.certificates.put("server.key", b"rubbish")
@@ -95,7 +95,7 @@ def test_bad_files_are_complained_about_once_and_change_nothing(world):
     assert sum(line.startswith("error") for line in world.lines) == 2
 
 
-def test_what_ends_within_thirty_days_is_warned_about_at_start_and_daily(world):
+def test_expiry_within_30_days_is_warned_about_daily(world):
     world.certificates.put("ca.pem", world.certificates.ca.certificate_pem)
     world.renew("renewed", days=30.9)
     world.rotation.start()
@@ -109,7 +109,7 @@ def test_what_ends_within_thirty_days_is_warned_about_at_start_and_daily(world):
     ]
 
 
-def test_what_has_ended_is_said(world):
+def test_expired_certificate_is_logged(world):
     world.renew("renewed", days=-2)
     world.rotation.start()
     assert (
@@ -117,7 +117,7 @@ def test_what_has_ended_is_said(world):
     )
 
 
-def test_a_revocation_list_that_ends_is_warned_about(world):
+def test_expiring_crl_is_logged(world):
     world.certificates.put("crl.pem", revoke(world.certificates.ca, [], now=NOW))
     port = world.certificates.port(TlsSettings(crl_file="crl.pem"), world.clock)
     world.rotation = CertificateReloader(
@@ -131,7 +131,7 @@ def test_a_revocation_list_that_ends_is_warned_about(world):
     assert world.rotation.days_left() == ()
 
 
-def test_days_left_are_those_of_the_first_in_a_file_to_end(world):
+def test_days_left_reports_the_earliest_expiry_per_file(world):
     (own, days), (trusted, more) = world.rotation.days_left()
     assert (own, trusted) == ("cert-file", "trusted-ca-file")
     assert 4.9 < days < 5.1

@@ -1,4 +1,4 @@
-"""Certificates with their authority's name, as many home-made ones have it."""
+"""Tests for certificates named like their CA, as home-made ones often are."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def usage(*, signs):
 
 
 def made(signer, *extensions, key=None, begins=-1, days=5):
-    """Without identifiers of keys."""
+    """Create a certificate whose subject equals its issuer, with no key identifiers."""
     key = key or ec.generate_private_key(ec.SECP256R1())
     building = (
         x509.CertificateBuilder()
@@ -52,7 +52,7 @@ def made(signer, *extensions, key=None, begins=-1, days=5):
 
 
 class Home:
-    """An authority, and a client and a server that it vouches for."""
+    """A CA, and a server certificate with the same name that the CA has signed."""
 
     def __init__(self, *extensions, **authority):
         self.certificates = Certificates()
@@ -61,7 +61,7 @@ class Home:
         self.certificates.add("host", made(self.ca.key, HOSTS))
 
     def meet(self, client, **settings):
-        """The names that the server got of a client with this certificate."""
+        """Connect with this client certificate, and return what the server received."""
         self.certificates.add("client", client)
         clock = Clock()
 
@@ -77,12 +77,12 @@ class Home:
     "extensions",
     [(), (usage(signs=False),), (x509.BasicConstraints(ca=False, path_length=None),)],
 )
-def test_both_ends_may_have_their_authoritys_name(extensions):
+def test_client_and_server_may_have_the_same_name_as_their_ca(extensions):
     home = Home()
     assert home.meet(made(home.ca.key, *extensions)) == [b"hello"]
 
 
-def test_what_is_signed_by_itself_is_refused_whatever_its_name():
+def test_certificate_with_ca_name_but_other_signer_is_rejected():
     home = Home()
     assert home.meet(made(None)) == []
     other = ec.generate_private_key(ec.SECP256R1())
@@ -98,18 +98,18 @@ def test_what_is_signed_by_itself_is_refused_whatever_its_name():
     ],
     ids=["expired", "not yet", "server only"],
 )
-def test_all_that_is_asked_of_others_is_asked_of_them(client):
+def test_dates_and_key_usage_are_still_checked_for_same_name_issuer(client):
     home = Home()
     extensions = client.pop("extensions", ())
     assert home.meet(made(home.ca.key, *extensions, **client)) == []
 
 
-def test_a_weak_digest_vouches_for_nothing():
+def test_sha1_signature_is_not_trusted():
     home = Home()
     certificate = made(home.ca.key).certificate
 
     class Signed:
-        """As none can be made any more."""
+        """A fake SHA-1 certificate, since cryptography can no longer create one."""
 
         signature_hash_algorithm = hashes.SHA1()
 
@@ -121,7 +121,7 @@ def test_a_weak_digest_vouches_for_nothing():
     assert not is_signed_by_trusted_ca(Signed(), authorities, now=NOW)
 
 
-def test_a_revoked_one_is_refused():
+def test_revoked_same_name_certificate_or_ca_is_rejected():
     home = Home()
     client = made(home.ca.key)
     for revoked in (client, home.ca):
@@ -151,6 +151,6 @@ def test_a_revoked_one_is_refused():
         "short key",
     ],
 )
-def test_an_authority_must_be_one_that_may_sign(authority):
+def test_same_name_ca_must_be_valid_and_allowed_to_sign(authority):
     home = Home(*authority.pop("extensions", ()), **authority)
     assert home.meet(made(home.ca.key)) == []

@@ -1,4 +1,4 @@
-"""Plain and secure connections on one port."""
+"""Tests for accepting plaintext and TLS connections on one port."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.net.tls.world import ADDRESS, Certificates, Echo, Meeting
 
 
 class Transport(StringTransportWithDisconnection):
-    """Carries bytes to whichever protocol it has at the moment."""
+    """A transport whose protocol can be replaced, as the sniffer does."""
 
     def __init__(self, protocol):
         super().__init__()
@@ -44,7 +44,7 @@ class Site:
         return Transport(self.factory.buildProtocol(ADDRESS))
 
 
-def test_a_plain_connection_is_as_on_a_plain_port(certificates, clock):
+def test_plaintext_connection_reaches_the_inner_protocol(certificates, clock):
     site = Site(certificates, clock)
     client = site.connect()
     for data in (b"G", b"ET /"):
@@ -56,7 +56,7 @@ def test_a_plain_connection_is_as_on_a_plain_port(certificates, clock):
     assert site.heard[-1] == "gone"
 
 
-def test_a_handshake_is_one(certificates, clock):
+def test_tls_handshake_is_detected_and_completed(certificates, clock):
     accepting, dialling = (
         certificates.port(certificates.settings(name, trusted_ca_file="ca.pem"), clock)
         for name in ("server", "peer")
@@ -66,7 +66,7 @@ def test_a_handshake_is_one(certificates, clock):
     assert meeting.said == [b"echo hello"]
 
 
-def test_a_silent_connection_has_the_time_of_a_handshake(certificates, clock):
+def test_silent_connection_is_closed_after_the_handshake_timeout(certificates, clock):
     site = Site(certificates, clock, seconds=5)
     client = site.connect()
     clock.advance(4.9)
@@ -77,7 +77,7 @@ def test_a_silent_connection_has_the_time_of_a_handshake(certificates, clock):
     assert site.tls.rejected == 0
 
 
-def test_the_oldest_silent_connection_makes_room(certificates, clock):
+def test_oldest_silent_connection_is_evicted_at_the_limit(certificates, clock):
     site = Site(certificates, clock, pending_max=4)
     clients = [site.connect() for _ in range(3)]
     assert [each.connected for each in clients] == [False, True, True]
@@ -88,7 +88,9 @@ def test_the_oldest_silent_connection_makes_room(certificates, clock):
     assert len(site.factory.pending) == 1
 
 
-def test_the_port_closes_for_both(certificates, clock):
+def test_stopping_the_port_closes_silent_connections_and_inner_factory(
+    certificates, clock
+):
     site = Site(certificates, clock)
     site.factory.doStart()
     assert site.inner.numPorts == 1
@@ -98,7 +100,7 @@ def test_the_port_closes_for_both(certificates, clock):
     assert site.inner.numPorts == 0
 
 
-def test_without_a_factory_the_connection_ends(certificates, clock):
+def test_connection_closes_if_inner_factory_builds_no_protocol(certificates, clock):
     site = Site(certificates, clock)
     site.inner.buildProtocol = lambda _: None
     client = site.connect()

@@ -1,4 +1,4 @@
-"""TLS transport of accepted connections: what it reads, however the bytes arrive."""
+"""Tests for the TLS transport and its fast path, however the input is split."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def certificates():
 
 
 class Talk:
-    """A client that has connected, and whose bytes the test carries."""
+    """An established TLS connection whose bytes the test delivers by hand."""
 
     def __init__(
         self, certificates, *, version=SSL.TLS1_3_VERSION, functions=openssl_functions
@@ -74,7 +74,7 @@ class Talk:
         return count
 
     def send_at_most(self, size):
-        """Let the server's records be short, as OpenSSL does if the client wants it."""
+        """Limit the server's record size, as OpenSSL does if the client requests it."""
         handle = self.server.getHandle()
         send = handle.send
         handle.send = lambda data: send(data[:size])
@@ -89,7 +89,7 @@ class Talk:
         return self.client.bio_read(1 << 16)
 
     def answer(self):
-        """Bytes that the server has sent by the end of the turn."""
+        """Finish the reactor iteration, and decrypt the next record from the server."""
         self.clock.advance(0)
         self.client.bio_write(self.below.value())
         self.below.clear()
@@ -97,7 +97,7 @@ class Talk:
 
 
 def no_functions(_module):
-    """Those of a pyOpenSSL that has other private names."""
+    """Return None, as for a pyOpenSSL release whose private names have changed."""
 
 
 @pytest.fixture(params=[openssl_functions, no_functions], ids=["direct", "public"])
@@ -110,7 +110,7 @@ def talk(request, certificates, functions):
     return Talk(certificates, version=request.param, functions=functions)
 
 
-def test_a_request_of_one_record_is_read_once(talk):
+def test_single_record_request_needs_one_openssl_read(talk):
     for number in range(3):
         request = b"GET /%d" % number
         talk.server.dataReceived(talk.record(request))
@@ -120,7 +120,7 @@ def test_a_request_of_one_record_is_read_once(talk):
 
 
 @pytest.mark.parametrize("size", [1, 4, 5, 6, 50, 1000])
-def test_the_same_is_heard_however_the_bytes_are_cut(talk, size):
+def test_plaintext_does_not_depend_on_read_boundaries(talk, size):
     sent = [b"one", b"two" * 20, b"three", b"four"]
     stream = b"".join(map(talk.record, sent))
     for begin in range(0, len(stream), size):
@@ -132,21 +132,21 @@ def test_the_same_is_heard_however_the_bytes_are_cut(talk, size):
     assert talk.reads == 1
 
 
-def test_a_record_behind_half_a_record_waits_for_nothing(talk):
+def test_record_after_a_split_record_is_delivered_immediately(talk):
     first, second = talk.record(b"first"), talk.record(b"second")
     talk.server.dataReceived(first[:9])
     talk.server.dataReceived(first[9:] + second)
     assert talk.heard == [b"first", b"second"]
 
 
-def test_the_longest_record_is_read_whole(talk):
+def test_maximum_size_record_is_read_at_once(talk):
     content = bytes(1 << 14)
     talk.server.dataReceived(talk.record(content))
     assert talk.heard == [content]
     assert talk.reads == 1
 
 
-def test_a_client_that_says_goodbye_gets_one(talk):
+def test_close_notify_is_answered_with_close_notify(talk):
     talk.client.shutdown()
     talk.server.dataReceived(talk.client.bio_read(1 << 16))
     assert talk.below.disconnecting
@@ -156,7 +156,7 @@ def test_a_client_that_says_goodbye_gets_one(talk):
     assert talk.heard == ["gone"]
 
 
-def test_a_damaged_record_ends_the_connection_with_an_alert(talk):
+def test_corrupt_record_closes_the_connection_with_an_alert(talk):
     record, another = talk.record(b"GET /1"), talk.record(b"GET /2")
     talk.server.dataReceived(record[:-1] + bytes([record[-1] ^ 1]))
     assert talk.below.disconnecting
@@ -167,14 +167,14 @@ def test_a_damaged_record_ends_the_connection_with_an_alert(talk):
     assert talk.heard == ["gone"]
 
 
-def test_nothing_is_heard_after_an_abort(talk):
+def test_no_data_is_delivered_after_an_abort(talk):
     talk.server.abortConnection()
     talk.server.dataReceived(talk.record(b"GET /"))
     assert talk.heard == []
 
 
 def records(stream):
-    """The number of whole records in these bytes."""
+    """Count the complete TLS records in these bytes."""
     count = 0
     while stream:
         stream = stream[5 + int.from_bytes(stream[3:5]) :]
@@ -182,7 +182,7 @@ def records(stream):
     return count
 
 
-def test_an_answer_leaves_at_once_and_what_follows_together_at_the_turns_end(talk):
+def test_first_response_is_sent_at_once_and_later_writes_are_coalesced(talk):
     talk.server.dataReceived(talk.record(b"GET /"))
     assert records(talk.below.value()) == 1
     for event in (b" one", b" two", b" three"):
@@ -193,9 +193,9 @@ def test_an_answer_leaves_at_once_and_what_follows_together_at_the_turns_end(tal
     assert talk.answer() + talk.client.recv(99) == b"echo GET / one two three"
 
 
-def test_an_answer_that_takes_some_time_leaves_at_once_too(talk):
+def test_delayed_response_also_bypasses_write_coalescing(talk):
     talk.server.wrappedProtocol.dataReceived = talk.heard.append
-    for cut in (None, 9):  # whole, and in two pieces
+    for cut in (None, 9):  # the request whole, and split in two
         record = talk.record(b"PUT /")
         for piece in (record[:cut], record[cut:] if cut else b""):
             if piece:
@@ -206,14 +206,14 @@ def test_an_answer_that_takes_some_time_leaves_at_once_too(talk):
         assert talk.answer() == b"done"
 
 
-def test_an_answer_does_not_overtake_what_was_written_before(talk):
+def test_response_does_not_overtake_earlier_writes(talk):
     talk.server.write(b"event ")
     talk.server.dataReceived(talk.record(b"GET /"))
     assert talk.answer() + talk.client.recv(99) == b"event echo GET /"
 
 
 @pytest.mark.parametrize("size", [0, 1, 16_384, 16_385, 100_000])
-def test_an_answer_of_any_length_arrives(talk, size):
+def test_response_of_any_size_is_delivered(talk, size):
     transport = talk.server
     transport.wrappedProtocol.dataReceived = lambda _: transport.write(bytes(size))
     transport.dataReceived(talk.record(b"GET /"))
@@ -224,7 +224,7 @@ def test_an_answer_of_any_length_arrives(talk, size):
     assert answer == bytes(size) + b"end"
 
 
-def test_an_answer_arrives_whole_at_a_client_that_wants_short_records(talk):
+def test_response_is_complete_with_a_reduced_record_size(talk):
     talk.send_at_most(512)
     request = b"GET /" + b"x" * 2000
     talk.server.dataReceived(talk.record(request))
@@ -234,7 +234,7 @@ def test_an_answer_arrives_whole_at_a_client_that_wants_short_records(talk):
     assert answer == b"echo " + request
 
 
-def test_nothing_is_sent_after_a_goodbye(talk):
+def test_nothing_is_sent_after_close_notify(talk):
     talk.server.dataReceived(talk.record(b"GET /"))
     talk.answer()
     talk.server.loseConnection()
@@ -243,7 +243,7 @@ def test_nothing_is_sent_after_a_goodbye(talk):
         talk.answer()
 
 
-def test_an_answer_that_cannot_be_encrypted_ends_the_connection(talk):
+def test_encryption_failure_closes_the_connection(talk):
     record = talk.record(b"GET /")
     talk.server.getHandle().set_shutdown(SSL.SENT_SHUTDOWN)
     talk.server.dataReceived(record)
@@ -253,7 +253,7 @@ def test_an_answer_that_cannot_be_encrypted_ends_the_connection(talk):
 
 @attrs.define
 class Writer:
-    """Encrypts a client's records by hand (RFC 8446, 5.2 and 7.1 to 7.3)."""
+    """Encrypts TLS 1.3 records by hand (RFC 8446 5.2 and 7.1 to 7.3)."""
 
     secret: bytes
     sequence: int
@@ -274,7 +274,7 @@ class Writer:
         self.secret, self.sequence = self._derive(b"traffic upd", 48), 0
 
 
-def test_a_client_may_renew_its_keys_and_ask_for_new_ones(certificates, functions):
+def test_client_key_update_is_supported(certificates, functions):
     talk = Talk(certificates, functions=functions)
     assert talk.client.get_cipher_name() == "TLS_AES_256_GCM_SHA384"
     writer = Writer(talk.secrets["CLIENT_TRAFFIC_SECRET_0"], sequence=1)
@@ -288,7 +288,7 @@ def test_a_client_may_renew_its_keys_and_ask_for_new_ones(certificates, function
 
 
 @pytest.mark.parametrize("requests", [0, 1000])
-def test_a_client_that_renews_its_keys_all_the_time_is_cut_off(certificates, requests):
+def test_client_flooding_key_updates_is_aborted(certificates, requests):
     talk = Talk(certificates)
     writer = Writer(talk.secrets["CLIENT_TRAFFIC_SECRET_0"], sequence=1)
     stream = b""
@@ -302,7 +302,7 @@ def test_a_client_that_renews_its_keys_all_the_time_is_cut_off(certificates, req
     assert records(talk.below.value()) < 50
 
 
-def test_a_server_that_renews_its_keys_all_the_time_is_cut_off(certificates):
+def test_server_flooding_key_updates_is_aborted(certificates):
     talk = Talk(certificates)
     dialled, below = talk.meeting.wire.ends[1]
     below.clear()
@@ -317,7 +317,7 @@ def test_a_server_that_renews_its_keys_all_the_time_is_cut_off(certificates):
     assert records(below.value()) < 50
 
 
-def test_many_short_records_of_data_are_all_read(talk):
+def test_many_short_data_records_are_all_delivered(talk):
     sent = [b"%d" % number for number in range(1000)]
     talk.server.dataReceived(b"".join(map(talk.record, sent)))
     assert talk.heard == sent
@@ -327,7 +327,7 @@ def test_many_short_records_of_data_are_all_read(talk):
     lengths=st.lists(st.integers(0, 700), min_size=1, max_size=5),
     cuts=st.sets(st.integers(1, 3600), max_size=12),
 )
-def test_a_boundary_is_reached_with_the_last_byte_of_a_record(lengths, cuts):
+def test_record_boundary_is_reached_exactly_at_record_ends(lengths, cuts):
     stream, ends = b"", set()
     for length in lengths:
         stream += b"\x17\x03\x03" + length.to_bytes(2) + bytes(length)
@@ -339,7 +339,7 @@ def test_a_boundary_is_reached_with_the_last_byte_of_a_record(lengths, cuts):
         assert boundary.is_reached is (end in ends)
 
 
-def test_many_records_are_taken_in_steps():
+def test_record_boundary_consumes_a_limited_number_per_step():
     record = b"\x17\x03\x03\0\1x"
     boundary = RecordBoundary()
     assert boundary.take(record[:2]) == (2, 0)
@@ -350,7 +350,7 @@ def test_many_records_are_taken_in_steps():
     assert boundary.take(stream[size:]) == (len(record), 1)
 
 
-def test_records_are_read_directly_where_pyopenssl_has_the_private_names_for_it():
+def test_direct_record_layer_is_used_only_if_private_names_exist():
     connection = SSL.Connection(SSL.Context(SSL.TLS_METHOD))
     assert type(record_layer(connection)) is DirectRecordLayer
     assert openssl_functions(SimpleNamespace()) is None
@@ -358,7 +358,7 @@ def test_records_are_read_directly_where_pyopenssl_has_the_private_names_for_it(
     assert type(record_layer(SimpleNamespace())) is RecordLayer
 
 
-def test_nothing_of_the_buffer_is_read_when_openssl_has_no_memory(certificates):
+def test_openssl_bio_failure_raises_and_sends_no_stale_data(certificates):
     talk = Talk(certificates)
     talk.functions.read_output = lambda *_: -1
     with pytest.raises(MemoryError):
@@ -369,9 +369,9 @@ def test_nothing_of_the_buffer_is_read_when_openssl_has_no_memory(certificates):
     assert talk.below.value() == b""
 
 
-def test_a_closed_connection_is_freed_at_once(talk):
+def test_closed_transport_is_freed_without_garbage_collection(talk):
     talk.server.dataReceived(talk.record(b"GET /"))
-    del talk.server.getHandle().recv  # the test's own
+    del talk.server.getHandle().recv  # the test's wrapper forms a cycle
     transport = weakref.ref(talk.server)
     talk.meeting.end()
     talk.meeting.wire.ends.clear()

@@ -1,4 +1,4 @@
-"""Certificates of every kind, and two ends of TLS without a socket between them."""
+"""Test certificates, and in-memory TLS connections between two ports."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ADDRESS = IPv4Address("TCP", "192.0.2.7", 4711)
 
 
 class Certificates:
-    """An authority, certificates of it and of others; made once, keys are slow."""
+    """Two CAs and certificates as in-memory files. Reuse it, since keys are slow."""
 
     def __init__(self):
         self.files = {}
@@ -71,7 +71,7 @@ class Certificates:
 
 
 class Echo(Protocol):
-    """Says back what it hears."""
+    """Records the data that it receives, and echoes it with a prefix."""
 
     def __init__(self, heard):
         self.heard = heard
@@ -85,7 +85,7 @@ class Echo(Protocol):
 
 
 class Wire:
-    """Carries bytes between the transports of two protocols until none are left."""
+    """Connects two protocols in memory, and delivers their bytes on request."""
 
     def __init__(self, server, client, *clocks):
         self.clocks = clocks
@@ -102,7 +102,7 @@ class Wire:
         while moved:
             moved = False
             for clock in self.clocks:
-                clock.advance(0)  # small writes are joined until the turn is over
+                clock.advance(0)  # flushes the TLS transport's coalesced writes
             for (_, source), (sink, sink_transport) in (
                 self.ends,
                 self.ends[::-1],
@@ -111,11 +111,11 @@ class Wire:
                 source.clear()
                 if data and not sink_transport.disconnecting:
                     moved = True
-                    # It may have given its connection to another protocol.
+                    # The transport may have been handed to another protocol.
                     getattr(sink_transport, "protocol", sink).dataReceived(data)
 
     def end(self):
-        """Tell both that the connection is gone, once either wants it so."""
+        """Report the connection as lost to both protocols, once."""
         if not self.lost:
             self.lost = True
             for protocol, _ in self.ends:
@@ -123,7 +123,7 @@ class Wire:
 
 
 class Plain:
-    """An endpoint whose connections are handed to the test."""
+    """A fake TCP endpoint that saves the factory for the test to connect."""
 
     def __init__(self):
         self.factory = None
@@ -134,7 +134,7 @@ class Plain:
 
 
 class Meeting:
-    """One port that is dialled and one that dials it."""
+    """A TLS connection between two ports, over which the client sends a greeting."""
 
     def __init__(
         self, accepting, dialling, *, host="localhost", served=True, either=False
