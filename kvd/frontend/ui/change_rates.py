@@ -46,22 +46,20 @@ class ChangeRates:
         counts = self._spans[span] = {}
         return counts
 
-    def by_second(self, changes_last_second: int) -> list[tuple[int, int]]:
+    def by_second(self, now: int) -> list[tuple[int, int]]:
         """Return sorted (second, change count) pairs for the last five minutes."""
         return sorted(
-            item
-            for item in self._seconds.items()
-            if item[0] > changes_last_second - SECONDS_KEPT
+            item for item in self._seconds.items() if item[0] > now - SECONDS_KEPT
         )
 
     def changes_last_second(self, now: int) -> int:
         """Return the number of changes in the last complete second."""
         return self._seconds.get(now - 1, 0)
 
-    def busiest(self, changes_last_second: int) -> Sequence[tuple[str, int]]:
+    def busiest(self, now: int) -> Sequence[tuple[str, int]]:
         """Return the last minute's change count per directory, busiest first."""
         total: Counter[str] = Counter()
         for span, counts in self._spans.items():
-            if span * _SPAN_SECONDS > changes_last_second - BUSY_SECONDS:
+            if span * _SPAN_SECONDS > now - BUSY_SECONDS:
                 total.update(counts)
         return total.most_common()

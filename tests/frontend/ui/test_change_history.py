@@ -318,7 +318,7 @@ def test_many_changes_of_few_revisions_take_several_turns(stores):
             key=b"%c" % directory, range_end=b"%c" % (directory + 1)
         )
         stores.ask(delete_range=prefix)
-    memory._turn()
+    memory._drain_feed()
     assert len(memory.feed) == 2
 
 

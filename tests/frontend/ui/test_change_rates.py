@@ -24,7 +24,7 @@ def test_seconds_are_exact_for_five_minutes():
     assert rates.changes_last_second(now) == (now - 1) % 50 + 1
     assert rates.changes_last_second(now + 5) == 0
     assert rates.by_second(now + 299) == [found[-1]]
-    assert ChangeRates().now(now) == 0
+    assert ChangeRates().changes_last_second(now) == 0
 
 
 def test_changes_of_several_seconds_at_once():

@@ -272,7 +272,7 @@ def test_members_that_start_learn_or_lack_much():
     assert (first["address"], first["behind"]) == ("10.0.0.1", 0)
     assert second["behind"] == 3  # its report is older
     assert third["catching_up"] == {"done": 412_000, "of": 900_000}
-    title = summarize_health(seen.situation(0)).title
+    title = summarize_health(seen.cluster_state(0)).title
     assert title == "m3 is catching up: 412,000 of 900,000 entries."
 
 

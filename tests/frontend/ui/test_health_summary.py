@@ -33,7 +33,7 @@ def cluster(size=3, *, silent=0, **last):
         (cluster(3, silent=1), {}, "watch: etcd-3 is unreachable."),
         (cluster(5, silent=2), {}, "watch: etcd-4 and etcd-5 are unreachable."),
         (
-            cluster(3, answers=False, started=False),
+            cluster(3, reachable=False, started=False),
             {},
             "watch: etcd-3 has never been started.",
         ),

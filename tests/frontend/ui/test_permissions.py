@@ -344,7 +344,7 @@ def test_the_names_in_a_directory_are_those_that_are_seen():
         seen = sight.visible_names_in(path)
         for name in names:
             whole = f"{path.rstrip('/')}/{name}"
-            assert is_visible(name, seen) == sight.sees(whole), whole
+            assert is_visible(name, seen) == sight.can_see(whole), whole
     assert WHOLE_TREE.visible_names_in("/") is None
 
 
@@ -358,14 +358,14 @@ def test_a_path_is_read_if_its_get_is_answered(patterns, path):
     allowed = any(
         permissions.allow(each, write=False, recursive=False) for each in asked
     )
-    assert ReadableTree(permissions).reads(path) == allowed
+    assert ReadableTree(permissions).can_read(path) == allowed
 
 
 def test_rights_of_many_patterns_are_looked_up_quickly():
     sight = ReadableTree(Permissions(tuple(f"/team/{n}/*" for n in range(300)), None))
     changes = [(1, 0, "set", f"/queue/{n}", None, None, 0, 0) for n in range(4096)]
     scope = Scope("v2", "/", sight)
-    assert turn_ms(lambda: scope.visible(changes)) < TURN_MAX_MS
+    assert turn_ms(lambda: scope.filter_readable(changes)) < TURN_MAX_MS
 
 
 def test_a_certificate_signs_in(guarded):
@@ -383,6 +383,6 @@ def test_rights_end_with_the_password_that_proved_them(guarded):
     with_endpoint(guarded, answer)
     guarded.api("events", **as_user("ann"))
     (viewer,) = seen
-    assert viewer.sight.reads("/one")
+    assert viewer.readable_tree.can_read("/one")
     change(guarded, PutUser("ann", HASH))
-    assert not viewer.sight.reads("/one")
+    assert not viewer.readable_tree.can_read("/one")

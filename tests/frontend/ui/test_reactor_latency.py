@@ -96,7 +96,7 @@ def test_the_changes_of_one_second():
 
     def folded():
         lines = LineCollector("v2", limit=200, kinds="", single=False)
-        for changes in page.changes.newest("v2", below="/"):
+        for changes in page.changes.iter_newest_first("v2", below="/"):
             lines.add(changes)
             yield
         assert not lines.complete()

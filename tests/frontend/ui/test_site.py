@@ -26,7 +26,7 @@ POLICY = (
 
 
 def with_endpoint(page, answer):
-    page.ui.api._events = SimpleNamespace(answer=answer)
+    page.ui.api._events = SimpleNamespace(handle=answer)
     return page
 
 

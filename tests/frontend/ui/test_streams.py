@@ -24,10 +24,10 @@ class FakeOverview:
     def __init__(self):
         self.notices = []
 
-    def brief(self):
+    def status_summary(self):
         return {"members": 3}
 
-    def happened(self, after):
+    def events_after(self, after):
         return [notice for notice in self.notices if notice["time"] > after]
 
 
@@ -224,7 +224,7 @@ def test_pages_that_look_elsewhere_cost_nearly_nothing():
 
     def tick():
         page.changes.feed[:] = feed
-        page.changes.tell()
+        page.changes.flush()
 
     assert turn_ms(tick) < TURN_MAX_MS
 
@@ -359,7 +359,7 @@ def test_nothing_is_told_or_asked_without_an_open_page(live):
     assert not live.streams._groups
     assert not live.streams._keys
     assert live.changes._listener is None
-    live.overview.brief = None
+    live.overview.status_summary = None
     live.clock.advance(1)
     assert len(live.clock.getDelayedCalls()) == 1
 
@@ -367,7 +367,7 @@ def test_nothing_is_told_or_asked_without_an_open_page(live):
 def test_a_bug_ends_the_streams_and_is_logged(live, logged_failures):
     tab = Tab(live, "below=/")
     tab.read()
-    live.overview.happened = None
+    live.overview.events_after = None
     live.clock.advance(1)
     assert logged_failures.pop().check(TypeError)
     assert tab.client.said == b"0\r\n\r\n"

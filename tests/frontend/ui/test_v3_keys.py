@@ -108,7 +108,7 @@ def test_the_past_of_a_key_reaches_back_to_the_compaction(page):
     """Also where the page remembers nothing of it any more."""
     for value in ("1", "2", "3"):
         page.put_v3("a", value)
-    page.changes.store_history("v3").rows.clear()
+    page.changes.store_history("v3").queues.clear()
     page.put_v3("a", "4")
     shown = [(5, 4, "3", "4"), (4, 3, "2", "3"), (3, 2, "1", "2"), (2, 1, None, "1")]
     assert past(ask(page, "key", path="a")) == shown
