@@ -1,4 +1,4 @@
-"""Calls of a few v3 methods, made for tests, by a client without sockets."""
+"""A gRPC port with a few fake v3 methods, and an in-memory client for it."""
 
 from __future__ import annotations
 
@@ -22,13 +22,15 @@ def framed(message: bytes) -> bytes:
 
 
 class Watch:
-    """The server's side of a call of Watch; notes what it is told."""
+    """
+    A fake request stream for a Watch call, which records everything that it receives.
+    """
 
     def __init__(self, outlet: ResponseOutlet) -> None:
         self.outlet = outlet
         self.requests: list[Any] = []
         self.told: list[str] = []
-        self.busy: Deferred | None = None  # given back for each request
+        self.busy: Deferred | None = None  # returned for each request
 
     def received(self, request: Any) -> Deferred | None:
         self.requests.append(request)
@@ -46,9 +48,9 @@ class Watch:
 
 class GrpcPort(Port):
     """
-    A port with four methods.
+    A client port with four fake methods.
 
-    :ivar put_answer: what Put gives back, or raises.
+    :ivar put_answer: the value that Put returns, or the exception that it raises.
     """
 
     def __init__(self, **options: object) -> None:
@@ -57,7 +59,7 @@ class GrpcPort(Port):
         self.put_answer: Any = pb.PutResponse().SerializeToString()
         self.range_answer: Any = pb.RangeResponse(count=5).SerializeToString()
         self.watches: list[Watch] = []
-        self.opening: Any = None  # what a streaming call does first
+        self.opening: Any = None  # called when a stream opens
         super().__init__(
             rpcs={
                 PUT: Rpc(PUT, unary=self._put),
@@ -93,10 +95,10 @@ class GrpcPort(Port):
 
 
 class GrpcClient(Http2Client):
-    """A client that calls methods."""
+    """An in-memory gRPC client."""
 
     def open(self, path: str, *fields: tuple[str, str]) -> int:
-        """Begin a call; returns its stream."""
+        """Start a call, and return its stream ID."""
         return self.begin(
             [
                 (":method", "POST"),
@@ -110,7 +112,7 @@ class GrpcClient(Http2Client):
         )
 
     def call(self, path: str, request: Any, *fields: tuple[str, str]) -> Answer:
-        """Make a unary call; the answer may be incomplete."""
+        """Make a unary call, and return its response, which may still be incomplete."""
         stream_id = self.open(path, *fields)
         data = request if isinstance(request, bytes) else request.SerializeToString()
         self.send(stream_id, framed(data), last=True)
@@ -118,14 +120,14 @@ class GrpcClient(Http2Client):
 
 
 def refusal(answer: Answer) -> tuple[int, str]:
-    """Status and text of a call that ended."""
+    """Return the gRPC status and message of a finished call."""
     assert answer.ended
     said = answer.trailers or answer.head
     return int(said["grpc-status"]), said.get("grpc-message", "")
 
 
 def messages(answer: Answer) -> list[bytes]:
-    """The messages in a body."""
+    """Split a response body into its gRPC messages."""
     body, found = answer.body, []
     while body:
         size = int.from_bytes(body[1:5])

@@ -1,4 +1,4 @@
-"""Deadlines of many calls with few timers."""
+"""gRPC deadlines, which share one timer."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Call:
 
 
 def move(clock: Clock, seconds: float) -> None:
-    """Let time pass, from one timer to the next."""
+    """Advance the clock, stopping at each timer."""
     end = clock.seconds() + seconds
     while clock.calls and clock.calls[0].getTime() <= end:
         clock.advance(max(clock.calls[0].getTime() - clock.seconds(), 0))
@@ -31,7 +31,7 @@ def move(clock: Clock, seconds: float) -> None:
 @given(
     st.lists(st.tuples(st.floats(0, 3), st.floats(0, 9000), st.booleans()), max_size=20)
 )
-def test_each_call_ends_in_its_time_unless_it_was_removed(calls):
+def test_each_call_expires_at_its_deadline_unless_removed(calls):
     clock = Clock()
     deadlines = Deadlines(clock)
     made = []
@@ -50,7 +50,7 @@ def test_each_call_ends_in_its_time_unless_it_was_removed(calls):
         assert deadline <= call.expired_at <= deadline + TICK_SECONDS + 0.001
 
 
-def test_calls_that_were_answered_do_not_wake_the_process_one_by_one():
+def test_completed_calls_do_not_keep_waking_the_process():
     clock = Clock()
     deadlines = Deadlines(clock)
     for seconds in range(1, 10):
@@ -61,7 +61,7 @@ def test_calls_that_were_answered_do_not_wake_the_process_one_by_one():
     assert [call.getTime() >= 20 for call in clock.calls] == [True]
 
 
-def test_very_many_calls_end_in_several_turns(monkeypatch):
+def test_many_overdue_calls_expire_in_batches(monkeypatch):
     clock = Clock()
     deadlines = Deadlines(clock)
     calls = [Call(clock) for _ in range(3 * EXPIRE_BATCH_MAX)]

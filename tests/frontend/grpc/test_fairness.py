@@ -1,4 +1,4 @@
-"""Long answers beside short ones on the same connection."""
+"""Fair scheduling of large and small responses on one connection."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ def call(stream_id: int, path: str, *, last: bool = True) -> bytes:
 
 
 def wide(port: GrpcPort) -> RawClient:
-    """A client with windows for everything."""
+    """Return a client whose flow-control windows are effectively unlimited."""
     client = RawClient(port)
     client.client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}))
     client.client.send(window_update(0, 1 << 30))
     return client
 
 
-def test_an_event_waits_for_one_write_at_most():
+def test_watch_event_waits_for_at_most_one_write_of_a_large_response():
     port = GrpcPort()
     port.range_answer = ChunkedMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
     client = wide(port)
@@ -54,10 +54,10 @@ def test_an_event_waits_for_one_write_at_most():
         else:
             raise AssertionError("the event did not leave in this turn")
         assert before <= BATCH_BYTES + 1000
-    assert total > 1 << 20  # the long answer goes on meanwhile
+    assert total > 1 << 20  # the large response also makes progress
 
 
-def test_streams_take_turns_of_a_frame():
+def test_streams_send_frames_round_robin():
     port = GrpcPort()
     port.put_answer = b"y" * 200_000
     client = wide(port)
@@ -86,7 +86,7 @@ def test_a_blocked_transport_gets_nothing_more():
     assert len(wire.written) > 100_000
 
 
-def test_an_answer_that_fails_while_it_is_made_resets_its_stream(logged_failures):
+def test_error_in_a_chunked_response_resets_its_stream(logged_failures):
     def pieces():
         yield b"x" * 1000
         raise RuntimeError("a bug")
@@ -98,14 +98,14 @@ def test_an_answer_that_fails_while_it_is_made_resets_its_stream(logged_failures
     assert said[-1].kind == frames.RST_STREAM
     port.range_answer = ChunkedMessage(
         LONG, iter([b"x" * 1000])
-    )  # shorter than it says
+    )  # shorter than its declared size
     assert client.send(call(3, RANGE))[-1].kind == frames.RST_STREAM
     assert client.end == "open"
     assert [each.type for each in logged_failures] == [RuntimeError, ValueError]
     logged_failures.clear()
 
 
-def test_a_service_that_always_has_more_is_not_called_within_itself():
+def test_resuming_a_busy_service_does_not_recurse():
     port = GrpcPort()
     client = wide(port)
     client.client.send(call(1, WATCH, last=False))

@@ -1,4 +1,4 @@
-"""Random clients and services: nothing breaks, and nothing is left behind."""
+"""Random client and service behavior causes no errors and leaks no state."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ STEPS = st.one_of(
 
 
 class Game:
-    """One client of a port whose services do what they are told."""
+    """Plays random steps against a port with fake services."""
 
     def __init__(self, waits: bool) -> None:
         self.waiting: list[Deferred] = []
@@ -136,7 +136,7 @@ class Game:
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(STEPS, max_size=30), st.booleans())
-def test_whatever_happens_nothing_is_left_behind(steps, waits):
+def test_random_frame_sequences_leak_no_state(steps, waits):
     game = Game(waits)
     connection = game.client.client.protocol
     for step in steps:

@@ -1,4 +1,6 @@
-"""However requests are framed, one reactor iteration runs a bounded amount of them."""
+"""
+However requests are framed, one reactor iteration handles a bounded number of them.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +49,7 @@ def opened(stream_id, path, body):
 
 
 def prepared(port, completion, stream_ids=STREAM_IDS):
-    """Open streams; returns a function that completes all of them in one write."""
+    """Open streams, and return a function that completes all of them in one write."""
     body, complete = COMPLETIONS[completion]
     client = RawClient(port)
     client.send(*[opened(stream_id, PUT, body) for stream_id in stream_ids])
@@ -55,7 +57,9 @@ def prepared(port, completion, stream_ids=STREAM_IDS):
 
 
 def requests_per_iteration(port):
-    """Run the reactor until it is idle."""
+    """
+    Run the reactor until it is idle, and return the request count of each iteration.
+    """
     counts = []
     while port.is_due:
         before = len(port.requests)
@@ -69,7 +73,7 @@ def requests_per_iteration(port):
 
 
 @pytest.mark.parametrize("completion", COMPLETIONS)
-def test_prepared_requests_count_when_they_are_completed(completion):
+def test_requests_count_toward_the_budget_when_they_complete(completion):
     port = GrpcPort()
     prepared(port, completion)()
     counts = [len(port.requests), *requests_per_iteration(port)]

@@ -1,4 +1,4 @@
-"""Requests that would take long to parse."""
+"""Rejection of gRPC requests that would be expensive to parse."""
 
 from __future__ import annotations
 
@@ -25,25 +25,25 @@ FILTERS = pb.WatchCreateRequest(filters=[0] * SIZE)
 @pytest.mark.parametrize(
     ("method", "body"),
     [
-        (TXN, b"\x12\0" * (SIZE // 2)),  # operations without anything
+        (TXN, b"\x12\0" * (SIZE // 2)),  # empty operations
         (TXN, b"\x0a\0" * (SIZE // 2)),  # comparisons
-        (TXN, b"\x12\4\x22\2\x12\0" * (SIZE // 6)),  # transactions in transactions
-        (RANGE, b"\x0a\0" * (SIZE // 2)),  # the same key again and again
+        (TXN, b"\x12\4\x22\2\x12\0" * (SIZE // 6)),  # nested transactions
+        (RANGE, b"\x0a\0" * (SIZE // 2)),  # the same field repeated
         (RANGE, b"\x18\1" * (SIZE // 2)),
-        (RANGE, b"\xf8\1\1" * (SIZE // 3)),  # fields that nobody knows
+        (RANGE, b"\xf8\1\1" * (SIZE // 3)),  # unknown fields
         (RANGE, b"\xfb\1\xfc\1" * (SIZE // 4)),  # groups
         (WATCH, pb.WatchRequest(create_request=FILTERS).SerializeToString()),
         (RANGE, b"\x18" + b"\x80" * SIZE),
         (RANGE, b"\x80" * SIZE),
     ],
 )
-def test_what_would_take_long_is_not_parsed(method, body):
-    # Most of these take 10 to 200 ms.
+def test_request_with_too_many_fields_is_rejected_before_parsing(method, body):
+    # Most of these would take 10 to 200 ms to parse.
     with pytest.raises(RequestRejected):
         RequestParser(method).parse(body)
 
 
-def test_a_transaction_with_too_many_operations_is_told_so():
+def test_huge_transaction_fails_with_too_many_ops():
     with pytest.raises(RequestRejected) as refused:
         RequestParser(TXN).parse(b"\x12\0" * (FIELDS_MAX + 1))
     assert refused.value.refusal is TOO_MANY_OPS
@@ -70,7 +70,7 @@ TREES = st.recursive(
 
 
 def count(message) -> int:
-    """Count the fields slowly."""
+    """Count a message's fields with a slow, obvious algorithm."""
     total = 0
     for field, value in message.ListFields():
         if field.message_type is None:
@@ -92,5 +92,5 @@ def test_fields_are_counted_at_all_depths(txn):
 
 @settings(max_examples=100, deadline=None)
 @given(st.binary(max_size=50))
-def test_bytes_that_are_no_message_are_left_to_the_parser(body):
+def test_field_counter_tolerates_malformed_input(body):
     exceeds_field_limit(shape_of(pb.TxnRequest.DESCRIPTOR), body, 20)

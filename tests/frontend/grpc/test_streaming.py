@@ -1,4 +1,4 @@
-"""Streaming calls: requests one by one, responses at any time."""
+"""Streaming gRPC calls."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ CREATE = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))
 REQUEST = framed(CREATE.SerializeToString())
 
 
-def test_requests_and_responses_pass_each_other(client, port):
+def test_requests_and_responses_flow_independently(client, port):
     stream = client.open(WATCH)
     (watch,) = port.watches
     client.send(stream, REQUEST + REQUEST + REQUEST[:3])
@@ -44,8 +44,8 @@ def test_requests_and_responses_pass_each_other(client, port):
     assert refusal(client.answers[stream]) == (0, "")
 
 
-def test_what_a_call_says_in_one_turn_leaves_together(client, port, monkeypatch):
-    """It may have thousands of watchers that hear of one event."""
+def test_responses_from_one_iteration_are_sent_in_one_write(client, port, monkeypatch):
+    """One call may have thousands of watchers that receive the same event."""
     stream = client.open(WATCH)
     (watch,) = port.watches
     wire, written = client.client.wire, []
@@ -58,8 +58,10 @@ def test_what_a_call_says_in_one_turn_leaves_together(client, port, monkeypatch)
     assert len(written) == 1
 
 
-def test_messages_of_one_turn_share_frames(client, port):
-    """But none is longer than a client takes, and those of two calls keep their order."""
+def test_messages_from_one_iteration_share_data_frames(client, port):
+    """
+    Frames respect the client's size limit, and messages of two calls stay in order.
+    """
     streams = [client.open(WATCH), client.open(WATCH)]
     one, other = [watch.outlet for watch in port.watches]
     other.send(b"")
@@ -89,8 +91,11 @@ def test_a_busy_service_gets_one_request_at_a_time(client, port):
     assert watch.told == ["half closed"]
 
 
-def test_a_method_with_one_request_gets_no_other(client, port):
-    """Each request for an observation would begin one more, and only the last would end."""
+def test_server_streaming_call_rejects_a_second_request(client, port):
+    """
+    Each Observe request would start another observer, and only the last would be
+    stopped.
+    """
     stream = client.open(OBSERVE)
     client.send(stream, framed(b""))
     (observation,) = port.watches
@@ -101,7 +106,7 @@ def test_a_method_with_one_request_gets_no_other(client, port):
     assert refusal(client.answers[stream]) == (13, MULTIPLE_REQUESTS.text)
 
 
-def test_a_method_with_one_request_does_not_wait_for_it_in_vain(client, port):
+def test_server_streaming_call_without_a_request_is_rejected(client, port):
     stream = client.open(OBSERVE)
     client.send(stream, b"", last=True)
     assert port.watches[0].told == ["stop"]
@@ -118,7 +123,7 @@ def test_a_cancelled_call_is_stopped(client, port):
     watch.outlet.end()
 
 
-def test_a_call_may_be_refused_at_once_or_later(client, port):
+def test_streaming_call_can_fail_on_open_or_later(client, port):
     def refuse(_outlet):
         raise RequestRejected(NO_LEADER)
 
@@ -151,9 +156,9 @@ def test_a_client_that_reads_slowly_blocks_its_service(port):
     assert len(messages(client.answers[stream])) == sent
 
 
-def test_a_draining_port_ends_streams_and_says_goodbye(client, port):
+def test_draining_port_ends_streams_and_sends_goaway(client, port):
     stream = client.open(WATCH)
-    client.open(PUT)  # whose request is still to come
+    client.open(PUT)  # its request has not arrived yet
     port.site.drain(5)
     ended, _, ping, goodbye = sorted(read_frames(client.client.said))
     assert (ended.kind, ended.stream_id) == (frames.HEADERS, stream)
@@ -172,7 +177,7 @@ def test_a_draining_port_ends_streams_and_says_goodbye(client, port):
     assert client.client.end == "closed"
 
 
-def test_a_bug_of_a_service_ends_its_call_only(client, port, logged_failures):
+def test_service_exception_ends_only_its_own_call(client, port, logged_failures):
     def fail(*_):
         raise RuntimeError("a bug")
 
@@ -195,7 +200,7 @@ def test_a_bug_of_a_service_ends_its_call_only(client, port, logged_failures):
     assert refusal(client.call(PUT, b"")) == (0, "")
 
 
-def test_a_busy_service_may_refuse(client, port):
+def test_failure_of_a_busy_service_ends_the_call(client, port):
     stream = client.open(WATCH)
     port.watches[0].busy = busy = Deferred()
     client.send(stream, REQUEST)
@@ -207,11 +212,11 @@ def test_a_busy_service_may_refuse(client, port):
     client.send(late, REQUEST)
     client.h2.reset_stream(late)
     client.turn()
-    busy.errback(RequestRejected(NO_LEADER))  # nobody listens any more
+    busy.errback(RequestRejected(NO_LEADER))  # the call is already canceled
     assert port.watches[1].told == ["stop"]
 
 
-def test_wrong_messages_end_the_call(client, port):
+def test_malformed_messages_end_the_call(client, port):
     for data in (b"\1\0\0\0\0", b"\0\xff\0\0\0", framed(b"\xff")):
         stream = client.open(WATCH)
         client.send(stream, data)
@@ -222,7 +227,7 @@ def test_wrong_messages_end_the_call(client, port):
     assert refusal(client.answers[stream])[0] == 13
 
 
-def test_a_long_response_stands_among_others(client, port):
+def test_chunked_response_keeps_its_order_among_other_responses(client, port):
     stream = client.open(WATCH)
     outlet = port.watches[0].outlet
     outlet.send(b"first")
@@ -243,7 +248,7 @@ def test_a_deadline_ends_a_streaming_call_too(client, port):
     assert port.watches[0].told == ["stop"]
 
 
-def test_half_a_message_has_a_time_limit():
+def test_incomplete_message_times_out():
     port = GrpcPort(body_timeout=10_000)
     client = port.client()
     whole, half = client.open(WATCH), client.open(WATCH)

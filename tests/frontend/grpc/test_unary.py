@@ -1,4 +1,4 @@
-"""Unary calls: messages, refusals, deadlines, cancellation."""
+"""Unary gRPC calls: messages, errors, deadlines and cancellation."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.frontend.grpc.calls import PUT, RANGE, GrpcClient, framed, messages, 
 from tests.net.http2.wire import read_frames
 
 
-def test_a_call_is_answered_with_a_message_and_its_status(client, port):
+def test_unary_response_has_headers_message_and_trailers(client, port):
     answer = client.call(PUT, pb.PutRequest(key=b"a", value=b"1"))
     assert answer.head == {":status": "200", "content-type": "application/grpc"}
     assert messages(answer) == [b""]
@@ -25,7 +25,7 @@ def test_a_call_is_answered_with_a_message_and_its_status(client, port):
     assert port.requests == [pb.PutRequest(key=b"a", value=b"1")]
 
 
-def test_the_usual_answer_is_one_write(client):
+def test_small_response_is_sent_in_one_write(client):
     client.call(PUT, pb.PutRequest(key=b"a"))
     writes = client.client.wire.writes
     client.call(PUT, pb.PutRequest(key=b"a"))
@@ -43,7 +43,7 @@ def test_a_message_may_span_frames(client, port, size):
     assert port.requests == [pb.PutRequest(key=b"abc")]
 
 
-def test_a_large_request_and_a_large_response_pass_the_windows(client, port):
+def test_large_request_and_response_respect_flow_control(client, port):
     port.put_answer = b"x" * 1_000_000
     answer = client.call(PUT, pb.PutRequest(key=b"a", value=b"y" * 1_500_000))
     client.settle()
@@ -52,7 +52,7 @@ def test_a_large_request_and_a_large_response_pass_the_windows(client, port):
     assert max(size for _, size in client.frames) <= 16384
 
 
-def test_a_message_above_the_limit_is_refused_by_its_length(client):
+def test_oversized_message_is_rejected_by_its_length_prefix(client):
     stream = client.open(PUT)
     client.send(stream, b"\0" + (3 << 20).to_bytes(4) + b"x")
     assert refusal(client.answers[stream]) == (
@@ -61,7 +61,7 @@ def test_a_message_above_the_limit_is_refused_by_its_length(client):
     )
 
 
-def test_bytes_that_are_no_message_are_refused(client):
+def test_malformed_protobuf_is_rejected(client):
     status, text = refusal(client.call(PUT, b"\xff\xff"))
     assert status == 13
     assert text.startswith("grpc: error unmarshalling request: ")
@@ -78,7 +78,7 @@ def test_bytes_that_are_no_message_are_refused(client):
         ("/a", 'malformed method name: "/a"'),
     ],
 )
-def test_a_method_that_is_not_there_is_unimplemented(client, path, text):
+def test_unknown_method_is_unimplemented(client, path, text):
     assert refusal(client.call(path, b"")) == (12, text)
 
 
@@ -93,21 +93,21 @@ def test_compressed_messages_are_unimplemented(client):
     assert refusal(client.answers[stream])[0] == 13
 
 
-def test_a_call_without_a_request_is_refused(client):
+def test_call_without_exactly_one_complete_request_is_rejected(client):
     for body in (b"", b"\0\0", framed(b"") + b"\0"):
         stream = client.open(PUT)
         client.send(stream, body, last=True)
         assert refusal(client.answers[stream])[0] == 13
 
 
-def test_a_refusal_has_its_text_escaped(client, port):
+def test_error_message_is_percent_encoded(client, port):
     port.put_answer = RequestRejected(Rejection(2, "100 % \n ü"))
     answer = client.call(PUT, pb.PutRequest())
     assert refusal(answer) == (2, "100 %25 %0A %C3%BC")
-    assert not answer.trailers  # it is all in the head
+    assert not answer.trailers  # a Trailers-Only response
 
 
-def test_a_refusal_may_come_later(client, port):
+def test_asynchronous_error_is_sent_as_grpc_status(client, port):
     port.put_answer = Deferred()
     answer = client.call(PUT, pb.PutRequest())
     assert not answer.heads
@@ -117,7 +117,7 @@ def test_a_refusal_may_come_later(client, port):
 
 
 @pytest.mark.parametrize("end", ["answer", "refusal", "reset", "deadline"])
-def test_a_pending_response_is_listened_to_as_a_deferred_is(client, port, end):
+def test_pending_response_behaves_like_a_deferred(client, port, end):
     pending = port.put_answer = PendingResponse()
     answer = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "1S"))
     answered, failed = pending.listener
@@ -137,7 +137,7 @@ def test_a_pending_response_is_listened_to_as_a_deferred_is(client, port, end):
         assert refusal(answer)[0] == (4 if end == "deadline" else COMPACTED.status)
 
 
-def test_a_call_that_is_cancelled_frees_what_waits(client, port):
+def test_stream_reset_cancels_the_pending_response(client, port):
     cancelled = []
     port.put_answer = Deferred(cancelled.append)
     client.call(PUT, pb.PutRequest())
@@ -146,7 +146,7 @@ def test_a_call_that_is_cancelled_frees_what_waits(client, port):
     assert len(cancelled) == 1
 
 
-def test_a_lost_connection_frees_what_waits(client, port):
+def test_lost_connection_cancels_the_pending_response(client, port):
     cancelled = []
     port.put_answer = Deferred(cancelled.append)
     client.call(PUT, pb.PutRequest())
@@ -168,7 +168,7 @@ def test_a_deadline_ends_the_call(client, port):
     assert len(cancelled) == 1
 
 
-def test_calls_that_differ_in_their_deadline_only_keep_their_own(client, port):
+def test_calls_with_otherwise_equal_headers_keep_their_own_deadlines(client, port):
     cancelled = []
     port.put_answer = Deferred(cancelled.append)
     port.range_answer = Deferred(cancelled.append)
@@ -185,8 +185,11 @@ def test_calls_that_differ_in_their_deadline_only_keep_their_own(client, port):
     client.client.lose()
 
 
-def test_a_head_that_comes_again_has_its_deadline_again(client, port, monkeypatch):
-    """Once the client's table has all fields, a head is the same few bytes, and is not decoded."""
+def test_cached_header_block_keeps_its_deadline(client, port, monkeypatch):
+    """
+    Once all fields are in the HPACK table, a repeated header block is not decoded
+    again.
+    """
     answers = {"1S": [], "9S": [], None: []}
     for number, timeout in enumerate(list(answers) * 4):
         if number == 2 * len(answers):
@@ -201,7 +204,7 @@ def test_a_head_that_comes_again_has_its_deadline_again(client, port, monkeypatc
     client.client.lose()
 
 
-def test_a_call_that_waits_for_others_does_not_delay_the_end():
+def test_waiting_lock_call_does_not_delay_shutdown():
     cancelled = []
     path = "/v3lockpb.Lock/Lock"
     rpcs = {path: Rpc(path, unary=lambda *_: Deferred(cancelled.append))}
@@ -215,7 +218,7 @@ def test_a_call_that_waits_for_others_does_not_delay_the_end():
     assert len(cancelled) == 1
 
 
-def test_a_response_of_pieces_is_made_as_the_client_takes_it(port):
+def test_chunked_response_is_generated_as_the_client_reads(port):
     made = []
 
     def pieces():
@@ -237,7 +240,7 @@ def test_a_response_of_pieces_is_made_as_the_client_takes_it(port):
     assert refusal(answer) == (0, "")
 
 
-def test_metadata_come_with_the_call(client, port):
+def test_metadata_is_passed_to_the_handler(client, port):
     client.call(
         PUT,
         pb.PutRequest(),
@@ -250,12 +253,12 @@ def test_metadata_come_with_the_call(client, port):
     assert refusal(client.call(PUT, b"", ("a-bin", "?")))[0] == 13
 
 
-def test_other_ports_refuse_all_calls():
+def test_port_without_services_rejects_all_calls():
     client = GrpcClient(Port())
     assert refusal(client.call(PUT, b"")) == (12, "unknown service etcdserverpb.KV")
 
 
-def test_a_bug_of_a_service_is_an_internal_error(client, port, logged_failures):
+def test_service_exception_returns_status_internal(client, port, logged_failures):
     port.put_answer = RuntimeError("a bug")
     assert refusal(client.call(PUT, b""))[0] == 13
     port.put_answer = Deferred()
@@ -270,7 +273,7 @@ def test_a_bug_of_a_service_is_an_internal_error(client, port, logged_failures):
     logged_failures.clear()
 
 
-def test_the_listener_of_a_response_raises_nothing_into_the_members_turn(
+def test_response_listener_never_raises_into_the_member(
     client, port, logged_failures, monkeypatch
 ):
     pending = port.put_answer = PendingResponse()
@@ -282,7 +285,7 @@ def test_the_listener_of_a_response_raises_nothing_into_the_members_turn(
     logged_failures.clear()
 
 
-def test_an_answer_that_is_none_gives_the_call_up(client, port, logged_failures):
+def test_invalid_response_value_resets_the_stream(client, port, logged_failures):
     port.put_answer = Deferred()
     answer = client.call(PUT, b"")
     port.put_answer.callback("no bytes")

@@ -1,4 +1,4 @@
-"""Users and roles of a port under test, without bcrypt where it is not the point."""
+"""Helpers that set up v2 users and roles on a test port, with a precomputed hash."""
 
 from __future__ import annotations
 
@@ -26,14 +26,16 @@ HASH = hashed("pw")
 
 
 def change(port, what: Change) -> object:
-    """As root, by the log."""
+    """Apply an auth change as root, directly to the state machine."""
     by = Principal("root", port.auth.index)
     body = encode_auth_request(AuthRequest(by, what))
     return port.auth.apply(index=1, time_ns=0, body=body)
 
 
 def guard(port) -> None:
-    """Root, ann (who may read /a and write /a/*), a guest role, and the switch on."""
+    """
+    Enable authentication, with root, a guest role, and ann (reads /a, writes /a/*).
+    """
     change(port, PutUser("root", HASH))
     change(port, PutRole("a", Permissions(("/a",), ("/a/*",))))
     change(port, PutUser("ann", HASH, roles=("a",)))
@@ -46,7 +48,7 @@ def basic(user: str, password: str = "pw") -> str:
 
 
 def ask(port, method: str, target: str, user: str = "", body: object = None):
-    """A request with a JSON body; ``user`` may have a password after a colon."""
+    """Send a request with an optional JSON body. ``user`` may be ``name:password``."""
     headers = ""
     if user:
         name, _, password = user.partition(":")

@@ -1,4 +1,4 @@
-"""The lines of the audit log for requests of the v2 API."""
+"""Audit records for v2 requests."""
 
 import pytest
 
@@ -24,7 +24,7 @@ def line(what, result="ok", user="", **more):
     return {"api": "v2", "what": what} | more | address
 
 
-def test_each_write_names_its_key_its_index_and_its_result(port, lines):
+def test_each_write_is_audited_with_its_key_index_and_result(port, lines):
     port.request("PUT", "/v2/keys/a/b", "value=secret")
     port.request("POST", "/v2/keys/queue", "value=secret")
     port.request("PUT", "/v2/keys/a/b?prevValue=other", "value=secret")
@@ -45,9 +45,7 @@ def test_each_write_names_its_key_its_index_and_its_result(port, lines):
     assert "other" not in lines.text
 
 
-def test_the_user_is_the_one_who_was_proved_and_a_refused_name_is_only_a_name(
-    port, lines
-):
+def test_audit_distinguishes_authenticated_users_from_claimed_names(port, lines):
     change(port, PutUser("cat", HASH, roles=(ROOT,)))
     guard(port)
     for user in ("ann", "ann:wrong", ""):
@@ -67,18 +65,16 @@ def test_the_user_is_the_one_who_was_proved_and_a_refused_name_is_only_a_name(
     assert '"pw"' not in lines.text
 
 
-def test_without_users_a_name_proves_nothing(port, lines):
+def test_credentials_are_not_audited_while_auth_is_disabled(port, lines):
     port.request("PUT", "/v2/keys/a", "value=1", f"{basic('ann')}\r\n")
     assert lines.take() == [line("PUT /v2/keys", key="/a", index=1)]
 
 
 @pytest.mark.parametrize("has_users", [False, True])
-def test_a_client_that_leaves_is_written_since_its_request_may_be_carried_out(
-    port, lines, has_users
-):
+def test_write_is_audited_as_unknown_when_client_disconnects(port, lines, has_users):
     if has_users:
         guard(port)
-        ask(port, "GET", "/v2/keys/a", "ann")  # whose password is known from now on
+        ask(port, "GET", "/v2/keys/a", "ann")  # caches the password
     request = f"PUT /v2/keys/a/x?value=1 HTTP/1.1\r\nHost: k\r\n{basic('ann')}\r\n\r\n"
     port.connect("10.0.0.7").send(request).lose()
     port.settle()
@@ -120,7 +116,7 @@ def test_a_change_is_recorded_when_it_is_applied_without_a_client(
     assert applied["what"] == unknown["what"]
 
 
-def test_writes_by_other_paths_and_of_other_sites_are_written(tmp_path):
+def test_discovery_and_cross_origin_writes_are_audited(tmp_path):
     lines = AuditLines(tmp_path)
     port = Port(audit=Audit(lines.log), cors=())
     port.request("GET", "/new")
@@ -131,9 +127,7 @@ def test_writes_by_other_paths_and_of_other_sites_are_written(tmp_path):
     assert foreign == line("PUT /v2/keys/a", "failed", status="403")
 
 
-def test_keys_that_end_by_their_time_are_written_by_the_member_whose_task_it_is(
-    port, lines
-):
+def test_expired_keys_are_audited_only_by_the_responsible_member(port, lines):
     audit, ours = Audit(lines.log), []
     audit.on_expired(port.v2, lambda time_ns: time_ns == NOW_NS and bool(ours))
     for key in ("a", "b"):

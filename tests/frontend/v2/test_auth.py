@@ -1,4 +1,6 @@
-"""``/v2/auth`` and what it guards; the whole of it is compared with etcd elsewhere."""
+"""
+``/v2/auth`` and v2 permission checks. The conformance tests compare them with etcd.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +35,7 @@ def message(answer) -> tuple[int, str]:
 # -- the API --
 
 
-def test_a_user_is_put_with_a_hash_and_shown_without_it(port):
+def test_password_is_stored_as_a_hash_and_never_shown(port):
     body = {"user": "ann", "password": "secret"}
     answer = ask(port, "PUT", f"{USERS}/ann", body=body)
     assert (answer.status, answer.body) == (201, b'{"user":"ann","roles":null}\n')
@@ -45,7 +47,7 @@ def test_a_user_is_put_with_a_hash_and_shown_without_it(port):
         assert b"$2a$" not in ask(port, "GET", target).body
 
 
-def test_a_users_roles_are_shown_whole_and_missing_ones_are_left_out_or_told(port):
+def test_missing_role_is_omitted_from_user_list_but_fails_user_get(port):
     change(port, PutRole("r", Permissions(("/a",), None)))
     change(port, PutUser("ann", HASH, roles=("r", "gone")))
     role = '{"role":"r","permissions":{"kv":{"read":["/a"],"write":null}}}'
@@ -56,8 +58,8 @@ def test_a_users_roles_are_shown_whole_and_missing_ones_are_left_out_or_told(por
     assert ask(port, "GET", f"{ROLES}/r").body.decode() == f"{role}\n"
 
 
-def test_users_and_roles_have_a_limit_in_bytes(port):
-    """Without it any client could fill the memory, as long as there are no users."""
+def test_total_size_of_users_and_roles_is_limited(port):
+    """Otherwise any client could exhaust memory while authentication is disabled."""
     change(port, PutRole("r", Permissions(("/a",), None)))
     number = 0
     while True:
@@ -76,7 +78,7 @@ def test_users_and_roles_have_a_limit_in_bytes(port):
     assert message(ask(port, "PUT", f"{USERS}/ann", body=ann)) == full
     more = {"role": "r", "grant": {"kv": {"read": ["/b"]}}}
     assert message(ask(port, "PUT", f"{ROLES}/r", body=more)) == full
-    # What makes room goes on.
+    # Changes that free space still succeed.
     less = {"role": "r", "revoke": {"kv": {"read": ["/a"]}}}
     assert ask(port, "PUT", f"{ROLES}/r", body=less).status == 200
     assert ask(port, "DELETE", f"{ROLES}/r0").status == 200
@@ -88,7 +90,7 @@ def test_users_and_roles_have_a_limit_in_bytes(port):
     assert message(ask(port, "PUT", f"{USERS}/ann", body=grant)) == full
 
 
-def test_a_removal_and_the_switch_answer_with_nothing(port):
+def test_removing_accounts_and_toggling_auth_return_an_empty_body(port):
     change(port, PutUser("root", HASH))
     for method, target in (
         ("PUT", SWITCH),
@@ -136,7 +138,7 @@ def test_a_user_shows_all_of_its_roles(port):
     assert message(again)[0] == 400
 
 
-def test_a_right_that_is_lost_while_the_request_is_under_way_refuses_it(port):
+def test_write_is_denied_if_credentials_change_while_it_is_in_flight(port):
     guard(port)
     head = f"DELETE {USERS}/ann HTTP/1.1\r\nHost: k\r\n{basic('root')}\r\n\r\n"
     client = port.connect().send(head)
@@ -148,13 +150,13 @@ def test_a_right_that_is_lost_while_the_request_is_under_way_refuses_it(port):
     assert answer["X-Etcd-Cluster-Id"] is None
 
 
-def test_methods_that_are_none_of_the_apis_are_told_which_are(port):
+def test_wrong_method_returns_405_with_allow_header(port):
     for target, allowed in ((USERS, "GET"), (f"{ROLES}/a", "GET,PUT,DELETE")):
         answer = ask(port, "POST", target)
         assert (answer.status, answer["Allow"]) == (405, allowed)
 
 
-def test_until_the_cluster_has_a_version_nothing_can_be_asked(port):
+def test_auth_api_returns_500_until_the_cluster_has_a_version(port):
     port.cluster.version = ""
     refusal = (500, "Not capable of accessing auth feature during rolling upgrades.")
     for target in (USERS, f"{ROLES}/a", SWITCH):
@@ -199,14 +201,14 @@ def test_unknown_auth_path_is_not_found_without_a_cluster_version(port, rest):
         (f"{USERS}/a/b", {"user": "a"}, "Invalid path"),
     ],
 )
-def test_a_request_that_says_nothing_sensible_never_reaches_the_log(
+def test_invalid_account_request_is_rejected_without_a_proposal(
     port, target, body, text
 ):
     assert message(ask(port, "PUT", target, body=body)) == (400, text)
     assert port.member.commit_index == 7
 
 
-def test_a_body_that_is_too_long_or_cut_off_is_refused(port):
+def test_oversized_or_malformed_body_is_rejected(port):
     head = f"PUT {USERS}/a HTTP/1.1\r\nHost: k\r\nContent-Length: 2000000\r\n\r\n"
     said, _ = port.ask(head)
     assert b"413 Request Entity Too Large" in said.split(b"\r\n")[0]
@@ -217,7 +219,7 @@ def test_a_body_that_is_too_long_or_cut_off_is_refused(port):
     assert b"Invalid JSON in request body." in said
 
 
-def test_a_request_that_cannot_be_answered_gets_500(port):
+def test_failed_proposal_or_malformed_query_returns_500(port):
     port.member.refusal = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True)
     internal = (500, "Internal Server Error")
     assert message(ask(port, "DELETE", f"{USERS}/a")) == internal
@@ -227,7 +229,7 @@ def test_a_request_that_cannot_be_answered_gets_500(port):
     assert message(ask(port, "GET", f"{USERS}?a=%zz")) == internal
 
 
-def test_an_unreadable_entry_is_answered_500(port):
+def test_undecodable_auth_entry_returns_500(port):
     client = port.connect().send(f"DELETE {ROLES}/a HTTP/1.1\r\nHost: k\r\n\r\n")
     ((waiting, machine, _),) = port.member.proposals
     port.member.proposals = [(waiting, machine, b"garbage")]
@@ -235,7 +237,7 @@ def test_an_unreadable_entry_is_answered_500(port):
     assert b"500 Internal Server Error" in client.said.split(b"\r\n")[0]
 
 
-def test_no_secret_is_in_a_log_or_an_entry(port, monkeypatch):
+def test_password_appears_in_no_log_entry_repr_or_snapshot(port, monkeypatch):
     body = {"user": "root", "password": "s3cret"}
     head = f"PUT {USERS}/root HTTP/1.1\r\nHost: k\r\nContent-Length: 38\r\n\r\n"
     port.connect().send(head + json.dumps(body))
@@ -252,10 +254,10 @@ def test_no_secret_is_in_a_log_or_an_entry(port, monkeypatch):
     assert b"s3cret" not in snapshot
 
 
-# -- who may --
+# -- Permissions -----------------------------------------------------------------------
 
 
-def test_a_guest_a_user_and_root_may_what_their_roles_allow(port):
+def test_guest_user_and_root_are_limited_to_their_roles(port):
     guard(port)
     for user, method, target, status in (
         ("", "GET", "/open", 404),
@@ -275,7 +277,7 @@ def test_a_guest_a_user_and_root_may_what_their_roles_allow(port):
         assert ask(port, method, f"/v2/keys{target}", user).status == status, target
 
 
-def test_a_refusal_is_etcds(port):
+def test_permission_denied_response_matches_etcd(port):
     guard(port)
     answer = ask(port, "PUT", "/v2/keys/a", "ann:wrong")
     assert json.loads(answer.body) == {
@@ -304,14 +306,14 @@ def test_a_refusal_is_etcds(port):
         "Basic  cm9vdDpwdw==",
     ],
 )
-def test_credentials_that_are_none_are_refused_without_a_check(port, value):
+def test_malformed_credentials_are_rejected_without_a_bcrypt_check(port, value):
     guard(port)
     field = f"Authorization: {value}\r\n"
     assert port.request("GET", "/v2/keys/open", headers=field).status == 401
     assert not port.threads.ran
 
 
-def test_a_write_has_its_user_the_auth_index_and_the_path_asked_for(port):
+def test_proposed_write_records_user_auth_index_and_requested_path(port):
     guard(port)
     field = basic("ann")
     put = "PUT /v2/keys/a/d/ HTTP/1.1\r\nHost: k\r\n"
@@ -325,10 +327,10 @@ def test_a_write_has_its_user_the_auth_index_and_the_path_asked_for(port):
     change(port, SetAuthEnabled(False))
     port.connect().send(f"{put}\r\n")
     ((*_, body),) = port.member.proposals
-    assert body[0] == 1  # nobody was asked who he is
+    assert body[0] == 1  # the command has no user
 
 
-def test_a_write_is_judged_again_when_it_is_applied(port):
+def test_write_permission_is_checked_again_when_applied(port):
     guard(port)
     assert ask(port, "PUT", "/v2/keys/a/k", "ann").status == 201
     field = basic("ann")
@@ -340,7 +342,7 @@ def test_a_write_is_judged_again_when_it_is_applied(port):
     assert client.said.startswith(b"HTTP/1.1 401 ")
 
 
-def test_a_quorum_read_is_decided_after_the_read_index(port):
+def test_quorum_read_checks_permission_after_the_read_index(port):
     guard(port)
     field = basic("ann")
     get = f"GET /v2/keys/a?quorum=true HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
@@ -352,7 +354,7 @@ def test_a_quorum_read_is_decided_after_the_read_index(port):
         assert client.said.startswith(expected)
 
 
-def test_refused_requests_are_not_counted(port):
+def test_denied_requests_are_not_counted_in_metrics(port):
     guard(port)
     received = port.site.counts.received
     for user in ("ann", "ann:no", ""):
@@ -362,7 +364,7 @@ def test_refused_requests_are_not_counted(port):
     assert (received["GET"], received["QGET"], received["PUT"]) == (1, 1, 1)
 
 
-def test_a_watch_needs_to_be_allowed_to_read_at_its_start(port):
+def test_watch_checks_read_permission_only_when_it_starts(port):
     guard(port)
     field = basic("ann")
     watch = f"GET /v2/keys/%s?wait=true HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
@@ -385,7 +387,7 @@ def test_members_are_changed_by_root_only_and_read_by_all_users(port):
     assert ask(port, "PATCH", "/v2/members", "ann:wrong").status == 405
 
 
-def test_a_certificate_names_its_user_unless_there_is_an_authorization(port):
+def test_certificate_identifies_the_user_without_authorization_header(port):
     """The names come from TLS, by :class:`kvd.net.http.exchange.Client`."""
     guard(port)
 
@@ -403,14 +405,14 @@ def test_a_certificate_names_its_user_unless_there_is_an_authorization(port):
     assert status(("ann",), basic("ann", "wrong") + "\r\n") == 401
 
 
-def test_with_the_switch_off_no_password_is_checked(port):
+def test_no_password_is_checked_while_auth_is_disabled(port):
     change(port, PutUser("ann", HASH))
     assert ask(port, "GET", "/v2/keys/x", "ann:wrong").status == 404
     assert ask(port, "GET", USERS, "ann:wrong").status == 200
     assert not port.threads.ran
 
 
-def test_the_switch_may_be_turned_off_while_a_password_is_checked(port):
+def test_auth_can_be_disabled_during_a_password_check(port):
     guard(port)
     for user, status in (("ann", b"404"), ("ann:no", b"401")):
         name, _, password = user.partition(":")
@@ -426,13 +428,15 @@ def test_the_switch_may_be_turned_off_while_a_password_is_checked(port):
 # -- passwords --
 
 
-def test_bcrypt_off_event_loop_and_cached(port):
-    """The reactor goes on while a password is checked, and equal ones are checked once."""
+def test_bcrypt_runs_in_a_thread_and_its_result_is_cached(port):
+    """
+    The reactor keeps running during a check, and equal credentials are checked once.
+    """
     guard(port)
     field = basic("ann")
     get = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
     client = port.connect().send(get)
-    assert client.said == b""  # it is up to the threads
+    assert client.said == b""  # waiting for the thread pool
     # Meanwhile the reactor serves others, and equal credentials wait for one check.
     others = [port.connect().send(get) for _ in range(5)]
     assert ask(port, "GET", "/version").status == 200
@@ -444,7 +448,7 @@ def test_bcrypt_off_event_loop_and_cached(port):
     assert port.threads.ran == 1
 
 
-def test_wrong_passwords_are_remembered_too_and_never_drive_out_right_ones(make_port):
+def test_cached_wrong_passwords_never_evict_correct_ones(make_port):
     port = make_port(auth_cache_max=2)
     guard(port)
     assert ask(port, "GET", "/v2/keys/a", "ann").status == 404
@@ -458,7 +462,7 @@ def test_wrong_passwords_are_remembered_too_and_never_drive_out_right_ones(make_
     assert port.threads.ran == 7
 
 
-def test_the_right_ones_that_were_not_used_for_longest_are_forgotten(make_port):
+def test_password_cache_evicts_the_least_recently_used_entry(make_port):
     port = make_port(auth_cache_max=2)
     guard(port)
     change(port, PutUser("bob", HASH, roles=("a",)))
@@ -485,7 +489,7 @@ def test_credential_cache_dropped_on_change(port):
         if known and known != right:
             assert ask(port, "GET", "/v2/keys/a", known).status == 401
         known = right
-    # Also a wrong one becomes right, and a user who did not exist is found.
+    # A wrong password can also become correct, and a new user is found.
     assert ask(port, "GET", "/v2/keys/a", "ann:pw").status == 404
     assert ask(port, "GET", "/v2/keys/a", "eve").status == 401
     change(port, PutUser("eve", HASH, roles=("a",)))
@@ -501,7 +505,7 @@ def test_credential_cache_dropped_on_change(port):
     ],
     ids=["password", "user", "role"],
 )
-def test_a_connection_that_is_known_is_judged_anew_after_every_change(port, what):
+def test_authenticated_connection_is_rechecked_after_every_auth_change(port, what):
     guard(port)
     get = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{basic('ann')}\r\n\r\n"
     client = port.connect()
@@ -517,7 +521,7 @@ def test_a_connection_that_is_known_is_judged_anew_after_every_change(port, what
     assert client.said.startswith(b"HTTP/1.1 401 ")
 
 
-def test_a_known_connection_may_change_its_user(port):
+def test_authenticated_connection_may_switch_users(port):
     guard(port)
     change(port, PutUser("eve", HASH))
     client = port.connect()
@@ -538,8 +542,8 @@ def test_a_password_that_is_changed_while_it_is_checked_is_checked_again(port):
     assert client.said.startswith(b"HTTP/1.1 401 ")
 
 
-def test_unknown_user_same_time(port, monkeypatch):
-    """An unknown name takes as much work as a known one, so that nobody can tell."""
+def test_unknown_user_costs_the_same_bcrypt_work_as_a_known_one(port, monkeypatch):
+    """Response times must not reveal which users exist."""
     guard(port)
     checked = []
     real = __import__("bcrypt").checkpw
@@ -557,13 +561,13 @@ def test_unknown_user_same_time(port, monkeypatch):
     assert all(len(stored) == 60 for stored in checked)
 
 
-def test_a_hash_that_is_none_matches_nothing(port):
+def test_invalid_stored_hash_matches_no_password(port):
     guard(port)
     change(port, PutUser("ann", "no hash"))
     assert ask(port, "GET", "/v2/keys/a", "ann").status == 401
 
 
-def test_bcrypt_looks_at_72_bytes_and_at_any_of_them(port):
+def test_only_the_first_72_bytes_of_a_password_count(port):
     long = "x" * 100 + "\0"
     ask(port, "PUT", f"{USERS}/root", body={"user": "root", "password": long})
     ask(port, "PUT", SWITCH)
@@ -572,7 +576,7 @@ def test_bcrypt_looks_at_72_bytes_and_at_any_of_them(port):
     assert ask(port, "GET", USERS, f"root:{'x' * 71}").status == 401
 
 
-def test_the_log_says_what_authentication_leaves_open(port, log_lines):
+def test_enabling_v2_auth_logs_how_v3_is_affected(port, log_lines):
     ask(port, "PUT", f"{USERS}/root", body={"user": "root", "password": "x"})
     ask(port, "PUT", SWITCH)
     ask(port, "DELETE", SWITCH, "root:x")
@@ -586,7 +590,7 @@ def test_the_log_says_what_authentication_leaves_open(port, log_lines):
     assert off == "info root disabled v2 authentication"
 
 
-def test_too_many_checks_are_answered_500_with_the_reason(make_port):
+def test_password_check_overload_returns_500_with_the_reason(make_port):
     port = make_port(auth_checks_running_max=1, auth_checks_waiting_max=1)
     guard(port)
     for number in range(2):
@@ -606,7 +610,7 @@ def test_too_many_checks_are_answered_500_with_the_reason(make_port):
     assert ask(port, "GET", "/v2/keys/a", "root").status == 404
 
 
-def test_a_client_that_goes_away_takes_its_check_along(make_port):
+def test_disconnect_cancels_the_clients_password_check(make_port):
     port = make_port(auth_checks_running_max=1)
     guard(port)
     get = "GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n%s\r\n\r\n"
@@ -623,7 +627,9 @@ def test_a_client_that_goes_away_takes_its_check_along(make_port):
     assert ask(port, "GET", "/v2/keys/a", "ann").status == 404
 
 
-def test_a_bug_in_a_check_is_a_500_and_logged(port, monkeypatch, logged_failures):
+def test_internal_error_in_a_password_check_is_logged_and_returns_500(
+    port, monkeypatch, logged_failures
+):
     guard(port)
     monkeypatch.setattr(
         port.site._send_keys_request._authorization._authentication._checks,
@@ -646,7 +652,7 @@ def broken(*_):
 # -- header blocks --
 
 
-def test_header_blocks_are_remembered_without_credentials(port):
+def test_header_cache_never_stores_credentials(port):
     guard(port)
     head = "GET /v2/keys/a HTTP/1.1\r\n%s\r\n\r\n"
     first = f"{basic('ann')}\r\nHost: k\r\nX: 1"
@@ -669,12 +675,13 @@ def test_header_blocks_are_remembered_without_credentials(port):
     with_credentials = port.site.blocks.lookup_ignoring_credentials(first.encode())
     value = basic("ann")[15:].encode()
     assert with_credentials.authorization == value
-    assert (b"authorization", value) in with_credentials.fields  # a proxy's to send
+    # a proxy must forward it
+    assert (b"authorization", value) in with_credentials.fields
     assert "Basic" not in repr(with_credentials)
     assert judged.authorization == b""
 
 
-def test_credentials_count_as_a_field_like_any_other(make_port):
+def test_authorization_header_counts_toward_the_header_limit(make_port):
     port = make_port(header_count_max=8)
     fields = "".join(f"X{number}: 1\r\n" for number in range(7))
     head = f"GET /version HTTP/1.1\r\nHost: k\r\n{fields}%s\r\n"

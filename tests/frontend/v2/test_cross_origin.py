@@ -1,4 +1,4 @@
-"""Pages of other sites, open in an operator's browser, do not write (issue 15)."""
+"""Cross-origin requests from an operator's browser cannot write (issue 15)."""
 
 from __future__ import annotations
 
@@ -29,20 +29,20 @@ WRITES = [
 
 
 @pytest.mark.parametrize(("method", "target"), WRITES)
-def test_a_foreign_page_writes_nothing(port, method, target):
+def test_cross_origin_write_is_forbidden(port, method, target):
     answer = port.request(method, target, "value=1", EVIL)
     assert answer.status == 403
     assert b"cors" in answer.body
-    assert answer["Access-Control-Allow-Origin"] == "*"  # its author may read why
+    assert answer["Access-Control-Allow-Origin"] == "*"  # the page can read the error
     assert port.v2.index == 0
 
 
 @pytest.mark.parametrize("headers", ["", OWN])
-def test_others_write_as_ever(port, headers):
+def test_same_origin_and_non_browser_writes_succeed(port, headers):
     assert port.request("PUT", "/v2/keys/a", "value=1", headers).status == 201
 
 
-def test_a_foreign_page_reads_as_cors_allows(port):
+def test_cross_origin_read_succeeds_if_cors_allows_it(port):
     port.request("PUT", "/v2/keys/a", "value=1")
     assert port.request("GET", "/v2/keys/a", headers=EVIL).status == 200
     assert port.request("HEAD", "/v2/keys/a", headers=EVIL).status == 200
@@ -50,10 +50,10 @@ def test_a_foreign_page_reads_as_cors_allows(port):
 
 
 @pytest.mark.parametrize("headers", ["", EVIL])
-def test_no_foreign_page_reads_unless_cors_allows_it(headers):
+def test_cors_header_is_sent_only_if_configured(headers):
     """
-    Also not the answer to a request without an ``Origin``: a browser may keep it, and
-    give it to a page later.
+    This also applies without an ``Origin`` header, because a browser may cache the
+    response and give it to a page later.
     """
     reads = [
         ("GET", "/v2/keys"),
@@ -68,12 +68,12 @@ def test_no_foreign_page_reads_unless_cors_allows_it(headers):
             assert (answer.status, answer["Access-Control-Allow-Origin"]) == (200, told)
 
 
-def test_an_origin_that_cors_names_may_write(make_port):
+def test_origin_listed_in_cors_may_write(make_port):
     port = make_port(cors=("http://evil.example",))
     assert port.request("PUT", "/v2/keys/a", "value=1", EVIL).status == 201
 
 
-def test_the_host_of_an_absolute_target_is_the_one_that_is_asked(port):
+def test_origin_is_compared_with_the_host_of_an_absolute_target(port):
     form = "Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 7\r\n"
     for host, status in (("kvd", 201), ("other", 403)):
         head = f"PUT http://{host}/v2/keys/a HTTP/1.1\r\nHost: kvd\r\n{OWN}{form}\r\n"
@@ -82,7 +82,7 @@ def test_the_host_of_an_absolute_target_is_the_one_that_is_asked(port):
 
 
 class TestWithAuthentication:
-    def test_a_right_password_vouches_for_a_foreign_page(self, port):
+    def test_correct_password_authorizes_a_cross_origin_write(self, port):
         guard(port)
         root = f"{EVIL}{basic('root')}\r\n"
         assert port.request("PUT", "/v2/keys/a", "value=1", root).status == 201
@@ -90,13 +90,13 @@ class TestWithAuthentication:
         wrong = f"{EVIL}{basic('root', 'no')}\r\n"
         assert port.request("PUT", "/v2/keys/a", "value=1", wrong).status == 401
 
-    def test_guests_and_certificates_do_not(self, port):
+    def test_certificate_does_not_authorize_a_cross_origin_write(self, port):
         guard(port)
         port.site.identify = lambda client, _: Client(client.address, ("root",))
         assert port.request("PUT", "/v2/keys/a", "value=1").status == 201
         assert port.request("PUT", "/v2/keys/a", "value=1", EVIL).status == 403
 
-    def test_a_password_that_nobody_checks_vouches_for_nothing(self, port):
+    def test_unchecked_password_does_not_authorize_a_cross_origin_write(self, port):
         headers = f"{EVIL}{basic('any')}\r\n"
         assert port.request("PUT", "/v2/keys/a", "value=1", headers).status == 403
         guard(port)
@@ -105,7 +105,7 @@ class TestWithAuthentication:
 
 class TestV3:
     @pytest.mark.parametrize("prefix", PREFIXES)
-    def test_the_gateway_lets_foreign_pages_read_only(self, prefix):
+    def test_gateway_allows_only_reads_from_other_origins(self, prefix):
         port = GrpcPort()
         body = f'{{"key":"{b64encode(b"a").decode()}"}}'
         for method, status in (("range", 200), ("put", 403), ("none", 404)):
@@ -114,7 +114,7 @@ class TestV3:
         assert port.request("POST", f"{prefix}kv/put", body, OWN).status == 200
         assert len(port.requests) == 2
 
-    def test_a_token_vouches_for_a_foreign_page_where_it_is_checked(self):
+    def test_token_authorizes_a_cross_origin_write_only_with_v3_auth(self):
         port = GrpcPort()
         headers = f"{EVIL}Authorization: token\r\n"
         assert port.request("POST", "/v3/kv/put", "{}", headers).status == 403
@@ -122,11 +122,11 @@ class TestV3:
         assert port.request("POST", "/v3/kv/put", "{}", headers).status == 200
         assert port.request("POST", "/v3/kv/put", "{}", EVIL).status == 403
 
-    def test_without_a_gateway_there_is_nothing_to_write(self):
+    def test_cross_origin_write_to_a_disabled_gateway_is_404(self):
         port = GrpcPort(enable_grpc_gateway=False)
         assert port.request("POST", "/v3/kv/put", "{}", EVIL).status == 404
 
-    def test_nor_do_they_write_by_grpc(self):
+    def test_cross_origin_grpc_write_is_denied(self):
         port = GrpcPort()
         client = port.client()
         foreign = ("origin", "https://evil.example")

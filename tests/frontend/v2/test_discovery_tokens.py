@@ -1,4 +1,4 @@
-"""``/new``: a member as a discovery service makes tokens."""
+"""``/new``, which creates tokens when a member acts as a discovery service."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def asked(port, method, target, form=None):
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "POST"])
-def test_a_token_is_a_size_below_a_random_name(port, method):
+def test_new_token_stores_the_cluster_size_under_a_random_name(port, method):
     answer = port.request(method, "/new?size=5")
     assert (answer.status, answer["Content-Type"]) == (200, "text/plain; charset=utf-8")
     assert answer.body.decode() == f"http://localhost:2379{FIRST}"
@@ -39,7 +39,7 @@ def test_a_token_is_a_size_below_a_random_name(port, method):
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST"])
-def test_the_size_may_be_in_a_form(port, method, read):
+def test_cluster_size_may_be_given_in_a_form_body(port, method, read):
     said, _ = port.ask(asked(port, method, "/new", "size=4"))
     assert read(said)[0].status == 200
     assert size_of(port, FIRST) == "4"
@@ -58,7 +58,7 @@ def test_the_size_may_be_in_a_form(port, method, read):
         ("9" * 5000, "9" * 40),
     ],
 )
-def test_a_size_has_bounds(port, text, shown):
+def test_invalid_cluster_size_is_rejected(port, text, shown):
     answer = port.request("GET", f"/new?size={text}")
     assert answer.status == 400
     assert answer.body.decode() == (
@@ -67,11 +67,11 @@ def test_a_size_has_bounds(port, text, shown):
     assert port.request("GET", FOLDER.rstrip("/")).status == 404  # nothing was written
 
 
-def test_a_joining_member_accepts_the_tokens_given_out():
+def test_maximum_token_size_matches_what_discovery_accepts():
     assert SIZE_MAX == ACCEPTED_MAX
 
 
-def test_a_form_that_cannot_be_read_is_told(port, read):
+def test_malformed_form_is_rejected_with_the_reason(port, read):
     assert port.request("GET", "/new?size=%zz").body == b'invalid URL escape "%zz"\n'
     said, _ = port.ask(asked(port, "PUT", "/new", "size=" + "1" * 2000))
     (answer,) = read(said)
@@ -79,24 +79,24 @@ def test_a_form_that_cannot_be_read_is_told(port, read):
 
 
 @pytest.mark.parametrize("method", ["HEAD", "DELETE", "PATCH"])
-def test_other_methods_make_no_token(port, method):
+def test_other_http_methods_return_405(port, method):
     answer = port.request(method, "/new")
     assert (answer.status, answer["Allow"]) == (405, "GET,PUT,POST")
 
 
-def test_without_quorum_there_is_no_token(port):
+def test_creating_a_token_fails_without_a_quorum(port):
     port.member.refusal = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True)
     answer = port.request("GET", "/new")
     assert answer.status == 500
     assert json.loads(answer.body)["errorCode"] == 300
 
 
-def test_another_path_is_not_there(port):
+def test_paths_similar_to_new_are_not_found(port):
     for path in ("/new/", "/news", "/new/1"):
         assert port.request("GET", path).status == 404
 
 
-def test_making_a_token_needs_the_rights_for_its_keys(port):
+def test_creating_a_token_requires_write_permission_for_its_keys(port):
     guard(port)
     refused = ask(port, "GET", "/new", "ann")
     assert (refused.status, json.loads(refused.body)["errorCode"]) == (401, 110)

@@ -1,4 +1,4 @@
-"""JSON as Go writes it, against a slow and obvious writer."""
+"""Go-compatible JSON rendering, compared with a slow reference implementation."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SECOND = 10**9
 
 
 def slow_string(text: str) -> str:
-    """A string as Go writes it in JSON, made a character at a time."""
+    """Render a string as Go's JSON encoder does, one character at a time."""
     out = ""
     for char in text:
         point = ord(char)
@@ -84,7 +84,7 @@ INSTANTS = st.one_of(
 )
 INDEXES = st.integers(1, 2**64 - 1)
 KEYS = TEXTS.map(lambda text: f"/k{text}")
-# What stores have: files, what a removal leaves, directories, and the root.
+# The kinds of node in a store: files, deleted nodes, directories and the root.
 VALUES = TEXTS.map(lambda text: text.encode("utf-8", "surrogateescape"))
 FILES = st.builds(
     NodeView, KEYS, VALUES, st.just(False), INSTANTS, st.none(), INDEXES, INDEXES
@@ -113,7 +113,7 @@ ROOTS = st.lists(NODES, max_size=3).map(
 
 @settings(max_examples=100, deadline=None)
 @given(TEXTS)
-def test_a_string_is_written_as_the_slow_writer_does(text):
+def test_string_json_matches_the_reference_implementation(text):
     assert key_json.encode(key_json.quoted(text)) == slow_string(text).encode()
 
 
@@ -123,7 +123,7 @@ def test_a_string_is_written_as_the_slow_writer_does(text):
     NODES | ROOTS,
     st.one_of(st.none(), NODES),
 )
-def test_an_event_is_written_as_the_slow_writer_does(action, node, prev):
+def test_event_json_matches_the_reference_implementation(action, node, prev):
     event = Event(action, node, prev, 1, False)
     assert key_json.event_json(event, now_ns=NOW) == slow_event(event)
     json.loads(key_json.event_json(event, now_ns=NOW))
@@ -131,7 +131,7 @@ def test_an_event_is_written_as_the_slow_writer_does(action, node, prev):
 
 @settings(max_examples=8, deadline=None)
 @given(st.binary(min_size=1, max_size=9) | VALUES.filter(bool), st.integers(0, 4))
-def test_a_long_value_is_written_in_pieces_wherever_they_end(part, before):
+def test_large_value_renders_correctly_at_any_chunk_boundary(part, before):
     value = b"-" * before + part * (3 * SLICE_BYTES // len(part))
     node = NodeView("/k", value, False, None, None, 1, 1)
     event = Event("get", node, node, 1, False)
@@ -209,8 +209,10 @@ def test_the_ttl_is_rounded_up_and_bounded(left_ns, ttl):
     assert key_json.ttl_seconds(NOW + left_ns, now_ns=NOW) == ttl
 
 
-def test_a_change_shows_the_ttl_of_its_own_time_whenever_it_is_replayed():
-    """Seen at etcd 3.4.23: a set with ttl=100 replayed after 3 s still shows 100."""
+def test_replayed_change_shows_the_ttl_from_when_it_happened():
+    """
+    Observed in etcd 3.4.23: a set with ttl=100, replayed after 3 s, still shows 100.
+    """
     node = NodeView("/k", b"v", False, NOW + 100 * SECOND, None, 4, 4)
     later = NOW + 3 * SECOND
     event = Event("set", node, node, 4, False, NOW)
@@ -223,8 +225,8 @@ def test_a_change_shows_the_ttl_of_its_own_time_whenever_it_is_replayed():
     ("overdue_ns", "shown"),
     [(0, b""), (SECOND - 1, b""), (SECOND, b'"ttl":-1,'), (3 * SECOND, b'"ttl":-3,')],
 )
-def test_an_expiry_shows_how_long_overdue_it_was(overdue_ns, shown):
-    """As etcd 3.4.23 does if all members were down when the time came."""
+def test_overdue_expiry_event_shows_a_negative_ttl(overdue_ns, shown):
+    """etcd 3.4.23 does this if all members were down when the key expired."""
     node = NodeView("/k", None, False, None, None, 5, 4)
     prev = NodeView("/k", b"v", False, NOW, None, 4, 4)
     event = Event("expire", node, prev, 5, False, NOW + overdue_ns)
@@ -233,7 +235,7 @@ def test_an_expiry_shows_how_long_overdue_it_was(overdue_ns, shown):
     assert shown in body
 
 
-def test_a_path_of_3000_segments_is_no_recursion_error():
+def test_deeply_nested_directory_renders_without_recursion_error():
     node = NodeView("/x", b"deep", False, None, None, 1, 1)
     for _ in range(3000):
         node = NodeView("/d", None, True, None, (node,), 1, 1)
@@ -242,12 +244,12 @@ def test_a_path_of_3000_segments_is_no_recursion_error():
     assert shown.count(b"]") == 3000
 
 
-def test_hostile_values_are_written_at_the_speed_of_c():
+def test_large_values_full_of_escapes_can_be_rendered():
     for text in ("\x01" * 10**6, "\udcff" * 10**6, "\udcffa" * 10**6, "<" * 10**6):
         assert key_json.encode(key_json.quoted(text))
 
 
-def test_an_error_is_shown_without_an_empty_cause():
+def test_error_json_omits_an_empty_cause():
     assert key_json.error_json(100, "Key not found", "/<", 7) == (
         b'{"errorCode":100,"message":"Key not found","cause":"/\\u003c","index":7}\n'
     )

@@ -1,4 +1,4 @@
-"""Forms as Go reads them, and the parameters of the keys API."""
+"""Go-compatible form parsing, and validation of ``/v2/keys`` parameters."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ NUMBERS = 'invalid value for "{}"'
 
 
 def cause(port, method: str, query: str, form: str | None = None, headers: str = ""):
-    """Code and cause of a refusal, or None."""
+    """
+    Send a request, and return the code and cause of its validation error, or None.
+    """
     answer = port.request(method, f"/v2/keys/a?{query}", form, headers)
     if answer.status < 300 or answer.status == 404:
         return None
@@ -48,19 +50,19 @@ TABLE = [
 
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE", "GET"])
 @pytest.mark.parametrize("row", TABLE, ids=[row[0] for row in TABLE])
-def test_each_check_on_each_method(port, method, row):
+def test_each_invalid_parameter_is_rejected_for_every_method(port, method, row):
     query, code, text = row
     if method == "GET" and query == "wait=true":
         return
     assert cause(port, method, query) == (code, text)
 
 
-def test_a_watch_is_a_get_not_a_head(port):
+def test_head_request_cannot_watch(port):
     assert port.request("HEAD", "/v2/keys/a?wait=true").status == 400
 
 
 @pytest.mark.parametrize("at", range(len(TABLE) - 1))
-def test_the_first_failing_check_decides(port, at):
+def test_first_invalid_parameter_determines_the_error(port, at):
     query, code, text = TABLE[at]
     after, *_ = TABLE[at + 1]
     if query == "wait=x":
@@ -70,15 +72,14 @@ def test_the_first_failing_check_decides(port, at):
     assert cause(port, "PUT", f"{after}&{query}") == (code, text)
 
 
-def test_a_form_that_cannot_be_read_comes_before_all_fields(port):
+def test_malformed_form_is_reported_before_invalid_parameters(port):
     assert cause(port, "PUT", "prevIndex=x&a=%zz") == (
         210,
         'invalid URL escape "%zz"',
     )
 
 
-def test_number_parsing_strict(port):
-    """H06"""
+def test_numbers_are_parsed_as_strictly_as_in_go(port):
     bad = ["1_000", "１２", " 5", "5 ", "+5", "-5", "0x10", "", "1.0", "1e3", "٣", "²"]
     bad += ["9" * 6000, str(2**64), "0" * 7000 + str(2**64)]
     for name, code in (("prevIndex", 203), ("waitIndex", 203), ("ttl", 202)):
@@ -91,8 +92,8 @@ def test_number_parsing_strict(port):
         assert cause(port, "PUT", "", f"ttl={text}") is None, text
 
 
-def test_numbers_parsed_by_pythons_int_would_be_noticed(port, monkeypatch):
-    """The mutant of H06 takes what Go does not."""
+def test_lenient_number_parser_would_be_detected(port, monkeypatch):
+    """A mutation test: Python's ``int`` accepts numbers that Go rejects."""
     from kvd.frontend.v2 import key_params
 
     monkeypatch.setattr(key_params, "parse_uint64", int)
@@ -101,19 +102,19 @@ def test_numbers_parsed_by_pythons_int_would_be_noticed(port, monkeypatch):
 
 
 @pytest.mark.parametrize("text", ["1", "t", "T", "TRUE", "true", "True"])
-def test_words_that_mean_true(port, text):
+def test_gos_spellings_of_true_are_accepted(port, text):
     answer = port.request("PUT", f"/v2/keys/a?dir={text}")
     assert b'"dir":true' in answer.body
 
 
 @pytest.mark.parametrize("text", ["0", "f", "F", "FALSE", "false", "False"])
-def test_words_that_mean_false(port, text):
+def test_gos_spellings_of_false_are_accepted(port, text):
     answer = port.request("PUT", f"/v2/keys/a?dir={text}")
     assert b'"dir"' not in answer.body
 
 
 @pytest.mark.parametrize("text", ["", "yes", "tRUE", "2", "%20true", "on"])
-def test_other_words_are_no_boolean(port, text):
+def test_other_boolean_spellings_are_rejected(port, text):
     assert cause(port, "PUT", f"dir={text}") == (209, 'invalid value for "dir"')
 
 
@@ -166,13 +167,15 @@ BAD_FORMS = [
 
 
 @pytest.mark.parametrize(("query", "form", "text"), BAD_FORMS)
-def test_a_malformed_form_is_refused_in_gos_words(port, query, form, text):
+def test_malformed_form_is_rejected_with_gos_error_text(port, query, form, text):
     assert cause(port, "PUT", query, form) == (210, text)
     assert b'"nodes"' not in port.request("GET", "/v2/keys").body
 
 
-def test_bad_utf8_and_percent(port):
-    """H08: bytes that are no UTF-8 are kept, and shown as U+FFFD each."""
+def test_invalid_utf8_is_kept_and_invalid_percent_escapes_are_rejected(port):
+    """
+    Bytes that are not valid UTF-8 are stored unchanged, and each is shown as U+FFFD.
+    """
     answer = port.request("PUT", "/v2/keys/%ff%C3", b"value=\xff\xc3%fe\xe2\x82%AC")
     assert answer.status == 201
     body = answer.body.decode()
@@ -189,7 +192,7 @@ def test_bad_utf8_and_percent(port):
 
 
 FORM_TYPE = "application/x-www-form-urlencoded"
-# Content-Type, what is stored or the cause
+# Content-Type, the stored value, and the error cause.
 TYPES = [
     (FORM_TYPE, "v", None),
     (FORM_TYPE.upper(), "v", None),
@@ -217,7 +220,9 @@ TYPES = [
 
 
 @pytest.mark.parametrize(("kind", "stored", "text"), TYPES)
-def test_a_body_is_read_as_a_form_by_its_content_type(port, read, kind, stored, text):
+def test_content_type_determines_whether_the_body_is_parsed_as_a_form(
+    port, read, kind, stored, text
+):
     said, _ = port.ask("")
     head = f"PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\nContent-Type: {kind}\r\n"
     said, _ = port.ask(f"{head}Content-Length: 7\r\n\r\nvalue=v")
@@ -229,7 +234,7 @@ def test_a_body_is_read_as_a_form_by_its_content_type(port, read, kind, stored, 
         assert (body["errorCode"], body["cause"]) == (210, text)
 
 
-def test_other_methods_read_no_body_and_look_at_no_type(port):
+def test_get_head_and_delete_ignore_body_and_content_type(port):
     port.request("PUT", "/v2/keys/a", "value=1")
     for method in ("GET", "HEAD", "DELETE"):
         headers = "Content-Type: ;\r\nContent-Length: 9\r\n\r\nprevIndex"

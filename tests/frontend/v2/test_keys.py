@@ -1,4 +1,4 @@
-"""``/v2/keys``: which operation, which headers, and whose fault an error is."""
+"""``/v2/keys``: operation dispatch, response headers and error statuses."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ BIG = 2**64 - 1
 
 
 def proposed(port, method: str, target: str, form: str | None = None):
-    """The command that a request puts into the log."""
+    """Return the command that a request proposes to Raft."""
     headers = ""
     if form is not None:
         headers = "Content-Type: application/x-www-form-urlencoded\r\n"
@@ -84,22 +84,22 @@ def test_a_command_carries_every_field(port):
         ("/v2/keys/0/members/1f/attributes", "/0/members/1f/attributes"),
     ],
 )
-def test_the_key_of_a_path(port, target, path):
+def test_url_path_is_decoded_into_the_key(port, target, path):
     assert proposed(port, "PUT", target).path == path
 
 
 @pytest.mark.parametrize("target", ["/v2/keysX", "/v2/key", "/V2/keys", "/v2/keys%3f"])
-def test_paths_beside_keys_are_404(port, target):
+def test_paths_similar_to_v2_keys_are_not_found(port, target):
     assert port.request("GET", target).status == 404
     assert port.request("GET", target).body == b"404 page not found\n"
 
 
 @pytest.mark.parametrize("ttl", ["18446744073709551615", "9223372036", "0"])
-def test_a_ttl_of_any_size_is_taken(port, ttl):
+def test_ttl_of_any_size_is_accepted(port, ttl):
     assert port.request("PUT", "/v2/keys/a", f"ttl={ttl}").status == 201
 
 
-def test_headers_of_success(port):
+def test_successful_response_has_etcds_headers(port):
     port.member.commit_index = 41
     answer = port.request("PUT", "/v2/keys/a", "value=1")
     assert [name for name, _ in answer.headers[3:]] == [
@@ -120,7 +120,7 @@ def test_headers_of_success(port):
     assert port.request("GET", "/v2/keys/a")["X-Etcd-Index"] == "2"
 
 
-def test_201_means_something_is_there_that_was_not(port):
+def test_status_is_201_only_when_a_key_is_created(port):
     assert port.request("PUT", "/v2/keys/a", "value=1").status == 201
     assert port.request("PUT", "/v2/keys/a", "value=1").status == 200
     assert port.request("POST", "/v2/keys/q", "value=1").status == 201
@@ -129,7 +129,7 @@ def test_201_means_something_is_there_that_was_not(port):
     assert port.request("DELETE", "/v2/keys/c").status == 200
 
 
-def test_no_value_on_success_is_for_writes_that_set(port):
+def test_no_value_on_success_applies_only_to_writes_that_set_a_value(port):
     brief = "noValueOnSuccess=true"
     rows = [
         ("PUT", "a?value=1", "set"),
@@ -155,7 +155,7 @@ def test_a_head_is_a_local_get_without_its_body(port):
     assert port.request("HEAD", "/v2/keys/b").status == 404
 
 
-def test_a_quorum_get_waits_for_the_others(port, read):
+def test_quorum_get_waits_for_a_read_index(port, read):
     port.request("PUT", "/v2/keys/a", "value=1")
     client = port.connect().send(
         "GET /v2/keys/a?quorum=true&wait=true HTTP/1.1\r\nHost: k\r\n\r\n"
@@ -198,7 +198,7 @@ ERRORS = [
 
 
 @pytest.mark.parametrize(("code", "status", "message"), ERRORS)
-def test_a_refusal_has_the_status_and_message_of_its_code(port, code, status, message):
+def test_error_has_the_http_status_and_message_of_its_code(port, code, status, message):
     port.member.refusal = RequestError(code, "/<c>", 9)
     answer = port.request("PUT", "/v2/keys/a", "value=1")
     assert answer.status == status
@@ -213,7 +213,7 @@ def test_a_refusal_has_the_status_and_message_of_its_code(port, code, status, me
     assert answer["Access-Control-Allow-Origin"] == "*"
 
 
-def test_a_refusal_out_of_the_log_is_an_error_too(port):
+def test_error_from_the_state_machine_is_rendered_as_json(port):
     answer = port.request("PUT", "/v2/keys/a?prevExist=true")
     assert answer.status == 404
     assert json.loads(answer.body) == {
@@ -226,8 +226,8 @@ def test_a_refusal_out_of_the_log_is_an_error_too(port):
 
 @pytest.mark.parametrize("reason", UnavailableReason)
 @pytest.mark.parametrize("target", ["PUT /v2/keys/a", "GET /v2/keys/a?quorum=true"])
-def test_lost_proposal_answers_unknown_not_failure(port, read, reason, target):
-    """R27: what may still take effect is never a 4xx."""
+def test_request_with_unknown_outcome_returns_500(port, read, reason, target):
+    """A request that may still take effect never gets a 4xx status."""
     client = port.connect().send(f"{target} HTTP/1.1\r\nHost: k\r\n\r\n")
     port.member.fail(Unavailable(reason, may_take_effect=True))
     (answer,) = read(client.said)
@@ -242,8 +242,8 @@ def test_lost_proposal_answers_unknown_not_failure(port, read, reason, target):
     assert client.end == "open"
 
 
-def test_a_4xx_for_a_lost_proposal_would_be_seen(port, monkeypatch):
-    """The mutant of R27: the face takes it for the client's mistake."""
+def test_4xx_status_for_a_lost_proposal_would_be_detected(port, monkeypatch):
+    """A mutation test: the frontend reports a lost proposal as the client's mistake."""
     from kvd.frontend.v2 import key_responses
 
     mutant = {**key_responses.ERRORS, 300: (400, "Raft Internal Error")}
@@ -252,8 +252,7 @@ def test_a_4xx_for_a_lost_proposal_would_be_seen(port, monkeypatch):
     assert port.request("PUT", "/v2/keys/a").status == 400
 
 
-def test_5xx_only_for_unknown_or_no_quorum(port):
-    """H01: whatever clients send, the fault is theirs and said so."""
+def test_invalid_client_input_never_causes_a_5xx_status(port):
     port.request("PUT", "/v2/keys/f", "value=1")
     port.request("PUT", "/v2/keys/d/x", "value=1")
     targets = ["", "/", "/f", "/f/x", "/d", "/no/way", "/d?recursive=true", "/%00"]
@@ -271,7 +270,7 @@ def test_5xx_only_for_unknown_or_no_quorum(port):
 
 
 @pytest.mark.parametrize("method", ["PATCH", "get", "TRACE", "CONNECT", "PROPFIND"])
-def test_a_method_that_keys_do_not_know(port, method):
+def test_unsupported_http_method_returns_405(port, method):
     answer = port.request(method, "/v2/keys/a?ttl=x")
     assert answer.status == 405
     assert answer["Allow"] == "HEAD,GET,PUT,POST,DELETE"
@@ -288,7 +287,7 @@ def test_a_value_of_nine_megabytes_works(port):
     assert json.loads(answer.body)["node"]["value"] == value
 
 
-def test_a_store_that_answers_nonsense_is_a_bug_not_an_answer(port, logged_failures):
+def test_invalid_state_machine_result_is_logged_and_returns_500(port, logged_failures):
     client = port.connect().send("PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n")
     ((waiting, *_),) = port.member.proposals
     from kvd.replica.node.interfaces import AppliedResult
@@ -299,7 +298,7 @@ def test_a_store_that_answers_nonsense_is_a_bug_not_an_answer(port, logged_failu
     logged_failures.clear()
 
 
-def test_a_request_that_other_code_cancels_is_a_bug(port, logged_failures):
+def test_unexpectedly_canceled_proposal_returns_500(port, logged_failures):
     client = port.connect().send("PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n")
     ((waiting, *_),) = port.member.proposals
     waiting.errback(Failure(CancelledError()))

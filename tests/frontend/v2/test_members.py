@@ -1,4 +1,4 @@
-"""Changing the members: what is asked of the cluster, and what clients are told."""
+"""Membership changes via ``/v2/members``: the proposals and the responses."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ BODY = b'{"peerURLs":["http://b:1"]}'
 
 @pytest.fixture
 def port(make_port):
-    """With one founding member, to which changes are applied."""
+    """A client port whose cluster has one initial member."""
     port = make_port()
     machine = port.member.cluster
     machine.change(ConfigChange(ChangeKind.ADD_VOTER, 0xA1, encode_record(FOUNDER)))
@@ -37,7 +37,7 @@ def port(make_port):
 
 @pytest.fixture
 def warnings():
-    """The lines that were logged at this level, filled in."""
+    """Collect the formatted log messages at the warn level."""
     lines: list[str] = []
 
     def observe(event):
@@ -56,7 +56,9 @@ def head(method: str, target: str, kind: str | None, length: int) -> str:
 
 @pytest.fixture
 def ask(port, read):
-    """Send JSON; status and message, or what else the answer says."""
+    """
+    Return a function that sends JSON and returns the status and the message or body.
+    """
 
     def ask(method="POST", target="/v2/members", body=BODY, kind="application/json"):
         if isinstance(body, str):
@@ -84,11 +86,11 @@ def id_of(*urls: str, seconds: str = SECONDS) -> str:
     return f"{int(digest[:16], 16):x}"
 
 
-# -- what is asked for ----------------------------------------------------------------
+# -- Proposals -------------------------------------------------------------------------
 
 
 def waiting_change(port, method: str, target: str, body: bytes = b""):
-    """The only change that is asked for, and the client that waits for it."""
+    """Send a request, and return its client, its Deferred and the proposed change."""
     client = port.connect()
     client.send(head(method, target, "application/json", len(body)).encode() + body)
     ((waiting, change),) = port.member.changes
@@ -100,7 +102,9 @@ def waiting_change(port, method: str, target: str, body: bytes = b""):
     ("options", "kind"),
     [({}, ChangeKind.ADD_LEARNER), ({"join_as_voter": True}, ChangeKind.ADD_VOTER)],
 )
-def test_a_new_member_learns_unless_it_is_to_vote_at_once(make_port, options, kind):
+def test_new_member_joins_as_learner_unless_join_as_voter_is_set(
+    make_port, options, kind
+):
     body = b'{"peerURLs":["http://z:1","http://b:1"]}'
     _, _, change = waiting_change(make_port(**options), "POST", "/v2/members", body)
     assert change.kind is kind
@@ -109,7 +113,7 @@ def test_a_new_member_learns_unless_it_is_to_vote_at_once(make_port, options, ki
     assert decode_record(change.context) == record
 
 
-def test_an_update_carries_the_urls_and_a_removal_nothing(make_port):
+def test_update_proposes_the_peer_urls_and_removal_only_the_id(make_port):
     _, _, change = waiting_change(make_port(), "PUT", "/v2/members/1F", BODY)
     assert change.kind is ChangeKind.UPDATE
     assert change.member_id == 0x1F
@@ -118,7 +122,7 @@ def test_an_update_carries_the_urls_and_a_removal_nothing(make_port):
     assert change == ConfigChange(ChangeKind.REMOVE, 0x1F, b"")
 
 
-def test_the_id_depends_on_the_second(port, ask):
+def test_new_member_id_depends_on_the_current_time(port, ask):
     status, told = ask()
     assert status == 201
     assert told["id"] == id_of("http://b:1")
@@ -127,7 +131,7 @@ def test_the_id_depends_on_the_second(port, ask):
     assert told["id"] == id_of("http://c:1", seconds="1700000001")
 
 
-def test_nothing_is_asked_for_twice_and_a_client_that_left_is_forgotten(make_port):
+def test_disconnect_cancels_the_wait_without_proposing_again(make_port):
     port = make_port()
     client, _, _ = waiting_change(port, "POST", "/v2/members", BODY)
     client.lose()
@@ -135,10 +139,10 @@ def test_nothing_is_asked_for_twice_and_a_client_that_left_is_forgotten(make_por
     assert len(port.member.changes) == 1
 
 
-# -- what is told ---------------------------------------------------------------------
+# -- Responses -------------------------------------------------------------------------
 
 
-def test_a_new_member_is_told_without_a_name(port, ask):
+def test_added_member_is_returned_without_a_name(port, ask):
     status, told = ask(
         target="/v2/members/anything/at/all",
         body='{"peerURLs":["http://z:1","http://b:1"],"name":"x"}',
@@ -153,7 +157,6 @@ def test_a_new_member_is_told_without_a_name(port, ask):
 
 
 def test_duplicate_add_409_removed_id_410(port, ask):
-    """M09"""
     assert ask(body='{"peerURLs":["http://a:1"]}') == (
         409,
         "membership: peerURL exists",
@@ -161,7 +164,7 @@ def test_duplicate_add_409_removed_id_410(port, ask):
     status, told = ask()
     assert status == 201
     new = told["id"]
-    # The same URLs in the same second have the same id, and that is looked at first.
+    # The same URLs in the same second get the same ID, which is checked first.
     assert ask() == (409, "membership: ID exists")
     port.clock.advance(1)
     assert ask() == (409, "membership: peerURL exists")
@@ -189,7 +192,7 @@ def test_an_id_that_was_removed_is_not_given_again(ask, warnings):
 def test_a_members_peer_urls_are_changed(port, ask, warnings):
     body = '{"peerURLs":["http://a:1","http://b:2"]}'
     assert ask("PUT", "/v2/members/a1", body) == (204, "")
-    assert ask("PUT", "/v2/members/a1", body) == (204, "")  # its own may stay
+    assert ask("PUT", "/v2/members/a1", body) == (204, "")  # no conflict with itself
     (member,) = port.member.cluster.members()
     assert member.peer_urls == ("http://a:1", "http://b:2")
     assert member.name == "a"
@@ -260,7 +263,7 @@ def test_the_log_names_the_client_of_a_change(port, warnings):
     for field in (basic("ann"), basic("root")):
         port.connect("10.0.0.8").send(f"{remove}{field}\r\n\r\n")
         port.settle()
-    # Ann is not root, and was told so.
+    # Ann's request is denied before it is proposed, so it is not logged.
     assert warnings == [
         (
             "request from a client at 10.0.0.9 to remove member a1 failed: no leader; "
@@ -273,8 +276,7 @@ def test_the_log_names_the_client_of_a_change(port, warnings):
     ]
 
 
-def test_a_change_during_another_one_is_refused_and_not_tried_again(port, ask):
-    """M02"""
+def test_concurrent_membership_change_is_rejected_and_not_retried(port, ask):
     port.member.refusal = ReconfigurationRejected("another change is not yet applied")
     assert ask() == (500, "Internal Server Error")
     port.member.refusal = None
@@ -282,7 +284,7 @@ def test_a_change_during_another_one_is_refused_and_not_tried_again(port, ask):
     assert port.member.changes == []
 
 
-def test_a_bug_is_logged_and_told_as_one(port, read, logged_failures):
+def test_internal_error_is_logged_and_returns_500(port, read, logged_failures):
     client, waiting, _ = waiting_change(port, "POST", "/v2/members", BODY)
     waiting.callback(AppliedResult(8, 2, "neither a member nor a reason"))
     assert read(client.said)[0].status == 500
@@ -298,19 +300,19 @@ def waiting_change_again(port):
     return waiting_change(port, "POST", "/v2/members", BODY)
 
 
-# -- what is wrong with a request -----------------------------------------------------
+# -- Invalid requests ------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
 @pytest.mark.parametrize("target", ["/v2/members", "/v2/members/"])
-def test_changing_no_member_is_405_without_allow(port, method, target):
+def test_put_or_delete_without_a_member_id_returns_405(port, method, target):
     answer = port.request(method, target)
     assert answer.status == 405
     assert answer["Allow"] is None
     assert answer["X-Etcd-Cluster-Id"] == CLUSTER_ID
 
 
-# An id that is none is told as it came, another one as it is printed.
+# An invalid ID is echoed unchanged, and a valid one in canonical form.
 IDS = [
     ("xyz", "xyz"),
     ("0x1", "0x1"),
@@ -338,7 +340,7 @@ def test_an_unknown_member_id_is_404(ask, given, shown):
         assert told == (404, f"No such member: {shown}")
 
 
-def test_the_id_is_looked_at_before_the_body(ask):
+def test_member_id_is_validated_before_the_body(ask):
     body = {"kind": "text/plain", "body": "x"}
     assert ask("PUT", "/v2/members/x", **body) == (404, "No such member: x")
     assert ask("PUT", "/v2/members/1", **body)[0] == 415
@@ -353,13 +355,13 @@ def test_the_id_is_looked_at_before_the_body(ask):
         (None, ""),
     ],
 )
-def test_a_member_must_be_json(ask, kind, shown):
+def test_member_body_must_have_json_content_type(ask, kind, shown):
     told = 415, f"Bad Content-Type {shown}, accept application/json"
     assert ask(kind=kind, body="{}") == told
     assert ask("PUT", "/v2/members/a1", kind=kind) == told
 
 
-def test_a_type_with_parameters_may_be_in_any_case(ask):
+def test_content_type_with_parameters_is_case_insensitive(ask):
     assert ask(kind="Application/JSON ; charset=x")[0] == 201
 
 
@@ -375,13 +377,12 @@ def test_a_type_with_parameters_may_be_in_any_case(ask):
         ('{"PEERurls":[1]}', "peerURLs: expected a string"),
     ],
 )
-def test_a_body_that_describes_no_member(ask, body, message):
+def test_invalid_member_json_returns_400(ask, body, message):
     assert ask(body=body) == (400, message)
     assert ask("PUT", "/v2/members/a1", body) == (400, message)
 
 
-def test_json_depth_and_size(ask, port, read):
-    """H07"""
+def test_member_json_is_limited_in_depth_and_size(ask, port, read):
     for opening, closing in (("[", "]"), ('{"a":', "}")):
         for depth in (64, 65, 900):
             body = opening * depth + "1" + closing * depth
@@ -396,7 +397,7 @@ def test_json_depth_and_size(ask, port, read):
         )
     with pytest.raises(json_struct.BadDocumentError):
         json_struct.read_first(b"[" * 40_000 + b"]" * 40_000, depth_max=64)
-    # Brackets in strings are no depth.
+    # Brackets inside strings do not count toward the depth.
     assert "expected an object" in ask(body='["' + "[" * 1000 + '\\"["]')[1]
     full = '{"peerURLs":["http://b:1"]}'.ljust(64 << 10)
     assert ask(body=full)[0] == 201

@@ -1,4 +1,4 @@
-"""The v2 API while only the v3 API has users: their root alone writes."""
+"""While only v3 authentication is enabled, only v3 root users may write through v2."""
 
 import json
 
@@ -24,7 +24,7 @@ WRITES = [
 
 
 def add_users(port: Port) -> None:
-    """Root and ann in the v3 API, whose authentication is on."""
+    """Add root and ann to the v3 API, and enable its authentication."""
     accounts = port.v3.accounts
     accounts.put_user(User("root", HASH, ("root",), since=1, created=1))
     accounts.put_user(User("ann", HASH, ("web",), since=1, created=1))
@@ -39,24 +39,24 @@ def v3_alone(port):
 
 @pytest.mark.parametrize(("method", "target"), WRITES)
 @pytest.mark.parametrize("user", ["", "ann", "eve", "root:wrong"])
-def test_nobody_else_writes(v3_alone, method, target, user):
+def test_v2_writes_by_anyone_but_v3_root_are_denied(v3_alone, method, target, user):
     refused = ask(v3_alone, method, target, user)
     assert refused.status == 401
     assert b"only v3 root users can write through the v2 API" in refused.body
     assert not (v3_alone.v2.index or v3_alone.auth.index or v3_alone.member.changes)
 
 
-def test_everybody_reads_as_before(v3_alone):
+def test_v2_reads_need_no_credentials_with_only_v3_auth(v3_alone):
     for target in ("/v2/keys", "/v2/keys?quorum=true", "/v2/members", "/v2/auth/users"):
         assert ask(v3_alone, "GET", target).status == 200
 
 
-def test_their_root_writes_keys(v3_alone):
+def test_v3_root_may_write_v2_keys_and_members(v3_alone):
     assert ask(v3_alone, "PUT", "/v2/keys/a?value=1", "root").status == 201
     assert ask(v3_alone, "DELETE", "/v2/members/99", "root").status == 404
 
 
-def test_their_root_makes_users_who_are_the_only_ones_then(v3_alone):
+def test_v3_root_can_enable_v2_auth_and_then_loses_v2_access(v3_alone):
     root = {"user": "root", "password": "other"}
     assert ask(v3_alone, "PUT", "/v2/auth/users/root", "root", root).status == 201
     assert ask(v3_alone, "PUT", "/v2/auth/enable", "root").status == 200
@@ -64,7 +64,7 @@ def test_their_root_makes_users_who_are_the_only_ones_then(v3_alone):
     assert ask(v3_alone, "DELETE", "/v2/auth/enable", "root:other").status == 200
 
 
-def test_a_certificate_proves_root_too(v3_alone):
+def test_v3_root_can_authenticate_by_certificate(v3_alone):
     for name, status in (("ann", 401), ("root", 201)):
         v3_alone.site.identify = lambda client, _, name=name: Client(
             client.address, (name,)
@@ -72,8 +72,8 @@ def test_a_certificate_proves_root_too(v3_alone):
         assert ask(v3_alone, "PUT", "/v2/keys/a?value=1").status == status
 
 
-def test_a_write_counts_as_a_guests_once_v2_has_users_itself(v3_alone):
-    """Root of v3 has no rights there."""
+def test_in_flight_write_by_v3_root_is_denied_once_v2_auth_is_enabled(v3_alone):
+    """The write is applied as a guest's, because v3 root has no v2 permissions."""
     client = v3_alone.connect().send(
         f"PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: k\r\n{basic('root')}\r\n\r\n"
     )
@@ -86,7 +86,7 @@ def test_a_write_counts_as_a_guests_once_v2_has_users_itself(v3_alone):
     assert json.loads(answer.body)["errorCode"] == 110
 
 
-def test_roots_are_those_of_v2_once_it_has_users(port):
+def test_root_users_come_from_v2_once_v2_auth_is_enabled(port):
     guard(port)
     assert port.site.roots.password_hash("root") == HASH
     assert port.site.roots.password_hash("ann") == ""
@@ -95,7 +95,7 @@ def test_roots_are_those_of_v2_once_it_has_users(port):
 
 @pytest.mark.parametrize("path", ["/v2/keys", "/v2/members", "/v2/auth/users", "/new"])
 @pytest.mark.parametrize("method", ["GET", "PUT", "PATCH"])
-def test_without_the_v2_api_its_paths_are_not_there(make_port, method, path):
+def test_v2_paths_return_404_when_the_v2_api_is_disabled(make_port, method, path):
     port = make_port(enable_v2=False)
     for origin in ("", "Origin: http://elsewhere\r\n"):
         answer = port.request(method, path, headers=origin)

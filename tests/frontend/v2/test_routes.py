@@ -1,4 +1,4 @@
-"""Routes beside keys: members, machines, stats, version, health, and nothing else."""
+"""The HTTP routes other than keys: members, machines, stats, version and health."""
 
 from __future__ import annotations
 
@@ -46,7 +46,9 @@ GETS = [
 
 
 @pytest.mark.parametrize(("target", "status", "body", "kind", "has_id"), GETS)
-def test_each_route_answers_a_get(port, target, status, body, kind, has_id):
+def test_each_route_responds_to_get_as_etcd_does(
+    port, target, status, body, kind, has_id
+):
     answer = port.request("GET", target)
     assert answer.status == status
     assert answer.body.decode() == body
@@ -56,12 +58,11 @@ def test_each_route_answers_a_get(port, target, status, body, kind, has_id):
 
 
 @pytest.mark.parametrize("path", ["/v2/members//b%ff", "/livez/%2F%ff"])
-def test_a_path_that_is_no_text_is_not_found(port, path):
-    """A CONNECT is not sent on to the clean path first."""
+def test_non_utf8_path_is_not_found(port, path):
+    """CONNECT is used because it is not redirected to the cleaned path."""
     assert port.request("CONNECT", path).status == 404
 
 
-# Everything else is not there, for any method.
 @pytest.mark.parametrize("method", ["GET", "PUT", "HEAD", "PATCH"])
 @pytest.mark.parametrize(
     "target",
@@ -94,7 +95,7 @@ def test_unknown_paths_are_404_for_any_method(port, method, target):
     assert answer["Content-Length"] == "19"
 
 
-# Paths that exist, asked by the wrong method.
+# Existing paths, requested with the wrong method.
 @pytest.mark.parametrize(
     ("target", "allow", "methods"),
     [
@@ -118,7 +119,7 @@ def test_other_methods_are_405_with_the_allowed_ones(port, target, allow, method
         assert answer.body == (b"" if method == "HEAD" else b"Method Not Allowed\n")
 
 
-def test_members_without_a_leader(port):
+def test_members_leader_returns_503_without_a_leader(port):
     port.member.leader = 0
     answer = port.request("GET", "/v2/members/leader")
     assert (answer.status, answer.body) == (503, b'{"message":"During election"}')
@@ -141,7 +142,7 @@ def unhealthy(reason):
     return b'{"health":"false","reason":"%b"}\n' % reason
 
 
-def test_health_asks_a_quorum(port, read):
+def test_health_performs_a_quorum_read(port, read):
     client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
     assert client.said == b""
     port.clock.advance(0.9)
@@ -162,7 +163,7 @@ def test_health_waits_for_a_quorum_until_the_request_times_out(port, read):
     assert answer["X-Content-Type-Options"] == "nosniff"
 
 
-def test_health_without_a_quorum(port, read):
+def test_health_is_503_without_a_quorum(port, read):
     client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
     port.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False))
     (answer,) = read(client.said)
@@ -170,14 +171,14 @@ def test_health_without_a_quorum(port, read):
     assert answer.body == unhealthy(b"RANGE ERROR:etcdserver: request timed out")
 
 
-def test_health_without_a_leader(port):
+def test_health_is_503_without_a_leader_unless_serializable(port):
     port.member.leader = 0
     answer = port.request("GET", "/health")
     assert (answer.status, answer.body) == (503, unhealthy(b"RAFT NO LEADER"))
     assert port.request("GET", "/health?serializable=true").status == 200
 
 
-def test_health_with_an_alarm_of_v3(port):
+def test_health_is_503_with_a_v3_alarm_unless_excluded(port):
     alarm = pb.AlarmRequest(action=1, memberID=5, alarm=2)
     request = pb.Request(alarm=alarm).SerializeToString()
     port.v3.apply(index=1, time_ns=0, body=request)
@@ -187,13 +188,13 @@ def test_health_with_an_alarm_of_v3(port):
     assert port.request("GET", "/readyz/data_corruption").status == 503
 
 
-def test_health_without_room(port):
+def test_health_reports_nospace_when_the_disk_is_full(port):
     port.member.out_of_space = True
     assert port.request("GET", "/health").body == unhealthy(b"ALARM NOSPACE")
     assert port.request("GET", "/health?exclude=NOSPACE").status == 200
 
 
-def test_a_client_that_leaves_while_health_is_asked(port):
+def test_disconnect_cancels_a_pending_health_check(port):
     client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
     client.lose()
     assert port.member.cancelled == 1
@@ -214,13 +215,13 @@ def test_a_bug_in_health_is_logged(port, read, logged_failures):
     assert read(client.said)[0].status == 503
 
 
-def test_the_cluster_has_the_version_of_its_oldest_member(port):
+def test_cluster_version_follows_the_feature_level(port):
     port.cluster.feature_level = 2
     minor = SERVER_VERSION.rpartition(".")[0]
     assert f'"etcdcluster":"{minor}.0"'.encode() in port.request("GET", "/version").body
 
 
-def test_version_before_there_is_one(port):
+def test_cluster_version_is_not_decided_before_it_is_set(port):
     port.cluster.version = ""
     assert port.request("GET", "/version").body == (
         b'{"etcdserver":"%b","etcdcluster":"not_decided"}' % SERVER_VERSION.encode()
@@ -232,7 +233,7 @@ def test_version_before_there_is_one(port):
 
 @pytest.fixture
 def set_zone(monkeypatch):
-    """The time zone of the process, until the test ends."""
+    """Return a function that sets the process's time zone until the test ends."""
 
     def set_(name):
         monkeypatch.setenv("TZ", name)
@@ -243,14 +244,14 @@ def set_zone(monkeypatch):
     time.tzset()
 
 
-def test_start_times_are_local_as_those_of_etcd(port, set_zone):
+def test_stats_start_times_use_the_local_time_zone(port, set_zone):
     set_zone("IST-5:30")
     about = json.loads(port.request("GET", "/v2/stats/self").body)
     assert about["startTime"] == "2023-11-15T03:43:20+05:30"
     assert about["leaderInfo"]["startTime"] == "2023-11-15T03:43:20+05:30"
 
 
-def test_stats_of_a_leader(port, set_zone):
+def test_self_stats_of_a_leader(port, set_zone):
     set_zone("UTC")
     port.clock.advance(72.28)
     traffic = port.traffic
@@ -269,7 +270,7 @@ def test_stats_of_a_leader(port, set_zone):
     )
 
 
-def test_stats_of_a_follower_without_a_leader(port):
+def test_self_stats_of_a_follower_without_a_leader(port):
     port.member.leader, port.member.is_leader = 0, False
     port.traffic.received_appends.add(now=0, size=0)
     port.clock.advance(0.5)
@@ -284,7 +285,7 @@ def test_stats_of_a_follower_without_a_leader(port):
     assert (answer.status, answer.body) == (403, b'{"message":"not current leader"}')
 
 
-def test_stats_of_followers(port):
+def test_leader_stats_show_follower_latencies(port):
     assert port.request("GET", "/v2/stats/leader").body == (
         b'{"leader":"d15cd804f6de6aaf","followers":{}}'
     )
@@ -307,7 +308,7 @@ def test_stats_of_followers(port):
     }
 
 
-def test_stats_of_the_store(port):
+def test_store_stats_count_operations_and_watchers(port):
     port.request("PUT", "/v2/keys/a", "value=1")
     port.request("GET", "/v2/keys/a")
     port.connect().send("GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: k\r\n\r\n")
@@ -329,7 +330,7 @@ def test_any_host_reaches_klein(port, read):
         assert read(said)[0].status == 200, host
 
 
-def test_long_bodies_that_come_together_are_read_in_turns(port):
+def test_concurrent_large_bodies_are_parsed_one_per_iteration(port):
     clients = [port.connect() for _ in range(4)]
     for number, client in enumerate(clients):
         body = json.dumps({"role": f"r{number}"}) + " " * 300_000

@@ -1,4 +1,4 @@
-"""Watches at the face: heads at once, events as chunks, slow and gone clients."""
+"""v2 watches over HTTP: immediate headers, chunked events, and slow or lost clients."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def watch(query: str = "", path: str = "/a", version: str = "1.1") -> str:
 
 
 def chunks(data: bytes) -> tuple[list[bytes], bool]:
-    """The pieces of a chunked body without its head, and whether it has ended."""
+    """Return the chunks of a chunked body, and whether the body has ended."""
     pieces = []
     while data:
         size, _, data = data.partition(b"\r\n")
@@ -35,7 +35,7 @@ def values(data: bytes) -> list[str]:
     return [json.loads(piece)["node"].get("value") for piece in chunks(data)[0]]
 
 
-def test_the_head_leaves_at_once_and_says_the_index_of_acceptance(port, read):
+def test_watch_sends_headers_immediately_with_its_start_index(port, read):
     port.request("PUT", "/v2/keys/b", "value=1")
     client = port.connect().send(watch())
     (answer,) = read(client.said)
@@ -47,7 +47,7 @@ def test_the_head_leaves_at_once_and_says_the_index_of_acceptance(port, read):
     assert port.site.deadlines == {}
 
 
-def test_a_long_poll_ends_with_its_event_and_the_connection_goes_on(port, read):
+def test_long_poll_ends_after_one_event_and_keeps_the_connection(port, read):
     client = port.connect().send(watch() + watch("waitIndex=2"))
     assert client.said
     port.request("PUT", "/v2/keys/a", "value=1")
@@ -77,7 +77,7 @@ def test_a_stream_stays_open_with_a_chunk_for_each_event(port):
     assert not ended
 
 
-def test_a_hit_in_the_history_is_answered_at_once(port, read):
+def test_event_in_the_history_is_returned_immediately(port, read):
     port.request("PUT", "/v2/keys/a", "value=1")
     port.request("PUT", "/v2/keys/a", "value=2")
     client = port.connect().send(watch("waitIndex=1"))
@@ -88,8 +88,8 @@ def test_a_hit_in_the_history_is_answered_at_once(port, read):
     assert port.site._keys._watches.watcher_count == 0
 
 
-def test_stream_with_past_wait_index(port):
-    """W06: as etcd, the stored event and then nothing, on a connection left open."""
+def test_stream_from_a_past_index_sends_one_event_and_stays_open(port):
+    """As in etcd, no further events follow the one from the history."""
     port.request("PUT", "/v2/keys/a", "value=1")
     client = port.connect().send(watch("stream=true&waitIndex=1"))
     _, _, body = client.said.partition(b"\r\n\r\n")
@@ -101,7 +101,7 @@ def test_stream_with_past_wait_index(port):
     assert port.site._keys._watches.watcher_count == 0
 
 
-def test_a_stream_from_an_index_to_come_works(port):
+def test_stream_from_a_future_index_starts_at_that_index(port):
     client = port.connect().send(watch("stream=true&waitIndex=2"))
     assert client.said
     for value in ("1", "2", "3"):
@@ -109,7 +109,7 @@ def test_a_stream_from_an_index_to_come_works(port):
     assert values(client.said) == ["2", "3"]
 
 
-def test_an_index_that_history_has_forgotten_is_401(port):
+def test_index_older_than_the_history_returns_error_code_401(port):
     for number in range(1005):
         port.request("PUT", "/v2/keys/a", f"value={number}")
     answer = port.request("GET", "/v2/keys/a?wait=true&waitIndex=2")
@@ -121,7 +121,7 @@ def test_an_index_that_history_has_forgotten_is_401(port):
     assert port.site._keys._watches.watcher_count == 0
 
 
-def test_http_1_0_gets_the_events_alone(port):
+def test_http_1_0_watch_is_not_chunked(port):
     client = port.connect().send(watch("stream=true", version="1.0"))
     head = client.said
     assert head.startswith(b"HTTP/1.0 200 OK\r\n")
@@ -135,7 +135,7 @@ def test_http_1_0_gets_the_events_alone(port):
     assert one.end == "closed"
 
 
-def test_a_client_that_is_gone_is_forgotten(port):
+def test_disconnect_removes_the_watcher(port):
     for query in ("", "stream=true"):
         client = port.connect().send(watch(query))
         assert port.v2.stats.watchers == 1
@@ -145,7 +145,7 @@ def test_a_client_that_is_gone_is_forgotten(port):
         port.request("PUT", "/v2/keys/a", "value=1")
 
 
-def test_a_client_that_ends_its_side_ends_its_watch(port):
+def test_half_close_ends_the_watch(port):
     client = port.connect().send(watch())
     client.protocol.readConnectionLost()
     assert client.said.endswith(b"\r\n\r\n0\r\n\r\n")
@@ -167,8 +167,7 @@ def test_a_pipelined_request_waits_for_the_watch(port, read):
     assert b"etcdserver" in client.said
 
 
-def test_slow_watcher_closed_never_blocks(make_port):
-    """W07"""
+def test_slow_watcher_is_closed_without_blocking_others(make_port):
     port = make_port(stream_backlog_max=5)
     slow = port.connect().send(watch("stream=true"))
     quick = port.connect().send(watch("stream=true"))
@@ -188,8 +187,10 @@ def test_slow_watcher_closed_never_blocks(make_port):
     assert slow.said == b""
 
 
-def test_without_a_limit_w07_would_fail(make_port):
-    """The mutant of W07: everything is kept for a client that never comes back."""
+def test_slow_watchers_backlog_grows_without_the_limit(make_port):
+    """
+    A mutation test: with no limit, all events are kept for a client that never reads.
+    """
     port = make_port(stream_backlog_max=10**9)
     slow = port.connect().send(watch("stream=true"))
     slow.wire.room = 0
@@ -199,7 +200,7 @@ def test_without_a_limit_w07_would_fail(make_port):
     assert port.v2.stats.watchers == 1
 
 
-def test_a_client_that_comes_back_in_time_gets_what_waited(make_port):
+def test_slow_client_within_the_limit_receives_its_backlog(make_port):
     port = make_port(stream_backlog_max=5)
     client = port.connect().send(watch("stream=true"))
     assert client.said
@@ -213,7 +214,7 @@ def test_a_client_that_comes_back_in_time_gets_what_waited(make_port):
     assert values(client.said) == ["6"]
 
 
-def test_what_waited_is_sent_a_slice_at_a_time_as_the_client_reads(make_port):
+def test_backlog_is_sent_in_batches_as_the_client_reads(make_port):
     port = make_port(stream_backlog_max=5)
     client = port.connect().send(watch("stream=true"))
     assert client.said
@@ -228,7 +229,7 @@ def test_what_waited_is_sent_a_slice_at_a_time_as_the_client_reads(make_port):
 
 
 @pytest.mark.parametrize("size", [10, 1000, 4000])
-def test_a_client_that_reads_gets_all_that_many_writes_at_once_have_for_it(port, size):
+def test_reading_client_receives_all_events_of_a_write_burst(port, size):
     client = port.connect().send(watch("stream=true"))
     assert client.said
     for number in range(500):
@@ -241,7 +242,7 @@ def test_a_client_that_reads_gets_all_that_many_writes_at_once_have_for_it(port,
     assert not ended
 
 
-def test_events_that_wait_for_their_turn_take_no_slices_of_others(port):
+def test_backlog_schedules_only_one_write_slice(port):
     client = port.connect().send(watch("stream=true"))
     for number in range(500):
         command = Command(Op.SET, "/a", f"{number:04000}")
@@ -252,7 +253,7 @@ def test_events_that_wait_for_their_turn_take_no_slices_of_others(port):
     assert client.end == "open"
 
 
-def test_a_watcher_that_the_store_dropped_sees_its_body_end(port):
+def test_response_ends_when_the_store_drops_the_watcher(port):
     client = port.connect().send(watch("stream=true"))
     assert client.said
     client.protocol._stream.publish(None)
@@ -267,7 +268,7 @@ def test_a_watcher_that_the_store_dropped_sees_its_body_end(port):
     assert slow.said == b"0\r\n\r\n"
 
 
-def test_more_watchers_than_the_limit_are_refused(make_port):
+def test_watchers_over_the_limit_are_rejected(make_port):
     port = make_port(watchers_max=2)
     clients = [port.connect().send(watch()) for _ in range(2)]
     answer = port.request("GET", "/v2/keys/a?wait=true")
@@ -279,8 +280,10 @@ def test_more_watchers_than_the_limit_are_refused(make_port):
     assert port.connect().send(watch()).said.startswith(b"HTTP/1.1 200")
 
 
-def test_10k_watchers_memory_and_release(make_port):
-    """W10: at the face; what the process as a whole needs is measured by the bench."""
+def test_10k_watchers_hold_no_buffers_and_are_released(make_port):
+    """
+    This checks only the frontend. The benchmarks measure the whole process's memory.
+    """
     port = make_port(connections_max=20_000)
     clients = [port.connect().send(watch(path=f"/{n % 100}")) for n in range(10_000)]
     assert port.v2.stats.watchers == 10_000
@@ -300,33 +303,31 @@ def test_10k_watchers_memory_and_release(make_port):
     assert len(told) == 5_000
 
 
-# -- events that are too long for one turn ------------------------------------------------
+# -- Events that are too large for one reactor iteration -------------------------------
 
 LONG = "\x01<é" * 200_000
 
 
 def set_in_store(port, value: str, key: str = "/a") -> None:
-    """Without the answer to a request, which would be long, too."""
+    """Write directly to the store, to avoid rendering a large response to the write."""
     port.v2.apply(index=1, time_ns=0, body=encode_command(Command(Op.SET, key, value)))
     port.v2.publish()
 
 
 def long_events() -> int:
-    """In memory."""
+    """Count the chunked events that are in memory."""
     return sum(type(each) is ChunkedEvent for each in gc.get_objects())
 
 
 def whole(data: bytes) -> tuple[list[str], bool]:
-    """Values of events that came in any number of chunks, and whether the body ended."""
+    """Return the values of the events in a chunked body, and whether it has ended."""
     pieces, ended = chunks(data)
     lines = b"".join(pieces).splitlines(keepends=True)
     assert all(line.endswith(b"}}\n") for line in lines)
     return [json.loads(line)["node"]["value"] for line in lines], ended
 
 
-def test_a_long_event_is_rendered_once_for_all_and_not_when_it_happens(
-    port, monkeypatch
-):
+def test_large_event_is_rendered_lazily_and_once_for_all_watchers(port, monkeypatch):
     rendered = []
 
     def counted(event, *, now_ns):
@@ -352,7 +353,7 @@ def test_a_long_event_is_rendered_once_for_all_and_not_when_it_happens(
     assert [whole(client.said) for client in streams] == [(["short"], False)] * 3
 
 
-def test_nothing_is_kept_of_a_long_event_once_all_have_it(port):
+def test_large_event_is_freed_once_all_watchers_have_received_it(port):
     client = port.connect().send(watch("stream=true"))
     set_in_store(port, LONG)
     assert long_events() == 1
@@ -361,7 +362,7 @@ def test_nothing_is_kept_of_a_long_event_once_all_have_it(port):
     assert long_events() == 0
 
 
-def test_events_behind_a_long_one_keep_their_order(port):
+def test_events_after_a_large_one_keep_their_order(port):
     client = port.connect().send(watch("stream=true"))
     assert client.said
     for value in ("1", LONG, "2", LONG, "3"):
@@ -370,7 +371,7 @@ def test_events_behind_a_long_one_keep_their_order(port):
     assert whole(client.said) == (["1", LONG, "2", LONG, "3"], False)
 
 
-def test_a_long_event_out_of_the_history_is_told_in_slices(port):
+def test_large_event_from_the_history_is_sent_in_slices(port):
     set_in_store(port, LONG)
     client = port.connect().send(watch("waitIndex=1"))
     assert client.said.endswith(b"\r\n\r\n")
@@ -385,7 +386,7 @@ def test_the_backlog_of_a_slow_client_is_bounded_in_bytes(port, monkeypatch):
     slow = port.connect().send(watch("stream=true"))
     assert slow.said
     slow.protocol.pauseProducing()
-    for _ in range(3):  # each but the first shows the value before it, too
+    for _ in range(3):  # all but the first include the previous value
         set_in_store(port, LONG[:-10])
     assert port.v2.stats.watchers == 1
     set_in_store(port, LONG[:-10])
@@ -394,7 +395,7 @@ def test_the_backlog_of_a_slow_client_is_bounded_in_bytes(port, monkeypatch):
 
 
 @pytest.mark.parametrize("how", ["too slow", "stopping", "says no more"])
-def test_a_body_does_not_end_amid_an_event(make_port, how):
+def test_response_never_ends_in_the_middle_of_an_event(make_port, how):
     port = make_port(stream_backlog_max=1)
     client = port.connect().send(watch("stream=true"))
     assert client.said
@@ -417,7 +418,7 @@ def test_a_body_does_not_end_amid_an_event(make_port, how):
     assert port.site.watches.watcher_count == 0
 
 
-def test_a_client_that_leaves_amid_a_long_event_is_forgotten(port):
+def test_disconnect_during_a_large_event_removes_the_watcher(port):
     client = port.connect().send(watch("stream=true"))
     set_in_store(port, LONG)
     client.wire.room = 100_000
@@ -427,7 +428,7 @@ def test_a_client_that_leaves_amid_a_long_event_is_forgotten(port):
     assert port.site.watches.watcher_count == 0
 
 
-def test_a_bug_amid_a_long_event_costs_its_connection_alone(
+def test_render_error_in_a_large_event_aborts_only_its_connection(
     port, monkeypatch, logged_failures
 ):
     def broken(*_: object, **__: object):
@@ -449,16 +450,18 @@ def test_a_bug_amid_a_long_event_costs_its_connection_alone(
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE", "HEAD"])
-def test_only_gets_watch(port, method):
+def test_only_get_requests_can_watch(port, method):
     assert port.request(method, "/v2/keys/a?wait=true").status == 400
     assert port.v2.stats.watchers == 0
 
 
 @pytest.mark.parametrize("query", ["", "stream=true"])
-def test_a_bug_behind_a_watch_costs_its_connection_alone(
+def test_error_while_delivering_an_event_aborts_only_that_connection(
     port, monkeypatch, logged_failures, query
 ):
-    """It must not reach the member, who has just applied an event and publishes it."""
+    """
+    The exception must not propagate into the member, which is publishing the event.
+    """
     client = port.connect().send(watch(query) + watch())
     other = port.connect().send(watch())
     assert client.said
@@ -483,7 +486,7 @@ def test_a_bug_behind_a_watch_costs_its_connection_alone(
 
 
 class PatientOutlet:
-    """Takes everything."""
+    """A fake outlet that never blocks."""
 
     blocked = False
 
@@ -503,7 +506,7 @@ class PatientOutlet:
 
 
 @pytest.mark.parametrize("events", [1, 5, 6])
-def test_events_between_acceptance_and_the_head_are_not_lost(make_port, events):
+def test_events_before_the_headers_are_sent_are_not_lost(make_port, events):
     port = make_port(stream_backlog_max=5)
     opened = port.site._keys._watches.open(
         "/a", recursive=False, stream=True, since=0, headers=lambda index: b""

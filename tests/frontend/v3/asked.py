@@ -1,4 +1,4 @@
-"""A service that is asked one thing after the other, beside a member that does as told."""
+"""A harness for calling v3 services on a fake member with a real state machine."""
 
 import itertools
 
@@ -16,7 +16,11 @@ from tests.service_context import service_context
 
 
 class Asked:
-    """:ivar rpcs: of the service; set by the test's fixture."""
+    """
+    Calls the methods of one v3 service.
+
+    :ivar rpcs: the service's RPC table, which the test's fixture sets.
+    """
 
     def __init__(self, **options):
         auth = Auth()
@@ -42,7 +46,7 @@ class Asked:
         return NOW_NS + int(self.clock.seconds() * 1e9)
 
     def begin(self, method, request):
-        """The list gets the response, or the refusal."""
+        """Start a call, and return a list that will receive its response or error."""
         (path,) = [each for each in self.rpcs if each.endswith(f"/{method}")]
         outcome = []
         kind = self.rpcs[path].method.response

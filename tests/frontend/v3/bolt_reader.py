@@ -1,4 +1,4 @@
-"""A reader of bbolt's databases that knows nothing of the writer."""
+"""A bbolt database reader that is independent of kvd's writer."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class BoltReader:
     """
     Reads a whole database, and checks it as bbolt does.
 
-    :ivar buckets: their items, by name.
+    :ivar buckets: the items of each bucket, by bucket name.
     """
 
     def __init__(self, data: bytes) -> None:

@@ -1,4 +1,4 @@
-"""A member with leases, without Raft: its log is applied at once, unless it is held."""
+"""Fakes for lease tests: a member without Raft, and a minimal state machine."""
 
 from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
 from twisted.internet.task import Clock
@@ -12,7 +12,9 @@ from kvd.store.mvcc.rpc_errors import LEASE_EXIST, LEASE_NOT_FOUND, PERMISSION_D
 
 
 class FakeMachine:
-    """Leases as the state machine has them; a key of a lease costs a revision."""
+    """
+    A state machine with only leases. Revoking a lease with keys creates a revision.
+    """
 
     def __init__(self):
         self.leases = {}
@@ -56,13 +58,13 @@ class FakeMachine:
 
 class FakeMember:
     """
-    A member of a cluster with one log, which tests write for the others.
+    A member whose proposals are applied immediately, unless a test holds them back.
 
-    :ivar held: applies nothing: proposals wait in ``log``.
+    :ivar held: if true, proposals wait in ``log`` instead of being applied.
     :ivar lagging: like ``held``, and linearizable reads wait as well.
-    :ivar committed: what waits there is known to be committed.
-    :ivar quorum: reads and writes are confirmed.
-    :ivar bodies: all that was proposed.
+    :ivar committed: whether the entries in ``log`` are known to be committed.
+    :ivar quorum: whether reads and writes are confirmed by a quorum.
+    :ivar bodies: every request that was proposed.
     """
 
     member_id, cluster_id, request_timeout_seconds = 1, 0xC, 7.0
@@ -108,7 +110,9 @@ class FakeMember:
             callback(1 if is_leader else 2)
 
     def apply_all(self):
-        """As the real one: all are applied before the first answer."""
+        """
+        Apply all waiting entries before delivering any result, as a real member does.
+        """
         answers = []
         while self.log:
             body, answer = self.log.pop(0)
@@ -192,6 +196,6 @@ class FakeMember:
         self.propose("v3", revoke.SerializeToString())
 
     def run(self, seconds):
-        """Let time pass, a tenth of a second each time."""
+        """Advance the clock in steps of 0.1 seconds."""
         for _ in range(round(seconds * 10)):
             self.clock.advance(0.1)

@@ -1,4 +1,4 @@
-"""A store of a few keys behind the methods of KV, Lease and Watch, in as few lines."""
+"""A minimal fake of the KV, Lease and Watch services, for lock and election tests."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ from kvd.store.mvcc.rpc_errors import EMPTY_KEY, LEASE_NOT_FOUND, RequestRejecte
 
 
 class SmallStore:
-    """Answers at once unless it is told to be ``slow``: then at each ``turn``."""
+    """
+    A fake store that responds immediately, or only when stepped if ``slow`` is set.
+    """
 
     def __init__(self):
         self.records = {}

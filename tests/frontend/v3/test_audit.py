@@ -1,4 +1,4 @@
-"""The lines of the audit log for calls of the v3 API, asked for by the gateway."""
+"""Audit records for v3 calls, made through the JSON gateway."""
 
 import json
 from base64 import b64encode
@@ -70,7 +70,7 @@ class Audited:
         self.headers = ""
 
     def ask(self, path, request):
-        """The response, or the refusal."""
+        """Send a gateway request, and return its JSON response or error."""
         headers = self.headers + f"Content-Length: {len(json.dumps(request))}\r\n"
         head = f"POST /v3/{path} HTTP/1.1\r\nHost: k\r\n{headers}\r\n"
         said, _ = self.port.ask(head + json.dumps(request))
@@ -104,7 +104,7 @@ def line(what, result="ok", user="", **more):
     return {"api": "v3", "what": what} | more | address
 
 
-def test_each_write_names_the_keys_that_it_has_changed(audited):
+def test_each_write_is_audited_with_the_keys_that_it_changed(audited):
     for key in "abc":
         audited.ask("kv/put", put(key))
     audited.ask("kv/deleterange", {"key": base64("a"), "range_end": base64("c")})
@@ -131,7 +131,7 @@ def test_each_write_names_the_keys_that_it_has_changed(audited):
     assert base64("secret") not in audited.lines.text
 
 
-def test_sign_ins_refusals_and_changes_of_users_are_written_without_passwords(audited):
+def test_logins_denials_and_user_changes_are_audited_without_passwords(audited):
     for name, role in (("root", "root"), ("ann", "web")):
         audited.ask("auth/role/add", {"name": role})
         audited.ask("auth/user/add", {"name": name, "password": f"{name}'s"})
@@ -166,7 +166,7 @@ def test_sign_ins_refusals_and_changes_of_users_are_written_without_passwords(au
     assert "'s" not in audited.lines.text
 
 
-def test_a_lock_is_written_as_the_calls_that_it_is_made_of(audited):
+def test_lock_is_audited_as_its_underlying_lease_and_kv_calls(audited):
     audited.ask("lock/lock", {"name": base64("l")})
     grant, taken, *_ = audited.lines.take()
     assert grant["what"] == "Lease/LeaseGrant"
@@ -174,7 +174,7 @@ def test_a_lock_is_written_as_the_calls_that_it_is_made_of(audited):
     assert taken["put"][0].startswith("l/")
 
 
-def test_a_lease_is_written_with_the_keys_that_go_with_it(audited):
+def test_revoked_or_expired_lease_is_audited_with_its_deleted_keys(audited):
     ours = []
     audited.audit.audit_lease_expiry(lambda time_ns: time_ns == NOW_NS and bool(ours))
     for lease in (0xA1, 0xB1, 0xC1):
@@ -195,7 +195,7 @@ def test_a_lease_is_written_with_the_keys_that_go_with_it(audited):
     assert audited.lines.log.client_of(7) == "the expiry of lease c1"
 
 
-def test_the_log_remembers_whose_request_made_a_revision(audited):
+def test_audit_log_remembers_which_user_created_each_revision(audited):
     guard(audited.port)
     audited.headers = f"{basic('root')}\r\n"
     compare = {"key": base64("none"), "target": "VERSION", "version": 1}
@@ -207,10 +207,10 @@ def test_the_log_remembers_whose_request_made_a_revision(audited):
     assert list(found) == ["", "root", "root", ""]
 
 
-def test_a_put_of_the_root_of_v2_that_is_refused_at_once_has_its_line(audited):
+def test_immediately_rejected_put_by_v2_root_is_audited(audited):
     guard(audited.port)
     audited.headers = f"{basic('root')}\r\n"
-    audited.ask("kv/put", put("a"))  # from now on the password is known at once
+    audited.ask("kv/put", put("a"))  # caches the password
     audited.lines.take()
     audited.port.member.refusal = Unavailable(
         UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
@@ -224,7 +224,7 @@ def test_a_put_of_the_root_of_v2_that_is_refused_at_once_has_its_line(audited):
     )
 
 
-def test_members_are_changed_by_name_and_by_whom(audited):
+def test_membership_changes_are_audited_with_member_and_user(audited):
     guard(audited.port)
     audited.ask("cluster/member/remove", {"ID": 0x1F})
     audited.headers = f"{basic('root')}\r\n"
@@ -236,21 +236,21 @@ def test_members_are_changed_by_name_and_by_whom(audited):
     assert added == line("Cluster/MemberAdd", user="root", peer_urls=urls)
 
 
-def test_a_health_check_is_no_change(audited):
-    """That of etcdctl 3.5 and later lists the alarms."""
+def test_listing_alarms_is_not_audited(audited):
+    """The health check of etcdctl 3.5 and later lists the alarms."""
     for action in ("GET", "ACTIVATE"):
         audited.ask("maintenance/alarm", {"action": action, "alarm": "NOSPACE"})
     assert audited.lines.take() == [line("Maintenance/Alarm")]
 
 
-def test_a_put_that_leaves_the_value_is_written_as_others(audited):
+def test_put_with_ignore_value_is_audited_like_other_puts(audited):
     audited.ask("kv/put", put("a"))
     audited.ask("kv/put", {"key": base64("a"), "ignore_value": True})
     _, second = audited.lines.take()
     assert second == line("KV/Put", key="a", revision=3)
 
 
-def test_a_put_that_fails_has_one_line_wherever_it_fails(audited):
+def test_failed_put_has_exactly_one_audit_record(audited):
     audited.ask("kv/put", put("a", lease=5))
     no_leader = Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False)
     audited.port.member.refusal = no_leader
@@ -260,7 +260,7 @@ def test_a_put_that_fails_has_one_line_wherever_it_fails(audited):
     assert not_proposed == line("KV/Put", "unknown", key="b", status="UNAVAILABLE")
 
 
-def test_the_caller_of_a_stream_is_not_kept_by_itself(audited):
+def test_audited_stream_caller_has_no_reference_cycle(audited):
     callers = []
 
     def open_(caller, _):
@@ -273,7 +273,7 @@ def test_the_caller_of_a_stream_is_not_kept_by_itself(audited):
     assert callers[0]() is None
 
 
-def test_a_client_that_leaves_is_written_since_its_request_may_be_carried_out(audited):
+def test_write_is_audited_as_unknown_when_client_disconnects(audited):
     client = audited.port.connect("10.0.0.7")
     body = json.dumps(put("a"))
     head = f"POST /v3/kv/put HTTP/1.1\r\nHost: k\r\nContent-Length: {len(body)}\r\n\r\n"

@@ -1,4 +1,4 @@
-"""The Auth service, tokens, and what stands before all other services."""
+"""The v3 Auth service, tokens, and permission checks for all other services."""
 
 from types import SimpleNamespace
 
@@ -43,7 +43,7 @@ class Threads:
 
 
 class Cluster(Asked):
-    """The services of a member whose users are asked for."""
+    """The v3 services of one member, with permission checks."""
 
     def __init__(self):
         super().__init__(bcrypt_cost=4)
@@ -76,7 +76,7 @@ class Cluster(Asked):
         )
 
     def made(self):
-        """Ann writes below /w/, and root does everything."""
+        """Enable authentication, with a root user and a user ann who may access /w/."""
         self.ask("RoleAdd", pb.AuthRoleAddRequest(name="web"))
         permission = pb.Permission(key=b"/w/", range_end=b"/w0", permType=READWRITE)
         grant = pb.AuthRoleGrantPermissionRequest(name="web", perm=permission)
@@ -116,14 +116,14 @@ def cluster():
 # -- users and passwords --------------------------------------------------------------------
 
 
-def test_while_nobody_needs_one_there_is_no_token(bare):
+def test_authenticate_fails_while_auth_is_disabled(bare):
     assert bare.sign_in("ann") == rpc_errors.AUTH_NOT_ENABLED
     status = bare.ask("AuthStatus", pb.AuthStatusRequest())
     assert (status.enabled, status.authRevision) == (False, 1)
     assert bare.ask("AuthDisable", pb.AuthDisableRequest()).header.revision == 1
 
 
-def test_passwords_are_in_no_entry_of_the_log(bare):
+def test_passwords_never_reach_the_raft_log(bare):
     for method, request in (
         ("UserAdd", pb.AuthUserAddRequest),
         ("UserChangePassword", pb.AuthUserChangePasswordRequest),
@@ -138,7 +138,7 @@ def test_passwords_are_in_no_entry_of_the_log(bare):
         assert bare.v3.accounts.users["ann"].password_hash.startswith("$2a$04$")
 
 
-def test_a_right_password_gets_a_token(cluster):
+def test_only_the_correct_password_gets_a_token(cluster):
     token = cluster.sign_in("ann").token
     secret, _, index = token.partition(".")
     assert len(secret) == 16
@@ -148,14 +148,14 @@ def test_a_right_password_gets_a_token(cluster):
         assert cluster.sign_in(user, password) == rpc_errors.AUTH_FAILED
 
 
-def test_a_user_without_a_password_gets_none(bare):
+def test_user_created_with_no_password_cannot_authenticate(bare):
     options = pb.UserAddOptions(no_password=True)
     bare.ask("UserAdd", pb.AuthUserAddRequest(name="nop", options=options))
     cluster = bare.made()
     assert cluster.sign_in("nop", "x") == rpc_errors.NO_PASSWORD_USER
 
 
-def test_an_empty_password_is_one(bare):
+def test_empty_password_is_a_valid_password(bare):
     bare.ask("UserAdd", pb.AuthUserAddRequest(name="bob"))
     bare.made()
     request = pb.AuthenticateRequest(name="bob")
@@ -180,7 +180,7 @@ def test_a_password_that_is_changed_during_its_check_is_checked_again(cluster):
     assert cluster.sign_in("root") == rpc_errors.AUTH_OLD_REVISION
 
 
-def test_users_and_roles_are_shown(cluster):
+def test_users_and_roles_can_be_listed_and_read(cluster):
     cluster.become("root")
     assert cluster.ask("UserList", pb.AuthUserListRequest()).users == ["ann", "root"]
     assert cluster.ask("RoleList", pb.AuthRoleListRequest()).roles == ["web"]
@@ -196,10 +196,10 @@ def test_users_and_roles_are_shown(cluster):
     assert (everything.permType, everything.range_end) == (READWRITE, b"\0")
 
 
-# -- who asks ---------------------------------------------------------------------------------
+# -- Identifying the caller ------------------------------------------------------------
 
 
-def test_a_user_is_known_by_a_token_or_else_by_a_certificate(cluster):
+def test_user_is_identified_by_token_or_else_by_certificate(cluster):
     token = cluster.sign_in("ann").token.encode()
     certified = Client("", ("ann",))
     for client, metadata, outcome in (
@@ -218,8 +218,8 @@ def test_a_user_is_known_by_a_token_or_else_by_a_certificate(cluster):
         assert answer == outcome if outcome else answer.header.revision, metadata
 
 
-def test_any_name_is_enough_to_see_whether_a_member_is_healthy(cluster):
-    """From 3.5 on ``etcdctl endpoint health`` asks for the alarms, too."""
+def test_any_authenticated_name_may_list_alarms_for_health_checks(cluster):
+    """Since 3.5, ``etcdctl endpoint health`` also lists the alarms."""
     cluster.caller = Caller(Client("", ("no user",)))
     assert cluster.get(b"health") == rpc_errors.PERMISSION_DENIED  # healthy, to etcdctl
     assert cluster.ask("Alarm", pb.AlarmRequest()).header.revision
@@ -232,7 +232,7 @@ def test_any_name_is_enough_to_see_whether_a_member_is_healthy(cluster):
     assert cluster.ask("Alarm", pb.AlarmRequest()) == rpc_errors.USER_EMPTY
 
 
-def test_rights_are_those_of_the_user(cluster):
+def test_requests_are_limited_to_the_users_permissions(cluster):
     cluster.become("ann")
     assert cluster.put(b"/w/1", value=b"1").header.revision == 2
     assert cluster.get(b"/w/1").count == 1
@@ -249,8 +249,8 @@ def test_rights_are_those_of_the_user(cluster):
         assert answer == rpc_errors.PERMISSION_DENIED
 
 
-def test_all_calls_need_a_user_but_for_a_few(cluster):
-    """9.3, with the two exceptions for etcdctl."""
+def test_only_exempt_methods_can_be_called_without_a_user(cluster):
+    """The exemptions are etcd's, plus two that etcdctl needs."""
     answered = []
     for path, method in pb.METHODS.items():
         if method.client_streams or method.server_streams or path in ASK_THEMSELVES:
@@ -273,8 +273,8 @@ def test_all_calls_need_a_user_but_for_a_few(cluster):
     }
 
 
-def test_what_is_refused_fills_no_store_and_no_log(cluster):
-    """A put that may not be does not raise the alarm for want of space either."""
+def test_denied_put_is_not_proposed_and_uses_no_quota(cluster):
+    """A denied put does not raise the NOSPACE alarm either."""
     cluster.become("ann")
     cluster.quota.bytes_max = cluster.v3.size + 1000
     outcome = cluster.begin("Put", pb.PutRequest(key=b"/x", value=b"x" * 9000))
@@ -284,7 +284,7 @@ def test_what_is_refused_fills_no_store_and_no_log(cluster):
     assert cluster.put(b"/w/1").header.revision
 
 
-def test_fields_of_a_later_release_do_not_reach_the_log(cluster):
+def test_unknown_fields_of_auth_requests_do_not_reach_the_raft_log(cluster):
     cluster.become("root")
     data = pb.AuthRoleAddRequest(name="x").SerializeToString() + b"\x7a\x03new"
     outcome = cluster.begin("RoleAdd", pb.AuthRoleAddRequest.FromString(data))
@@ -294,7 +294,7 @@ def test_fields_of_a_later_release_do_not_reach_the_log(cluster):
     assert outcome[0].header.revision
 
 
-def test_a_right_password_is_compared_once(cluster):
+def test_correct_password_is_cached_after_one_bcrypt_check(cluster):
     checks = []
     cluster.threads.before = lambda: checks.append(1)
     for _ in range(3):
@@ -308,7 +308,7 @@ def test_a_right_password_is_compared_once(cluster):
     assert len(checks) == 4, "the last two are remembered"
 
 
-def test_a_password_is_checked_by_the_newest_state(cluster):
+def test_password_is_checked_against_linearizable_state(cluster):
     request = pb.AuthenticateRequest(name="ann", password="ann's")
     outcome = cluster.begin("Authenticate", request)
     delete = pb.AuthUserDeleteRequest(name="ann")
@@ -317,7 +317,7 @@ def test_a_password_is_checked_by_the_newest_state(cluster):
     assert outcome == [rpc_errors.AUTH_FAILED]
 
 
-def test_users_are_shown_with_the_rights_of_the_moment(cluster):
+def test_user_list_rechecks_credentials_after_the_read_index(cluster):
     cluster.become("root")
     outcome = cluster.begin("UserList", pb.AuthUserListRequest())
     change = pb.AuthUserChangePasswordRequest(name="root", hashedPassword="new")
@@ -326,7 +326,7 @@ def test_users_are_shown_with_the_rights_of_the_moment(cluster):
     assert outcome == [rpc_errors.AUTH_OLD_REVISION]
 
 
-def test_a_lock_is_taken_with_the_rights_of_its_caller(cluster):
+def test_lock_requires_permission_for_the_callers_lock_key(cluster):
     cluster.become("ann")
     refusal = cluster.ask("Lock", pb.LockRequest(name=b"/x", lease=5))
     assert refusal.text == rpc_errors.PERMISSION_DENIED.text
@@ -335,8 +335,8 @@ def test_a_lock_is_taken_with_the_rights_of_its_caller(cluster):
     assert refusal.text == rpc_errors.USER_EMPTY.text
 
 
-def test_a_refusal_comes_from_the_newest_state(cluster):
-    """This member has yet to apply the token, or the grant, that another one has issued."""
+def test_lagging_member_catches_up_before_denying_a_request(cluster):
+    """This member has not yet applied the token or grant that another member issued."""
     root = Principal("root", 99)
     cluster.become("ann")
     outcome = cluster.begin("HashKV", pb.HashKVRequest())
@@ -359,7 +359,7 @@ def test_a_refusal_comes_from_the_newest_state(cluster):
     assert outcome[0].header.revision == 2
 
 
-def test_a_read_has_the_rights_of_the_moment_at_which_it_reads(cluster):
+def test_range_is_denied_if_permission_is_revoked_before_the_read(cluster):
     cluster.become("ann")
     outcome = cluster.begin("Range", pb.RangeRequest(key=b"/w/1"))
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
@@ -368,14 +368,14 @@ def test_a_read_has_the_rights_of_the_moment_at_which_it_reads(cluster):
     assert outcome == [rpc_errors.PERMISSION_DENIED]
 
 
-def test_without_a_majority_a_call_that_would_be_refused_says_so(cluster):
+def test_permission_recheck_without_a_leader_fails_with_no_leader(cluster):
     outcome = cluster.begin("HashKV", pb.HashKVRequest())
     (confirming,) = cluster.member.reads
     confirming.errback(Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False))
     assert outcome == [rpc_errors.NO_LEADER]
 
 
-def test_tokens_are_ignored_while_nobody_needs_them(bare):
+def test_tokens_are_ignored_while_auth_is_disabled(bare):
     bare.caller = Caller(metadata={"token": b"old"})
     assert bare.put(b"a").header.revision == 2
 
@@ -408,7 +408,7 @@ def open_watch(cluster):
     return outlet, rpc.open(cluster.caller, outlet)
 
 
-def test_a_watcher_is_refused_by_itself(cluster):
+def test_denied_watcher_does_not_end_its_stream(cluster):
     cluster.become("ann")
     outlet, stream = open_watch(cluster)
     waiting = stream.received(watch(cluster, b"/x"))
@@ -435,7 +435,9 @@ def test_a_watcher_is_refused_by_itself(cluster):
         ({"token": b"x"}, "Unauthenticated desc = etcdserver: invalid auth token"),
     ],
 )
-def test_a_watcher_hears_what_is_wrong_with_its_proof(cluster, metadata, reason):
+def test_watcher_with_bad_credentials_is_canceled_with_the_reason(
+    cluster, metadata, reason
+):
     cluster.caller = Caller(metadata=metadata)
     outlet, stream = open_watch(cluster)
     stream.received(watch(cluster, b"/w/1"))
@@ -443,7 +445,7 @@ def test_a_watcher_hears_what_is_wrong_with_its_proof(cluster, metadata, reason)
     assert outlet.responses[0].cancel_reason == f"rpc error: code = {reason}"
 
 
-def test_a_watcher_ends_with_the_right_of_its_user(cluster):
+def test_watcher_is_canceled_when_its_user_loses_permission(cluster):
     cluster.become("ann")
     outlet, stream = open_watch(cluster)
     stream.received(watch(cluster, b"/w/1"))
@@ -463,8 +465,8 @@ def test_a_watcher_ends_with_the_right_of_its_user(cluster):
     assert ended.cancel_reason.endswith("permission denied")
 
 
-def test_a_watcher_ends_with_its_user(cluster):
-    """Another one of that name, who has the same rights, does not go on with it."""
+def test_watcher_is_canceled_when_its_user_is_deleted(cluster):
+    """A new user with the same name and permissions does not inherit the watcher."""
     cluster.become("ann")
     outlet, stream = open_watch(cluster)
     stream.received(watch(cluster, b"/w/1"))
@@ -481,8 +483,8 @@ def test_a_watcher_ends_with_its_user(cluster):
     assert "revision of auth store is old" in outlet.responses[1].cancel_reason
 
 
-def test_a_watcher_of_nobody_ends_once_there_are_users(bare):
-    """This member was behind when it began, and thought that nobody needed any."""
+def test_anonymous_watcher_is_canceled_when_auth_is_enabled(bare):
+    """This can happen if the member was lagging when the watch started."""
     outlet, stream = open_watch(bare)
     stream.received(watch(bare, b"/w/1"))
     bare.made()
@@ -492,7 +494,7 @@ def test_a_watcher_of_nobody_ends_once_there_are_users(bare):
     assert outlet.responses[1].cancel_reason.endswith("user name is empty")
 
 
-def test_a_certificate_proves_a_name_at_any_time(cluster):
+def test_certificate_stays_valid_after_a_password_change(cluster):
     cluster.caller = Caller(Client("", ("ann",)))
     outlet, stream = open_watch(cluster)
     stream.received(watch(cluster, b"/w/1"))
@@ -512,7 +514,7 @@ def test_a_stream_outlives_its_token(cluster):
     assert outlet.responses[1].created
 
 
-def test_a_range_stream_has_the_rights_of_the_moment_at_which_it_reads(cluster):
+def test_range_stream_is_denied_if_permission_is_revoked_before_the_read(cluster):
     cluster.become("ann")
     outlet = Outlet()
     stream = cluster.rpcs["/etcdserverpb.KV/RangeStream"].open(cluster.caller, outlet)
@@ -523,7 +525,7 @@ def test_a_range_stream_has_the_rights_of_the_moment_at_which_it_reads(cluster):
     assert outlet.ended == [rpc_errors.PERMISSION_DENIED]
 
 
-def test_a_token_that_comes_late_opens_a_stream(cluster):
+def test_stream_accepts_a_token_that_this_member_applies_late(cluster):
     cluster.caller = Caller(metadata={"token": b"abc.51"})
     outlet, stream = open_watch(cluster)
     stream.received(watch(cluster, b"/w/1"))
@@ -534,7 +536,7 @@ def test_a_token_that_comes_late_opens_a_stream(cluster):
     assert stream.received(watch(cluster, b"/w/2")) is None
 
 
-def test_other_streams_end_with_their_refusal(cluster):
+def test_denied_request_ends_a_keep_alive_stream(cluster):
     stopped, received = [], []
     inner = SimpleNamespace(received=received.append, stop=lambda: stopped.append(True))
     path = "/etcdserverpb.Lease/LeaseKeepAlive"
@@ -547,7 +549,7 @@ def test_other_streams_end_with_their_refusal(cluster):
     assert (stopped, received) == ([True], [])
 
 
-def test_a_stream_that_ends_while_it_waits_hears_nothing_more(cluster):
+def test_stream_stopped_during_permission_recheck_gets_no_response(cluster):
     outlet, stream = open_watch(cluster)
     stream.received(watch(cluster, b"/w/1"))
     stream.stop()
@@ -558,7 +560,7 @@ def test_a_stream_that_ends_while_it_waits_hears_nothing_more(cluster):
 # -- simple tokens ----------------------------------------------------------------------------
 
 
-def test_a_token_lives_for_some_time_after_its_last_use(cluster):
+def test_token_expires_after_being_idle_for_its_ttl(cluster):
     cluster.become("ann")
     for _ in range(3):
         cluster.clock.advance(299)
@@ -568,7 +570,9 @@ def test_a_token_lives_for_some_time_after_its_last_use(cluster):
 
 
 def read_token(cluster, *, seconds_ago):
-    """Have the member read an entry that another one has proposed; by their clocks."""
+    """
+    Apply a token entry that another member proposed, with that member's timestamp.
+    """
     issue = pb.IssueTokenRequest(user="ann", secret="abc")
     body = pb.Request(issue_token=issue).SerializeToString()
     time_ns = cluster.wall_time_ns() - seconds_ago * 10**9
@@ -576,7 +580,7 @@ def read_token(cluster, *, seconds_ago):
     return cluster.v3.apply(index=51, time_ns=time_ns, body=body + by).value
 
 
-def test_a_token_whose_entry_is_read_again_is_as_old_as_before(cluster):
+def test_replayed_token_entry_keeps_its_original_age(cluster):
     assert cluster.tokens.find(read_token(cluster, seconds_ago=301)) is None
     token = read_token(cluster, seconds_ago=299)
     cluster.clock.advance(2)
@@ -587,10 +591,10 @@ def test_a_token_whose_entry_is_read_again_is_as_old_as_before(cluster):
     assert cluster.tokens.find(token)
 
 
-def test_a_member_that_has_heard_everything_knows_a_new_token_whatever_the_clocks_say(
+def test_up_to_date_member_accepts_a_new_token_despite_clock_skew(
     cluster,
 ):
-    assert cluster.tokens.find("unknown") is None  # which makes it ask
+    assert cluster.tokens.find("unknown") is None  # triggers a read index request
     cluster.member.turn()
     cluster.clock.advance(200)
     for wrong in (3600, -3600):
@@ -602,7 +606,7 @@ def test_a_member_that_has_heard_everything_knows_a_new_token_whatever_the_clock
         cluster.member.turn()
 
 
-def test_a_member_that_was_behind_knows_how_old_a_token_is(cluster):
+def test_lagging_member_ages_a_token_by_its_entry_timestamp(cluster):
     assert cluster.tokens.find("unknown") is None
     cluster.member.turn()
     cluster.clock.advance(600)
@@ -610,7 +614,7 @@ def test_a_member_that_was_behind_knows_how_old_a_token_is(cluster):
     assert cluster.tokens.find(read_token(cluster, seconds_ago=200))
 
 
-def test_without_a_majority_tokens_are_found_as_before(cluster):
+def test_tokens_remain_valid_without_a_quorum(cluster):
     token = read_token(cluster, seconds_ago=200)
     assert cluster.tokens.find(token)
     reason = UnavailableReason.TIMED_OUT
@@ -619,14 +623,14 @@ def test_without_a_majority_tokens_are_found_as_before(cluster):
     assert cluster.tokens.find(token)
 
 
-def test_a_new_password_ends_all_tokens_of_the_user(cluster):
+def test_password_change_invalidates_the_users_tokens(cluster):
     cluster.become("ann")
     change = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="new")
     cluster.v3.accounts.change("user_change_password", change)
     assert cluster.get(b"/w/1") == rpc_errors.INVALID_AUTH_TOKEN
 
 
-def test_tokens_have_a_limit(cluster, monkeypatch):
+def test_least_recently_used_token_is_evicted_at_the_limit(cluster, monkeypatch):
     monkeypatch.setattr(simple_tokens, "TOKENS_MAX", 2)
     first, second = cluster.sign_in("ann").token, cluster.sign_in("ann").token
     assert cluster.tokens.find(first)
@@ -635,7 +639,7 @@ def test_tokens_have_a_limit(cluster, monkeypatch):
     assert found == [True, False, True]
 
 
-def test_old_tokens_take_no_room(cluster):
+def test_expired_tokens_are_evicted_when_new_ones_are_issued(cluster):
     for _ in range(3):
         cluster.sign_in("ann")
     cluster.clock.advance(301)

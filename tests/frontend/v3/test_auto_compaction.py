@@ -50,7 +50,7 @@ def make():
         each.stop()
 
 
-def test_what_is_older_than_a_period_goes_each_period(make):
+def test_periodic_mode_compacts_old_history_once_per_period(make):
     clock, member, store = make(auto_compaction_retention="10m")
     for _ in range(40):  # one revision a minute
         clock.advance(60)
@@ -58,7 +58,7 @@ def test_what_is_older_than_a_period_goes_each_period(make):
     assert member.compactions == [1, 10, 20, 30], "nothing in the first period"
 
 
-def test_long_periods_are_looked_at_each_hour(make):
+def test_periodic_mode_with_long_retention_compacts_hourly(make):
     clock, member, store = make(auto_compaction_retention="2")
     for _ in range(50):  # 6 minutes each
         clock.advance(360)
@@ -66,7 +66,7 @@ def test_long_periods_are_looked_at_each_hour(make):
     assert member.compactions == [1, 10, 20, 30]
 
 
-def test_so_many_revisions_are_kept(make):
+def test_revision_mode_retains_the_configured_number_of_revisions(make):
     clock, member, store = make(
         auto_compaction_mode="revision", auto_compaction_retention="100"
     )
@@ -76,7 +76,7 @@ def test_so_many_revisions_are_kept(make):
     assert member.compactions == [50, 70], "and nothing is asked for twice"
 
 
-def test_only_the_leader_compacts_and_tries_again(make):
+def test_only_the_leader_compacts_and_it_retries_after_a_failure(make):
     clock, member, store = make(
         auto_compaction_mode="revision", auto_compaction_retention="10"
     )
@@ -91,7 +91,7 @@ def test_only_the_leader_compacts_and_tries_again(make):
     assert member.compactions == [90]
 
 
-def test_without_the_options_nothing_is_compacted(make):
+def test_auto_compaction_is_off_by_default(make):
     clock, member, store = make()
     store.revision = 10**6
     clock.advance(10**6)
@@ -108,7 +108,9 @@ def test_without_the_options_nothing_is_compacted(make):
         ("revision", "5m", 0, 0),
     ],
 )
-def test_the_options_mean_what_they_mean_to_etcd(mode, retention, seconds, revisions):
+def test_compaction_options_are_interpreted_as_in_etcd(
+    mode, retention, seconds, revisions
+):
     config = Config(auto_compaction_mode=mode, auto_compaction_retention=retention)
     assert config.compaction_period_seconds == seconds
     assert config.compaction_revisions == revisions

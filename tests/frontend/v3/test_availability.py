@@ -1,4 +1,4 @@
-"""Calls that a member cannot serve: without a leader that they ask for, or as a learner."""
+"""Calls that are rejected because the member has no leader or is a learner."""
 
 import pytest
 from twisted.internet.task import Clock
@@ -83,7 +83,7 @@ def world():
     return world
 
 
-def test_with_a_leader_everything_passes(world):
+def test_hasleader_calls_succeed_while_there_is_a_leader(world):
     assert world.rpcs[UNARY].unary(WANTS, b"a") == b"aa"
     outlet = Outlet()
     stream = world.rpcs[STREAM].open(WANTS, outlet)
@@ -94,13 +94,13 @@ def test_with_a_leader_everything_passes(world):
     assert service.outlet.blocked is False
     service.outlet.send(b"x")
     service.outlet.end()
-    service.outlet.end()  # once
+    service.outlet.end()  # ignored
     assert (outlet.sent, outlet.ends) == ([b"x"], [None])
     assert service.calls == ["request", "half closed", "resume"]
     assert not world._streams
 
 
-def test_without_a_leader_calls_are_refused_if_they_want_one(world):
+def test_only_hasleader_calls_are_rejected_without_a_leader(world):
     world._member.changed(0)
     for call in (
         lambda caller: world.rpcs[UNARY].unary(caller, b"a"),
@@ -132,7 +132,7 @@ def test_a_stream_ends_after_three_election_timeouts_without_a_leader(world):
     assert not world._streams
 
 
-def test_a_stream_that_its_service_refuses_is_forgotten(world):
+def test_stream_rejected_by_its_service_is_not_tracked(world):
     def refuse(_caller, _outlet):
         raise RequestRejected(NOT_CAPABLE)
 
@@ -147,7 +147,7 @@ def test_a_stream_that_its_service_refuses_is_forgotten(world):
     assert outlet.ends == [NO_LEADER]
 
 
-def test_thousands_of_streams_end_in_several_turns(world):
+def test_leaderless_streams_are_closed_in_batches(world):
     outlets = [Outlet() for _ in range(CLOSE_BATCH_MAX + 1)]
     for outlet in outlets:
         world.rpcs[STREAM].open(WANTS, outlet)
@@ -170,7 +170,7 @@ def test_thousands_of_streams_end_in_several_turns(world):
 
 
 def own_name(path):
-    """A method that answers with its name."""
+    """Return an RPC whose handler returns the method's path."""
     name = path.encode()
     if METHODS[path].client_streams or METHODS[path].server_streams:
         return Rpc(path, open_=lambda _caller, _outlet: name)
@@ -182,7 +182,7 @@ def call(rpc, request=None):
 
 
 @pytest.mark.parametrize("path", METHODS)
-def test_a_learner_answers_for_itself_alone(world, path):
+def test_learner_serves_only_status_and_snapshot(world, path):
     restricted = world.protect({path: own_name(path)})[path]
     assert call(restricted) == path.encode()
     world.is_learner = True
@@ -194,7 +194,7 @@ def test_a_learner_answers_for_itself_alone(world, path):
     assert refused.value.refusal == NOT_SUPPORTED_FOR_LEARNER
 
 
-def test_a_learner_answers_ranges_that_may_be_out_of_date(world):
+def test_learner_serves_serializable_ranges(world):
     restricted = world.protect({UNARY: own_name(UNARY)})[UNARY]
     world.is_learner = True
     assert call(restricted, RangeRequest(serializable=True)) == UNARY.encode()

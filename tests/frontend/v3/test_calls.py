@@ -1,4 +1,4 @@
-"""The field ``grpc-timeout`` of a call."""
+"""Parsing of the ``grpc-timeout`` header."""
 
 import pytest
 
@@ -24,5 +24,5 @@ def test_a_timeout_is_up_to_eight_digits_and_a_unit(value, seconds):
     "value",
     [b"", b"S", b"12", b"1s", b"-1S", b"/S", b":S", b"1 S", b"1S\n", b"123456789n"],
 )
-def test_anything_else_is_no_timeout(value):
+def test_malformed_grpc_timeout_is_parsed_as_none(value):
     assert parse_grpc_timeout(value) is None

@@ -34,7 +34,7 @@ def asked():
 
 
 def publish(asked, member_id, feature_level=1):
-    """As a member does that has started."""
+    """Publish a member's client URLs and feature level, as it does at startup."""
     client_urls = (f"http://client-{member_id}:1",)
     body = encode_publish(member_id, "", client_urls, feature_level=feature_level)
     asked.member.cluster.apply(index=0, time_ns=0, body=body)
@@ -51,14 +51,14 @@ def test_a_member_is_added_and_listed(asked):
     assert {member.ID for member in listed.members} == {1, added.member.ID}
 
 
-def test_a_list_may_ask_for_a_quorum(asked):
+def test_linearizable_member_list_waits_for_a_read_index(asked):
     outcome = asked.begin("MemberList", pb.MemberListRequest(linearizable=True))
     assert not outcome
     asked.member.turn()
     assert outcome[0].members
 
 
-def test_a_member_moves_and_leaves(asked):
+def test_member_can_be_updated_promoted_and_removed(asked):
     moved = asked.ask(
         "MemberUpdate", pb.MemberUpdateRequest(ID=1, peerURLs=["http://c:1"])
     )
@@ -102,11 +102,11 @@ def test_a_member_moves_and_leaves(asked):
         ("MemberPromote", pb.MemberPromoteRequest(ID=1), rpc_errors.MEMBER_NOT_LEARNER),
     ],
 )
-def test_a_change_that_cannot_be_is_refused(asked, method, request_, refusal):
+def test_invalid_membership_change_is_rejected(asked, method, request_, refusal):
     assert asked.ask(method, request_) == refusal
 
 
-def test_a_change_that_the_leader_does_not_take_is_refused(asked):
+def test_membership_change_rejected_by_the_leader_returns_etcds_error(asked):
     asked.member.refusal = ReconfigurationRejected(ChangeRejection.UNHEALTHY.value)
     request = pb.MemberAddRequest(peerURLs=["http://b:1"])
     assert asked.ask("MemberAdd", request) == rpc_errors.UNHEALTHY
@@ -130,7 +130,7 @@ def test_a_member_may_stay_a_learner_until_it_is_promoted(asked):
     assert not any(m.isLearner for m in asked.ask("MemberPromote", promotion).members)
 
 
-def test_no_member_is_to_stay_a_learner_while_others_do_not_know_such(asked):
+def test_adding_a_learner_requires_the_feature_level(asked):
     request = pb.MemberAddRequest(peerURLs=["http://b:1"], isLearner=True)
     assert asked.ask("MemberAdd", request) == rpc_errors.NOT_CAPABLE
     assert len(asked.member.cluster.members()) == 1

@@ -1,9 +1,10 @@
 """
-The longest turn of the reactor that a request of the v3 API can cause, whatever its shape.
+No v3 request blocks the reactor for long, whatever its structure.
 
-Shapes come from the description of each method's request: one long value, as many small fields of each
-kind as fit into a request, and as many as a transaction takes. Transactions inside of each other are
-in ``test_key_checks.py``. A turn is measured in lines of Python, not in time.
+Requests are generated from each method's protobuf descriptor: one large value, as many
+small fields of each type as fit, and as many operations as a transaction allows. Nested
+transactions are covered in ``test_key_validation.py``. A reactor iteration is measured
+in executed lines of Python rather than time.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from tests.service_context import service_context
 from tests.turns import TURN_MAX_LINES, lines_of
 
 SIZE = 256 << 10
-"""Bytes of each request, about: more than where all limits in number are reached."""
+"""Approximate size of each request in bytes, enough to reach every count limit."""
 
 PATHS = {method.path: path for path, method in gateway._METHODS.items()}
 
@@ -47,7 +48,9 @@ OPERATIONS_MAX = Config().max_txn_ops
 
 
 class MeasuredClock(Clock):
-    """:ivar longest: lines of the longest turn so far."""
+    """
+    :ivar longest: the most lines of Python that one reactor iteration has executed.
+    """
 
     longest = 0
 
@@ -59,7 +62,7 @@ class MeasuredClock(Clock):
 
 
 def small_messages(descriptor, depth=2):
-    """Functions that make a small message of a number, each with another field in it."""
+    """Yield one factory per field, each building a small message from a number."""
     for field in descriptor.fields:
         if field.message_type is None:
             make = VALUES.get(field.type, lambda _: 1)
@@ -72,7 +75,10 @@ def small_messages(descriptor, depth=2):
 
 
 def shapes_of(descriptor, depth=2):
-    """Contents of long requests; of lists with the same messages in them the first."""
+    """
+    Yield the contents of large requests, using only the first list of each message
+    type.
+    """
     seen = set()
     for field in descriptor.fields:
         name = field.name
@@ -83,7 +89,8 @@ def shapes_of(descriptor, depth=2):
             kinds = set()
             for make in small_messages(field.message_type):
                 yield {name: [make(number) for number in range(OPERATIONS_MAX)]}
-                # More are refused by their number: what is in them matters to a parser only.
+                # Longer lists are rejected by length, so only the parser sees their
+                # contents.
                 if (kind := kind_of(make(9999))) not in kinds:
                     kinds.add(kind)
                     most = SIZE // len(as_json(make(9999)))
@@ -149,7 +156,9 @@ class Member(Port):
         client.send = lambda data: self.clock.measure(send, data)
 
     def call(self, method, message):
-        """Call a method by gRPC; returns the lines of the longest turn."""
+        """
+        Call a method over gRPC, and return the line count of the longest iteration.
+        """
         client = GrpcClient(self)
         self._measure(client.client)
         self.clock.longest = 0
@@ -159,7 +168,10 @@ class Member(Port):
         return self.clock.longest
 
     def post(self, path, body):
-        """Call a method by the gateway, likewise."""
+        """
+        Call a method via the gateway, and return the line count of the longest
+        iteration.
+        """
         client = self.connect()
         self.clock.longest = 0
         client.send(
@@ -175,13 +187,13 @@ class Member(Port):
 LONG_METHODS = [
     path
     for path, method in METHODS.items()
-    # Locks and elections ask for keys as clients do.
+    # Locks and elections only make ordinary KV calls.
     if path.startswith("/etcdserverpb.") and any(shapes_of(method.request.DESCRIPTOR))
 ]
 
 
 @pytest.mark.parametrize("path", LONG_METHODS)
-def test_no_shape_of_a_request_takes_long(path):
+def test_no_request_structure_blocks_the_reactor_for_long(path):
     member, method = Member(), METHODS[path]
     for shape in shapes_of(method.request.DESCRIPTOR):
         lines = member.call(method, method.request(**shape))
@@ -192,9 +204,7 @@ def test_no_shape_of_a_request_takes_long(path):
 
 
 @pytest.mark.parametrize("operation", [b"", b"\x22\x02\x12\x00"])
-def test_the_audit_log_looks_at_few_operations_of_a_refused_transaction(
-    tmp_path, operation
-):
+def test_audit_examines_a_bounded_part_of_a_rejected_transaction(tmp_path, operation):
     def refuse(_caller, _request):
         raise RequestRejected(rpc_errors.TOO_MANY_OPS)
 

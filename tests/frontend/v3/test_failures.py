@@ -1,4 +1,4 @@
-"""Refusals for requests that the log did not answer."""
+"""Translation of internal exceptions into v3 RPC errors."""
 
 import pytest
 from twisted.internet.defer import CancelledError
@@ -28,16 +28,16 @@ from kvd.store.mvcc.rpc_errors import RequestRejected, Status
         (UnavailableReason.FEATURE_LEVEL, rpc_errors.NOT_CAPABLE),
     ],
 )
-def test_a_member_that_cannot_answer_says_why(reason, refusal):
+def test_unavailable_reasons_map_to_etcds_errors(reason, refusal):
     assert translate_error(Unavailable(reason, may_take_effect=True)) == refusal
 
 
-def test_every_reason_of_a_member_has_its_words():
+def test_every_unavailable_reason_has_an_rpc_error():
     for reason in UnavailableReason:
         assert translate_error(Unavailable(reason, may_take_effect=False))
 
 
-def test_a_membership_change_that_is_refused_for_a_moment_may_be_tried_again():
+def test_transient_membership_rejection_has_a_retryable_status():
     for reason in ChangeRejection:
         refusal = translate_error(ReconfigurationRejected(reason.value))
         assert refusal.text.startswith("etcdserver: ")
@@ -47,7 +47,7 @@ def test_a_membership_change_that_is_refused_for_a_moment_may_be_tried_again():
     assert translate_error(unhealthy) == rpc_errors.UNHEALTHY
 
 
-def test_a_request_that_is_too_large_for_the_log_has_etcds_words():
+def test_request_errors_map_to_too_large_or_not_capable():
     too_large = RequestError(210, "request too large")
     assert translate_error(too_large) == rpc_errors.REQUEST_TOO_LARGE
     assert (
@@ -55,12 +55,12 @@ def test_a_request_that_is_too_large_for_the_log_has_etcds_words():
     )
 
 
-def test_a_refusal_that_was_raised_goes_on_as_it_is():
+def test_raised_rpc_error_is_passed_through_unchanged():
     assert (
         translate_error(RequestRejected(rpc_errors.EMPTY_KEY)) is rpc_errors.EMPTY_KEY
     )
     assert translate_error(CancelledError()) is rpc_errors.CANCELED
 
 
-def test_a_fault_of_ours_is_no_refusal():
+def test_unexpected_exception_has_no_rpc_error():
     assert translate_error(ValueError("x")) is None

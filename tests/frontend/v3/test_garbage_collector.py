@@ -1,4 +1,4 @@
-"""Memory of what was compacted, while nobody writes."""
+"""Freeing compacted history while there are no writes."""
 
 import pytest
 
@@ -21,7 +21,7 @@ def apply(asked, **request):
     asked.v3.apply(index=1, time_ns=0, body=body)
 
 
-def test_what_was_compacted_is_freed_without_a_write(asked):
+def test_compacted_history_is_freed_without_any_writes(asked):
     collection = GarbageCollector(asked.context)
     collection.start()
     for _ in range(2000):
@@ -39,7 +39,7 @@ def test_what_was_compacted_is_freed_without_a_write(asked):
     assert not asked.clock.getDelayedCalls()
 
 
-def test_clients_of_watchers_have_some_seconds_to_take_what_was_compacted(asked):
+def test_stalled_watcher_delays_freeing_compacted_history_only_briefly(asked):
     collection = GarbageCollector(asked.context)
     collection.start()
     asked.v3.watch((b"a", b"b"), position=2, callback=lambda *_: False)

@@ -1,4 +1,4 @@
-"""The JSON gateway, in front of services that say what they are told to."""
+"""The JSON gateway, tested with fake services."""
 
 import base64
 import json
@@ -37,7 +37,7 @@ HEADERS = [
 
 
 class Service:
-    """Answers each call as it is told; keeps callers and requests."""
+    """A fake unary handler that returns ``result`` and records its calls."""
 
     def __init__(self):
         self.calls = []
@@ -59,7 +59,7 @@ class Service:
 
 
 class Stream:
-    """One streaming call: keeps what it is told, and is told what to say."""
+    """A fake request stream that records everything that it receives."""
 
     def __init__(self, caller, outlet):
         self.caller = caller
@@ -136,7 +136,7 @@ def ask(port, path, body, headers=""):
 
 
 @pytest.mark.parametrize("prefix", PREFIXES)
-def test_a_request_is_a_call_and_its_response_is_json(port, service, prefix):
+def test_gateway_converts_json_request_and_response(port, service, prefix):
     service.result = pb.RangeResponse(count=1).SerializeToString()
     answer = ask(port, f"{prefix}kv/range", '{"key":"YQ=="}')
     assert answer.status == 200
@@ -161,7 +161,9 @@ def test_an_empty_body_is_an_empty_message(port, service):
         ("POST", "/v3x/kv/range", 404, b"404 page not found\n"),
     ],
 )
-def test_other_paths_and_methods_are_refused(port, method, path, status, body):
+def test_unknown_paths_and_wrong_http_methods_are_rejected(
+    port, method, path, status, body
+):
     answer = port.request(method, path)
     assert (answer.status, answer.body) == (status, body)
 
@@ -173,7 +175,7 @@ def test_a_method_that_this_member_does_not_serve_is_not_implemented(port):
     assert json.loads(answer.body) == {"error": text, "message": text, "code": 12}
 
 
-def test_there_is_no_gateway_where_it_is_not_wanted(make_port, service):
+def test_disabled_gateway_returns_404(make_port, service):
     rpcs = {RANGE: Rpc(RANGE, unary=service)}
     port = make_port(rpcs=rpcs, enable_grpc_gateway=False)
     assert ask(port, "/v3/kv/range", "{}").body == b"404 page not found\n"
@@ -184,7 +186,7 @@ def test_there_is_no_gateway_where_it_is_not_wanted(make_port, service):
     [(COMPACTED, 400, 11), (LEASE_EXIST, 400, 9), (TIMEOUT, 503, 14)],
 )
 @pytest.mark.parametrize("later", [False, True])
-def test_a_refusal_has_three_fields_and_a_status(
+def test_rpc_error_has_three_json_fields_and_an_http_status(
     port, service, refusal, status, code, later
 ):
     if later:
@@ -200,7 +202,7 @@ def test_a_refusal_has_three_fields_and_a_status(
     )
 
 
-def test_a_fault_of_ours_is_logged_and_costs_one_answer(port, service, logged_failures):
+def test_internal_error_is_logged_and_returns_500(port, service, logged_failures):
     service.result = ValueError("x")
     answer = ask(port, "/v3/kv/put", "{}")
     assert (answer.status, json.loads(answer.body)["code"]) == (500, 13)
@@ -208,7 +210,7 @@ def test_a_fault_of_ours_is_logged_and_costs_one_answer(port, service, logged_fa
     logged_failures.clear()
 
 
-def test_a_body_that_is_no_message_is_refused(port, service):
+def test_invalid_json_body_is_rejected_with_400(port, service):
     answer = ask(port, "/v3/kv/put", '{"key":"YQ=="')
     assert answer.status == 400
     told = json.loads(answer.body)
@@ -219,19 +221,19 @@ def test_a_body_that_is_no_message_is_refused(port, service):
     assert not service.calls
 
 
-def test_a_body_over_the_limit_is_refused(port):
+def test_oversized_body_is_rejected_with_429(port):
     answer = ask(port, "/v3/kv/put", " " * (2 * Config().max_request_bytes + 1))
     assert (answer.status, json.loads(answer.body)["code"]) == (429, 8)
 
 
-def test_a_long_body_is_read_in_slices(port, service):
+def test_large_request_body_is_parsed_incrementally(port, service):
     value = bytes(range(256)) * 4096
     body = b'{"key":"YQ==","value":"%b"}' % base64.b64encode(value)
     assert ask(port, "/v3/kv/put", body).body == b"{}"
     assert service.calls[0][1] == pb.PutRequest(key=b"a", value=value)
 
 
-def test_a_long_response_is_written_in_slices(port, service):
+def test_large_response_is_rendered_incrementally(port, service):
     kvs = [pb.KeyValue(key=b"%d" % at, value=b"x" * 1000) for at in range(500)]
     pieces = [pb.RangeResponse(kvs=[each]).SerializeToString() for each in kvs]
     service.result = ChunkedMessage(sum(map(len, pieces)), iter(pieces))
@@ -246,7 +248,9 @@ def test_a_long_response_is_written_in_slices(port, service):
     ]
 
 
-def test_a_long_field_of_a_response_is_written_as_a_whole(port, service, monkeypatch):
+def test_nested_response_is_rendered_whole_up_to_a_size_limit(
+    port, service, monkeypatch
+):
     kvs = [pb.KeyValue(key=b"%d" % at) for at in range(500)]
     whole = pb.RangeResponse(kvs=kvs).SerializeToString()
     pieces = [whole[at : at + 100] for at in range(0, len(whole), 100)]
@@ -263,8 +267,10 @@ def test_a_long_field_of_a_response_is_written_as_a_whole(port, service, monkeyp
     assert answer().status == 429
 
 
-def test_a_certificate_proves_no_name(port, service):
-    """A browser shows its certificate for any page, also one of somebody else."""
+def test_client_certificate_does_not_authenticate_gateway_calls(port, service):
+    """
+    A browser sends its certificate with requests from any page, including hostile ones.
+    """
     port.site.identify = lambda client, _: Client(client.address, ("root",))
     port.connect("10.0.0.9").send(
         "POST /v3/kv/range HTTP/1.1\r\nHost: k\r\nContent-Length: 2\r\n\r\n{}"
@@ -273,7 +279,7 @@ def test_a_certificate_proves_no_name(port, service):
     assert (caller.client.address, caller.client.names) == ("10.0.0.9", ())
 
 
-def test_metadata_comes_from_the_header(port, service):
+def test_grpc_metadata_is_read_from_http_headers(port, service):
     headers = (
         "Authorization: a.1\r\nGrpc-Metadata-HasLeader: true\r\nToken: x\r\n"
         "Grpc-Metadata-Some-Bin: /+8\r\n"
@@ -292,7 +298,7 @@ def test_metadata_comes_from_the_header(port, service):
 @pytest.mark.parametrize("words", [False, True])
 def test_a_deadline_ends_a_call(port, service, words):
     waiting = service.wait()
-    if words:  # of its own for a call that was cancelled
+    if words:  # the service translates the cancellation itself
         waiting.addErrback(raise_as_rpc_error)
     client = port.connect().send(post("/v3/kv/range", "{}", "Grpc-Timeout: 300m\r\n"))
     port.clock.advance(0.2)
@@ -305,13 +311,13 @@ def test_a_deadline_ends_a_call(port, service, words):
 
 
 @pytest.mark.parametrize("given", ["5", "1x", "123456789S"])
-def test_a_deadline_that_cannot_be_read_is_refused(port, given):
+def test_malformed_grpc_timeout_is_rejected_with_400(port, given):
     answer = ask(port, "/v3/kv/range", "{}", f"Grpc-Timeout: {given}\r\n")
     assert answer.status == 400
     assert json.loads(answer.body)["error"] == f"invalid grpc-timeout: {given}"
 
 
-def test_long_requests_that_come_together_are_read_in_turns(port, service):
+def test_concurrent_large_requests_are_parsed_one_per_iteration(port, service):
     clients = [port.connect() for _ in range(4)]
     for client in clients:
         client.send(post("/v3/kv/range", '{"key":"YQ=="}' + " " * 300_000))
@@ -323,10 +329,10 @@ def test_long_requests_that_come_together_are_read_in_turns(port, service):
     assert called[-1] == len(clients)
 
 
-# -- calls that may wait for ever -------------------------------------------------------
+# -- Calls that may wait indefinitely --------------------------------------------------
 
 
-def test_a_lock_is_given_up_once_its_client_is_gone(port, service):
+def test_lock_request_is_canceled_when_its_client_disconnects(port, service):
     for leave in ("lose", "half close"):
         service.wait()
         client = port.connect().send(post("/v3/lock/lock", "{}"))
@@ -340,9 +346,7 @@ def test_a_lock_is_given_up_once_its_client_is_gone(port, service):
     assert service.cancelled == 2
 
 
-def test_a_client_that_has_sent_all_it_will_still_gets_an_answer_that_is_due(
-    port, service
-):
+def test_half_closed_client_still_gets_its_unary_response(port, service):
     waiting = service.wait()
     client = port.connect().send(post("/v3/kv/range", "{}"))
     client.protocol.readConnectionLost()
@@ -350,7 +354,7 @@ def test_a_client_that_has_sent_all_it_will_still_gets_an_answer_that_is_due(
     assert port.read(client.said)[0].status == 200
 
 
-def test_a_server_that_stops_does_not_wait_for_a_lock(port, service):
+def test_shutdown_cancels_a_waiting_lock_request(port, service):
     service.wait()
     client = port.connect().send(post("/v3/lock/lock", "{}"))
     drained = port.site.drain(10)
@@ -360,7 +364,7 @@ def test_a_server_that_stops_does_not_wait_for_a_lock(port, service):
     assert drained.called
 
 
-def test_a_lock_keeps_no_connection_from_others(port, service):
+def test_waiting_lock_request_is_evicted_at_the_connection_limit(port, service):
     port.site.limit_connections(2)
     waiting = []
     for _ in range(2):
@@ -376,7 +380,7 @@ def test_a_lock_keeps_no_connection_from_others(port, service):
 
 
 class Sink:
-    """The client of a request without a connection."""
+    """Records the response statuses of in-process requests."""
 
     def __init__(self):
         self.statuses = []
@@ -385,9 +389,7 @@ class Sink:
         self.statuses.append(response.status)
 
 
-def test_a_server_that_stops_does_not_wait_for_a_lock_without_a_connection(
-    port, service
-):
+def test_shutdown_cancels_a_waiting_in_process_lock_request(port, service):
     service.wait()
     sink = Sink()
     head = [(b"Host", b"x")]
@@ -404,7 +406,7 @@ def test_a_server_that_stops_does_not_wait_for_a_lock_without_a_connection(
 
 
 def chunks(data):
-    """The chunks of a body that goes on, or that has ended."""
+    """Return the chunks of an HTTP response body, which may be incomplete."""
     head, _, rest = data.partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200 OK\r\n")
     return split(rest)
@@ -440,7 +442,7 @@ def test_each_response_of_a_stream_is_a_line_and_a_chunk(port, streams):
     assert stream.told[-1] == "stop"
 
 
-def test_several_requests_in_one_body_are_taken_in_order(port, streams):
+def test_several_requests_in_one_body_are_handled_in_order(port, streams):
     streams.settings = {"echo": True}
     said, _ = port.ask(post("/v3/lease/keepalive", '{"ID":7}{"ID":8} {"ID":9} {"ID"'))
     assert chunks(said) == [
@@ -451,7 +453,7 @@ def test_several_requests_in_one_body_are_taken_in_order(port, streams):
     ]
 
 
-def test_thousands_of_requests_in_one_body_leave_others_their_turn(port, streams):
+def test_many_streamed_requests_are_delivered_in_batches(port, streams):
     client = port.connect().send(post("/v3/lease/keepalive", '{"ID":7}' * 5000))
     (stream,) = streams.opened
     assert len(stream.told) == 100
@@ -460,7 +462,7 @@ def test_thousands_of_requests_in_one_body_leave_others_their_turn(port, streams
     client.lose()
 
 
-def test_a_service_says_when_it_takes_the_next_request(port, streams):
+def test_next_request_waits_until_the_service_is_ready(port, streams):
     waiting = Deferred()
     streams.settings = {"waiting": waiting}
     port.connect().send(post("/v3/lease/keepalive", '{"ID":7}{"ID":8}'))
@@ -471,10 +473,10 @@ def test_a_service_says_when_it_takes_the_next_request(port, streams):
     assert [getattr(each, "ID", each) for each in stream.told] == [7, 8, "half closed"]
 
 
-def test_a_service_that_waits_for_its_client_hears_when_the_head_has_left(
-    port, streams
-):
-    """Nothing can leave before the service has answered the first request."""
+def test_blocked_service_is_resumed_once_headers_are_sent(port, streams):
+    """
+    The headers cannot be sent until the service has responded to the first request.
+    """
     waiting = Deferred()
     streams.settings = {"echo": True, "waiting": waiting}
     client = port.connect().send(post("/v3/lease/keepalive", '{"ID":7}{"ID":8}'))
@@ -486,13 +488,13 @@ def test_a_service_that_waits_for_its_client_hears_when_the_head_has_left(
     assert len(chunks(client.said)) == 3
 
 
-def test_a_stream_without_requests_ends_with_them(port, streams):
+def test_stream_without_requests_ends_with_an_empty_body(port, streams):
     streams.settings = {"echo": True}
     answer = ask(port, "/v3/lease/keepalive", "")
     assert (answer.status, answer.body) == (200, b"")
 
 
-def test_a_method_with_one_request_takes_an_empty_one(port, streams):
+def test_server_streaming_method_treats_empty_body_as_empty_request(port, streams):
     client = port.connect().send(post("/v3/election/observe", ""))
     assert streams.opened[0].told == [pb.LeaderRequest(), "half closed"]
     client.lose()
@@ -501,7 +503,7 @@ def test_a_method_with_one_request_takes_an_empty_one(port, streams):
 @pytest.mark.parametrize(
     ("path", "status", "code"), [("watch", 500, 2), ("election/observe", 400, 3)]
 )
-def test_a_first_request_that_cannot_be_read_is_refused(
+def test_invalid_first_request_of_a_stream_is_rejected(
     port, streams, path, status, code
 ):
     answer = ask(port, f"/v3/{path}", "{")
@@ -518,13 +520,13 @@ ERROR = (
 )
 
 
-def test_an_error_before_the_first_response_has_its_status(port, streams):
+def test_stream_error_before_the_first_response_sets_the_http_status(port, streams):
     streams.refusal = LEASE_NOT_FOUND
     answer = ask(port, "/v3/watch", CREATE)
     assert (answer.status, answer.body) == (404, ERROR)
 
 
-def test_an_error_later_is_the_last_line(port, streams):
+def test_stream_error_after_a_response_is_sent_as_the_last_line(port, streams):
     client = port.connect().send(post("/v3/watch", CREATE))
     (stream,) = streams.opened
     stream.outlet.send(answered(7))
@@ -557,7 +559,7 @@ def test_a_long_response_is_still_one_chunk(port, streams):
     assert not stream.outlet.blocked
 
 
-def test_a_longer_response_comes_in_chunks_as_its_client_reads(
+def test_very_large_stream_response_is_chunked_with_backpressure(
     port, streams, monkeypatch
 ):
     monkeypatch.setattr(gateway_stream, "HTTP_CHUNK_BYTES", 100_000)
@@ -596,7 +598,7 @@ def test_a_client_that_does_not_read_blocks_its_stream_only(port, streams):
     assert client.protocol.is_idle
 
 
-def test_a_server_that_stops_ends_streams(port, streams):
+def test_shutdown_ends_gateway_streams(port, streams):
     client = port.connect().send(post("/v3/watch", CREATE))
     quiet = port.connect().send(post("/v3/watch", CREATE))
     streams.opened[0].outlet.send(answered(7))
@@ -606,7 +608,7 @@ def test_a_server_that_stops_ends_streams(port, streams):
     assert [stream.told[-1] for stream in streams.opened] == ["stop", "stop"]
 
 
-def test_a_stream_that_fails_costs_its_own_call_only(port, streams, logged_failures):
+def test_render_error_aborts_the_streams_connection(port, streams, logged_failures):
     client = port.connect().send(post("/v3/watch", CREATE))
     (stream,) = streams.opened
     stream.outlet.send(answered(7))

@@ -1,4 +1,4 @@
-"""Bodies of requests, read as etcd 3.4.23 reads them."""
+"""Parsing of JSON request bodies, compatible with etcd 3.4.23."""
 
 import base64
 import json
@@ -16,7 +16,7 @@ def read(text, kind=pb.RangeRequest):
 
 
 def run(steps):
-    """The result of a generator, and the number of its steps."""
+    """Run a generator, and return its result and the number of steps."""
     count = 0
     while True:
         try:
@@ -53,11 +53,11 @@ def read_long(data, kind=pb.PutRequest):
         ('{"bogus":{"a":[1]}}', pb.RangeRequest()),
     ],
 )
-def test_a_message_is_read(text, message):
+def test_valid_json_is_parsed_into_a_message(text, message):
     assert read(text) == message
 
 
-def test_messages_inside_of_messages_are_read():
+def test_nested_messages_are_parsed():
     text = """{"compare":[{"key":"YQ==","target":"CREATE","create_revision":"0"}],
         "success":[{"requestPut":{"key":"YQ==","lease":"7"}},{"request_txn":{}}]}"""
     txn = read(text, pb.TxnRequest)
@@ -71,7 +71,7 @@ def test_messages_inside_of_messages_are_read():
     assert txn.success[1].WhichOneof("request") == "request_txn"
 
 
-def test_names_that_are_all_capitals_are_read():
+def test_uppercase_field_names_are_parsed():
     assert read('{"ID":7,"TTL":"5"}', pb.LeaseGrantRequest) == pb.LeaseGrantRequest(
         ID=7, TTL=5
     )
@@ -108,7 +108,7 @@ def test_names_that_are_all_capitals_are_read():
         ('{"serializable":1}', "expected true or false"),
     ],
 )
-def test_what_is_wrong_is_told(text, problem):
+def test_invalid_json_error_describes_the_problem(text, problem):
     with pytest.raises(BadBodyError) as caught:
         read(text)
     assert problem in str(caught.value)
@@ -127,18 +127,18 @@ def test_what_is_wrong_is_told(text, problem):
         ),
     ],
 )
-def test_what_would_harm_others_is_refused(text, problem):
+def test_malformed_or_excessively_complex_transaction_is_rejected(text, problem):
     with pytest.raises(BadBodyError) as caught:
         read(text, pb.TxnRequest)
     assert problem in str(caught.value)
 
 
-def test_text_that_is_no_utf_8_shows_as_such():
+def test_invalid_utf8_becomes_replacement_characters():
     read_text = read('{"name":"\udcff\\ud800"}', pb.AuthUserAddRequest).name
     assert read_text == "\ufffd\ufffd"
 
 
-def test_objects_are_read_one_after_the_other():
+def test_consecutive_json_objects_are_parsed_in_order():
     body = JsonBody(b' {"ID":1}{"ID":"2"}\n {"ID":3} {"ID"')
     ids = [body.next(pb.LeaseKeepAliveRequest).ID for _ in range(3)]
     assert ids == [1, 2, 3]
@@ -170,7 +170,7 @@ def test_a_long_value_is_read_in_steps(written):
     assert steps >= len(data) // (40 << 10)
 
 
-def test_many_values_of_some_length_are_read():
+def test_many_medium_sized_values_are_parsed():
     value = b"x" * 3000
     puts = [
         {"request_put": {"key": "YQ==", "value": base64.b64encode(value).decode()}}
@@ -199,14 +199,14 @@ FILLER = b"A" * LONG_BYTES
         (b'{"%b":1,"lease":1e5}' % FILLER, "expected a whole number"),
     ],
 )
-def test_a_long_body_that_is_no_message_is_refused(data, problem):
+def test_invalid_large_body_is_rejected(data, problem):
     with pytest.raises(BadBodyError) as caught:
         read_long(data)
     assert problem in str(caught.value)
 
 
-def test_a_row_of_backslashes_takes_no_time():
-    # Each of them was looked at by itself: two megabytes took a third of a second.
+def test_long_run_of_backslashes_is_rejected_cheaply():
+    # Regression: scanning them one at a time took a third of a second for 2 MB.
     def read_it():
         with pytest.raises(BadBodyError):
             read_long(b'{"value":"%b"}' % (b"\\" * (2 << 20)))

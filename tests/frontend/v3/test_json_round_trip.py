@@ -1,4 +1,4 @@
-"""Random messages and random documents through the JSON of the gateway."""
+"""Property tests of the gateway's JSON rendering and parsing."""
 
 import json
 from contextlib import suppress
@@ -60,7 +60,7 @@ def messages(draw, kind, depth=0):
 
 @settings(max_examples=100)
 @given(st.sampled_from(KINDS).flatmap(messages))
-def test_a_message_is_read_as_it_was_written(message):
+def test_any_message_survives_a_json_round_trip(message):
     text = message_json(message)
     json.loads(text)
     assert JsonBody(text.encode()).next(type(message)) == message
@@ -83,7 +83,7 @@ NAMES = sorted({field.name for kind in KINDS for field in kind.DESCRIPTOR.fields
 
 @settings(max_examples=150)
 @given(st.sampled_from(KINDS), documents(NAMES), st.integers(0, 99))
-def test_any_document_is_a_message_or_refused(kind, document, cut):
+def test_any_json_document_is_parsed_or_cleanly_rejected(kind, document, cut):
     text = json.dumps(document).encode()
     for data in (text, text[:cut], text[cut:]):
         body = JsonBody(data)

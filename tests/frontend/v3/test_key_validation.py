@@ -1,4 +1,4 @@
-"""Checks of requests for keys, beside a slow search for keys that are changed twice."""
+"""Validation of KV requests, including duplicate keys checked against a slow model."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.turns import TURN_MAX_LINES, lines_of
 
 
 def refusal(check, request, **more):
-    """The reason why a request is refused, if it is."""
+    """Return the error that a validator raises for a request, or None."""
     try:
         check(request, **more)
     except RequestRejected as refused:
@@ -86,7 +86,7 @@ def inner(success=(), failure=(), compare=()):
         (check_delete, pb.DeleteRangeRequest(key=b"b", range_end=b"a"), None),
     ],
 )
-def test_a_request_by_itself(check, request_, reason):
+def test_range_put_and_delete_requests_are_validated(check, request_, reason):
     assert refusal(check, request_) is reason
 
 
@@ -114,25 +114,25 @@ def compare(**more):
         ),
     ],
 )
-def test_transactions_are_checked_in_the_order_of_etcd(lists, reason):
+def test_transaction_errors_are_reported_in_etcds_order(lists, reason):
     assert refusal(check_txn, pb.TxnRequest(**lists), operations_max=4) is reason
 
 
 @pytest.mark.parametrize("unknown", [{"result": 4}, {"target": 5}, {"target": -1}])
-def test_an_unknown_comparison_is_refused(unknown):
+def test_unknown_compare_result_or_target_is_rejected(unknown):
     txn = pb.TxnRequest(compare=[compare(**unknown)])
     found = refusal(check_txn, txn, operations_max=4)
     assert found.status == rpc_errors.Status.INVALID_ARGUMENT
 
 
-def test_lists_in_lists_have_a_common_limit():
+def test_nested_transactions_share_one_operation_limit():
     txn = pb.TxnRequest(success=[inner([get(b"a")] * 70) for _ in range(58)])
     assert ALL_OPERATIONS_MAX < 70 * 58 + 58
     assert refusal(check_txn, txn, operations_max=128) is rpc_errors.TOO_MANY_OPS
 
 
 def in_pairs(operations):
-    """Transactions of two, which are in transactions of two, and so on."""
+    """Nest operations into a binary tree of transactions."""
     while len(operations) > 2:
         operations = [
             inner(operations[at : at + 1], operations[at + 1 : at + 2])
@@ -144,7 +144,7 @@ def in_pairs(operations):
 
 
 def deep(*branches):
-    """A transaction in many others, with a put beside it in each."""
+    """Wrap a transaction in 19 others, each of which also has a put."""
     txn = inner(*branches)
     for level in range(19):
         txn = inner([put(b"\x7f%d" % level), txn])
@@ -159,7 +159,7 @@ APART = [delete(b"x%d" % at, b"x%d\0" % at) for at in range(MANY)]
 
 
 def rows(operations):
-    """Lists that are as long as they may be, each in its transaction."""
+    """Split operations into nested transactions of the maximum length."""
     return [inner(operations[at : at + 44]) for at in range(0, len(operations), 44)]
 
 
@@ -177,7 +177,7 @@ def rows(operations):
     ],
     ids=["covered", "apart", "mixed", "pairs of puts", "of deletions", "of both"],
 )
-def test_no_shape_of_a_transaction_takes_long_to_check(operations):
+def test_validation_time_is_bounded_for_any_transaction_structure(operations):
     txn = pb.TxnRequest(success=operations)
     found = []
     lines = lines_of(lambda: found.append(refusal(check_txn, txn, operations_max=128)))
@@ -186,7 +186,7 @@ def test_no_shape_of_a_transaction_takes_long_to_check(operations):
 
 
 def drawn(random, depth=3):
-    """A random operation that changes something, or a transaction of some."""
+    """Return a random put, delete or nested transaction."""
     key = random.choice(KEYS)
     if depth and random.random() < 0.5:
         branches = [
@@ -200,7 +200,9 @@ def drawn(random, depth=3):
 
 
 def runs(listed):
-    """Every way in which a list may run: its changes, in any choice of inner branches."""
+    """
+    Return every sequence of writes that a list can execute, for all branch choices.
+    """
     ways = [[]]
     for each in listed:
         if each.WhichOneof("request") == "request_txn":
@@ -224,7 +226,7 @@ def changes_twice(way):
     )
 
 
-def test_a_transaction_that_could_put_a_key_and_change_it_again_is_refused():
+def test_duplicate_key_detection_matches_a_slow_model():
     found = {}
     for seed in range(1000):
         random = Random(seed)

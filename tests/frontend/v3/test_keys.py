@@ -1,4 +1,4 @@
-"""The KV service, on the real machine and beside a member that does as told."""
+"""The v3 KV service, with a real state machine and a fake member."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def asked():
 
 @pytest.fixture
 def _small_steps(monkeypatch):
-    """Everything takes many turns, and no response is short."""
+    """Lower the size limits, so that every response takes many reactor iterations."""
     monkeypatch.setattr(ranges, "STEP_KEYS", 2)
     monkeypatch.setattr(ranges, "SHORT_KEYS", 2)
     monkeypatch.setattr(transaction, "STEP_KEYS", 2)
@@ -58,7 +58,7 @@ def operation(**request):
 
 
 def tidy(asked):
-    """The member has time to tell watchers, and to forget what was compacted."""
+    """Notify all watchers and free all compacted history."""
     while asked.v3.publish() or asked.v3.has_garbage:
         asked.v3.collect_garbage(100)
 
@@ -73,11 +73,11 @@ def tidy(asked):
         [b"%d" % each for each in range(10)],
     ],
 )
-def test_a_transaction_that_only_puts_is_answered_as_any_other(keys):
+def test_put_only_transaction_fast_path_matches_the_general_path(keys):
     puts = [operation(put=pb.PutRequest(key=key, value=b"1")) for key in keys]
     always = pb.Compare(key=b"none", target=pb.Compare.VERSION, version=0)
     outcomes = []
-    for compare in ([], [always], [always, always]):  # the last is read by protobuf
+    for compare in ([], [always], [always, always]):  # the last takes the general path
         asked = serving()
         put(asked, b"a")
         txn = pb.TxnRequest(compare=compare, success=puts)
@@ -88,7 +88,7 @@ def test_a_transaction_that_only_puts_is_answered_as_any_other(keys):
     assert outcomes[:2] == outcomes[2:4] == outcomes[4:]
 
 
-def test_a_range_waits_until_all_is_applied_that_was_committed_before(asked):
+def test_linearizable_range_sees_all_previously_committed_writes(asked):
     put(asked, b"a", b"1")
     outcome = asked.begin("Range", pb.RangeRequest(key=b"a"))
     assert not outcome
@@ -102,7 +102,7 @@ def test_a_range_waits_until_all_is_applied_that_was_committed_before(asked):
     assert outcome[0].header.revision == 3
 
 
-def test_a_serializable_range_waits_for_nobody(asked):
+def test_serializable_range_is_served_immediately(asked):
     put(asked, b"a")
     request = pb.RangeRequest(key=b"a", serializable=True)
     assert asked.begin("Range", request)[0].count == 1
@@ -110,7 +110,7 @@ def test_a_serializable_range_waits_for_nobody(asked):
     assert asked.begin("Txn", txn)[0].responses[0].response_range.count == 1
 
 
-def test_a_transaction_that_only_reads_is_no_entry_of_the_log(asked):
+def test_read_only_transaction_is_not_proposed_unless_nested(asked):
     put(asked, b"a")
     read = operation(range=pb.RangeRequest(key=b"a"))
     asked.begin("Txn", pb.TxnRequest(success=[read]))
@@ -121,7 +121,7 @@ def test_a_transaction_that_only_reads_is_no_entry_of_the_log(asked):
     assert asked.member.proposals
 
 
-def test_t38_a_transaction_that_only_reads_is_refused_like_others(asked):
+def test_read_only_transaction_rejects_a_future_revision(asked):
     read = pb.RangeRequest(key=b"a", revision=99, serializable=True)
     txn = pb.TxnRequest(success=[operation(range=read)])
     assert asked.begin("Txn", txn) == [rpc_errors.FUTURE_REV]
@@ -131,7 +131,7 @@ def test_t38_a_transaction_that_only_reads_is_refused_like_others(asked):
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_a_long_transaction_that_only_reads_takes_its_turn_in_the_log(asked):
+def test_expensive_read_only_transaction_goes_through_the_raft_log(asked):
     for number in range(5):
         put(asked, b"%d" % number)
     compare = pb.Compare(**EVERYTHING, result="GREATER", target="VERSION")
@@ -141,7 +141,7 @@ def test_a_long_transaction_that_only_reads_takes_its_turn_in_the_log(asked):
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_t10_all_ranges_of_a_transaction_see_their_revision_however_long_it_takes(
+def test_slow_transaction_ranges_see_their_original_revision(
     asked,
 ):
     for number in range(9):
@@ -171,7 +171,7 @@ def test_t10_all_ranges_of_a_transaction_see_their_revision_however_long_it_take
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_long_responses_are_made_in_pieces_that_are_messages(asked):
+def test_each_chunk_of_a_large_range_response_is_a_valid_message(asked):
     for number in range(20):
         put(asked, b"%d" % number, b"value")
     responses = []
@@ -194,7 +194,7 @@ def test_long_responses_are_made_in_pieces_that_are_messages(asked):
         assert [bool(kv.value) for kv in whole.kvs] == [kept] * (20 if kept else 19)
 
 
-def test_lists_in_lists_are_counted_together(asked, monkeypatch):
+def test_nested_operations_count_toward_one_limit(asked, monkeypatch):
     read = operation(range=pb.RangeRequest(key=b"a"))
     inner = operation(txn=pb.TxnRequest(success=[read] * 4, failure=[read] * 4))
     txn = pb.TxnRequest(success=[inner] * 4)
@@ -204,7 +204,7 @@ def test_lists_in_lists_are_counted_together(asked, monkeypatch):
     assert asked.begin("Txn", txn) == [rpc_errors.TOO_MANY_OPS]
 
 
-def test_every_member_can_read_how_deep_transactions_are():
+def test_transaction_nesting_is_limited_to_a_parsable_depth():
     txn = pb.TxnRequest()
     for _ in range(key_validation.DEPTH_MAX - 1):
         txn = pb.TxnRequest(success=[operation(txn=txn)])
@@ -215,7 +215,9 @@ def test_every_member_can_read_how_deep_transactions_are():
 
 
 def ask_for_everything(asked, times):
-    """A transaction with many ranges, one in the other."""
+    """
+    Run a transaction with ``times`` ranges over all keys, the last of them nested.
+    """
     everything = operation(range=pb.RangeRequest(**EVERYTHING))
     inner = operation(txn=pb.TxnRequest(success=[everything]))
     txn = pb.TxnRequest(success=[everything] * (times - 1) + [inner])
@@ -229,7 +231,7 @@ def ask_for_everything(asked, times):
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_a_long_transaction_is_answered_in_pieces(asked, monkeypatch):
+def test_large_transaction_response_is_chunked(asked, monkeypatch):
     monkeypatch.setattr(key_responses, "SHORT_BYTES", 100)
     for number in range(20):
         put(asked, b"%d" % number, b"value")
@@ -246,9 +248,7 @@ def test_a_long_transaction_is_answered_in_pieces(asked, monkeypatch):
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_a_transaction_that_asks_for_everything_very_often_is_refused(
-    asked, monkeypatch
-):
+def test_transaction_response_over_the_size_limit_is_rejected(asked, monkeypatch):
     for number in range(20):
         put(asked, b"%d" % number, b"value")
     size = len(ask_for_everything(asked, 5))
@@ -260,7 +260,7 @@ def test_a_transaction_that_asks_for_everything_very_often_is_refused(
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_a_long_deletion_gives_back_what_it_deleted(asked):
+def test_large_delete_returns_all_previous_values(asked):
     for number in range(9):
         put(asked, b"%d" % number, b"value")
     deletion = pb.DeleteRangeRequest(**EVERYTHING, prev_kv=True)
@@ -273,7 +273,7 @@ def test_a_long_deletion_gives_back_what_it_deleted(asked):
     assert [kv.key for kv in answer.prev_kvs] == [b"%d" % number for number in range(9)]
 
 
-def test_a_physical_compaction_is_answered_when_all_is_forgotten(asked):
+def test_physical_compaction_responds_after_history_is_freed(asked):
     for _ in range(600):
         put(asked, b"a")
     while asked.v3.publish():
@@ -289,7 +289,7 @@ def test_a_physical_compaction_is_answered_when_all_is_forgotten(asked):
     assert outcome[0].header.revision == 601
 
 
-def test_a_request_that_is_too_large_is_refused_before_the_log(asked):
+def test_oversized_request_is_rejected_without_a_proposal(asked):
     assert put(asked, b"a", b"x" * 1000) is rpc_errors.REQUEST_TOO_LARGE
     assert not asked.member.proposals
 
@@ -318,7 +318,7 @@ def test_unknown_fields_of_a_conditional_put_do_not_reach_the_log(asked, place):
     assert b"new" not in body
 
 
-def test_what_the_member_cannot_do_is_told_in_the_words_of_v3(asked):
+def test_unavailable_member_errors_are_translated_to_v3_errors(asked):
     outcomes = [
         asked.begin("Put", pb.PutRequest(key=b"a")),
         asked.begin("Range", pb.RangeRequest(key=b"a")),
@@ -332,7 +332,7 @@ def test_what_the_member_cannot_do_is_told_in_the_words_of_v3(asked):
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_a_response_that_nobody_waits_for_is_not_made_to_its_end(asked):
+def test_canceling_a_large_response_stops_its_encoding(asked):
     for number in range(50):
         put(asked, b"%d" % number)
     delete = asked.rpcs["/etcdserverpb.KV/DeleteRange"].unary
@@ -345,10 +345,10 @@ def test_a_response_that_nobody_waits_for_is_not_made_to_its_end(asked):
     assert outcomes == [rpc_errors.CANCELED]
     asked.clock.advance(0)
     del response
-    gc.collect()  # an error that nobody has handled is logged now
+    gc.collect()  # logs any unhandled error now
 
 
-def test_a_bug_of_ours_is_not_dressed_up(asked):
+def test_internal_error_is_not_translated_to_an_rpc_error(asked):
     failures = []
     put_ = asked.rpcs["/etcdserverpb.KV/Put"].invoke
     put_(Caller(), pb.PutRequest(key=b"a")).addErrback(failures.append)
@@ -373,7 +373,7 @@ def test_a_long_list_of_keys_is_not_copied_before_it_is_sent(asked):
     assert kept < 100_000
 
 
-def test_long_records_before_the_puts_of_a_transaction_are_not_copied(asked):
+def test_large_prev_kv_in_a_transaction_is_not_copied(asked):
     body = pb.Request(put=pb.PutRequest(key=b"a", value=bytes(600_000)))
     asked.v3.apply(index=1, time_ns=0, body=body.SerializeToString())
     put_ = operation(put=pb.PutRequest(key=b"a", prev_kv=True))
@@ -392,7 +392,9 @@ def test_long_records_before_the_puts_of_a_transaction_are_not_copied(asked):
 
 @pytest.fixture
 def greedy(asked, monkeypatch):
-    """Asks, from an address, for a transaction that looks at many keys and changes nothing."""
+    """
+    Return a function that sends a transaction that scans many keys and writes nothing.
+    """
     for number in range(9):
         put(asked, b"%d" % number)
     monkeypatch.setattr(keys, "CONCURRENT_TXN_KEYS_MAX", 8)
@@ -407,7 +409,7 @@ def greedy(asked, monkeypatch):
     return ask
 
 
-def test_what_others_write_comes_between_long_transactions(asked, greedy):
+def test_other_writes_run_between_expensive_transactions(asked, greedy):
     answers = [greedy(address) for address in "aaaab"]
     written = []
     for _ in answers:
@@ -420,7 +422,7 @@ def test_what_others_write_comes_between_long_transactions(asked, greedy):
     assert all(answer.called for answer in answers)
 
 
-def test_a_long_transaction_keeps_its_turn_when_its_client_has_gone(asked, greedy):
+def test_expensive_transaction_keeps_its_permit_after_cancellation(asked, greedy):
     for _ in range(9):
         answer = greedy("a")
         answer.addErrback(lambda failure: failure.trap(CancelledError))
@@ -433,7 +435,7 @@ def test_a_long_transaction_keeps_its_turn_when_its_client_has_gone(asked, greed
     assert len(asked.member.proposals) == 1
 
 
-def test_a_long_transaction_may_fail_when_its_client_has_gone(asked, greedy):
+def test_failure_of_a_canceled_expensive_transaction_is_handled(asked, greedy):
     answer = greedy("a")
     answer.addErrback(lambda failure: failure.trap(CancelledError))
     answer.cancel()
@@ -442,7 +444,7 @@ def test_a_long_transaction_may_fail_when_its_client_has_gone(asked, greedy):
     assert not isinstance(waiting.result, Failure)
 
 
-def test_a_long_transaction_that_is_too_large_leaves_its_turn(asked, greedy):
+def test_oversized_expensive_transaction_releases_its_permit(asked, greedy):
     failures = []
     long = pb.Compare(key=b"x", target="VALUE", value=bytes(2 << 20))
     greedy("a", long).addErrback(failures.append)
@@ -452,7 +454,7 @@ def test_a_long_transaction_that_is_too_large_leaves_its_turn(asked, greedy):
     assert failures[0].value.refusal == rpc_errors.REQUEST_TOO_LARGE
 
 
-def test_a_long_transaction_that_fails_leaves_its_turn(asked, greedy):
+def test_failed_expensive_transaction_releases_its_permit(asked, greedy):
     lost = greedy("a")
     lost.addErrback(lambda failure: failure.trap(RequestRejected))
     greedy("b")

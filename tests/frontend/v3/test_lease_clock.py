@@ -1,4 +1,4 @@
-"""The clock of leases: when they end, when they may be renewed, elections, checkpoints."""
+"""The leader's lease clock: expiry, renewal, elections and checkpoints."""
 
 from operator import sub
 
@@ -39,7 +39,7 @@ def counting(member=None, *, leads=True, checkpoints=False, **options):
 
 
 def result(coroutine):
-    """The value of what needs no time, or the exception."""
+    """Return the result or exception of a coroutine that completes synchronously."""
     got = []
     Deferred.fromCoroutine(coroutine).addBoth(got.append)
     return getattr(got[0], "value", got[0])
@@ -57,7 +57,7 @@ def left(member, lease_id):
     return result(member.times.remaining([lease_id]))[0]
 
 
-def test_a_lease_ends_soon_after_its_time_and_never_before():
+def test_lease_expires_soon_after_its_ttl_and_never_before():
     member = counting()
     member.grant(7, 5)
     member.run(4.9)
@@ -66,8 +66,11 @@ def test_a_lease_ends_soon_after_its_time_and_never_before():
     assert 7 not in member.machine.leases
 
 
-def test_t05_leases_end_whoever_may_write():
-    """The leader needs no user to revoke them, nor for its checkpoints."""
+def test_expiry_and_checkpoints_need_no_user():
+    """
+    The leader marks these requests as internal, so they work with authentication
+    enabled.
+    """
     member = counting(checkpoints=True)
     member.grant(7, 5)
     member.grant(8, 1000)
@@ -79,7 +82,7 @@ def test_t05_leases_end_whoever_may_write():
     assert all(each.requester.is_member for each in requests)
 
 
-def test_a_renewed_lease_gets_its_full_time_again():
+def test_renewal_restores_the_full_ttl():
     member = counting()
     member.grant(7, 5)
     for _ in range(10):
@@ -92,7 +95,7 @@ def test_a_renewed_lease_gets_its_full_time_again():
     assert left(member, 7) == UNKNOWN
 
 
-def test_a_member_that_does_not_lead_counts_nothing_and_remembers_nothing():
+def test_follower_neither_tracks_nor_renews_leases():
     member = counting(leads=False)
     member.grant(7, 2)
     member.run(10)
@@ -101,7 +104,7 @@ def test_a_member_that_does_not_lead_counts_nothing_and_remembers_nothing():
     assert isinstance(renew(member, 7), PeerError)
 
 
-def test_the_soonest_are_revoked_first_and_a_thousand_a_second_at_most():
+def test_leases_are_revoked_in_deadline_order_at_1000_per_second():
     member = counting()
     for lease_id in range(3000):
         member.grant(lease_id + 1, 10 if lease_id % 2 else 11)
@@ -119,11 +122,12 @@ def test_the_soonest_are_revoked_first_and_a_thousand_a_second_at_most():
     assert all(each.ID % 2 == 1 for each in revoked[1500:])
 
 
-def test_t25_a_revoke_that_is_lost_is_tried_again_and_no_time_is_negative():
+def test_lost_revocation_is_retried_and_ttl_is_never_negative():
     member = counting()
     member.grant(7, 2)
     member.run(1)
-    real, member.submit_as_leader = member.submit_as_leader, lambda *_: True  # lost
+    # drops proposals
+    real, member.submit_as_leader = member.submit_as_leader, lambda *_: True
     member.run(2)
     assert left(member, 7) == 0
     assert renew(member, 7) == [RETRY_LATER]
@@ -135,7 +139,7 @@ def test_t25_a_revoke_that_is_lost_is_tried_again_and_no_time_is_negative():
     assert len(member.requests("lease_revoke")) == 1
 
 
-def test_without_a_quorum_nothing_ends_and_nothing_is_renewed():
+def test_leases_neither_expire_nor_renew_without_a_quorum():
     member = counting()
     member.grant(7, 2)
     member.quorum = False
@@ -147,7 +151,7 @@ def test_without_a_quorum_nothing_ends_and_nothing_is_renewed():
     assert 7 not in member.machine.leases
 
 
-def test_a_new_leader_gives_each_lease_its_full_time_and_an_election_timeout():
+def test_new_leader_restarts_leases_at_ttl_plus_election_timeout():
     member = counting(leads=False, election_timeout=2000)
     member.grant(7, 5)
     member.run(4)
@@ -159,7 +163,7 @@ def test_a_new_leader_gives_each_lease_its_full_time_and_an_election_timeout():
     assert 7 not in member.machine.leases
 
 
-def test_a_lease_is_renewed_before_the_new_leader_has_placed_it():
+def test_lease_can_be_renewed_before_a_new_leader_computes_its_deadline():
     member = counting(leads=False)
     member.grant(7, 5)
     member.grant(8, 5)
@@ -171,13 +175,13 @@ def test_a_lease_is_renewed_before_the_new_leader_has_placed_it():
     assert ids(member) == [7]
 
 
-def test_t22_a_leader_that_stood_still_asks_before_it_renews_or_revokes():
+def test_paused_leader_confirms_leadership_before_renewing_or_revoking():
     member = counting()
     member.grant(7, 5)
     renew(member, 7)
     reads = member.reads
     renew(member, 7)
-    assert member.reads == reads + 1  # what was confirmed a moment ago may be over
+    assert member.reads == reads + 1  # a confirmation is never reused
 
     # The process stops for 10 s; another member leads, and keeps the lease alive.
     def deposed():
@@ -215,7 +219,7 @@ def test_a_renewal_that_arrived_in_time_survives_a_slow_confirmation():
     assert member.requests("lease_revoke") == []
 
 
-def test_time_in_which_the_process_stood_still_does_not_count():
+def test_process_pause_does_not_count_against_leases():
     member = counting()
     member.grant(7, 5)
     member.run(1)
@@ -343,7 +347,7 @@ def test_a_new_leader_honors_an_unapplied_clearing_of_a_checkpoint():
 
 
 def change_leader(prepare=lambda old: None, *, transfer=True, terms=1):
-    """Two members have lease 7 with 20 of its 60 seconds left; the second takes over."""
+    """Change the leader while lease 7 has 20 of its 60 seconds left."""
     old = counting()
     new = counting(FakeMember(clock=old.clock), leads=False)
     new.lead(is_leader=False)
@@ -382,7 +386,7 @@ def grant_again_without_applying(old):
         {"prepare": lambda old: renew(old, 7)},
     ],
 )
-def test_a_lease_keeps_its_full_ttl_unless_the_former_leader_knows_better(how):
+def test_lease_keeps_full_ttl_without_a_valid_transferred_deadline(how):
     _, new = change_leader(**how)
     new.run(0.2)
     assert left(new, 7) == 60
@@ -405,7 +409,7 @@ def test_a_former_leader_frees_its_deadlines_eventually():
     assert old.times._freed == []
 
 
-def test_another_term_is_another_leadership_even_if_nobody_tells():
+def test_term_change_without_notification_restarts_leases():
     member = counting()
     member.grant(7, 5)
     member.run(4)
@@ -415,7 +419,7 @@ def test_another_term_is_another_leadership_even_if_nobody_tells():
     assert left(member, 7) in {5, 6}
 
 
-def test_t23_after_a_revoke_no_keep_alive_succeeds():
+def test_keep_alive_never_succeeds_after_a_revocation():
     member = counting()
     for lease_id in range(1, 10_001):
         member.grant(lease_id, 60)
@@ -427,7 +431,7 @@ def test_t23_after_a_revoke_no_keep_alive_succeeds():
         member.held = False
 
 
-def test_a_revoke_amid_a_renewal_wins():
+def test_revocation_during_a_renewal_takes_precedence():
     member = counting(checkpoints=True)
     member.grant(7, 1000)
     member.run(301)
@@ -440,7 +444,7 @@ def test_a_revoke_amid_a_renewal_wins():
     assert got == [[NOT_FOUND]]
 
 
-def test_t24_a_lease_that_was_just_granted_elsewhere_is_found():
+def test_lease_just_granted_via_another_member_can_be_renewed():
     member = counting()
     renew(member)
     member.held = True
@@ -449,7 +453,7 @@ def test_t24_a_lease_that_was_just_granted_elsewhere_is_found():
     assert renew(member, 7) == [60]
 
 
-def test_t26_checkpoints_survive_changes_of_the_leader():
+def test_checkpoints_survive_leader_changes():
     member = counting(checkpoints=True)
     member.grant(7, 1000)
     member.grant(8, 200)  # too short for a checkpoint
@@ -463,8 +467,10 @@ def test_t26_checkpoints_survive_changes_of_the_leader():
 
 
 @pytest.mark.parametrize("first_end", [298.0, 298.1, 298.2, 298.3, 298.4])
-def test_slow_checks_of_leases_that_end_do_not_keep_a_checkpoint_out(first_end):
-    """Each check takes five ticks, so that all of them begin at the same one of five."""
+def test_slow_expiry_checks_do_not_starve_checkpoints(first_end):
+    """
+    Each check takes five ticks, so all checks start in the same phase of the cycle.
+    """
     member = counting(checkpoints=True, election_timeout=5000)
     member.grant(7, 1000)
     member.confirm_leadership = lambda: deferLater(member.clock, 0.45, int)
@@ -477,7 +483,7 @@ def test_slow_checks_of_leases_that_end_do_not_keep_a_checkpoint_out(first_end):
     assert member.machine.leases[7].remaining
 
 
-def test_a_renewal_clears_the_checkpoint_before_it_is_answered():
+def test_renewal_clears_the_checkpoint_before_responding():
     member = counting(checkpoints=True)
     member.grant(7, 1000)
     member.run(301)
@@ -494,7 +500,7 @@ def test_a_renewal_clears_the_checkpoint_before_it_is_answered():
     assert left(member, 7) == 1001
 
 
-def test_a_checkpoint_on_its_way_is_cleared_too():
+def test_renewal_also_clears_an_uncommitted_checkpoint():
     member = counting(checkpoints=True)
     member.grant(7, 1000)
     member.run(299)
@@ -510,7 +516,7 @@ def test_a_checkpoint_on_its_way_is_cleared_too():
     assert member.machine.leases[7].remaining == 0
 
 
-def test_checkpoints_that_cannot_be_cleared_are_no_endless_loop():
+def test_renewal_does_not_loop_if_its_checkpoint_cannot_be_cleared():
     member = counting()
     member.grant(7, 1000)
     member.machine.leases[7].remaining = 5
@@ -518,8 +524,8 @@ def test_checkpoints_that_cannot_be_cleared_are_no_endless_loop():
     assert renew(member, 7) == [RETRY_LATER]
 
 
-def test_a_checkpoint_that_cannot_be_cleared_costs_neither_its_lease_nor_others():
-    """As when too many requests wait, or the disk is full."""
+def test_failure_to_clear_a_checkpoint_does_not_expire_any_lease():
+    """This happens when too many requests are queued, or the disk is full."""
     member = counting(checkpoints=True)
     for lease_id, ttl in ((7, 400), (8, 60)):
         member.grant(lease_id, ttl)
@@ -544,7 +550,7 @@ def test_checkpoints_are_off_by_default():
     assert member.requests("lease_checkpoint") == []
 
 
-def test_many_checkpoints_take_several_entries():
+def test_many_checkpoints_are_split_across_log_entries():
     member = counting(checkpoints=True)
     for lease_id in range(1, 2501):
         member.grant(lease_id, 1000)
@@ -554,7 +560,7 @@ def test_many_checkpoints_take_several_entries():
     assert all(lease.remaining for lease in member.machine.leases.values())
 
 
-def test_after_an_election_few_leases_end_in_one_second():
+def test_lease_expiries_are_spread_out_after_an_election():
     member = counting(leads=False)
     for lease_id in range(1, 5001):
         member.grant(lease_id, 10)
@@ -565,11 +571,11 @@ def test_after_an_election_few_leases_end_in_one_second():
         ended = before - len(member.machine.leases)
         assert ended <= (
             0 if second < 10 else EXPIRIES_PER_SECOND_MAX + 100
-        )  # and one tick's
+        )  # allow one extra tick
     assert len(member.machine.leases) == 0
 
 
-def test_t27_negative_ids_are_ids():
+def test_negative_lease_ids_are_renewed_and_expired():
     member = counting()
     member.grant(-1, 5)
     member.grant(-(2**63), 6)
@@ -585,7 +591,7 @@ def test_t27_negative_ids_are_ids():
     ]
 
 
-def test_a_fault_is_logged_and_the_clock_goes_on(logged_failures):
+def test_lease_timer_logs_an_internal_error_and_continues(logged_failures):
     member = counting()
     member.grant(7, 2)
     place = member.times._schedule_batch
@@ -598,7 +604,7 @@ def test_a_fault_is_logged_and_the_clock_goes_on(logged_failures):
     assert 7 not in member.machine.leases
 
 
-def test_a_stopped_clock_counts_no_more():
+def test_stopped_lease_clock_expires_nothing():
     member = counting()
     member.grant(7, 2)
     member.times.stop()
@@ -608,7 +614,7 @@ def test_a_stopped_clock_counts_no_more():
 
 
 @pytest.mark.parametrize("leads", [False, True])
-def test_t40_leases_that_are_revoked_leave_nothing_behind(leads):
+def test_revoked_leases_leave_no_state_behind(leads):
     member = counting(leads=leads)
     for start in range(0, 100_000, 5_000):
         for lease_id in range(start + 1, start + 5_001):
@@ -634,7 +640,7 @@ MANY = 300_000
 
 
 @pytest.mark.slow
-def test_many_leases_cost_a_new_leader_no_long_turn():
+def test_many_leases_do_not_block_a_new_leaders_reactor():
     def run(turn):
         member = counting(leads=False)
         for lease_id in range(MANY):
@@ -652,7 +658,7 @@ def test_many_leases_cost_a_new_leader_no_long_turn():
     assert longest_turn_ms(run) < TURN_MAX_MS
 
 
-def test_deadlines_in_order():
+def test_lease_deadlines_are_sorted_paged_and_freed():
     deadlines = LeaseDeadlines()
     for lease_id, seconds in ((3, 2.5), (1, 2.5), (2, 1.25), (4, 9.0)):
         deadlines.set(lease_id, seconds)
@@ -675,7 +681,7 @@ def test_deadlines_in_order():
     assert LeaseDeadlines().due(9, 9) == []
 
 
-def test_a_spread_is_never_early_and_never_crowded():
+def test_spread_deadlines_are_never_early_and_respect_the_rate_limit():
     spread = DeadlineSpreader()
     placed = [(wanted, spread.schedule(wanted)) for wanted in [5.5, 6.25, 5.0] * 2000]
     assert all(wanted <= at for wanted, at in placed)

@@ -84,7 +84,7 @@ class Service:
             raise RequestRejected(self.refusal)
 
     def call(self, method, request):
-        """The decoded response; the refusal if it is refused."""
+        """Call a method, and return its decoded response or its error."""
         rpc, answer = self.begin(method, request)
         got = []
         answer.addErrback(lambda failure: failure.value).addCallback(got.append)
@@ -123,7 +123,7 @@ def service():
 # -- grant and revoke ----------------------------------------------------------------
 
 
-def test_no_lease_is_granted_for_which_there_is_no_room():
+def test_grant_is_rejected_when_the_quota_is_full():
     service = Service()
     service.is_full = True
     assert service.grant(60) == rpc_errors.NO_SPACE
@@ -131,7 +131,7 @@ def test_no_lease_is_granted_for_which_there_is_no_room():
     assert service.grant(60).TTL == 60
 
 
-def test_a_grant_answers_with_the_id_and_the_time(service):
+def test_grant_returns_the_lease_id_and_ttl(service):
     response = service.grant(60, 7)
     assert (response.ID, response.TTL, response.error) == (7, 60, "")
     header = response.header
@@ -139,18 +139,18 @@ def test_a_grant_answers_with_the_id_and_the_time(service):
     assert header.raft_term == 2
 
 
-def test_a_lease_without_an_id_gets_one_that_is_free(service):
+def test_grant_without_an_id_assigns_an_unused_one(service):
     assert service.grant(60).ID == 5
     assert service.grant(60).ID == 6
 
 
 @pytest.mark.parametrize("ttl", [1, 0, -5, -(2**63)])
-def test_a_short_time_is_raised_to_the_minimum(service, ttl):
+def test_short_ttl_is_raised_to_the_minimum(service, ttl):
     assert service.grant(ttl, 7).TTL == 2
     assert Service(election_timeout=5000).grant(ttl, 7).TTL == 8
 
 
-def test_grants_that_are_refused(service):
+def test_grant_fails_for_huge_ttl_duplicate_id_or_no_quorum(service):
     assert service.grant(9_000_000_000, 7).TTL == 9_000_000_000
     assert service.grant(9_000_000_001, 8) is rpc_errors.LEASE_TTL_TOO_LARGE
     assert service.grant(60, 7) is rpc_errors.LEASE_EXIST
@@ -164,7 +164,7 @@ def test_a_negative_id_is_accepted(service):
     assert outlet.ttls == [(-7, 60)]
 
 
-def test_a_revoke_ends_a_lease_once(service):
+def test_second_revoke_of_a_lease_returns_not_found(service):
     service.grant(60, 7)
     service.machine.leases[7].keys.put(b"key", None)
     response = service.call("LeaseRevoke", LeaseRevokeRequest(ID=7))
@@ -184,7 +184,7 @@ def keep_alive(service, *lease_ids):
     return stream, outlet
 
 
-def test_keep_alives_are_answered_in_order_with_the_full_time(service):
+def test_keep_alive_responses_are_in_order_with_the_full_ttl(service):
     service.grant(60, 7)
     service.grant(30, 8)
     service.member.run(10)
@@ -193,7 +193,7 @@ def test_keep_alives_are_answered_in_order_with_the_full_time(service):
     assert outlet.responses[0].header.member_id == 1
 
 
-def test_those_of_one_turn_travel_together(service):
+def test_keep_alives_in_one_iteration_are_batched(service):
     asked = []
     ask = service.member.call_leader
     service.member.call_leader = lambda kind, body: (
@@ -216,7 +216,7 @@ def test_the_revision_in_the_header_is_from_before_the_renewal(service):
     assert outlet.responses[0].header.revision == 1
 
 
-def test_an_expired_lease_is_answered_when_its_keys_are_gone(service):
+def test_expired_lease_reports_ttl_zero_only_after_revocation(service):
     service.grant(2, 7)
     service.grant(60, 8)
     real, service.member.submit_as_leader = (
@@ -232,7 +232,7 @@ def test_an_expired_lease_is_answered_when_its_keys_are_gone(service):
     assert outlet.ttls == [(7, 0), (8, 60)]
 
 
-def test_one_whose_keys_do_not_go_ends_the_stream(service):
+def test_keep_alive_times_out_if_expired_lease_is_never_revoked(service):
     service.grant(2, 7)
     service.member.submit_as_leader = lambda *_: False
     service.member.run(2.5)
@@ -241,7 +241,7 @@ def test_one_whose_keys_do_not_go_ends_the_stream(service):
     assert outlet.ends == [rpc_errors.TIMEOUT]
 
 
-def test_what_waited_for_others_promises_no_time_that_has_passed(service):
+def test_delayed_keep_alive_response_deducts_elapsed_time(service):
     for lease_id, ttl in ((7, 2), (8, 60), (9, 3)):
         service.grant(ttl, lease_id)
     real, service.member.submit_as_leader = (
@@ -257,7 +257,7 @@ def test_what_waited_for_others_promises_no_time_that_has_passed(service):
     assert list(service.machine.leases) == [8]
 
 
-def test_a_half_closed_stream_ends_behind_its_last_response(service):
+def test_half_closed_stream_ends_after_its_last_response(service):
     service.grant(60, 7)
     stream, outlet = service.open()
     stream.received(alive(7))
@@ -271,7 +271,7 @@ def test_a_half_closed_stream_ends_behind_its_last_response(service):
     assert outlet.ends == [None]
 
 
-def test_without_an_answer_of_the_leader_the_stream_ends_with_the_reason(service):
+def test_keep_alive_stream_fails_when_there_is_no_leader(service):
     no_leader = Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False)
     service.member.call_leader = lambda *_: fail(no_leader)
     stream, outlet = keep_alive(service, 7, 8)
@@ -281,8 +281,10 @@ def test_without_an_answer_of_the_leader_the_stream_ends_with_the_reason(service
     assert outlet.ends == [rpc_errors.NO_LEADER]
 
 
-def test_a_fault_of_ours_is_logged_and_ends_the_stream(service, logged_failures):
-    service.member.call_leader = lambda *_: succeed(b"")  # an answer for no lease
+def test_internal_error_is_logged_and_ends_the_keep_alive_stream(
+    service, logged_failures
+):
+    service.member.call_leader = lambda *_: succeed(b"")  # an empty result list
     _, outlet = keep_alive(service, 7)
     assert outlet.ends[0].status is Status.INTERNAL
     assert {failure.type for failure in logged_failures} == {PeerError}
@@ -304,7 +306,7 @@ def test_a_stopped_stream_sends_nothing_more(service):
     assert outlet.ends == []
 
 
-def test_a_stream_has_a_limit_of_keep_alives_without_a_response(service):
+def test_pending_keep_alives_per_stream_are_limited(service):
     stream, outlet = service.open()
     for number in range(PENDING_MAX - 1):
         assert stream.received(alive(number + 1)) is None
@@ -316,7 +318,7 @@ def test_a_stream_has_a_limit_of_keep_alives_without_a_response(service):
     assert len(outlet.responses) == PENDING_MAX
 
 
-def test_a_client_that_reads_nothing_is_not_read_either(service):
+def test_blocked_client_is_not_read_from(service):
     stream, outlet = service.open()
     outlet.blocked = True
     room = stream.received(alive(7))
@@ -328,10 +330,10 @@ def test_a_client_that_reads_nothing_is_not_read_either(service):
     assert room.called
 
 
-# -- what is left of them ------------------------------------------------------------
+# -- Remaining TTL and lease lists -----------------------------------------------------
 
 
-def test_the_time_to_live_is_in_whole_seconds_rounded_down(service):
+def test_remaining_ttl_is_rounded_down_to_whole_seconds(service):
     service.grant(60, 7)
     service.member.run(1.5)
     response = service.call("LeaseTimeToLive", LeaseTimeToLiveRequest(ID=7))
@@ -339,7 +341,7 @@ def test_the_time_to_live_is_in_whole_seconds_rounded_down(service):
     assert list(response.keys) == []
 
 
-def test_the_keys_are_sorted_and_may_be_many(service):
+def test_time_to_live_returns_many_attached_keys_in_order(service):
     service.grant(60, 7)
     keys = [b"%06d" % number for number in range(20_000)]
     for key in (b"b", b"a", *keys):
@@ -354,12 +356,12 @@ def test_the_keys_are_sorted_and_may_be_many(service):
     assert list(response.keys) == [b"k"]
 
 
-def test_an_unknown_lease_has_minus_one_second_and_no_error(service):
+def test_unknown_lease_has_ttl_minus_one_and_no_error(service):
     response = service.call("LeaseTimeToLive", LeaseTimeToLiveRequest(ID=7))
     assert (response.ID, response.TTL, response.grantedTTL) == (7, -1, 0)
 
 
-def test_a_lease_that_ends_amid_the_question_is_gone(service):
+def test_lease_that_expires_during_a_ttl_query_has_ttl_minus_one(service):
     service.grant(60, 7)
     service.member.read_index = lambda: succeed(service.machine.leases.clear())
     request = LeaseTimeToLiveRequest(ID=7, keys=True)
@@ -367,7 +369,7 @@ def test_a_lease_that_ends_amid_the_question_is_gone(service):
     assert service.call("LeaseTimeToLive", request).TTL == -1
 
 
-def test_leases_are_listed_soonest_first(service):
+def test_leases_are_listed_in_deadline_order(service):
     for lease_id, ttl in ((1, 30), (-2, 10), (3, 20)):
         service.grant(ttl, lease_id)
     service.member.run(0.1)
@@ -378,14 +380,14 @@ def test_leases_are_listed_soonest_first(service):
     assert sorted(each.ID for each in response.leases) == [-2, 1, 3]
 
 
-def test_the_keys_of_a_lease_are_for_those_who_may_read_them(service):
+def test_listing_a_leases_keys_requires_read_permission(service):
     service.grant(60, 7)
     service.refusal = rpc_errors.PERMISSION_DENIED
     asked = LeaseTimeToLiveRequest(ID=7, keys=True)
     assert service.call("LeaseTimeToLive", asked) is rpc_errors.PERMISSION_DENIED
 
 
-def test_leases_are_listed_for_those_who_may_read_all_their_keys(service):
+def test_listing_leases_requires_read_permission_for_all_their_keys(service):
     def check_leases(principal):
         assert principal == ANN
         yield
@@ -397,7 +399,7 @@ def test_leases_are_listed_for_those_who_may_read_all_their_keys(service):
     assert service.call("LeaseLeases", request) is rpc_errors.PERMISSION_DENIED
 
 
-def test_a_long_list_comes_in_pieces(service):
+def test_large_lease_list_is_chunked(service):
     ids = [number * 2**40 - 2**60 for number in range(1, 30_001)]
     for lease_id in ids:
         service.member.grant(lease_id, 60)
@@ -405,10 +407,10 @@ def test_a_long_list_comes_in_pieces(service):
     assert [each.ID for each in response.leases] == ids
 
 
-# -- its parts -----------------------------------------------------------------------
+# -- Batching --------------------------------------------------------------------------
 
 
-def test_leases_that_wait_for_the_leader_are_limited(service, monkeypatch):
+def test_renewal_queue_rejects_requests_when_full(service, monkeypatch):
     monkeypatch.setattr("kvd.frontend.v3.lease_batcher.WAITING_MAX", 2)
     numbers = LeaseRequestBatcher(service.context, "lease-renew")
     answers = [numbers.ask(7), numbers.ask(7)]
@@ -419,7 +421,7 @@ def test_leases_that_wait_for_the_leader_are_limited(service, monkeypatch):
     assert [answer.result for answer in answers] == [0, 0]
 
 
-def test_a_keep_alive_is_answered_in_the_turn_in_which_it_comes(service):
+def test_keep_alive_is_served_in_the_same_reactor_iteration(service):
     rpc = service.rpcs["/etcdserverpb.Lease/LeaseKeepAlive"]
     outlet = Outlet(rpc)
     stream = rpc.open(Caller(), outlet)
@@ -427,7 +429,7 @@ def test_a_keep_alive_is_answered_in_the_turn_in_which_it_comes(service):
     assert outlet.ttls == [(7, 0)]
 
 
-def test_what_comes_with_an_answer_waits_for_the_next_turn(service):
+def test_renewal_queued_by_a_result_waits_for_the_next_iteration(service):
     numbers = LeaseRequestBatcher(service.context, "lease-renew")
     answers = []
 
@@ -441,7 +443,7 @@ def test_what_comes_with_an_answer_waits_for_the_next_turn(service):
     assert answers == [0, 0]
 
 
-def test_streams_have_one_keep_alive_each_while_very_many_wait(service, monkeypatch):
+def test_busy_renewal_queue_limits_each_stream_to_one_keep_alive(service, monkeypatch):
     monkeypatch.setattr("kvd.frontend.v3.lease_batcher.BUSY_COUNT", 3)
     rpc = service.rpcs["/etcdserverpb.Lease/LeaseKeepAlive"]
     outlets = [Outlet(rpc), Outlet(rpc)]
@@ -457,12 +459,12 @@ def test_streams_have_one_keep_alive_each_while_very_many_wait(service, monkeypa
 
 
 @pytest.mark.parametrize("data", [b"1234567", bytes(8 * (IDS_MAX + 1))])
-def test_what_is_no_list_of_numbers_is_the_other_members_fault(data):
+def test_malformed_number_list_raises_peer_error(data):
     with pytest.raises(PeerError):
         decode_numbers(data)
 
 
-def test_sizes_are_those_of_protobuf():
+def test_varint_size_matches_protobuf():
     for number in (0, 1, 127, 128, 2**14 - 1, 2**14, 2**56, 2**63 - 1, -1, -(2**63)):
         encoded = LeaseTimeToLiveResponse(ID=number).SerializeToString()
         assert len(encoded) == (1 + varint_size(number) if number else 0)

@@ -1,4 +1,4 @@
-"""Locks and elections, on a store of a few keys."""
+"""The Lock and Election services, tested on a fake store."""
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -25,7 +25,7 @@ CALLER = Caller(metadata={"token": b"x"})
 
 
 class Calls:
-    """Calls of both services, and what became of them."""
+    """Makes lock and election calls, and records their outcomes."""
 
     def __init__(self):
         self.store = SmallStore()
@@ -37,7 +37,7 @@ class Calls:
         }
 
     def begin(self, path, request):
-        """A call's result: a message, a refusal, or nothing yet."""
+        """Start a call, and return an object that will hold its response or error."""
         outcome = Outcome()
         outcome.calling = self.rpcs[path].unary(CALLER, request)
         kind = self.rpcs[path].method.response
@@ -78,7 +78,7 @@ class Outcome:
 
 
 class Observer:
-    """The client of an observation."""
+    """A fake client of an Observe call."""
 
     def __init__(self):
         self.told = []
@@ -116,30 +116,30 @@ def test_a_lock_belongs_to_the_oldest_key(calls):
     assert not calls.store.watches
 
 
-def test_the_same_lease_has_the_same_lock_at_once(calls):
+def test_lock_is_reentrant_for_the_same_lease(calls):
     calls.lock(7)
     calls.lock(8)
     assert calls.lock(7).result.key == b"a/7"
 
 
 def test_a_client_without_a_lease_is_granted_one(calls):
-    assert calls.lock(0).result.key == b"a/a0"  # 160: 60 seconds in this store
+    assert calls.lock(0).result.key == b"a/a0"  # the fake store's ID for a TTL of 60
     assert calls.store.records[b"a/a0"].lease == 160
 
 
-def test_a_lock_waits_for_older_keys_only_in_its_own_line(calls):
+def test_lock_waits_only_for_older_keys_under_its_own_prefix(calls):
     calls.lock(7, b"a/b")
     assert calls.lock(7, b"b").result
     assert calls.lock(8, b"a").result is None, "a/b lies in the line of a, as in etcd"
 
 
-def test_an_unknown_lease_is_refused_without_its_status(calls):
+def test_lock_with_unknown_lease_fails_with_status_unknown(calls):
     refusal = calls.lock(99).refusal
     assert refusal.text == LEASE_NOT_FOUND.text
     assert refusal.status == Status.UNKNOWN
 
 
-def test_a_lock_whose_lease_ends_while_it_waits_is_not_owned(calls):
+def test_lock_fails_if_its_lease_expires_while_waiting(calls):
     calls.lock(7)
     waiting = calls.lock(8)
     calls.store.delete(b"a/8")
@@ -148,7 +148,7 @@ def test_a_lock_whose_lease_ends_while_it_waits_is_not_owned(calls):
     assert waiting.refusal.text == LOCK_SESSION_EXPIRED.text
 
 
-def test_a_client_that_gives_up_leaves_the_line(calls):
+def test_canceled_lock_request_leaves_the_queue(calls):
     calls.lock(7)
     second, third = calls.lock(8), calls.lock(9)
     second.calling.cancel()
@@ -160,7 +160,7 @@ def test_a_client_that_gives_up_leaves_the_line(calls):
     assert not calls.store.watches
 
 
-def test_a_lock_survives_a_compaction_of_what_it_waits_for(calls):
+def test_waiting_lock_survives_compaction_of_its_watch(calls):
     calls.lock(7)
     second = calls.lock(8)
     (watch,) = calls.store.watches
@@ -172,7 +172,7 @@ def test_a_lock_survives_a_compaction_of_what_it_waits_for(calls):
 
 
 @pytest.mark.parametrize("end", ["refused", "ended"])
-def test_a_watch_that_ends_ends_the_lock(calls, end):
+def test_lock_fails_if_its_watch_fails(calls, end):
     calls.lock(7)
     second = calls.lock(8)
     (watch,) = calls.store.watches
@@ -186,7 +186,7 @@ def test_a_watch_that_ends_ends_the_lock(calls, end):
     assert list(calls.store.records) == [b"a/7"]
 
 
-def test_the_identity_of_the_client_goes_with_every_call(calls):
+def test_lock_makes_its_internal_calls_as_the_client(calls):
     calls.lock(7)
     calls.lock(8)
     assert set(calls.store.callers) == {CALLER}
@@ -204,7 +204,7 @@ def test_unlock_deletes_the_key(calls):
 # -- elections ----------------------------------------------------------------------------
 
 
-def test_a_campaign_ends_with_leadership(calls):
+def test_campaign_returns_once_the_candidate_is_leader(calls):
     leader = calls.campaign(7).result.leader
     assert leader == pb.LeaderKey(name=b"e", key=b"e/7", rev=2, lease=7)
     second = calls.campaign(8, b"2")
@@ -232,11 +232,11 @@ def test_only_the_leader_proclaims(calls):
 
 
 @pytest.mark.parametrize("name", ["Proclaim", "Resign"])
-def test_a_request_without_a_leader_is_refused(calls, name):
+def test_proclaim_and_resign_require_a_leader_key(calls, name):
     assert calls.ask(name).refusal == ELECTION_NO_KEY
 
 
-def test_an_observer_hears_of_every_leader_and_value(calls):
+def test_observer_receives_every_leader_and_value(calls):
     observer = calls.observe()
     assert not observer.told
     leader = calls.campaign(7).result.leader
@@ -252,7 +252,7 @@ def test_an_observer_hears_of_every_leader_and_value(calls):
     assert not calls.store.watches
 
 
-def test_an_observer_that_does_not_read_holds_no_events(calls):
+def test_blocked_observer_applies_backpressure_to_its_watch(calls):
     calls.campaign(7)
     observer = calls.observe()
     observer.blocked = True
@@ -281,7 +281,7 @@ def test_observers_share_a_long_value(calls):
     assert pb.LeaderResponse.FromString(b"".join(first)).kv.value == value
 
 
-def test_an_observation_ends_with_what_it_failed_with(calls, logged_failures):
+def test_observe_call_ends_with_the_underlying_error(calls, logged_failures):
     observer = calls.observe()
     (watch,) = calls.store.watches
     watch.outlet.end(NO_LEADER)
@@ -294,7 +294,7 @@ def test_an_observation_ends_with_what_it_failed_with(calls, logged_failures):
     logged_failures.clear()
 
 
-def test_a_call_that_is_given_up_while_it_joins_asks_no_more(calls):
+def test_lock_canceled_while_joining_makes_no_further_calls(calls):
     calls.store.slow = True
     joining = calls.lock(7)
     assert isinstance(joining.calling, Deferred)

@@ -1,4 +1,4 @@
-"""Long responses, whose lists share a limited memory, and the permits for it."""
+"""The shared memory limit for large responses, and its permits."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ LONG = SHORT_MAX + 1
 
 
 class World:
-    """Responses of one size, of which four have room at one time, two for each client."""
+    """
+    Builds equal-sized responses. The limit allows four in total and two per client.
+    """
 
     def __init__(self):
         self.clock = Clock()
@@ -29,7 +31,7 @@ class World:
         self.made = {}
 
     def ask(self, name, items=LONG, steps=99):
-        """The first letter of a name is the address."""
+        """Request a response. The first letter of ``name`` is the client's address."""
 
         def make():
             for _ in range(steps):
@@ -53,7 +55,7 @@ def world(monkeypatch):
     monkeypatch.setattr(
         long_responses, "RETAINED_BYTES_MAX", 4 * long_responses.ITEM_BYTES * LONG
     )
-    gc.disable()  # nothing waits for it
+    gc.disable()  # permits must not rely on the cycle collector
     yield World()
     gc.enable()
 
@@ -70,7 +72,7 @@ def test_a_long_response_waits_until_others_are_sent(world):
 
 
 @pytest.mark.parametrize("when", ["waiting", "being made", "unsent"])
-def test_a_response_that_is_given_up_leaves_its_room_at_once(world, when):
+def test_canceled_response_releases_its_memory_permit(world, when):
     given_up = [world.ask(f"a{number}") for number in range(40)]
     if when != "waiting":
         world.clock.advance(0)
@@ -88,7 +90,7 @@ def test_a_response_that_is_given_up_leaves_its_room_at_once(world, when):
     assert "a-last" in world.made
 
 
-def test_a_response_that_fails_leaves_its_room_at_once(world):
+def test_failed_response_releases_its_memory_permit(world):
     def fail_later():
         yield from [None] * 9
         raise ZeroDivisionError
@@ -104,7 +106,7 @@ def test_a_response_that_fails_leaves_its_room_at_once(world):
     assert len(failures) == 18
 
 
-def test_a_short_response_waits_for_nobody(world):
+def test_small_response_needs_no_memory_permit(world):
     world.ask("a1")
     world.ask("a2")
     short = world.responses.make(
@@ -115,7 +117,7 @@ def test_a_short_response_waits_for_nobody(world):
     assert short == b"\x12\x01a"
 
 
-def test_a_large_permit_does_not_wait_until_it_is_alone():
+def test_oversized_permit_is_granted_alongside_others():
     clock = Clock()
     permits = Permits(clock, 100)
     given = []
@@ -124,7 +126,7 @@ def test_a_large_permit_does_not_wait_until_it_is_alone():
     assert len(given) == 2
 
 
-def test_a_permit_that_comes_too_late_is_not_lost():
+def test_permit_granted_to_a_canceled_request_is_not_leaked():
     clock = Clock()
     permits = Permits(clock, 1)
     given = []
@@ -132,7 +134,7 @@ def test_a_permit_that_comes_too_late_is_not_lost():
     late = permits.ask("a", 1)
     late.addErrback(lambda failure: failure.trap(CancelledError))
     given.pop().end()
-    clock.callLater(0, late.cancel)  # its turn has come, and it does not know yet
+    clock.callLater(0, late.cancel)  # granted, but not delivered yet
     clock.advance(0)
     permits.ask("a", 1).addCallback(given.append)
     clock.advance(0)

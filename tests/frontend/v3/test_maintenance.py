@@ -1,4 +1,4 @@
-"""The services Maintenance and Health."""
+"""The Maintenance and Health services."""
 
 import pytest
 from twisted.internet.defer import Deferred, succeed
@@ -52,8 +52,8 @@ def test_alarms_are_raised_listed_and_disarmed(asked):
     assert alarm(asked, 2, 5, NOSPACE) == []
 
 
-def test_a_client_cannot_raise_alarms_without_end(asked, monkeypatch):
-    """Each request that is applied looks at all of them."""
+def test_number_of_active_alarms_is_limited(asked, monkeypatch):
+    """Applying any request scans all active alarms."""
     monkeypatch.setattr(machine, "ALARMS_MAX", 2)
     alarm(asked, 1, 1, NOSPACE)
     alarm(asked, 1, 2, NOSPACE)
@@ -63,8 +63,8 @@ def test_a_client_cannot_raise_alarms_without_end(asked, monkeypatch):
     assert alarm(asked, 1, 3, NOSPACE) == [(3, NOSPACE)]
 
 
-def test_an_unknown_action_does_no_harm(asked):
-    """It ends the process of etcd 3.4.23."""
+def test_unknown_alarm_action_or_type_is_rejected(asked):
+    """An unknown action crashes etcd 3.4.23."""
     assert alarm(asked, 7, 5, NOSPACE) == rpc_errors.UNKNOWN_METHOD
     assert alarm(asked, 1, 5, 7).status == Status.INVALID_ARGUMENT
     assert alarm(asked) == []
@@ -87,11 +87,11 @@ def test_status_shows_the_member_and_its_store(asked):
     assert status.errors[0] == "etcdserver: no leader"
 
 
-def test_a_defragmentation_has_nothing_to_do(asked):
+def test_defragment_is_a_no_op(asked):
     assert asked.ask("Defragment", pb.DefragmentRequest()) == pb.DefragmentResponse()
 
 
-def test_hashes_tell_revisions_apart(asked):
+def test_hash_kv_differs_between_revisions(asked):
     put(asked, b"a")
     first = asked.ask("HashKV", pb.HashKVRequest())
     assert first.hash_revision == 2
@@ -105,7 +105,7 @@ def test_hashes_tell_revisions_apart(asked):
     assert future == rpc_errors.FUTURE_REV
 
 
-def test_hashes_are_computed_in_the_turns_of_their_clients(asked):
+def test_hash_requests_are_scheduled_fairly_between_clients(asked):
     put(asked, b"a")
     rpc = asked.rpcs["/etcdserverpb.Maintenance/HashKV"]
     said = []
@@ -116,7 +116,7 @@ def test_hashes_are_computed_in_the_turns_of_their_clients(asked):
     assert said == ["a", "a", "b", "a"]
 
 
-def test_a_hash_that_nobody_waits_for_leaves_its_turn_to_others(asked):
+def test_canceled_hash_request_releases_its_permit(asked):
     rpc = asked.rpcs["/etcdserverpb.Maintenance/HashKV"]
     first = rpc.unary(Caller(), pb.HashKVRequest())
     waiting = rpc.unary(Caller(), pb.HashKVRequest())
@@ -129,7 +129,7 @@ def test_a_hash_that_nobody_waits_for_leaves_its_turn_to_others(asked):
     assert last[0].hash
 
 
-def test_only_the_leader_hands_over_and_only_to_voters(asked):
+def test_move_leader_requires_the_leader_and_a_voter_as_target(asked):
     member = asked.member
     handed: list[int] = []
 
@@ -167,7 +167,7 @@ def test_a_downgrade_is_never_possible(asked):
 # -- health ---------------------------------------------------------------------------
 
 
-def test_a_member_that_answers_is_healthy():
+def test_grpc_health_check_reports_serving():
     rpcs = service_rpcs("grpc.health.v1.Health", Health())
     check = rpcs["/grpc.health.v1.Health/Check"].unary
     serving = pb.HealthCheckResponse(status=1).SerializeToString()
@@ -186,7 +186,7 @@ class Outlet:
 
 
 @pytest.mark.parametrize(("service", "status"), [("", 1), ("x", 3)])
-def test_health_is_watched(service, status):
+def test_grpc_health_watch_sends_the_current_status(service, status):
     outlet = Outlet()
     watch = Health().watch(Caller(), outlet)
     watch.received(pb.HealthCheckRequest(service=service))

@@ -55,7 +55,7 @@ def kv(key, value):
         ),
     ],
 )
-def test_a_message_is_written_as_etcd_does(message, text):
+def test_message_json_matches_etcd(message, text):
     assert message_json(message) == text
     encoded = message.SerializeToString()
     assert response_json(type(message), encoded) == text.encode()
@@ -69,7 +69,7 @@ def test_a_message_is_written_as_etcd_does(message, text):
     cuts=st.lists(st.booleans(), min_size=7, max_size=7),
     count=st.integers(0, 3),
 )
-def test_a_long_message_is_the_same_in_pieces(sizes, cuts, count):
+def test_chunked_rendering_matches_whole_rendering(sizes, cuts, count):
     records = [kv(b"%d" % at, b"x" * size) for at, size in enumerate(sizes)]
     fields = [
         pb.RangeResponse(header=HEADER),
@@ -90,7 +90,7 @@ def test_a_long_message_is_the_same_in_pieces(sizes, cuts, count):
     assert message == pb.RangeResponse.FromString(whole)
 
 
-def test_no_piece_is_long():
+def test_json_chunks_are_bounded_in_size():
     inner = pb.RangeResponse(kvs=[kv(b"a", b"x" * 200_000), kv(b"b", b"")])
     response = pb.TxnResponse(responses=[pb.ResponseOp(response_range=inner)] * 2)
     pieces = list(response_json_chunks(pb.TxnResponse, response.SerializeToString()))

@@ -26,7 +26,9 @@ WRITE = pb.RequestOp(request_put=pb.PutRequest(key=b"written"))
 
 
 class Store(Asked):
-    """A KV service in which every range over an interval needs the only permit."""
+    """
+    A KV service in which every range over an interval needs the single memory permit.
+    """
 
     def __init__(self):
         super().__init__(quota_backend_bytes=QUOTA_BYTES)
@@ -118,7 +120,7 @@ class Outlet:
 
 
 @pytest.mark.parametrize("method", ["Range", "RangeStream", "Txn"])
-def test_a_read_behind_a_long_queue_of_slices_is_aborted(store, method):
+def test_read_delayed_by_a_long_slice_queue_is_aborted(store, method):
     queued = []
     store.slices.later = queued.append
     store.slices.has_time = lambda _size: False

@@ -33,14 +33,14 @@ def refused(asked, method, request):
         return error.refusal
 
 
-def test_the_alarm_is_raised_whoever_may_write():
+def test_nospace_alarm_is_proposed_as_an_internal_request():
     asked = asked_with(100)
     assert refused(asked, "Put", PUT) == rpc_errors.NO_SPACE
     ((_, _, body),) = asked.member.proposals
     assert pb.Request.FromString(body).requester.is_member
 
 
-def test_a_store_that_is_full_takes_no_puts_until_the_alarm_is_disarmed():
+def test_full_store_rejects_puts_until_the_alarm_is_disarmed():
     asked = asked_with(3000)
     while (answer := refused(asked, "Put", PUT)) != rpc_errors.NO_SPACE:
         assert isinstance(answer, pb.PutResponse)
@@ -53,7 +53,7 @@ def test_a_store_that_is_full_takes_no_puts_until_the_alarm_is_disarmed():
     grant = pb.LeaseGrantRequest(TTL=60)
     for method, request in (("Put", PUT), ("Txn", txn)):
         assert refused(asked, method, request) == rpc_errors.NO_SPACE
-    # What makes room goes on.
+    # Requests that free space still succeed.
     assert refused(asked, "DeleteRange", pb.DeleteRangeRequest(key=b"a")).deleted == 1
     asked.v3.publish()
     compaction = pb.CompactionRequest(revision=asked.v3.revision, physical=True)
@@ -72,8 +72,10 @@ def change(asked, **request):
     asked.member.turn()
 
 
-def test_leases_take_a_quarter_of_the_quota_and_stop_no_puts():
-    """Any user may grant them, also for 285 years, and one who may write nothing."""
+def test_leases_are_limited_to_a_quarter_of_the_quota_without_an_alarm():
+    """
+    Any user can grant a lease for 285 years, even a user without write permissions.
+    """
     quota = 100_000
     asked = asked_with(quota)
     size, live_size = asked.v3.size, asked.v3.live_size
@@ -92,7 +94,7 @@ def test_leases_take_a_quarter_of_the_quota_and_stop_no_puts():
     asked.check_lease()
 
 
-def test_a_lease_finds_no_room_where_keys_have_taken_it():
+def test_lease_grant_is_rejected_when_keys_fill_the_quota():
     asked = asked_with(3000)
     while refused(asked, "Put", pb.PutRequest(key=b"a")) != rpc_errors.NO_SPACE:
         pass
@@ -101,12 +103,12 @@ def test_a_lease_finds_no_room_where_keys_have_taken_it():
 
 
 @pytest.mark.parametrize("quota_bytes", [0, -1])
-def test_the_default_is_large_and_a_negative_quota_is_none(quota_bytes):
+def test_zero_or_negative_quota_allows_puts(quota_bytes):
     asked = asked_with(quota_bytes)
     assert isinstance(refused(asked, "Put", PUT), pb.PutResponse)
 
 
-def test_t37_a_transaction_costs_its_dearer_branch_with_what_is_nested_in_it():
+def test_transaction_cost_is_its_larger_branch_including_nested_puts():
     put = pb.RequestOp(request_put=PUT)
     nested = pb.RequestOp(request_txn=pb.TxnRequest(failure=[put, put]))
     txn = pb.TxnRequest(success=[put], failure=[nested, put])
@@ -115,7 +117,7 @@ def test_t37_a_transaction_costs_its_dearer_branch_with_what_is_nested_in_it():
     assert txn_cost(pb.TxnRequest(), store) == 0
 
 
-def test_what_is_under_way_counts_until_it_ends_also_when_its_client_has_gone():
+def test_in_flight_puts_reserve_quota_even_after_cancellation():
     asked = asked_with(3000)
     put = asked.rpcs["/etcdserverpb.KV/Put"].unary
     for _ in range(2):
@@ -129,8 +131,8 @@ def test_what_is_under_way_counts_until_it_ends_also_when_its_client_has_gone():
 
 
 @pytest.mark.parametrize("method", ["Put", "Txn"])
-def test_puts_that_leave_a_long_value_do_not_pass_the_quota_together(method):
-    """Each of them has the value stored once more, and is 20 bytes long."""
+def test_concurrent_ignore_value_puts_cannot_exceed_the_quota(method):
+    """Each request is only 20 bytes long, but stores the large value again."""
     asked = asked_with(100_000)
     asked.begin("Put", pb.PutRequest(key=b"a", value=bytes(10_000)))
     request = pb.PutRequest(key=b"a", ignore_value=True)
@@ -146,8 +148,10 @@ def test_puts_that_leave_a_long_value_do_not_pass_the_quota_together(method):
     assert all(answers)
 
 
-def test_puts_that_wait_for_each_other_do_not_add_up_their_times():
-    """Without a majority none is answered: the last one hears of it when the first one does."""
+def test_queued_exclusive_puts_time_out_together():
+    """
+    Without a quorum, the last put must not wait for the timeouts of all earlier ones.
+    """
     asked = asked_with(100_000)
     asked.ask("Put", PUT)
     request = pb.PutRequest(key=b"a", ignore_value=True)
@@ -158,7 +162,7 @@ def test_puts_that_wait_for_each_other_do_not_add_up_their_times():
     assert answers == [[], [rpc_errors.TIMEOUT], [rpc_errors.TIMEOUT]]
 
 
-def test_what_is_under_way_is_refused_its_room_but_raises_no_alarm():
+def test_exceeding_the_quota_by_reservations_raises_no_alarm():
     asked = asked_with(3000)
     answers = [asked.begin("Put", PUT) for _ in range(30)]
     assert [rpc_errors.NO_SPACE] in answers

@@ -1,4 +1,4 @@
-"""Ranges in chunks: the method RangeStream."""
+"""The RangeStream method, which returns a range in chunks."""
 
 import pytest
 
@@ -56,7 +56,7 @@ def merged(chunks):
 
 
 @pytest.mark.parametrize("request_", [{}, {"limit": 30}, {"keys_only": True}])
-def test_all_chunks_together_are_the_answer_of_a_range(asked, request_):
+def test_merged_chunks_equal_the_range_response(asked, request_):
     outlet = Outlet()
     stream(asked, outlet, **request_)
     run(asked)
@@ -70,7 +70,7 @@ def test_all_chunks_together_are_the_answer_of_a_range(asked, request_):
     assert max(chunk.ByteSize() for chunk in outlet.chunks) < 2 * 4000
 
 
-def test_long_values_behind_many_short_ones_come_in_chunks_of_their_own(asked):
+def test_chunks_stay_bounded_when_large_values_follow_small_ones(asked):
     for number in range(20):
         asked.ask("Put", pb.PutRequest(key=b"z%02d" % number, value=b"v" * 3000))
     outlet = Outlet()
@@ -80,7 +80,7 @@ def test_long_values_behind_many_short_ones_come_in_chunks_of_their_own(asked):
     assert max(chunk.ByteSize() for chunk in outlet.chunks) < 2 * 4000
 
 
-def test_the_chunks_show_one_revision_whatever_is_written_meanwhile(asked):
+def test_all_chunks_show_one_revision_despite_concurrent_writes(asked):
     outlet = Outlet()
     call = stream(asked, outlet)
     asked.member.turn()
@@ -106,13 +106,13 @@ def test_the_chunks_show_one_revision_whatever_is_written_meanwhile(asked):
         ({"min_mod_revision": 5}, rpc_errors.STREAM_FILTER),
     ],
 )
-def test_what_cannot_be_streamed_is_refused(asked, request_, refusal):
+def test_sorted_or_filtered_range_stream_is_rejected(asked, request_, refusal):
     with pytest.raises(RequestRejected) as refused:
         stream(asked, Outlet(), **request_)
     assert refused.value.refusal == refusal
 
 
-def test_a_revision_that_is_yet_to_come_ends_the_call(asked):
+def test_future_revision_fails_the_range_stream(asked):
     outlet = Outlet()
     stream(asked, outlet, revision=1000)
     run(asked)

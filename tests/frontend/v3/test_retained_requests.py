@@ -33,7 +33,7 @@ def member(tmp_path):
 
 
 def retained_bytes(action):
-    """Python memory that kvd has allocated during an action and still holds."""
+    """Return the Python memory that kvd allocated during an action and still holds."""
     tracemalloc.start()
     try:
         kept = action()

@@ -17,7 +17,7 @@ ANN = Principal("ann", 7)
 
 
 def write_keys(folder, key):
-    """Files with a private key, and with its public part."""
+    """Write a private key and its public key to PEM files, and return their paths."""
     private, public = folder / "private.pem", folder / "public.pem"
     private.write_bytes(
         key.private_bytes(
@@ -81,7 +81,7 @@ METHODS = [
 
 
 @pytest.mark.parametrize("method", [*METHODS, "EdDSA"])
-def test_members_with_the_keys_know_each_others_tokens(keys, method):
+def test_members_with_the_same_keys_verify_each_others_tokens(keys, method):
     private, public = keys[method]
     clock, issuer = made(method, private)
     token = issue(issuer)
@@ -94,7 +94,7 @@ def test_members_with_the_keys_know_each_others_tokens(keys, method):
     assert issuer.find(token) is None
 
 
-def test_who_can_only_check_issues_none(keys):
+def test_member_with_only_a_public_key_cannot_issue_tokens(keys):
     _, tokens = made("RS256", public=keys["RS"][1])
     outcome = []
     Deferred.fromCoroutine(tokens.issue(ANN)).addErrback(
@@ -117,7 +117,7 @@ def test_who_can_only_check_issues_none(keys):
         {"username": "ann", "revision": float("inf"), "exp": NOW + 9},
     ],
 )
-def test_t32_a_signed_token_without_its_claims_is_none(keys, claims):
+def test_token_with_missing_or_invalid_claims_is_rejected(keys, claims):
     private = keys["RS"][0]
     _, tokens = made("RS256", private)
     with open(private) as file:
@@ -133,7 +133,7 @@ def test_t32_a_signed_token_without_its_claims_is_none(keys, claims):
     assert tokens.find(jwt.encode(claims, key, "RS256")) is None
 
 
-def test_a_token_of_another_method_is_none(keys):
+def test_token_signed_with_another_algorithm_is_rejected(keys):
     private, _ = keys["RS"]
     _, tokens = made("RS256", private)
     _, other = made("RS512", private)
@@ -142,7 +142,7 @@ def test_a_token_of_another_method_is_none(keys):
     assert tokens.find("") is None
 
 
-def test_a_key_that_cannot_be_read_is_named(tmp_path):
+def test_unreadable_key_file_is_named_in_the_config_error(tmp_path):
     with pytest.raises(ConfigError, match=r"auth-token: .*none: No such file"):
         made("RS256", str(tmp_path / "none"))
     other = tmp_path / "other"
@@ -153,7 +153,7 @@ def test_a_key_that_cannot_be_read_is_named(tmp_path):
         made("RS256", str(other))
 
 
-def test_keys_that_do_not_fit_together_are_found_at_the_start(keys, tmp_path):
+def test_mismatched_keys_are_detected_at_startup(keys, tmp_path):
     private, public = keys["RS256"]
     elliptic, _ = keys["ES256"]
     _, foreign = write_keys(tmp_path, ec.generate_private_key(ec.SECP256R1()))

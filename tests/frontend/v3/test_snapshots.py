@@ -1,4 +1,4 @@
-"""Copies of the store for etcd's tools."""
+"""The Snapshot RPC, and the bbolt files that it produces for etcd's tools."""
 
 import hashlib
 
@@ -27,7 +27,10 @@ names = st.binary(min_size=1, max_size=9)
 
 
 def steps(items, size=7):
-    """Items as the writer wants them: in their order, some in each step."""
+    """
+    Return a function that yields the items sorted and in batches, as the writer
+    expects.
+    """
     ordered = sorted(items.items())
     return lambda: (
         ordered[at : at + size] for at in range(0, len(ordered) + size, size)
@@ -45,12 +48,12 @@ def written(buckets):
 
 @settings(max_examples=50)
 @given(st.dictionaries(names, st.dictionaries(names, st.binary(max_size=3000))))
-def test_a_file_has_its_buckets(buckets):
+def test_bolt_file_round_trips_its_buckets(buckets):
     assert BoltReader(written(buckets)).buckets == buckets
 
 
 @pytest.mark.parametrize("count", [0, 1, 300, 40_000])
-def test_any_number_of_items_is_found(count):
+def test_bolt_file_holds_any_number_of_items(count):
     bucket = {b"%017d" % number: b"v" for number in range(count)}
     assert BoltReader(written({b"key": bucket})).buckets == {b"key": bucket}
 
@@ -61,16 +64,16 @@ def test_a_long_value_takes_several_pages(size):
     assert BoltReader(written({b"key": bucket})).buckets == {b"key": bucket}
 
 
-def test_long_names_are_found():
+def test_bolt_file_holds_long_keys():
     bucket = {b"%d" % number * 3000: b"" for number in range(1, 9)}
     assert BoltReader(written({b"key": bucket})).buckets == {b"key": bucket}
 
 
-# -- the method -------------------------------------------------------------------------------
+# -- The Snapshot RPC ------------------------------------------------------------------
 
 
 class Outlet:
-    """:ivar room: so many responses are taken until the client reads again."""
+    """:ivar room: the number of responses after which the outlet blocks."""
 
     def __init__(self, room=1 << 30):
         self.room = room
@@ -136,7 +139,7 @@ def finish(asked, outlet):
     return BoltReader(data).buckets
 
 
-def test_a_copy_has_all_that_etcd_would_have(asked):
+def test_snapshot_contains_all_of_etcds_buckets(asked):
     apply(asked, lease_grant=pb.LeaseGrantRequest(ID=-7, TTL=60))
     apply(asked, lease_grant=pb.LeaseGrantRequest(ID=7, TTL=60))
     put(asked, b"a", b"1", lease=7)
@@ -149,7 +152,7 @@ def test_a_copy_has_all_that_etcd_would_have(asked):
     alarm = pb.AlarmRequest(action="ACTIVATE", memberID=5, alarm="NOSPACE")
     apply(asked, alarm=alarm)
     outlet, _ = begin(asked)
-    apply(asked, delete_range=pb.DeleteRangeRequest(key=b"b"))  # too late
+    apply(asked, delete_range=pb.DeleteRangeRequest(key=b"b"))  # after the snapshot
     found = finish(asked, outlet)
     records = [pb.KeyValue.FromString(each) for each in found[b"key"].values()]
     assert [(kv.key, kv.mod_revision, kv.lease) for kv in records] == [
@@ -174,7 +177,7 @@ def test_a_copy_has_all_that_etcd_would_have(asked):
     assert found[b"meta"][b"consistent_index"] == (7).to_bytes(8, "big")
 
 
-def test_what_was_compacted_is_not_in_it(asked):
+def test_snapshot_omits_compacted_revisions(asked):
     for value in (b"1", b"2", b"3"):
         put(asked, b"a", value)
         put(asked, b"b", value)
@@ -190,7 +193,7 @@ def test_what_was_compacted_is_not_in_it(asked):
         ]
 
 
-def test_it_is_sent_as_fast_as_the_client_takes_it(asked):
+def test_snapshot_is_sent_with_backpressure(asked):
     for number in range(100):
         put(asked, b"%d" % number, b"x" * 10_000)
     outlet, call = begin(asked, Outlet(room=3))
@@ -201,8 +204,8 @@ def test_it_is_sent_as_fast_as_the_client_takes_it(asked):
     assert len(finish(asked, outlet)[b"key"]) == 100
 
 
-def test_copies_at_one_time_are_limited(asked):
-    for _ in range(9):  # who asks for nothing takes no place
+def test_concurrent_snapshots_are_limited(asked):
+    for _ in range(9):  # a call without a request does not count
         asked.rpcs[SNAPSHOT].open(Caller(), Outlet())
     calls = [begin(asked)[1] for _ in range(maintenance.SNAPSHOTS_MAX)]
     with pytest.raises(RequestRejected) as refused:
@@ -213,8 +216,8 @@ def test_copies_at_one_time_are_limited(asked):
     finish(asked, begin(asked)[0])
 
 
-def test_a_copy_that_takes_too_long_ends(asked):
-    """Or a client that does not read would keep all that is compacted."""
+def test_slow_snapshot_times_out(asked):
+    """Otherwise a client that does not read would pin compacted history forever."""
     put(asked, b"a", b"x" * 100_000)
     slow, _ = begin(asked, Outlet(room=1))
     quick, _ = begin(asked)
@@ -231,7 +234,7 @@ def test_a_copy_that_takes_too_long_ends(asked):
 
 
 @pytest.mark.parametrize("responses", [0, 1, 5])
-def test_a_cancelled_copy_sends_nothing_more(asked, responses):
+def test_canceled_snapshot_sends_nothing_more(asked, responses):
     for number in range(50):
         put(asked, b"%d" % number, b"x" * 100_000)
     outlet, call = begin(asked, Outlet(room=responses))
@@ -244,7 +247,7 @@ def test_a_cancelled_copy_sends_nothing_more(asked, responses):
     assert (len(outlet.responses), outlet.ended) == (sent, [])
 
 
-def test_a_bug_of_ours_ends_the_call(asked, monkeypatch, logged_failures):
+def test_internal_error_ends_the_snapshot_call(asked, monkeypatch, logged_failures):
     put(asked, b"a")
     for method in ("measure", "pages"):
         with monkeypatch.context() as patch:

@@ -51,7 +51,9 @@ def read(**fields):
 
 
 def longest_step_lines(asked):
-    """Run the queued slices one by one."""
+    """
+    Run the queued time slices, and return the most lines that one of them executed.
+    """
     queue, longest = asked.slices._slices, 0
     while queue:
         longest = max(longest, lines_of(queue.popleft()))
@@ -82,7 +84,7 @@ def test_the_ranges_of_a_transaction_are_evaluated_in_steps(asked, txn):
     assert len(outcome[0].responses) == len(txn.success)
 
 
-def test_responses_that_start_together_share_the_iteration(asked):
+def test_concurrent_responses_share_one_iterations_budget(asked):
     request = pb.RangeRequest(**PREFIX, revision=OLD_REVISION, serializable=True)
     responses = [
         asked.rpcs["/etcdserverpb.KV/Range"].unary(Caller(), request)

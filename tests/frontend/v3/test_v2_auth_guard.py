@@ -1,4 +1,4 @@
-"""Calls of v3 while the v2 API has users: only its root changes anything."""
+"""While only v2 authentication is enabled, only v2 root users may write through v3."""
 
 from base64 import b64encode
 from types import SimpleNamespace
@@ -22,7 +22,7 @@ AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
 
 
 class Guarded:
-    """Every unary method of a member, which answers with its own name."""
+    """All v3 methods behind the guard. Each handler returns its method's path."""
 
     def __init__(self, *, v2=True, v3=False, prove=None):
         self.machine = SimpleNamespace(accounts=SimpleNamespace(enabled=v3), revision=7)
@@ -40,7 +40,7 @@ class Guarded:
         )
 
     def ask(self, path, request=None, **metadata):
-        """The answer, or the refusal."""
+        """Call a method, and return its response or its error."""
         outcome = []
         answer = self.rpcs[path].unary(Caller(metadata=metadata), request)
         if isinstance(answer, bytes):
@@ -53,7 +53,7 @@ def refused(answer):
     return isinstance(answer, RequestRejected) and answer.refusal == V2_ROOT_REQUIRED
 
 
-def test_while_only_v2_has_users_its_root_alone_writes():
+def test_only_v2_root_may_write_while_only_v2_auth_is_enabled():
     guarded = Guarded()
     for path in METHODS.keys() - {AUTHENTICATE}:
         changes = not METHODS[path].traits & READ_ONLY_TRAITS
@@ -63,13 +63,13 @@ def test_while_only_v2_has_users_its_root_alone_writes():
     assert V2_ROOT_REQUIRED.status == Status.PERMISSION_DENIED
 
 
-def test_any_client_sees_whether_a_member_is_healthy():
+def test_any_client_may_list_alarms():
     alarm = "/etcdserverpb.Maintenance/Alarm"
     assert Guarded().ask(alarm, pb.AlarmRequest()) == alarm.encode()
     assert refused(Guarded().ask(alarm, pb.AlarmRequest(action="ACTIVATE")))
 
 
-def test_members_and_leader_stay_his_when_v3_has_users():
+def test_membership_changes_need_v2_root_even_with_v3_auth():
     guarded = Guarded(v3=True)
     for path, method in METHODS.items():
         is_shared = "members" in method.traits
@@ -77,22 +77,24 @@ def test_members_and_leader_stay_his_when_v3_has_users():
 
 
 @pytest.mark.parametrize("v3", [False, True])
-def test_without_users_of_v2_nothing_is_asked(v3):
+def test_guard_allows_everything_while_v2_auth_is_disabled(v3):
     guarded = Guarded(v2=False, v3=v3)
     for path in METHODS:
         assert guarded.ask(path) == path.encode()
 
 
-def test_streams_go_on():
-    """A lease that nobody may keep alive would take its keys with it."""
+def test_streaming_methods_are_exempt_from_the_guard():
+    """
+    If clients could not keep their leases alive, the attached keys would be deleted.
+    """
     path = "/etcdserverpb.Lease/LeaseKeepAlive"
     rpc = Rpc(path, open_=lambda *_: None)
     users = V2AuthGuard(None, None, None)
     assert users.protect({path: rpc})[path] is rpc
 
 
-def test_root_gets_a_token_that_every_member_understands():
-    """So ``etcdctl --user`` makes the users of v3."""
+def test_v2_root_can_authenticate_and_use_the_token():
+    """This lets ``etcdctl --user`` create the v3 users."""
     guarded = Guarded()
     request = pb.AuthenticateRequest(name="root", password="pw")
     answer = guarded.ask(AUTHENTICATE, request)
@@ -100,12 +102,12 @@ def test_root_gets_a_token_that_every_member_understands():
     assert guarded.ask(PUT, token=token.encode()) == PUT.encode()
 
 
-def test_others_are_told_that_there_are_no_users():
+def test_authenticate_by_other_users_falls_through_to_v3_auth():
     request = pb.AuthenticateRequest(name="ann", password="pw")
     assert Guarded().ask(AUTHENTICATE, request) == AUTHENTICATE.encode()
 
 
-def test_a_password_may_take_its_time_or_not_be_checked_at_all():
+def test_asynchronous_password_check_can_succeed_deny_or_fail():
     assert Guarded(prove=lambda *_: succeed("root")).ask(PUT) == PUT.encode()
     assert refused(Guarded(prove=lambda *_: succeed(None)).ask(PUT))
     busy = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)

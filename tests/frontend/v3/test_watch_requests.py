@@ -1,4 +1,4 @@
-"""Requests for watchers, on a store that was just made."""
+"""Watch creation requests on a new, empty store."""
 
 import pytest
 
@@ -25,7 +25,7 @@ def asked():
     return asked
 
 
-def test_watchers_without_an_id_are_given_one_each(asked):
+def test_watchers_without_an_id_are_assigned_consecutive_ids(asked):
     outlet = Outlet()
     call = asked.watches.watch(Caller(), outlet)
     for _ in range(3):
@@ -36,7 +36,7 @@ def test_watchers_without_an_id_are_given_one_each(asked):
 
 
 def test_a_new_store_can_be_watched_from_its_first_revision(asked):
-    """Patroni does, with the revision of its first list."""
+    """Patroni does this, using the revision of its first range response."""
     outlet = Outlet()
     call = asked.watches.watch(Caller(), outlet)
     create = pb.WatchCreateRequest(key=b"a", start_revision=1)

@@ -1,4 +1,4 @@
-"""Watches: what a client hears, in which order, and what it costs the member."""
+"""v3 watches: event delivery, ordering, progress notifications and resource use."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ from tests.frontend.v3.asked import Asked
 
 
 class Outlet:
-    """Takes what the client is sent; a client that takes nothing is ``blocked``."""
+    """
+    Records the responses sent to a client. Set ``blocked`` to simulate a slow one.
+    """
 
     def __init__(self):
         self.blocked = False
@@ -39,7 +41,7 @@ class Outlet:
 
 
 class Watching:
-    """A store that is written and watched in a line each."""
+    """A store and a watch call, with shorthand methods for writing and watching."""
 
     def __init__(self):
         self.asked = Asked(watchers_max=600)
@@ -86,19 +88,19 @@ class Watching:
         self.apply(compaction=pb.CompactionRequest(revision=revision))
 
     def let_time_pass(self):
-        """More than a compaction waits for clients that take nothing."""
+        """Exceed the time for which a compaction waits for stalled watchers."""
         for _ in range(2):
             self.v3.release_undelivered()
 
     def turn(self):
-        """The member does all that it can do without more time."""
+        """Run all pending work without advancing the clock."""
         while self.v3.publish() or self.v3.has_garbage:
             self.v3.collect_garbage(100)
         for _ in range(100):
             self.clock.advance(0)
 
     def heard(self, outlet=None):
-        """Responses since the last look: in short, by watcher."""
+        """Return ``(watch ID, summary)`` for each response since the last call."""
         self.turn()
         outlet = outlet or self.outlet
         told, outlet.told = outlet.told, []
@@ -106,7 +108,7 @@ class Watching:
 
 
 def in_short(response):
-    """``created``, ``canceled`` with its reason, ``progress``, or the events."""
+    """Summarize a response as ``created``, ``canceled``, ``progress`` or its events."""
     if response.created and not response.canceled:
         return "created"
     if response.canceled:
@@ -127,25 +129,27 @@ def watching():
 
 @pytest.fixture
 def _long_revisions(monkeypatch):
-    """Two changes take several turns to encode."""
+    """
+    Lower the limits so that two changes take several reactor iterations to encode.
+    """
     monkeypatch.setattr(watches, "SHORT_CHANGES", 1)
     monkeypatch.setattr(watch_responses, "_STEP_EVENTS", 1)
 
 
-def test_a_watcher_is_created_before_it_hears_anything(watching):
+def test_created_response_precedes_all_events(watching):
     watching.put(b"a")
     watching.watch(start_revision=2)
     assert watching.heard() == [(0, "created"), (0, "+a2")]
 
 
-def test_t19_changes_of_one_revision_come_in_one_response(watching):
+def test_changes_of_one_revision_arrive_in_one_response(watching):
     watching.watch(b"a", b"\0")
     watching.put(b"b", b"a", b"c")
     watching.delete(b"a", b"c")
     assert watching.heard() == [(0, "created"), (0, "+b2 +a2 +c2 -a3 -b3")]
 
 
-def test_t20_transactions_in_a_row_are_heard_once_each(watching):
+def test_consecutive_transactions_are_delivered_exactly_once(watching):
     watching.watch(b"a", b"\0")
     watching.watch(b"b")
     watching.heard()
@@ -159,7 +163,7 @@ def test_t20_transactions_in_a_row_are_heard_once_each(watching):
     assert events == {0: "+a2 +b2 +a3 +b3 +a4 +b4", 1: "+b2 +b3 +b4"}
 
 
-def test_t16_a_watcher_of_a_revision_to_come_hears_nothing_before_it(watching):
+def test_watcher_of_a_future_revision_gets_no_earlier_events(watching):
     watching.watch(start_revision=5, progress_notify=True)
     watching.put(b"a")
     watching.put(b"a")
@@ -169,13 +173,13 @@ def test_t16_a_watcher_of_a_revision_to_come_hears_nothing_before_it(watching):
     watching.put(b"a")
     watching.turn()
     watching.clock.advance(1)
-    # Everything below 5 counts as told: whoever resumes behind it misses nothing.
+    # Revision 4 counts as delivered, so a client that resumes after it misses nothing.
     assert watching.heard()[:1] == [(-1, "progress 4")]
     watching.put(b"a")
     assert watching.heard() == [(0, "+a5")]
 
 
-def test_t18_a_refused_watcher_has_no_id_to_cancel(watching):
+def test_rejected_watcher_has_no_id_to_cancel(watching):
     watching.watch()
     watching.watch(b"b", b"a")
     watching.cancel(-1)
@@ -184,7 +188,7 @@ def test_t18_a_refused_watcher_has_no_id_to_cancel(watching):
     assert watching.heard() == [(0, "created"), (-1, reason), (0, "+a2")]
 
 
-def test_t11_progress_is_told_behind_the_events_of_all_watchers(watching):
+def test_progress_response_follows_the_events_of_all_watchers(watching):
     watching.watch(b"a")
     watching.watch(b"b", start_revision=2)
     watching.heard()
@@ -198,7 +202,7 @@ def test_t11_progress_is_told_behind_the_events_of_all_watchers(watching):
     assert watching.heard() == [(-1, "progress 3")]
 
 
-def test_t11_progress_waits_for_a_client_that_takes_nothing(watching):
+def test_progress_response_waits_for_a_blocked_client(watching):
     watching.watch(b"a")
     watching.heard()
     watching.outlet.blocked = True
@@ -214,7 +218,7 @@ def test_t11_progress_waits_for_a_client_that_takes_nothing(watching):
     assert heard + watching.heard() == [(0, "+a2"), (-1, "progress 2")]
 
 
-def test_t12_progress_comes_without_any_event(watching):
+def test_idle_watcher_gets_progress_notifications(watching):
     watching.watch(progress_notify=True)
     watching.watch()
     watching.heard()
@@ -225,7 +229,7 @@ def test_t12_progress_comes_without_any_event(watching):
     assert watching.heard() == [(0, "progress 2")]
 
 
-def test_an_event_puts_off_the_next_notice_of_progress(watching):
+def test_event_postpones_the_next_progress_notification(watching):
     watching.watch(progress_notify=True)
     for minutes in range(1, 21):
         watching.clock.advance(60)
@@ -235,7 +239,7 @@ def test_an_event_puts_off_the_next_notice_of_progress(watching):
     assert watching.heard() == [(0, "progress 2")]
 
 
-def test_t14_a_client_that_is_too_slow_for_a_compaction_is_told(watching):
+def test_watcher_too_slow_for_a_compaction_is_canceled(watching):
     watching.watch()
     watching.heard()
     watching.outlet.blocked = True
@@ -252,7 +256,7 @@ def test_t14_a_client_that_is_too_slow_for_a_compaction_is_told(watching):
     assert watching.heard() == []
 
 
-def test_t21_watchers_behind_a_compaction_are_cancelled_once_each(watching):
+def test_each_compacted_watcher_is_canceled_exactly_once(watching):
     for _ in range(600):
         watching.watch()
     watching.heard()
@@ -269,7 +273,7 @@ def test_t21_watchers_behind_a_compaction_are_cancelled_once_each(watching):
     assert watching.service.watcher_count == 0
 
 
-def test_t15_a_deletion_at_the_compaction_is_heard(watching):
+def test_deletion_at_the_compacted_revision_is_delivered(watching):
     watching.put(b"a")
     watching.delete(b"a")
     watching.put(b"b")
@@ -281,8 +285,8 @@ def test_t15_a_deletion_at_the_compaction_is_heard(watching):
 
 
 @pytest.mark.parametrize("told", [0, 2, 5])
-def test_t13_a_snapshot_neither_repeats_nor_skips_events(watching, told):
-    """This member heard of some changes; the rest comes in the snapshot of another one."""
+def test_snapshot_restore_neither_repeats_nor_skips_events(watching, told):
+    """This member has delivered some changes, and receives the rest in a snapshot."""
     other = Watching()
     watching.watch(b"a", b"\0")
     watching.watch(b"a", start_revision=6)
@@ -307,7 +311,7 @@ def test_t13_a_snapshot_neither_repeats_nor_skips_events(watching, told):
     assert heard[1] == "+a6 +a7"
 
 
-def test_t13_a_snapshot_from_behind_a_compaction_ends_those_who_missed_something(
+def test_compacted_snapshot_cancels_watchers_that_missed_events(
     watching,
 ):
     other = Watching()
@@ -326,15 +330,15 @@ def test_t13_a_snapshot_from_behind_a_compaction_ends_those_who_missed_something
     assert watching.heard() == [(0, "canceled 6"), (1, "+a9")]
 
 
-def test_a_watcher_of_everything_outlives_a_compaction_of_nothing(watching):
+def test_watch_from_revision_1_survives_compaction_at_revision_1(watching):
     watching.compact(1)
     watching.watch(start_revision=1)
     watching.put(b"a")
     assert watching.heard() == [(0, "created"), (0, "+a2")]
 
 
-def test_a_watcher_finds_its_way_in_a_store_that_was_restored(watching):
-    """The revision that it is told to begin with is one that it can begin with."""
+def test_compact_revision_of_a_restored_store_can_be_watched(watching):
+    """The ``compact_revision`` in the cancellation must be a valid start revision."""
     history = encode_history(
         revision=9, compacted=9, records=[], changes=[], leases={}, accounts=Accounts()
     )
@@ -350,7 +354,7 @@ def test_a_watcher_finds_its_way_in_a_store_that_was_restored(watching):
     ]
 
 
-def test_events_tell_the_record_before_them(watching):
+def test_events_include_prev_kv_only_if_requested(watching):
     watching.put(b"a", value=b"1")
     watching.watch(prev_kv=True)
     watching.watch()
@@ -366,10 +370,12 @@ def test_events_tell_the_record_before_them(watching):
     assert not any(event.HasField("prev_kv") for event in events[1])
 
 
-def test_many_events_tell_the_records_before_them_although_a_compaction_follows(
+def test_prev_kv_is_delivered_even_if_a_compaction_follows(
     watching,
 ):
-    """They are encoded in later turns, when the compaction has freed what it covers."""
+    """
+    The events are encoded in later iterations, after the compaction could have run.
+    """
     keys = [b"a%d" % each for each in range(SHORT_PREVIOUS + 1)]
     watching.put(*keys, value=b"1")
     watching.watch(b"a", b"b", prev_kv=True)
@@ -387,7 +393,7 @@ def test_many_events_tell_the_records_before_them_although_a_compaction_follows(
     assert watching.v3.size == watching.v3.live_size
 
 
-def test_unwanted_events_are_left_out(watching):
+def test_noput_and_nodelete_filters_omit_events(watching):
     watching.watch(filters=["NOPUT"])
     watching.watch(filters=["NODELETE"])
     watching.heard()
@@ -399,13 +405,13 @@ def test_unwanted_events_are_left_out(watching):
 
 @pytest.fixture
 def _short_responses(monkeypatch):
-    """A response of several revisions has 100 bytes at most."""
+    """Limit a response with several revisions to 100 bytes."""
     monkeypatch.setattr(watches, "SHORT_BYTES", 50)
     monkeypatch.setattr(watch_responses, "RESPONSE_BYTES", 100)
 
 
 @pytest.mark.usefixtures("_short_responses")
-def test_a_long_response_comes_in_fragments_if_the_client_takes_them(watching):
+def test_large_response_is_fragmented_if_the_client_requests_it(watching):
     watching.watch(b"a", b"\0", fragment=True)
     watching.heard()
     watching.put(b"a", b"b", b"c", b"d", value=b"x" * 30)
@@ -415,8 +421,8 @@ def test_a_long_response_comes_in_fragments_if_the_client_takes_them(watching):
 
 
 @pytest.mark.usefixtures("_short_responses")
-def test_a_long_history_comes_in_responses_that_end_with_a_revision(watching):
-    """Each says how far the watcher is with it, and a long revision stays whole."""
+def test_long_history_is_split_at_revision_boundaries(watching):
+    """Each header shows the watcher's position, and a large revision stays whole."""
     for keys in (b"ab", b"cd", b"efghijkl", b"m", b"n"):
         watching.put(*[bytes((key,)) for key in keys], value=b"x" * 15)
     watching.put(b"0")
@@ -435,7 +441,7 @@ def test_a_long_history_comes_in_responses_that_end_with_a_revision(watching):
 
 
 @pytest.mark.usefixtures("_short_responses")
-def test_only_what_is_long_by_itself_comes_in_fragments(watching):
+def test_only_an_oversized_revision_is_fragmented(watching):
     for keys in (b"ab", b"cdefg", b"h"):
         watching.put(*[bytes((key,)) for key in keys], value=b"x" * 15)
     watching.watch(b"a", b"z", start_revision=2, fragment=True)
@@ -447,8 +453,8 @@ def test_only_what_is_long_by_itself_comes_in_fragments(watching):
     ]
 
 
-def test_a_client_that_takes_4_mib_catches_up(watching):
-    """It also wants the records before its changes."""
+def test_catch_up_responses_stay_below_4_mib(watching):
+    """The limit must hold even with ``prev_kv``."""
     for _ in range(8):
         watching.put(b"a", value=b"x" * 700_000)
     sizes = []
@@ -459,8 +465,8 @@ def test_a_client_that_takes_4_mib_catches_up(watching):
     assert max(sizes) < 4 << 20
 
 
-def test_watchers_that_take_their_time_share_long_values(watching):
-    """A deletion of large values does not cost their size for each that hears of it."""
+def test_large_prev_kv_values_are_sent_in_valid_chunks(watching):
+    """Deleting large values must not copy them for each watcher."""
     value = b"x" * 300_000
     watching.put(b"a", value=value)
     watching.put(b"b", value=value)
@@ -482,8 +488,8 @@ def test_watchers_that_take_their_time_share_long_values(watching):
             pb.WatchResponse.FromString(piece)
 
 
-def test_what_many_watchers_hear_of_large_records_is_there_once(watching):
-    """They are 20, and each is told of eight deletions with the records before them."""
+def test_large_records_are_shared_between_watchers(watching):
+    """Each of 20 watchers receives eight deletions with ``prev_kv``."""
     keys = [b"a%d" % number for number in range(SHORT_PREVIOUS)]
     for key in keys:
         watching.put(key, value=b"x" * 300_000)
@@ -505,14 +511,14 @@ def test_what_many_watchers_hear_of_large_records_is_there_once(watching):
     assert begun < 2 * 300_000
 
 
-def test_an_event_that_is_long_by_itself_comes_whole(watching):
+def test_single_large_event_is_never_fragmented(watching):
     watching.watch(fragment=True)
     watching.put(b"a", value=b"x" * 10_000)
     assert watching.heard() == [(0, "created"), (0, "+a2")]
 
 
 @pytest.mark.usefixtures("_long_revisions")
-def test_a_long_revision_is_encoded_in_turns_and_nothing_overtakes_it(watching):
+def test_later_responses_wait_for_a_large_revision_to_be_encoded(watching):
     watching.watch(b"a", b"\0")
     watching.heard()
     watching.put(b"a", b"b", b"c")
@@ -533,9 +539,7 @@ def test_a_long_revision_is_encoded_in_turns_and_nothing_overtakes_it(watching):
 
 
 @pytest.mark.usefixtures("_long_revisions")
-def test_unwanted_events_of_a_long_revision_are_left_out_in_turns(
-    watching, monkeypatch
-):
+def test_large_revision_is_filtered_incrementally(watching, monkeypatch):
     looks = []
     monkeypatch.setattr(
         watches, "is_deletion", lambda each: looks.append(each) or is_deletion(each)
@@ -552,7 +556,7 @@ def test_unwanted_events_of_a_long_revision_are_left_out_in_turns(
 
 
 @pytest.mark.usefixtures("_long_revisions")
-def test_a_watcher_that_is_cancelled_while_its_events_are_encoded_hears_none(watching):
+def test_watcher_canceled_during_encoding_gets_no_events(watching):
     watching.watch(b"a", b"\0")
     watching.heard()
     watching.put(b"a", b"b", b"c")
@@ -563,7 +567,7 @@ def test_a_watcher_that_is_cancelled_while_its_events_are_encoded_hears_none(wat
 
 
 @pytest.mark.usefixtures("_long_revisions")
-def test_a_client_that_takes_nothing_while_its_events_are_encoded_hears_all(watching):
+def test_client_blocked_during_encoding_still_gets_all_events(watching):
     watching.watch(b"a", b"\0")
     watching.heard()
     watching.put(b"a", b"b", b"c")
@@ -572,7 +576,7 @@ def test_a_client_that_takes_nothing_while_its_events_are_encoded_hears_all(watc
     watching.put(b"a")
     while watching.v3.publish():
         pass
-    watching.call.resume()  # amid the encoding
+    watching.call.resume()  # during the encoding
     watching.outlet.blocked = True
     assert watching.heard() == [(0, "+a2 +b2 +c2")]
     watching.outlet.blocked = False
@@ -580,8 +584,8 @@ def test_a_client_that_takes_nothing_while_its_events_are_encoded_hears_all(watc
     assert watching.heard() == [(0, "+a3")]
 
 
-def test_a_client_that_takes_nothing_cannot_ask_on(watching):
-    """Each response to it would be kept for it."""
+def test_blocked_client_cannot_send_further_watch_requests(watching):
+    """Otherwise every response would be buffered without limit."""
     watching.outlet.blocked = True
     next_ = watching.queue_progress_request()
     assert not next_.called
@@ -591,7 +595,7 @@ def test_a_client_that_takes_nothing_cannot_ask_on(watching):
     assert watching.queue_progress_request() is None
 
 
-def test_there_is_a_limit_to_watchers(monkeypatch):
+def test_watcher_count_and_total_key_size_are_limited(monkeypatch):
     monkeypatch.setattr(watches, "INTERVAL_BYTES_MAX", 6_000)
     watching = Watching()
     for _ in range(600):
@@ -605,7 +609,7 @@ def test_there_is_a_limit_to_watchers(monkeypatch):
     assert watching.heard() == [(5, "canceled "), too_many, (600, "created")]
 
 
-def test_a_host_has_no_more_watchers_than_it_leaves_to_others(watching):
+def test_one_address_can_take_only_half_of_the_free_watcher_slots(watching):
     for address, count in (("a", 300), ("b", 150), ("a", 0)):
         outlet = Outlet()
         call = watching.service.watch(Caller(Client(address)), outlet)
@@ -616,7 +620,7 @@ def test_a_host_has_no_more_watchers_than_it_leaves_to_others(watching):
         assert created == count
         if not count:
             break
-    watching.watch()  # of this host
+    watching.watch()  # from another address
     assert watching.heard() == [(0, "created")]
 
 
@@ -633,7 +637,7 @@ def test_the_end_of_a_call_frees_its_watchers(watching):
     assert not watching.clock.getDelayedCalls()
 
 
-def test_a_bug_of_ours_costs_a_client_its_call_only(watching, logged_failures):
+def test_internal_error_ends_only_the_affected_watch_call(watching, logged_failures):
     other, call = watching.open()
     watching.watch()
     call.received(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
@@ -647,7 +651,7 @@ def test_a_bug_of_ours_costs_a_client_its_call_only(watching, logged_failures):
     logged_failures.clear()
 
 
-def test_a_bug_that_shows_twice_does_not_reach_the_member(watching, logged_failures):
+def test_repeated_internal_error_does_not_crash_the_member(watching, logged_failures):
     watching.watch()
     watching.heard()
     watching.outlet.told = watching.outlet.ended = None
@@ -658,10 +662,12 @@ def test_a_bug_that_shows_twice_does_not_reach_the_member(watching, logged_failu
     logged_failures.clear()
 
 
-def test_a_bug_that_shows_to_all_late_watchers_costs_them_their_calls(
+def test_internal_error_during_catch_up_ends_the_affected_calls(
     watching, logged_failures, monkeypatch
 ):
-    """Their clients begin again from where they were: nothing is lost silently."""
+    """
+    Their clients can resume from their last revision, so no event is silently lost.
+    """
     other, call = watching.open()
     watching.put(b"a")
     watching.turn()
@@ -683,7 +689,7 @@ def test_a_bug_that_shows_to_all_late_watchers_costs_them_their_calls(
     assert watching.heard(other) == [(0, "created"), (0, "+a2")]
 
 
-def test_a_member_that_stops_looks_at_nothing_more(watching):
+def test_stopping_the_watch_service_cancels_its_timers(watching):
     watching.watch(progress_notify=True, start_revision=9)
     watching.heard()
     watching.queue_progress_request()
@@ -693,7 +699,7 @@ def test_a_member_that_stops_looks_at_nothing_more(watching):
 
 
 def test_a_long_revision_is_not_copied_for_each_watcher(watching):
-    """They are 20 that are told of 3,000 deletions, and take their time."""
+    """Each of 20 slow watchers receives 3,000 deletions."""
     for number in range(3000):
         watching.put(b"%0100d" % number)
     watching.turn()
@@ -719,7 +725,7 @@ def test_a_long_revision_is_not_copied_for_each_watcher(watching):
 
 @pytest.fixture
 def looks(monkeypatch):
-    """Two watchers are very many; counts how often one is looked at."""
+    """Lower the batch size to two watchers, and record each check of a watcher."""
     monkeypatch.setattr(watches, "WATCHER_BATCH_MAX", 2)
     monkeypatch.setattr(watches, "FEW_WATCHERS", 2)
     counted = []
@@ -733,7 +739,7 @@ def looks(monkeypatch):
     return counted
 
 
-def test_requests_for_the_progress_of_many_watchers_share_an_answer(watching, looks):
+def test_progress_requests_for_many_watchers_share_one_response(watching, looks):
     for _ in range(10):
         watching.watch()
     watching.clock.advance(PROGRESS_SECONDS)
@@ -747,9 +753,7 @@ def test_requests_for_the_progress_of_many_watchers_share_an_answer(watching, lo
     assert len(looks) == 11
 
 
-def test_progress_waits_for_a_watcher_that_falls_behind_after_it_was_seen(
-    watching, looks
-):
+def test_progress_waits_for_a_confirmed_watcher_that_falls_behind(watching, looks):
     for _ in range(6):
         watching.watch()
     watching.clock.advance(PROGRESS_SECONDS)
@@ -772,7 +776,7 @@ def test_progress_waits_for_a_watcher_that_falls_behind_after_it_was_seen(
     assert progress == (-1, "progress 2")
 
 
-def test_a_watcher_of_the_future_is_looked_at_alone(watching, looks):
+def test_progress_check_polls_only_the_future_revision_watcher(watching, looks):
     for revision in (0, 0, 0, 0, 9):
         watching.watch(start_revision=revision)
     watching.clock.advance(PROGRESS_SECONDS)
@@ -782,7 +786,7 @@ def test_a_watcher_of_the_future_is_looked_at_alone(watching, looks):
     assert looks == [4] * 10
 
 
-def test_very_many_watchers_end_in_several_turns(watching, looks):
+def test_many_watchers_are_canceled_in_batches(watching, looks):
     for _ in range(5):
         watching.watch()
     watching.call.stop()
@@ -791,9 +795,7 @@ def test_very_many_watchers_end_in_several_turns(watching, looks):
     assert watching.service.watcher_count == 0
 
 
-def test_very_many_watchers_hear_of_their_progress_in_several_turns(
-    watching, looks, monkeypatch
-):
+def test_progress_notifications_are_sent_in_batches(watching, looks, monkeypatch):
     for _ in range(5):
         watching.watch(progress_notify=True)
     watching.heard()
