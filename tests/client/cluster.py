@@ -52,7 +52,7 @@ class FakeResponse:
     def resumeProducing(self):
         self.paused = False
 
-    def piece(self, data):
+    def send_chunk(self, data):
         self._protocol.dataReceived(data)
 
     def end(self, reason=None):
@@ -60,7 +60,7 @@ class FakeResponse:
 
 
 @attrs.define
-class Asked:
+class RecordedRequest:
     """A recorded request, which the test responds to or fails."""
 
     method: str
@@ -71,18 +71,18 @@ class Asked:
     outcome: Deferred
     cancelled: bool = False
 
-    def answer(self, status=200, document=None, **headers):
+    def reply_with(self, status=200, document=None, **headers):
         """
         Send a complete response. A ``bytes`` document is sent without JSON encoding.
         """
-        response = self.begin(status, **headers)
+        response = self.send_headers(status, **headers)
         data = document
         if not isinstance(document, bytes):
             data = json.dumps(document).encode() + b"\n"
-        response.piece(data)
+        response.send_chunk(data)
         response.end()
 
-    def begin(self, status=200, **headers):
+    def send_headers(self, status=200, **headers):
         """Send the response headers, and return the response to write the body to."""
         named = {
             f"X-{name.replace('_', '-')}": value for name, value in headers.items()
@@ -95,16 +95,16 @@ class Asked:
         """Fail the request with a connection error, so that it was never sent."""
         self.outcome.errback(ConnectError())
 
-    def break_off(self):
+    def drop_connection(self):
         """Break the connection after the request was sent."""
         self.outcome.errback(ResponseNeverReceived([Failure(ConnectionLost())]))
 
 
-class Cluster:
+class FakeCluster:
     """A fake treq client that records requests instead of sending them."""
 
     def __init__(self):
-        self.asked = []
+        self.requests = []
         self.clock = Clock()
 
     def client(self, *endpoints, **options):
@@ -112,30 +112,30 @@ class Cluster:
 
     def request(self, method, url, *, headers, data, **_):
         def cancel(deferred):
-            asked.cancelled = True
+            recorded.cancelled = True
             deferred.errback(ResponseNeverReceived([Failure(ConnectionLost())]))
 
         scheme, _, rest = url.partition("://")
-        place, slash, target = rest.partition("/")
-        asked = Asked(
+        netloc, slash, target = rest.partition("/")
+        recorded = RecordedRequest(
             method,
-            f"{scheme}://{place}",
+            f"{scheme}://{netloc}",
             slash + target,
             headers,
             data or b"",
             Deferred(cancel),
         )
-        self.asked.append(asked)
-        return asked.outcome
+        self.requests.append(recorded)
+        return recorded.outcome
 
     @property
     def last(self):
-        return self.asked[-1]
+        return self.requests[-1]
 
     @property
     def endpoints(self):
         """The endpoint of each recorded request, in order."""
-        return [each.endpoint for each in self.asked]
+        return [each.endpoint for each in self.requests]
 
 
 def event(action="set", key="/k", value="v", index=5, **more):
@@ -146,7 +146,7 @@ def event(action="set", key="/k", value="v", index=5, **more):
     return {"action": action, "node": node}
 
 
-def refusal(code, message="No", cause="/k", index=9):
+def error_body(code, message="No", cause="/k", index=9):
     return {"errorCode": code, "message": message, "cause": cause, "index": index}
 
 
@@ -160,5 +160,5 @@ def result(deferred):
     return got[0]
 
 
-def waiting(deferred):
+def is_pending(deferred):
     return not deferred.called

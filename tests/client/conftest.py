@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.client.cluster import Cluster
+from tests.client.cluster import FakeCluster
 
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return FakeCluster()

@@ -18,7 +18,7 @@ PERMISSIONS = {"kv": {"read": ["/a/*"], "write": None}}
 ROLE = {"role": "r", "permissions": PERMISSIONS}
 ANN = {"user": "ann", "roles": ["r", "s"]}
 
-ASKED = [
+CASES = [
     (
         lambda c: c.members.list(),
         ("GET", "/v2/members", None),
@@ -141,18 +141,18 @@ ASKED = [
 ]
 
 
-@pytest.mark.parametrize(("ask", "asked", "answered"), ASKED)
+@pytest.mark.parametrize(("call", "asked", "answered"), CASES)
 def test_each_admin_method_sends_one_request_and_parses_its_response(
-    cluster, ask, asked, answered
+    cluster, call, asked, answered
 ):
-    outcome = ask(cluster.client())
+    outcome = call(cluster.client())
     method, target, document = asked
     assert (cluster.last.method, cluster.last.target) == (method, target)
     assert cluster.last.body == (json.dumps(document).encode() if document else b"")
     if document:
         assert cluster.last.headers["Content-Type"] == "application/json"
     answer, value = answered
-    cluster.last.answer(200, b"" if answer is None else answer)
+    cluster.last.reply_with(200, b"" if answer is None else answer)
     assert result(outcome) == value
 
 
@@ -166,49 +166,49 @@ def test_existing_user_cannot_be_created_but_can_change_password(
 ):
     auth = cluster.client().auth
     created = auth.create_user("ann", "pw")
-    cluster.last.answer(status, found)
+    cluster.last.reply_with(status, found)
     with pytest.raises(RequestRejected, match="409: auth: User ann already exists"):
         result(created)
     changed = auth.change_password("ann", "pw")
-    cluster.last.answer(status, found)
-    cluster.last.answer(200, {"user": "ann", "roles": None})
+    cluster.last.reply_with(status, found)
+    cluster.last.reply_with(200, {"user": "ann", "roles": None})
     assert result(changed) == User("ann")
-    assert [each.method for each in cluster.asked] == ["GET", "GET", "PUT"]
-    assert {each.target for each in cluster.asked} == {"/v2/auth/users/ann"}
+    assert [each.method for each in cluster.requests] == ["GET", "GET", "PUT"]
+    assert {each.target for each in cluster.requests} == {"/v2/auth/users/ann"}
     assert json.loads(cluster.last.body) == {"user": "ann", "password": "pw"}
 
 
 def test_missing_user_can_be_created_but_cannot_change_password(cluster):
     auth = cluster.client().auth
     changed = auth.change_password("ann", "pw")
-    cluster.last.answer(404, NO_ANN)
+    cluster.last.reply_with(404, NO_ANN)
     with pytest.raises(RequestRejected, match="404: auth: User ann does not exist"):
         result(changed)
     created = auth.create_user("ann", "pw")
-    cluster.last.answer(404, NO_ANN)
-    cluster.last.answer(201, {"user": "ann", "roles": None})
+    cluster.last.reply_with(404, NO_ANN)
+    cluster.last.reply_with(201, {"user": "ann", "roles": None})
     assert result(created) == User("ann")
-    assert [each.method for each in cluster.asked] == ["GET", "GET", "PUT"]
+    assert [each.method for each in cluster.requests] == ["GET", "GET", "PUT"]
     assert json.loads(cluster.last.body) == {"user": "ann", "password": "pw"}
 
 
 def test_user_is_not_written_when_its_lookup_is_denied(cluster):
     auth = cluster.client().auth
-    for ask in (auth.create_user, auth.change_password):
-        outcome = ask("ann", "pw")
-        cluster.last.answer(401, {"message": "Insufficient credentials"})
+    for call in (auth.create_user, auth.change_password):
+        outcome = call("ann", "pw")
+        cluster.last.reply_with(401, {"message": "Insufficient credentials"})
         with pytest.raises(RequestRejected, match="401: Insufficient credentials"):
             result(outcome)
-    assert [each.method for each in cluster.asked] == ["GET", "GET"]
+    assert [each.method for each in cluster.requests] == ["GET", "GET"]
 
 
 def test_rejection_includes_the_servers_message(cluster):
     added = cluster.client().members.add(["http://p"])
-    cluster.last.answer(409, b'{"message":"membership: peerURL exists"}')
+    cluster.last.reply_with(409, b'{"message":"membership: peerURL exists"}')
     with pytest.raises(RequestRejected, match="409: membership: peerURL exists"):
         result(added)
     asked = cluster.client().stats("leader")
-    cluster.last.answer(403, b'{"message":"not current leader"}')
+    cluster.last.reply_with(403, b'{"message":"not current leader"}')
     with pytest.raises(RequestRejected, match="403: not current leader"):
         result(asked)
 
@@ -217,7 +217,7 @@ def test_health_checks_only_the_given_member(cluster):
     client = cluster.client()
     asked = client.health(C)
     assert cluster.last.endpoint == C
-    cluster.last.answer(503, b'{"health":"false"}\n')
+    cluster.last.reply_with(503, b'{"health":"false"}\n')
     assert result(asked) is False
     asked = client.health(B)
     cluster.last.refuse()
@@ -229,7 +229,7 @@ def test_health_checks_only_the_given_member(cluster):
 def test_leader_lookup_tries_all_endpoints_during_an_election(cluster):
     asked = cluster.client().members.leader()
     for _ in range(3):
-        cluster.last.answer(503, b'{"message":"During election"}')
+        cluster.last.reply_with(503, b'{"message":"During election"}')
     with pytest.raises(NoResponse, match="During election"):
         result(asked)
     assert cluster.endpoints == [A, B, C]
@@ -244,4 +244,4 @@ def test_invalid_user_names_and_stats_kinds_send_no_request(cluster):
             client.auth.create_user(name, "pw")
     with pytest.raises(ValueError, match="statistics"):
         client.stats("../keys")
-    assert not cluster.asked
+    assert not cluster.requests

@@ -62,24 +62,24 @@ def test_sync_adds_discovered_endpoints_to_configured_ones(cluster):
     client = cluster.client(A)
     synced = client.sync()
     assert cluster.last.target == "/v2/members"
-    cluster.last.answer(200, members(B, C, "unix://nothing"))
+    cluster.last.reply_with(200, members(B, C, "unix://nothing"))
     assert result(synced) == client.endpoints == (A, B, C)
     synced = client.sync()
-    cluster.last.answer(200, members(C))
+    cluster.last.reply_with(200, members(C))
     assert result(synced) == (A, C)
 
 
 def test_discovered_endpoints_are_capped_at_the_limit(cluster):
     client = cluster.client(A, limits=Limits(endpoints_max=2))
     client.sync()
-    cluster.last.answer(200, members(B, C))
+    cluster.last.reply_with(200, members(B, C))
     assert client.endpoints == (A, B)
 
 
 def test_plain_http_endpoints_are_ignored_when_all_configured_use_tls(cluster):
     client = cluster.client("https://a")
     client.sync()
-    cluster.last.answer(200, members("http://b", "https://c"))
+    cluster.last.reply_with(200, members("http://b", "https://c"))
     assert client.endpoints == ("https://a:443", "https://c:443")
 
 
@@ -87,8 +87,8 @@ def test_endpoints_are_synced_again_after_sync_seconds(cluster):
     client = cluster.client(A, sync_seconds=60)
     first = client.get("/k")
     assert cluster.last.target == "/v2/members"
-    cluster.last.answer(200, members(B))
-    cluster.last.answer(200, event("get"))
+    cluster.last.reply_with(200, members(B))
+    cluster.last.reply_with(200, event("get"))
     assert result(first).endpoint == A
     cluster.clock.advance(59)
     client.get("/k")
@@ -96,9 +96,9 @@ def test_endpoints_are_synced_again_after_sync_seconds(cluster):
     cluster.clock.advance(1)
     later = client.get("/k")
     assert cluster.last.target == "/v2/members"
-    cluster.last.answer(401, b"no")
+    cluster.last.reply_with(401, b"no")
     assert cluster.last.target == "/v2/keys/k"
-    cluster.last.answer(200, event("get"))
+    cluster.last.reply_with(200, event("get"))
     result(later)
 
 

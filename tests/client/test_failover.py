@@ -18,7 +18,7 @@ from kvd.client import (
     NoResponse,
     OutcomeUnknown,
 )
-from tests.client.cluster import A, B, C, event, refusal, result, waiting
+from tests.client.cluster import A, B, C, error_body, event, is_pending, result
 
 ERRORS = ClientError.__module__
 WRITES = {
@@ -47,17 +47,17 @@ def test_a_write_that_was_not_sent_goes_to_the_next_endpoint(cluster, write):
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
 def test_write_with_lost_response_is_not_resent(cluster, write):
     written = write(cluster.client())
-    cluster.last.break_off()
-    with pytest.raises(OutcomeUnknown) as said:
+    cluster.last.drop_connection()
+    with pytest.raises(OutcomeUnknown) as caught:
         result(written)
     assert cluster.endpoints == [A]
-    assert [each.endpoint for each in said.value.attempts] == [A]
+    assert [each.endpoint for each in caught.value.attempts] == [A]
 
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
 def test_write_that_gets_status_500_has_unknown_outcome(cluster, write):
     written = write(cluster.client())
-    cluster.last.answer(500, refusal(300, "Raft Internal Error", "timed out", 0))
+    cluster.last.reply_with(500, error_body(300, "Raft Internal Error", "timed out", 0))
     with pytest.raises(OutcomeUnknown, match=r"status 500.*timed out"):
         result(written)
     assert cluster.endpoints == [A]
@@ -65,8 +65,8 @@ def test_write_that_gets_status_500_has_unknown_outcome(cluster, write):
 
 def test_write_with_truncated_response_has_unknown_outcome(cluster):
     written = cluster.client().set("/k", "v")
-    response = cluster.last.begin(200)
-    response.piece(b'{"act')
+    response = cluster.last.send_headers(200)
+    response.send_chunk(b'{"act')
     response.end(ConnectionLost())
     with pytest.raises(OutcomeUnknown):
         result(written)
@@ -76,20 +76,20 @@ def test_write_with_truncated_response_has_unknown_outcome(cluster):
 def test_a_read_is_tried_once_at_each_endpoint(cluster):
     read = cluster.client().get("/k")
     cluster.last.refuse()
-    cluster.last.break_off()
-    cluster.last.answer(500, b"no")
+    cluster.last.drop_connection()
+    cluster.last.reply_with(500, b"no")
     assert cluster.endpoints == [A, B, C]
-    with pytest.raises(NoResponse) as said:
+    with pytest.raises(NoResponse) as caught:
         result(read)
-    assert [each.endpoint for each in said.value.attempts] == [A, B, C]
-    assert [each.problem for each in said.value.attempts][2] == "status 500: no"
+    assert [each.endpoint for each in caught.value.attempts] == [A, B, C]
+    assert [each.problem for each in caught.value.attempts][2] == "status 500: no"
 
 
 def test_endpoint_that_responded_last_is_tried_first(cluster):
     client = cluster.client()
     read = client.get("/k")
     cluster.last.refuse()
-    cluster.last.answer(200, event("get"))
+    cluster.last.reply_with(200, event("get"))
     assert result(read).endpoint == B
     client.set("/k", "v")
     assert cluster.last.endpoint == B
@@ -98,7 +98,7 @@ def test_endpoint_that_responded_last_is_tried_first(cluster):
 
 def test_error_response_does_not_cause_failover(cluster):
     read = cluster.client().get("/k")
-    cluster.last.answer(404, refusal(100, "Key not found"))
+    cluster.last.reply_with(404, error_body(100, "Key not found"))
     with pytest.raises(KeyNotFound):
         result(read)
     assert cluster.endpoints == [A]
@@ -110,14 +110,14 @@ def test_read_fails_over_when_an_endpoint_times_out(cluster):
     cluster.clock.advance(2.9)
     assert cluster.endpoints == [A]
     cluster.clock.advance(0.1)
-    assert cluster.asked[0].cancelled
+    assert cluster.requests[0].cancelled
     assert cluster.endpoints == [A, B]
-    response = cluster.last.begin(200)
+    response = cluster.last.send_headers(200)
     cluster.clock.advance(3)
     assert response.dropped
     response.end(ConnectionLost())
     assert cluster.endpoints == [A, B, C]
-    cluster.last.answer(200, event("get"))
+    cluster.last.reply_with(200, event("get"))
     assert result(read).endpoint == C
     assert not cluster.clock.getDelayedCalls()
 
@@ -126,7 +126,7 @@ def test_request_timeout_covers_headers_and_body_together(cluster):
     client = cluster.client(limits=Limits(request_seconds=3))
     client.get("/k")
     cluster.clock.advance(2)
-    response = cluster.last.begin(200)
+    response = cluster.last.send_headers(200)
     cluster.clock.advance(1)
     assert response.dropped
 
@@ -135,10 +135,10 @@ def test_oversized_response_is_dropped_without_failover(cluster):
     client = cluster.client(A, B, limits=Limits(body_bytes_max=10))
     for ask in (lambda: client.set("/k", "v"), lambda: client.get("/k")):
         asked = ask()
-        response = cluster.last.begin(200)
-        response.piece(b"x" * 10)
-        assert waiting(asked)
-        response.piece(b"x")
+        response = cluster.last.send_headers(200)
+        response.send_chunk(b"x" * 10)
+        assert is_pending(asked)
+        response.send_chunk(b"x")
         assert response.dropped
         # Any other member would send the same oversized response.
         with pytest.raises(BadResponse, match="larger than 10 bytes"):
@@ -148,7 +148,7 @@ def test_oversized_response_is_dropped_without_failover(cluster):
 def test_malformed_response_raises_bad_response(cluster):
     for document in (b"<html>", b"[]", b'{"action": 1}', b"[" * 100_000):
         read = cluster.client().get("/k")
-        cluster.last.answer(200, document)
+        cluster.last.reply_with(200, document)
         with pytest.raises(BadResponse):
             result(read)
 
@@ -161,7 +161,7 @@ def test_canceling_aborts_the_request_without_failover(cluster):
     assert cluster.last.cancelled
     assert cluster.endpoints == [A]
     read = cluster.client().get("/k")
-    response = cluster.last.begin(200)
+    response = cluster.last.send_headers(200)
     read.cancel()
     with pytest.raises(CancelledError):
         result(read)
@@ -195,9 +195,9 @@ def test_pending_max_limits_requests_in_flight(cluster):
     client.get("/b")
     with pytest.raises(LimitExceeded):
         result(client.get("/c"))
-    cluster.asked[0].answer(200, event("get"))
+    cluster.requests[0].reply_with(200, event("get"))
     result(first)
-    assert waiting(client.get("/c"))
+    assert is_pending(client.get("/c"))
 
 
 def test_a_closed_client_sends_nothing(cluster):

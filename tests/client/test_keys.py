@@ -27,9 +27,9 @@ from kvd.client import (
     Unauthorized,
     WatcherCleared,
 )
-from tests.client.cluster import A, event, refusal, result
+from tests.client.cluster import A, error_body, event, result
 
-ASKED = [
+CASES = [
     (lambda c: c.get("/k"), "GET", "/v2/keys/k", ""),
     (
         lambda c: c.get("d", recursive=True, in_order=True, quorum=True),
@@ -76,9 +76,11 @@ ASKED = [
 ]
 
 
-@pytest.mark.parametrize(("ask", "method", "target", "body"), ASKED)
-def test_each_key_method_sends_the_expected_request(cluster, ask, method, target, body):
-    ask(cluster.client())
+@pytest.mark.parametrize(("call", "method", "target", "body"), CASES)
+def test_each_key_method_sends_the_expected_request(
+    cluster, call, method, target, body
+):
+    call(cluster.client())
     asked = cluster.last
     assert (asked.method, asked.target) == (method, target)
     assert asked.body.decode() == body
@@ -117,14 +119,14 @@ def test_conditional_write_requires_a_condition(cluster):
             client.compare_and_swap("/k", "v", **compared)
         with pytest.raises(ValueError, match="prev_value"):
             client.compare_and_delete("/k", **compared)
-    assert not cluster.asked
+    assert not cluster.requests
 
 
 def test_response_is_parsed_into_typed_values(cluster):
     written = cluster.client().set("/k", "v", ttl=5)
     document = event(ttl=5, expiration="2030-01-01T00:00:00Z")
     document["prevNode"] = {"key": "/k", "value": "", "modifiedIndex": 3}
-    cluster.last.answer(
+    cluster.last.reply_with(
         201,
         document,
         Etcd_Index=5,
@@ -154,7 +156,9 @@ def test_ls_lists_each_directory_before_its_contents(cluster):
     listed = cluster.client().ls("/", recursive=True)
     inner = {"key": "/d/f", "value": "1"}
     nodes = [{"key": "/d", "dir": True, "nodes": [inner]}, {"key": "/e", "value": "2"}]
-    cluster.last.answer(200, {"action": "get", "node": {"dir": True, "nodes": nodes}})
+    cluster.last.reply_with(
+        200, {"action": "get", "node": {"dir": True, "nodes": nodes}}
+    )
     found = result(listed)
     assert [(each.key, each.name, each.dir) for each in found] == [
         ("/d", "d", True),
@@ -162,7 +166,7 @@ def test_ls_lists_each_directory_before_its_contents(cluster):
         ("/e", "e", False),
     ]
     listed = cluster.client().ls("/f")
-    cluster.last.answer(200, event("get", "/f"))
+    cluster.last.reply_with(200, event("get", "/f"))
     assert [each.key for each in result(listed)] == ["/f"]
 
 
@@ -187,10 +191,10 @@ def test_ls_lists_each_directory_before_its_contents(cluster):
 )
 def test_each_error_code_maps_to_its_exception_class(cluster, code, status, kind):
     written = cluster.client().set("/k", "v")
-    cluster.last.answer(status, refusal(code, "Words", "/c", 7))
-    with pytest.raises(kind) as said:
+    cluster.last.reply_with(status, error_body(code, "Words", "/c", 7))
+    with pytest.raises(kind) as caught:
         result(written)
-    error = said.value
+    error = caught.value
     assert type(error) is kind
     assert (error.code, error.message, error.cause, error.index) == (
         code,
@@ -204,10 +208,10 @@ def test_each_error_code_maps_to_its_exception_class(cluster, code, status, kind
 def test_non_etcd_error_response_raises_request_rejected(cluster):
     for status, body in ((421, b"not this host"), (301, b""), (404, b"[]")):
         read = cluster.client().get("/k")
-        cluster.last.answer(status, body)
-        with pytest.raises(RequestRejected) as said:
+        cluster.last.reply_with(status, body)
+        with pytest.raises(RequestRejected) as caught:
             result(read)
-        assert (said.value.status, said.value.message.encode()) == (status, body)
+        assert (caught.value.status, caught.value.message.encode()) == (status, body)
 
 
 class _Echo(Resource):

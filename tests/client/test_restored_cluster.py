@@ -8,21 +8,21 @@ from twisted.internet.error import ConnectionLost
 from kvd.client import EventIndexCleared, Relisted
 from kvd.client import v3 as v3_client
 from kvd.client.recipes import ConfigWatcher, Missed, Topic
-from tests.client.cluster import event, refusal, result, waiting
-from tests.client.v3.gateway import Gateway, kv, line
+from tests.client.cluster import error_body, event, is_pending, result
+from tests.client.v3.gateway import FakeGateway, kv, line
 
 
 @pytest.fixture
 def gateway():
-    return Gateway()
+    return FakeGateway()
 
 
 def created(gateway, revision, cluster_id="1"):
     assert gateway.methods[-1] == "watch"
     header = {"revision": str(revision), "cluster_id": cluster_id}
-    response = gateway.last.begin()
+    response = gateway.last.send_headers()
     message = {"result": {"header": header, "created": True}}
-    response.piece(json.dumps(message).encode() + b"\n")
+    response.send_chunk(json.dumps(message).encode() + b"\n")
     return response
 
 
@@ -38,13 +38,13 @@ def v2_at(cluster, index):
     """Return a client that has seen an index."""
     client = cluster.client()
     client.get("/k")
-    cluster.last.answer(200, event("get"), Etcd_Index=index)
+    cluster.last.reply_with(200, event("get"), Etcd_Index=index)
     return client
 
 
 def test_a_v3_watch_waits_for_a_future_revision(gateway):
     change = v3_at(gateway, 3).watch("/k", after=22).next()
-    created(gateway, 3).piece(line(23, {"kv": kv("/k", "new", 23)}))
+    created(gateway, 3).send_chunk(line(23, {"kv": kv("/k", "new", 23)}))
     assert result(change).revision == 23
 
 
@@ -61,17 +61,17 @@ def test_a_v3_watch_detects_a_restore_once_its_revision_was_reached(gateway):
 def test_a_v2_watch_waits_for_a_future_index_and_then_detects_a_restore(cluster):
     watch = v2_at(cluster, 3).watch("/k", after_index=22)
     change = watch.next()
-    cluster.last.answer(200, event(index=23), Etcd_Index=3)
+    cluster.last.reply_with(200, event(index=23), Etcd_Index=3)
     assert result(change).index == 23
     watch.next()
-    assert cluster.last.begin(Etcd_Index=3).dropped
+    assert cluster.last.send_headers(Etcd_Index=3).dropped
 
 
 def test_a_v2_watch_below_a_key_survives_a_lagging_member(cluster):
     change = v2_at(cluster, 22).watch("/k/below", after_index=22).next()
-    cluster.last.begin(Etcd_Index=3)
-    cluster.last.answer(400, refusal(104, index=22))
-    assert waiting(change)
+    cluster.last.send_headers(Etcd_Index=3)
+    cluster.last.reply_with(400, error_body(104, index=22))
+    assert is_pending(change)
 
 
 def test_a_v3_watch_relists_when_the_cluster_is_behind_it(gateway):
@@ -85,7 +85,7 @@ def test_a_v3_watch_relists_when_the_cluster_is_behind_it(gateway):
     assert (relisted.revision, relisted.kvs[0].text) == (3, "restored")
     change = watch.next()
     assert gateway.message["create_request"]["start_revision"] == 4
-    created(gateway, 3).piece(line(4, {"kv": kv("/k", "new", 4)}))
+    created(gateway, 3).send_chunk(line(4, {"kv": kv("/k", "new", 4)}))
     assert result(change).revision == 4
 
 
@@ -95,7 +95,7 @@ def test_a_v3_watch_resumes_when_only_the_member_is_behind(gateway):
     gateway.respond(22)
     gateway.clock.advance(0.05)
     assert gateway.message["create_request"]["start_revision"] == 23
-    created(gateway, 22).piece(line(23, {"kv": kv("/k", "new", 23)}))
+    created(gateway, 22).send_chunk(line(23, {"kv": kv("/k", "new", 23)}))
     assert isinstance(result(change), v3_client.Changes)
 
 
@@ -120,10 +120,10 @@ def test_v3_watch_with_relist_disabled_fails_after_a_restore(gateway):
 def test_a_v2_watch_relists_when_the_cluster_is_behind_it(cluster):
     watch = v2_at(cluster, 22).watch("/k", after_index=22)
     change = watch.next()
-    assert cluster.last.begin(Etcd_Index=3).dropped
+    assert cluster.last.send_headers(Etcd_Index=3).dropped
     for _ in range(2):
         assert cluster.last.target == "/v2/keys/k?quorum=true"
-        cluster.last.answer(404, refusal(100, index=3))
+        cluster.last.reply_with(404, error_body(100, index=3))
     assert result(change) == Relisted(None, 3)
     watch.next()
     assert cluster.last.target == "/v2/keys/k?wait=true&waitIndex=4"
@@ -131,31 +131,31 @@ def test_a_v2_watch_relists_when_the_cluster_is_behind_it(cluster):
 
 def test_a_v2_watch_resumes_when_only_the_member_is_behind(cluster):
     change = v2_at(cluster, 22).watch("/k", after_index=22).next()
-    cluster.last.begin(Etcd_Index=3)
-    cluster.last.answer(200, event("get"), Etcd_Index=22)
+    cluster.last.send_headers(Etcd_Index=3)
+    cluster.last.reply_with(200, event("get"), Etcd_Index=22)
     cluster.clock.advance(0.05)
-    assert waiting(change)
+    assert is_pending(change)
     assert cluster.last.target == "/v2/keys/k?wait=true&waitIndex=23"
-    cluster.last.answer(200, event(index=23), Etcd_Index=22)
+    cluster.last.reply_with(200, event(index=23), Etcd_Index=22)
     assert result(change).action == "set"
 
 
 def test_v2_watch_relists_when_the_cluster_id_changes(cluster):
     watch = v2_at(cluster, 22).watch("/k", after_index=22)
     watch.next()
-    cluster.last.answer(200, event(index=23), Etcd_Index=22, Etcd_Cluster_Id="1")
+    cluster.last.reply_with(200, event(index=23), Etcd_Index=22, Etcd_Cluster_Id="1")
     change = watch.next()
-    cluster.last.answer(200, event(index=25), Etcd_Index=30, Etcd_Cluster_Id="2")
-    cluster.last.answer(404, refusal(100, index=30))
+    cluster.last.reply_with(200, event(index=25), Etcd_Index=30, Etcd_Cluster_Id="2")
+    cluster.last.reply_with(404, error_body(100, index=30))
     assert result(change) == Relisted(None, 30)
     watch.next()
-    assert not cluster.last.begin(Etcd_Index=30, Etcd_Cluster_Id="2").dropped
+    assert not cluster.last.send_headers(Etcd_Index=30, Etcd_Cluster_Id="2").dropped
 
 
 def test_v2_watch_with_relist_disabled_fails_after_a_restore(cluster):
     change = v2_at(cluster, 22).watch("/k", after_index=22, relist=False).next()
-    cluster.last.begin(Etcd_Index=3)
-    cluster.last.answer(200, event("get"), Etcd_Index=3)
+    cluster.last.send_headers(Etcd_Index=3)
+    cluster.last.reply_with(200, event("get"), Etcd_Index=3)
     with pytest.raises(EventIndexCleared):
         result(change)
 
@@ -172,7 +172,7 @@ def test_config_watcher_sees_new_value_at_a_reused_revision(gateway):
 
 def test_a_subscription_reports_a_gap_when_offsets_are_reused(cluster):
     item = Topic(cluster.client(), "/topic").subscribe(after=22).next()
-    cluster.last.begin(Etcd_Index=3)
+    cluster.last.send_headers(Etcd_Index=3)
     for _ in range(2):
-        cluster.last.answer(404, refusal(100, index=3))
+        cluster.last.reply_with(404, error_body(100, index=3))
     assert result(item) == Missed(0, 4)

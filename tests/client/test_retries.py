@@ -6,11 +6,11 @@ import pytest
 from twisted.logger import formatEvent, globalLogPublisher
 
 from kvd.client.recipes import ConfigWatcher, Lock
-from tests.client.cluster import A, Cluster, refusal, result, waiting
+from tests.client.cluster import A, FakeCluster, error_body, is_pending, result
 
 
 @pytest.fixture
-def said():
+def log_events():
     """Events that were logged during the test."""
     events = []
     globalLogPublisher.addObserver(events.append)
@@ -18,39 +18,39 @@ def said():
     globalLogPublisher.removeObserver(events.append)
 
 
-def lines(said):
-    return [formatEvent(each) for each in said]
+def lines(log_events):
+    return [formatEvent(each) for each in log_events]
 
 
-def test_a_wrong_url_is_logged_at_once_and_every_ten_minutes(said):
-    cluster = Cluster()
+def test_a_wrong_url_is_logged_at_once_and_every_ten_minutes(log_events):
+    cluster = FakeCluster()
     client = cluster.client(A)
     waits = [Lock(client, f"/lock/{number}").acquire() for number in range(5)]
     while cluster.clock.seconds() < 1201:
-        for asked in cluster.asked:
+        for asked in cluster.requests:
             asked.refuse()
-        cluster.asked.clear()
+        cluster.requests.clear()
         cluster.clock.advance(0.2)
-    assert all(map(waiting, waits))
-    assert len(said) == 3
-    (line,) = set(lines(said))
+    assert all(map(is_pending, waits))
+    assert len(log_events) == 3
+    (line,) = set(lines(log_events))
     assert line.startswith(f"the cluster is not responding, retrying: {A}: ")
     for each in waits:
         each.addErrback(lambda _: None).cancel()
 
 
-def test_recovery_is_logged_when_the_cluster_responds_again(said):
-    cluster = Cluster()
+def test_recovery_is_logged_when_the_cluster_responds_again(log_events):
+    cluster = FakeCluster()
     config = ConfigWatcher(cluster.client(A), "/config")
     started = config.start()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
-    cluster.last.answer(404, refusal(100))
+    cluster.last.reply_with(404, error_body(100))
     assert result(started) is None
     cluster.last.refuse()
     cluster.clock.advance(0.05)
     config.close()
-    assert [each.partition(",")[0] for each in lines(said)] == [
+    assert [each.partition(",")[0] for each in lines(log_events)] == [
         "the cluster is not responding",
         "the cluster is responding again",
         "the cluster is not responding",

@@ -8,28 +8,28 @@ from twisted.protocols.tls import TLSMemoryBIOFactory
 from kvd.client import TLS, Client
 from kvd.client.tls import ClientTlsPolicy
 from tests.certificates import make_certificates
-from tests.client.cluster import Cluster
+from tests.client.cluster import FakeCluster
 from tests.net.tls.world import ADDRESS, Certificates, Echo, Wire
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory):
+def cert_dir(tmp_path_factory):
     made = tmp_path_factory.mktemp("certificates")
     make_certificates([str(made), "--client", "ann"])
     return made
 
 
 def client(tls):
-    return Client(Cluster().clock, ["https://kvd"], tls=tls)
+    return Client(FakeCluster().clock, ["https://kvd"], tls=tls)
 
 
-def test_tls_settings_are_loaded_from_pem_files(folder):
+def test_tls_settings_are_loaded_from_pem_files(cert_dir):
     tls = TLS.from_files(
-        ca_file=str(folder / "ca.pem"),
-        cert_file=str(folder / "client-ann.pem"),
-        key_file=str(folder / "client-ann.key"),
+        ca_file=str(cert_dir / "ca.pem"),
+        cert_file=str(cert_dir / "client-ann.pem"),
+        key_file=str(cert_dir / "client-ann.key"),
     )
-    assert tls.ca_certificates == (folder / "ca.pem").read_bytes()
+    assert tls.ca_certificates == (cert_dir / "ca.pem").read_bytes()
     assert client(tls).endpoints == ("https://kvd:443",)
     assert "PRIVATE" not in repr(tls)
     chained = TLS(
@@ -38,8 +38,8 @@ def test_tls_settings_are_loaded_from_pem_files(folder):
     client(chained)
 
 
-def test_incomplete_key_pair_or_invalid_pem_is_rejected(folder):
-    certificate = (folder / "client-ann.pem").read_bytes()
+def test_incomplete_key_pair_or_invalid_pem_is_rejected(cert_dir):
+    certificate = (cert_dir / "client-ann.pem").read_bytes()
     with pytest.raises(ValueError, match="given together"):
         client(TLS(certificate=certificate))
     with pytest.raises(ValueError, match="PEM"):
@@ -49,9 +49,9 @@ def test_incomplete_key_pair_or_invalid_pem_is_rejected(folder):
     with pytest.raises(ValueError, match="PEM"):
         client(TLS(certificate=certificate, key=b"nonsense"))
     with pytest.raises(ValueError, match="does not match the certificate"):
-        client(TLS(certificate=certificate, key=(folder / "server.key").read_bytes()))
+        client(TLS(certificate=certificate, key=(cert_dir / "server.key").read_bytes()))
     with pytest.raises(OSError, match="nothing"):
-        TLS.from_files(ca_file=str(folder / "nothing"))
+        TLS.from_files(ca_file=str(cert_dir / "nothing"))
 
 
 @pytest.mark.parametrize(

@@ -16,21 +16,21 @@ from kvd.client import (
     Relisted,
     Unauthorized,
 )
-from tests.client.cluster import A, B, event, refusal, result, waiting
+from tests.client.cluster import A, B, error_body, event, is_pending, result
 
 
 def polls(cluster):
-    return [each.target for each in cluster.asked]
+    return [each.target for each in cluster.requests]
 
 
 def test_watch_polls_from_the_index_after_the_last_event(cluster):
     watch = cluster.client().watch("/k", recursive=True, after_index=4)
     first = watch.next()
-    cluster.last.answer(200, event(index=7))
+    cluster.last.reply_with(200, event(index=7))
     assert result(first).index == 7
     assert watch.index == 7
     second = watch.next()
-    assert waiting(second)
+    assert is_pending(second)
     assert polls(cluster) == [
         "/v2/keys/k?wait=true&waitIndex=5&recursive=true",
         "/v2/keys/k?wait=true&waitIndex=8&recursive=true",
@@ -40,34 +40,34 @@ def test_watch_polls_from_the_index_after_the_last_event(cluster):
 def test_watch_without_an_index_starts_at_the_current_index(cluster):
     watch = cluster.client().watch("/k")
     started = watch.start()
-    cluster.last.answer(200, event("get"), Etcd_Index=30)
+    cluster.last.reply_with(200, event("get"), Etcd_Index=30)
     assert result(started) == 30
     watch.next()
     assert cluster.last.target == "/v2/keys/k?wait=true&waitIndex=31"
     absent = cluster.client().watch("/none").start()
-    cluster.last.answer(404, refusal(100, index=12))
+    cluster.last.reply_with(404, error_body(100, index=12))
     assert result(absent) == 12
 
 
-@pytest.mark.parametrize("trouble", ["refuse", "break_off", "fails", "empty", "half"])
-def test_watch_resumes_from_the_same_index_after_a_failure(cluster, trouble):
+@pytest.mark.parametrize("failure", ["refuse", "break_off", "fails", "empty", "half"])
+def test_watch_resumes_from_the_same_index_after_a_failure(cluster, failure):
     watch = cluster.client(A, B).watch("/k", after_index=4)
     change = watch.next()
-    if trouble == "fails":
-        cluster.last.answer(500, b"no")
-    elif trouble == "empty":
-        cluster.last.answer(200, b"")
-    elif trouble == "half":
-        response = cluster.last.begin(200)
-        response.piece(b'{"action"')
+    if failure == "fails":
+        cluster.last.reply_with(500, b"no")
+    elif failure == "empty":
+        cluster.last.reply_with(200, b"")
+    elif failure == "half":
+        response = cluster.last.send_headers(200)
+        response.send_chunk(b'{"action"')
         response.end(ConnectionLost())
     else:
-        getattr(cluster.last, trouble)()
-    assert len(cluster.asked) == 1
+        getattr(cluster.last, failure)()
+    assert len(cluster.requests) == 1
     cluster.clock.advance(0.05)
     assert polls(cluster) == ["/v2/keys/k?wait=true&waitIndex=5"] * 2
-    assert cluster.last.endpoint == (A if trouble == "empty" else B)
-    cluster.last.answer(200, event(index=5))
+    assert cluster.last.endpoint == (A if failure == "empty" else B)
+    cluster.last.reply_with(200, event(index=5))
     assert result(change).index == 5
 
 
@@ -76,12 +76,12 @@ def test_watch_retries_forever_with_increasing_backoff(cluster):
     change = watch.next()
     for seconds in (0.05, 0.2, 0.5, 1.0, 2.0, 5.0, 5.0):
         cluster.last.refuse()
-        asked = len(cluster.asked)
+        asked = len(cluster.requests)
         cluster.clock.advance(seconds - 0.01)
-        assert len(cluster.asked) == asked
+        assert len(cluster.requests) == asked
         cluster.clock.advance(0.01)
-        assert len(cluster.asked) == asked + 1
-    cluster.last.answer(200, event(index=5))
+        assert len(cluster.requests) == asked + 1
+    cluster.last.reply_with(200, event(index=5))
     assert result(change).index == 5
     watch.next()
     cluster.last.refuse()
@@ -92,22 +92,22 @@ def test_watch_retries_forever_with_increasing_backoff(cluster):
 def test_watch_does_not_deliver_an_event_twice(cluster):
     watch = cluster.client(A).watch("/k", after_index=7)
     change = watch.next()
-    cluster.last.answer(200, event(index=7))
-    assert waiting(change)
+    cluster.last.reply_with(200, event(index=7))
+    assert is_pending(change)
     cluster.clock.advance(0.05)
-    cluster.last.answer(200, event(index=8))
+    cluster.last.reply_with(200, event(index=8))
     assert result(change).index == 8
 
 
 def test_watch_delivers_relisted_after_history_is_lost(cluster):
     watch = cluster.client().watch("/d", recursive=True, after_index=4)
     change = watch.next()
-    cluster.last.answer(400, refusal(401, "outdated", "[900/5]", 1900))
+    cluster.last.reply_with(400, error_body(401, "outdated", "[900/5]", 1900))
     assert cluster.last.target == "/v2/keys/d?quorum=true&recursive=true&sorted=true"
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     inner = {"key": "/d/a", "value": "1", "modifiedIndex": 1800}
     listed = {"key": "/d", "dir": True, "nodes": [inner]}
-    cluster.last.answer(200, {"action": "get", "node": listed}, Etcd_Index=1901)
+    cluster.last.reply_with(200, {"action": "get", "node": listed}, Etcd_Index=1901)
     relisted = result(change)
     assert isinstance(relisted, Relisted)
     assert relisted.index == 1901
@@ -120,7 +120,7 @@ def test_watch_delivers_relisted_after_history_is_lost(cluster):
 def test_lost_history_is_an_error_when_relist_is_disabled(cluster):
     watch = cluster.client().watch("/d", after_index=4, relist=False)
     change = watch.next()
-    cluster.last.answer(400, refusal(401, "outdated", "[900/5]", 1900))
+    cluster.last.reply_with(400, error_body(401, "outdated", "[900/5]", 1900))
     with pytest.raises(EventIndexCleared):
         result(change)
 
@@ -128,8 +128,8 @@ def test_lost_history_is_an_error_when_relist_is_disabled(cluster):
 def test_relisted_has_no_node_when_the_watched_key_is_gone(cluster):
     watch = cluster.client().watch("/k", after_index=4)
     change = watch.next()
-    cluster.last.answer(400, refusal(401, index=1900))
-    cluster.last.answer(404, refusal(100, index=1950))
+    cluster.last.reply_with(400, error_body(401, index=1900))
+    cluster.last.reply_with(404, error_body(100, index=1950))
     assert result(change) == Relisted(None, 1950)
 
 
@@ -150,7 +150,7 @@ def test_relisted_has_no_node_when_the_watched_key_is_gone(cluster):
 def test_events_from_history_are_filtered_like_live_events(cluster, key, told):
     watch = cluster.client().watch("/d/", recursive=True, after_index=4)
     change = watch.next()
-    cluster.last.answer(200, event("delete", key, index=5))
+    cluster.last.reply_with(200, event("delete", key, index=5))
     assert change.called == told
     if not told:
         assert "waitIndex=6" in cluster.last.target
@@ -159,7 +159,7 @@ def test_events_from_history_are_filtered_like_live_events(cluster, key, told):
 def test_watch_on_a_hidden_key_delivers_its_events(cluster):
     watch = cluster.client().watch("/_h/x", after_index=4)
     change = watch.next()
-    cluster.last.answer(200, event("set", "/_h/x", index=5))
+    cluster.last.reply_with(200, event("set", "/_h/x", index=5))
     assert result(change).index == 5
 
 
@@ -167,21 +167,21 @@ def test_idle_watch_probes_its_member_and_fails_over(cluster):
     client = cluster.client(A, B, limits=Limits(watch_idle_seconds=30))
     change = client.watch("/k", after_index=4).next()
     poll = cluster.last
-    poll.begin(200)
+    poll.send_headers(200)
     cluster.clock.advance(30)
     assert (cluster.last.endpoint, cluster.last.target) == (
         A,
         "/health?exclude=NOSPACE",
     )
-    cluster.last.answer(200, {})
+    cluster.last.reply_with(200, {})
     cluster.clock.advance(30)
     assert cluster.last.target == "/health?exclude=NOSPACE"
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     cluster.clock.advance(0.05)
     assert cluster.last.endpoint == B
     assert cluster.last.target == "/v2/keys/k?wait=true&waitIndex=5"
-    assert waiting(change)
-    cluster.last.answer(200, event(index=5))
+    assert is_pending(change)
+    cluster.last.reply_with(200, event(index=5))
     assert result(change).index == 5
     assert not cluster.clock.getDelayedCalls()
 
@@ -190,12 +190,12 @@ def test_probe_skipped_at_the_request_limit_is_sent_later(cluster):
     """One skipped probe does not stop later probes."""
     client = cluster.client(A, limits=Limits(watch_idle_seconds=30, pending_max=1))
     client.watch("/k", after_index=4).next()
-    cluster.last.begin(200)
+    cluster.last.send_headers(200)
     cluster.clock.advance(25)
     writing = client.set("/other", "v")
     cluster.clock.advance(5)
     assert cluster.last.target == "/v2/keys/other"
-    cluster.last.answer(200, event())
+    cluster.last.reply_with(200, event())
     assert result(writing)
     cluster.clock.advance(30)
     assert cluster.last.target == "/health?exclude=NOSPACE"
@@ -204,16 +204,16 @@ def test_probe_skipped_at_the_request_limit_is_sent_later(cluster):
 def test_watch_fails_over_from_a_member_without_quorum(cluster):
     client = cluster.client(A, B, limits=Limits(watch_idle_seconds=30))
     change = client.watch("/k", after_index=4).next()
-    cluster.last.begin(200)
+    cluster.last.send_headers(200)
     cluster.clock.advance(30)
     assert (cluster.last.endpoint, cluster.last.target) == (
         A,
         "/health?exclude=NOSPACE",
     )
-    cluster.last.answer(503, {"health": "false"})
+    cluster.last.reply_with(503, {"health": "false"})
     cluster.clock.advance(0.05)
     assert cluster.last.endpoint == B
-    cluster.last.answer(200, event(index=5))
+    cluster.last.reply_with(200, event(index=5))
     assert result(change).index == 5
     assert client.endpoints == (B, A)
 
@@ -223,17 +223,17 @@ def test_idle_long_poll_is_resent_periodically(cluster):
     client = cluster.client(A, limits=Limits(watch_idle_seconds=30))
     change = client.watch("/k", after_index=4).next()
     poll = cluster.last
-    response = poll.begin(200)
+    response = poll.send_headers(200)
     for _ in range(10):
         assert not response.dropped
         cluster.clock.advance(30)
         assert cluster.last.target == "/health?exclude=NOSPACE"
-        cluster.last.answer(200, {"health": "true"})
+        cluster.last.reply_with(200, {"health": "true"})
     assert response.dropped
     response.end(ConnectionLost())
     cluster.clock.advance(0.05)
     assert cluster.last.target == poll.target
-    cluster.last.answer(200, event(index=5))
+    cluster.last.reply_with(200, event(index=5))
     assert result(change).index == 5
     assert not cluster.clock.getDelayedCalls()
 
@@ -245,32 +245,32 @@ def test_watch_reports_when_it_was_last_up_to_date(cluster):
     watch = client.watch("/k", after_index=4)
     assert watch.current_seconds is None
     watch.next()
-    cluster.last.answer(200, event(index=7), Etcd_Index=8)
+    cluster.last.reply_with(200, event(index=7), Etcd_Index=8)
     assert watch.current_seconds is None
     clock.advance(7)
     watch.next()
-    response = cluster.last.begin(200, Etcd_Index=8)
+    response = cluster.last.send_headers(200, Etcd_Index=8)
     clock.advance(2)
-    response.piece(json.dumps(event(index=9)).encode())
+    response.send_chunk(json.dumps(event(index=9)).encode())
     response.end()
     # Without a probe, the member may be arbitrarily stale.
     assert watch.current_seconds is None
     change = watch.next()
-    cluster.last.begin(200, Etcd_Index=9)
+    cluster.last.send_headers(200, Etcd_Index=9)
     clock.advance(30)
     clock.advance(1)
-    cluster.last.answer(200, {"health": "true"})
+    cluster.last.reply_with(200, {"health": "true"})
     assert watch.current_seconds == 39
     clock.advance(30)
-    cluster.last.answer(404, b"")  # reachable, but its health is unknown
+    cluster.last.reply_with(404, b"")  # reachable, but its health is unknown
     assert watch.current_seconds == 39
     clock.advance(30)
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     clock.advance(0.05)
-    cluster.last.answer(400, refusal(401, index=1900))
+    cluster.last.reply_with(400, error_body(401, index=1900))
     asked_seconds = clock.seconds()
     clock.advance(1)
-    cluster.last.answer(404, refusal(100, index=1950))
+    cluster.last.reply_with(404, error_body(100, index=1950))
     assert watch.current_seconds == asked_seconds
     assert result(change).unwatched_seconds == asked_seconds + 1 - 39
 
@@ -285,9 +285,9 @@ def test_busy_watch_probes_its_member_periodically(cluster):
         change = watch.next()
         if cluster.last.target == "/health?exclude=NOSPACE":
             looks += 1
-            cluster.last.answer(200, {"health": "true"})
+            cluster.last.reply_with(200, {"health": "true"})
         clock.advance(4)
-        cluster.last.answer(200, event(index=index), Etcd_Index=index - 1)
+        cluster.last.reply_with(200, event(index=index), Etcd_Index=index - 1)
         assert result(change).index == index
         if index > 6:
             assert clock.seconds() - watch.current_seconds <= 30
@@ -299,45 +299,45 @@ def test_busy_watch_fails_over_from_a_member_without_quorum(cluster):
     watch = client.watch("/k", after_index=4)
     watch.next()
     cluster.clock.advance(6)
-    cluster.last.answer(200, event(index=5))
+    cluster.last.reply_with(200, event(index=5))
     change = watch.next()
     assert (cluster.last.endpoint, cluster.last.target) == (
         A,
         "/health?exclude=NOSPACE",
     )
-    cluster.last.answer(503, {"health": "false"})
+    cluster.last.reply_with(503, {"health": "false"})
     cluster.clock.advance(0.05)
     assert cluster.last.endpoint == B
     assert cluster.last.target == "/v2/keys/k?wait=true&waitIndex=6"
-    assert waiting(change)
+    assert is_pending(change)
 
 
 def test_a_missing_permission_to_watch_is_reported(cluster):
     change = cluster.client().watch("/k", after_index=4).next()
-    cluster.last.answer(401, refusal(110, index=0))
+    cluster.last.reply_with(401, error_body(110, index=0))
     with pytest.raises(Unauthorized):
         result(change)
     change = cluster.client().watch("/k", after_index=4).next()
-    cluster.last.answer(200, b"<html>")
+    cluster.last.reply_with(200, b"<html>")
     with pytest.raises(BadResponse):
         result(change)
 
 
 def test_loop_over_watch_exits_when_it_is_closed(cluster):
     watch = cluster.client().watch("/k", after_index=4)
-    heard = []
+    received = []
 
     async def listen():
         async for change in watch:
-            heard.append(change.index)
+            received.append(change.index)
         return "ended"
 
     listening = Deferred.fromCoroutine(listen())
-    cluster.last.answer(200, event(index=5))
-    cluster.last.answer(200, event(index=9))
+    cluster.last.reply_with(200, event(index=5))
+    cluster.last.reply_with(200, event(index=9))
     watch.close()
     assert result(listening) == "ended"
-    assert heard == [5, 9]
+    assert received == [5, 9]
     assert cluster.last.cancelled
     assert not cluster.clock.getDelayedCalls()
     with pytest.raises(Closed):
@@ -357,13 +357,13 @@ def test_watch_closed_during_start_sends_no_more_requests(cluster, when):
     assert not cluster.clock.getDelayedCalls()
     with pytest.raises(Closed):
         result(watch.start())
-    assert len(cluster.asked) == 1
+    assert len(cluster.requests) == 1
 
 
 def test_watch_started_from_a_local_read_is_not_known_to_be_current(cluster):
     watch = cluster.client().watch("/k")
     watch.start()
-    cluster.last.answer(200, event("get"), Etcd_Index=30)
+    cluster.last.reply_with(200, event("get"), Etcd_Index=30)
     assert watch.current_seconds is None
 
 
@@ -402,30 +402,30 @@ def test_watches_max_limits_pending_watches(cluster):
 
 def test_each_awaits_the_callback_for_every_change(cluster):
     watch = cluster.client().watch("/k", after_index=4)
-    heard, busy = [], Deferred()
+    received, busy = [], Deferred()
 
-    def hear(change):
-        heard.append(change)
-        return busy if len(heard) == 2 else None
+    def on_change(change):
+        received.append(change)
+        return busy if len(received) == 2 else None
 
-    over = watch.each(hear)
-    cluster.last.answer(200, event(index=5))
-    cluster.last.answer(200, event(index=6))
-    assert len(cluster.asked) == 2
+    finished = watch.each(on_change)
+    cluster.last.reply_with(200, event(index=5))
+    cluster.last.reply_with(200, event(index=6))
+    assert len(cluster.requests) == 2
     busy.callback(None)
-    assert len(cluster.asked) == 3
-    assert all(isinstance(each, Event) for each in heard)
+    assert len(cluster.requests) == 3
+    assert all(isinstance(each, Event) for each in received)
     watch.close()
-    assert result(over) is None
+    assert result(finished) is None
 
 
 def test_exception_in_callback_fails_each(cluster):
     watch = cluster.client().watch("/k", after_index=4)
 
-    def hear(change):
+    def on_change(change):
         raise LookupError(change.index)
 
-    over = watch.each(hear)
-    cluster.last.answer(200, event(index=5))
+    finished = watch.each(on_change)
+    cluster.last.reply_with(200, event(index=5))
     with pytest.raises(LookupError):
-        result(over)
+        result(finished)

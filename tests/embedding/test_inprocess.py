@@ -31,7 +31,7 @@ from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import Call, CallRequest
 from kvd.store.v2.accounts import PutUser
 from kvd.store.v2.auth_codec import SetAuthEnabled
-from tests.client.cluster import result, waiting
+from tests.client.cluster import is_pending, result
 from tests.client_port import Port
 from tests.frontend.v2.accounts import HASH, change
 
@@ -71,7 +71,7 @@ class EmbeddedMember:
 
 
 @pytest.fixture
-def inside():
+def embedded():
     return EmbeddedMember()
 
 
@@ -89,16 +89,16 @@ class BodyRecorder(Protocol):
         self.reason = reason
 
 
-def test_in_process_client_reads_its_own_writes(inside):
-    client = inside.client()
-    instance = inside.settle(client.set("/a", "1", ttl=5))
+def test_in_process_client_reads_its_own_writes(embedded):
+    client = embedded.client()
+    instance = embedded.settle(client.set("/a", "1", ttl=5))
     assert (instance.action, instance.node.value, instance.node.ttl) == ("set", "1", 5)
-    read = inside.settle(client.get("/a", quorum=True))
+    read = embedded.settle(client.get("/a", quorum=True))
     assert (read.node.value, read.etcd_index) == ("1", instance.etcd_index)
     with pytest.raises(KeyNotFound):
-        inside.settle(client.get("/b"))
-    assert not inside.port.site.connections
-    assert not inside.site.calls
+        embedded.settle(client.get("/b"))
+    assert not embedded.port.site.connections
+    assert not embedded.site.calls
 
 
 @pytest.mark.parametrize(
@@ -119,10 +119,10 @@ def test_in_process_client_reads_its_own_writes(inside):
     ],
 )
 @pytest.mark.parametrize("method", ["GET", "HEAD", "OPTIONS", "PATCH"])
-def test_in_process_response_matches_the_client_port(inside, method, target):
-    own = inside.port.request(method, target)
-    pending = inside.http().request(method, ENDPOINT + target)
-    response = inside.settle(pending)
+def test_in_process_response_matches_the_client_port(embedded, method, target):
+    own = embedded.port.request(method, target)
+    pending = embedded.http().request(method, ENDPOINT + target)
+    response = embedded.settle(pending)
     body = BodyRecorder()
     response.deliverBody(body)
     assert response.code == own.status
@@ -141,99 +141,101 @@ def test_in_process_response_matches_the_client_port(inside, method, target):
     assert body.reason.check(ResponseDone)
 
 
-def test_malformed_request_is_rejected_as_on_the_client_port(inside):
-    response = inside.settle(inside.http().request("GET", f"{ENDPOINT}/v2/keys/%zz"))
+def test_malformed_request_is_rejected_as_on_the_client_port(embedded):
+    response = embedded.settle(
+        embedded.http().request("GET", f"{ENDPOINT}/v2/keys/%zz")
+    )
     body = BodyRecorder()
     response.deliverBody(body)
-    own = inside.port.request("GET", "/v2/keys/%zz")
+    own = embedded.port.request("GET", "/v2/keys/%zz")
     assert (response.code, b"".join(body.chunks)) == (own.status, own.body)
 
 
-def test_response_is_delivered_in_a_later_reactor_iteration(inside):
-    read = inside.client().get("/")
-    assert waiting(read)
-    inside.clock.advance(0)
+def test_response_is_delivered_in_a_later_reactor_iteration(embedded):
+    read = embedded.client().get("/")
+    assert is_pending(read)
+    embedded.clock.advance(0)
     assert result(read).node.dir
 
 
-def test_response_after_cancellation_is_dropped(inside):
-    pending = inside.http().request("GET", f"{ENDPOINT}/version")
+def test_response_after_cancellation_is_dropped(embedded):
+    pending = embedded.http().request("GET", f"{ENDPOINT}/version")
     pending.addErrback(lambda failure: failure.type.__name__)
     pending.cancel()
-    inside.clock.advance(0)
+    embedded.clock.advance(0)
     assert result(pending) == "CancelledError"
 
 
 def test_requests_wait_until_the_member_serves_clients():
-    inside = EmbeddedMember(is_open=False)
-    client = inside.client()
+    embedded = EmbeddedMember(is_open=False)
+    client = embedded.client()
     first, second = client.set("/a", "1"), client.create("/a", "2")
-    inside.settle()
-    assert waiting(first)
-    inside.site.start_serving()
-    assert inside.settle(first).node.value == "1"
+    embedded.settle()
+    assert is_pending(first)
+    embedded.site.start_serving()
+    assert embedded.settle(first).node.value == "1"
     with pytest.raises(KeysError):
-        inside.settle(second)
+        embedded.settle(second)
 
 
 def test_request_that_timed_out_in_the_queue_has_no_effect():
-    inside = EmbeddedMember(is_open=False)
-    late = inside.client(limits=Limits(request_seconds=3)).set("/a", "1")
-    inside.clock.advance(3)
+    embedded = EmbeddedMember(is_open=False)
+    late = embedded.client(limits=Limits(request_seconds=3)).set("/a", "1")
+    embedded.clock.advance(3)
     with pytest.raises(NoResponse, match="is not serving requests yet"):
         result(late)
-    assert not inside.site.calls
-    inside.site.start_serving()
-    assert not inside.member.proposals
+    assert not embedded.site.calls
+    embedded.site.start_serving()
+    assert not embedded.member.proposals
 
 
-def test_write_that_times_out_has_an_unknown_outcome(inside):
-    client = inside.client(limits=Limits(request_seconds=3))
+def test_write_that_times_out_has_an_unknown_outcome(embedded):
+    client = embedded.client(limits=Limits(request_seconds=3))
     late = client.set("/a", "1")
-    inside.clock.advance(3)
+    embedded.clock.advance(3)
     with pytest.raises(OutcomeUnknown, match="no response within 3 s"):
         result(late)
-    assert inside.member.cancelled == 1
-    assert not inside.site.calls
+    assert embedded.member.cancelled == 1
+    assert not embedded.site.calls
 
 
-def test_write_that_the_member_times_out_has_an_unknown_outcome(inside):
-    late = inside.client().set("/a", "1")
-    inside.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
+def test_write_that_the_member_times_out_has_an_unknown_outcome(embedded):
+    late = embedded.client().set("/a", "1")
+    embedded.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
     with pytest.raises(OutcomeUnknown, match="status 500"):
-        inside.settle(late)
+        embedded.settle(late)
 
 
-def test_watch_receives_events_until_it_is_cancelled(inside):
-    client = inside.client()
+def test_watch_receives_events_until_it_is_cancelled(embedded):
+    client = embedded.client()
     watch = client.watch("/a", recursive=True)
     first = watch.next()
-    inside.settle()
-    assert inside.site.watches.watcher_count == 1
-    inside.settle(client.set("/a/b", "1"))
-    event = inside.settle(first)
+    embedded.settle()
+    assert embedded.site.watches.watcher_count == 1
+    embedded.settle(client.set("/a/b", "1"))
+    event = embedded.settle(first)
     assert isinstance(event, Event)
     assert event.node.value == "1"
     second = watch.next()
-    inside.settle()
-    assert inside.site.watches.watcher_count == 1
+    embedded.settle()
+    assert embedded.site.watches.watcher_count == 1
     second.addErrback(lambda failure: None)
     second.cancel()
-    assert inside.site.watches.watcher_count == 0
-    assert not inside.site.calls
+    assert embedded.site.watches.watcher_count == 0
+    assert not embedded.site.calls
 
 
-def test_watch_receives_past_events(inside):
-    client = inside.client()
-    before = inside.settle(client.set("/a", "1"))
-    inside.settle(client.set("/a", "2"), client.set("/a", "3"))
+def test_watch_receives_past_events(embedded):
+    client = embedded.client()
+    before = embedded.settle(client.set("/a", "1"))
+    embedded.settle(client.set("/a", "2"), client.set("/a", "3"))
     watch = client.watch("/a", after_index=before.etcd_index)
-    assert inside.settle(watch.next()).node.value == "2"
-    assert inside.settle(watch.next()).node.value == "3"
+    assert embedded.settle(watch.next()).node.value == "2"
+    assert embedded.settle(watch.next()).node.value == "3"
 
 
-def test_closing_the_client_closes_its_watch(inside):
-    client = inside.client()
+def test_closing_the_client_closes_its_watch(embedded):
+    client = embedded.client()
     seen = []
 
     async def look():
@@ -241,189 +243,189 @@ def test_closing_the_client_closes_its_watch(inside):
             seen.append(item)
 
     looking = Deferred.fromCoroutine(look())
-    inside.settle()
-    inside.settle(client.close(), looking)
+    embedded.settle()
+    embedded.settle(client.close(), looking)
     assert seen == []
-    assert inside.site.watches.watcher_count == 0
+    assert embedded.site.watches.watcher_count == 0
 
 
-def test_lock_recipe_works_in_process(inside):
-    first, second = inside.client(), inside.client()
-    held = inside.settle(Lock(first, "/locks/a").acquire())
+def test_lock_recipe_works_in_process(embedded):
+    first, second = embedded.client(), embedded.client()
+    held = embedded.settle(Lock(first, "/locks/a").acquire())
     later = Lock(second, "/locks/a").acquire()
-    inside.settle()
-    assert waiting(later)
-    inside.settle(held.release())
-    assert inside.settle(later).token > held.token
+    embedded.settle()
+    assert is_pending(later)
+    embedded.settle(held.release())
+    assert embedded.settle(later).token > held.token
 
 
-def test_shutdown_closes_watches_and_finishes_in_flight_requests(inside):
-    client = inside.client()
+def test_shutdown_closes_watches_and_finishes_in_flight_requests(embedded):
+    client = embedded.client()
     write, watch = client.set("/a", "1"), client.watch("/b").next()
-    inside.clock.advance(0)
-    drained = inside.site.drain(5)
-    assert waiting(drained)
-    assert inside.settle(write).node.value == "1"
+    embedded.clock.advance(0)
+    drained = embedded.site.drain(5)
+    assert is_pending(drained)
+    assert embedded.settle(write).node.value == "1"
     assert drained.called
-    assert inside.site.watches.watcher_count == 0
-    assert waiting(watch), "it goes on with whoever answers next"
+    assert embedded.site.watches.watcher_count == 0
+    assert is_pending(watch), "it goes on with whoever answers next"
     with pytest.raises(NoResponse, match="the member is stopping"):
-        inside.settle(client.set("/a", "2"))
-    assert not inside.member.proposals
+        embedded.settle(client.set("/a", "2"))
+    assert not embedded.member.proposals
 
 
 def test_shutdown_rejects_queued_requests():
-    inside = EmbeddedMember(is_open=False)
-    write = inside.client().set("/a", "1")
-    assert inside.site.drain(5).called
+    embedded = EmbeddedMember(is_open=False)
+    write = embedded.client().set("/a", "1")
+    assert embedded.site.drain(5).called
     with pytest.raises(NoResponse, match="the member is stopping"):
-        inside.settle(write)
+        embedded.settle(write)
 
 
-def test_request_is_aborted_after_the_drain_timeout(inside):
-    client = inside.client()
+def test_request_is_aborted_after_the_drain_timeout(embedded):
+    client = embedded.client()
     write = client.set("/a", "1")
-    drained = inside.site.drain(5)
-    inside.clock.advance(5)
+    drained = embedded.site.drain(5)
+    embedded.clock.advance(5)
     assert drained.called
     with pytest.raises(OutcomeUnknown, match="the member has stopped"):
         result(write)
 
 
-def test_call_queue_holds_requests_until_a_member_connects(inside):
+def test_call_queue_holds_requests_until_a_member_connects(embedded):
     queue = CallQueue(waiting_max=2)
-    client = inside.client(calls=queue)
+    client = embedded.client(calls=queue)
     first, second, third = (client.set(f"/{number}", "") for number in range(3))
-    inside.clock.advance(0)
+    embedded.clock.advance(0)
     with pytest.raises(NoResponse, match="too many requests: 2 are already queued"):
         result(third)
     first.addErrback(lambda failure: None)
     first.cancel()
     fourth = client.set("/4", "")
-    queue.connect(inside.site)
-    assert len(inside.member.proposals) == 2
-    assert [item.node.key for item in inside.settle(second, fourth)] == ["/1", "/4"]
-    assert not inside.site.calls
+    queue.connect(embedded.site)
+    assert len(embedded.member.proposals) == 2
+    assert [item.node.key for item in embedded.settle(second, fourth)] == ["/1", "/4"]
+    assert not embedded.site.calls
 
 
-def test_closed_call_queue_reports_the_reason(inside):
+def test_closed_call_queue_reports_the_reason(embedded):
     queue = CallQueue(waiting_max=2)
-    client = inside.client(calls=queue)
+    client = embedded.client(calls=queue)
     first = client.set("/a", "")
     queue.close()
     with pytest.raises(NoResponse, match="the member is stopping"):
-        inside.settle(first)
+        embedded.settle(first)
     queue.close("the member has stopped")
-    queue.connect(inside.site)
+    queue.connect(embedded.site)
     with pytest.raises(NoResponse, match="the member has stopped"):
-        inside.settle(client.set("/a", ""))
-    assert not inside.member.proposals
+        embedded.settle(client.set("/a", ""))
+    assert not embedded.member.proposals
 
 
 def test_in_flight_requests_are_limited_by_connections_max():
-    inside = EmbeddedMember(connections_max=2)
-    client = inside.client()
+    embedded = EmbeddedMember(connections_max=2)
+    client = embedded.client()
     writes = [client.set(f"/{number}", "") for number in range(3)]
-    inside.clock.advance(0)
+    embedded.clock.advance(0)
     with pytest.raises(NoResponse, match="too many requests: 2 are already in flight"):
         result(writes[2])
-    assert [item.node.key for item in inside.settle(*writes[:2])] == ["/0", "/1"]
+    assert [item.node.key for item in embedded.settle(*writes[:2])] == ["/0", "/1"]
 
 
 def test_host_whitelist_does_not_apply_in_process():
-    inside = EmbeddedMember(host_whitelist=("kvd.example",))
-    assert inside.settle(inside.client().get("/")).node.dir
+    embedded = EmbeddedMember(host_whitelist=("kvd.example",))
+    assert embedded.settle(embedded.client().get("/")).node.dir
 
 
 def test_member_and_client_limits_apply_in_process():
-    inside = EmbeddedMember(request_bytes_max=100, watchers_max=1)
-    client = inside.client(limits=Limits(pending_max=1, body_bytes_max=300))
+    embedded = EmbeddedMember(request_bytes_max=100, watchers_max=1)
+    client = embedded.client(limits=Limits(pending_max=1, body_bytes_max=300))
     with pytest.raises(KeysError, match="too large"):
-        inside.settle(client.set("/a", "x" * 200))
+        embedded.settle(client.set("/a", "x" * 200))
     for number in range(8):
-        inside.settle(client.set(f"/{number}", ""))
+        embedded.settle(client.set(f"/{number}", ""))
     with pytest.raises(BadResponse, match="the response is larger than 300 bytes"):
-        inside.settle(client.get("/"))
+        embedded.settle(client.get("/"))
     first = client.get("/0")
     with pytest.raises(LimitExceeded):
         result(client.get("/0"))
-    inside.settle(first)
+    embedded.settle(first)
     watches = [client.watch("/a", after_index=99).next() for _ in range(2)]
-    inside.settle()
-    assert inside.site.watches.watcher_count == 1
-    assert all(map(waiting, watches)), "the second one tries again"
+    embedded.settle()
+    assert embedded.site.watches.watcher_count == 1
+    assert all(map(is_pending, watches)), "the second one tries again"
 
 
-def test_requests_to_other_endpoints_fail(inside):
+def test_requests_to_other_endpoints_fail(embedded):
     client = Client(
-        inside.clock, [ENDPOINT, "http://10.0.0.2:2379"], http=inside.http()
+        embedded.clock, [ENDPOINT, "http://10.0.0.2:2379"], http=embedded.http()
     )
-    assert inside.settle(client.get("/")).node.dir
+    assert embedded.settle(client.get("/")).node.dir
     with pytest.raises(NoResponse, match="only reach the embedded member"):
-        inside.settle(client.version("http://10.0.0.2:2379"))
+        embedded.settle(client.version("http://10.0.0.2:2379"))
 
 
-def test_in_process_client_is_root_by_default(inside):
-    inside.users("ann")
-    root = inside.client()
-    inside.settle(root.set("/a", "1"))
-    names = [user.name for user in inside.settle(root.auth.users())]
+def test_in_process_client_is_root_by_default(embedded):
+    embedded.users("ann")
+    root = embedded.client()
+    embedded.settle(root.set("/a", "1"))
+    names = [user.name for user in embedded.settle(root.auth.users())]
     assert names == ["ann", "root"]
 
 
-def test_a_client_may_act_as_another_user(inside):
-    inside.users("ann")
-    client = inside.client(user="ann")
+def test_a_client_may_act_as_another_user(embedded):
+    embedded.users("ann")
+    client = embedded.client(user="ann")
     with pytest.raises(Unauthorized):
-        inside.settle(client.set("/a", "1"))
+        embedded.settle(client.set("/a", "1"))
     with pytest.raises(RequestRejected):
-        inside.settle(client.auth.users())
+        embedded.settle(client.auth.users())
 
 
 @pytest.mark.parametrize("user", ["nobody", None])
-def test_unknown_user_is_a_guest(inside, user):
-    inside.users()
-    client = inside.client(user=user)
-    assert inside.settle(client.set("/a", "1")).node.value == "1"
+def test_unknown_user_is_a_guest(embedded, user):
+    embedded.users()
+    client = embedded.client(user=user)
+    assert embedded.settle(client.set("/a", "1")).node.value == "1"
     with pytest.raises(RequestRejected):
-        inside.settle(client.auth.users())
-    inside.settle(inside.client().auth.revoke_permissions("guest", write=["/*"]))
+        embedded.settle(client.auth.users())
+    embedded.settle(embedded.client().auth.revoke_permissions("guest", write=["/*"]))
     with pytest.raises(Unauthorized):
-        inside.settle(client.set("/a", "2"))
+        embedded.settle(client.set("/a", "2"))
 
 
-def test_password_overrides_the_user_argument(inside):
-    inside.users("ann")
-    wrong = inside.client(auth=("root", "no"))
+def test_password_overrides_the_user_argument(embedded):
+    embedded.users("ann")
+    wrong = embedded.client(auth=("root", "no"))
     with pytest.raises(Unauthorized):
-        inside.settle(wrong.set("/a", "1"))
-    right = inside.client(user=None, auth=("root", "pw"))
-    assert inside.settle(right.set("/a", "1")).node.value == "1"
+        embedded.settle(wrong.set("/a", "1"))
+    right = embedded.client(user=None, auth=("root", "pw"))
+    assert embedded.settle(right.set("/a", "1")).node.value == "1"
 
 
-def test_credentials_are_not_kept_in_the_header_cache(inside):
-    inside.users()
-    client = inside.client(auth=("root", "pw"))
-    inside.settle(client.get("/"), client.get("/"))
+def test_credentials_are_not_kept_in_the_header_cache(embedded):
+    embedded.users()
+    client = embedded.client(auth=("root", "pw"))
+    embedded.settle(client.get("/"), client.get("/"))
     field = base64.b64encode(b"root:pw")
-    assert inside.site.blocks.known
-    assert not any(field in block for block in inside.site.blocks.known)
+    assert embedded.site.blocks.known
+    assert not any(field in block for block in embedded.site.blocks.known)
 
 
 def test_handler_exception_is_logged_and_returns_500(
-    inside, logged_failures, monkeypatch
+    embedded, logged_failures, monkeypatch
 ):
     def broken(*_, **__):
         raise ZeroDivisionError
 
-    monkeypatch.setattr(inside.port.v2, "get", broken)
+    monkeypatch.setattr(embedded.port.v2, "get", broken)
     with pytest.raises(NoResponse, match="status 500"):
-        inside.settle(inside.client().get("/"))
+        embedded.settle(embedded.client().get("/"))
     assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
-    inside.member.read_index = partial(_failed_deferred, ZeroDivisionError())
+    embedded.member.read_index = partial(_failed_deferred, ZeroDivisionError())
     with pytest.raises(NoResponse, match="status 500"):
-        inside.settle(inside.client().get("/", quorum=True))
+        embedded.settle(embedded.client().get("/", quorum=True))
     assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
 
@@ -434,63 +436,63 @@ def _failed_deferred(error):
     return failed
 
 
-def stream(inside, key="a"):
-    pending = inside.http().request(
+def stream(embedded, key="a"):
+    pending = embedded.http().request(
         "GET", f"{ENDPOINT}/v2/keys/{key}?wait=true&stream=true&recursive=true"
     )
-    return inside.settle(pending)
+    return embedded.settle(pending)
 
 
-def test_streaming_watch_delivers_chunks_with_flow_control(inside):
-    response, body = stream(inside), BodyRecorder()
-    inside.settle(inside.client().set("/a", "0"))
+def test_streaming_watch_delivers_chunks_with_flow_control(embedded):
+    response, body = stream(embedded), BodyRecorder()
+    embedded.settle(embedded.client().set("/a", "0"))
     response.deliverBody(body)
     assert [b'"value":"0"' in chunk for chunk in body.chunks] == [True]
-    inside.settle(inside.client().set("/a", "1"))
+    embedded.settle(embedded.client().set("/a", "1"))
     body.transport.pauseProducing()
-    inside.settle(inside.client().set("/a", "2"))
+    embedded.settle(embedded.client().set("/a", "2"))
     assert len(body.chunks) == 2
     body.transport.resumeProducing()
     assert b'"value":"2"' in body.chunks[2]
     body.transport.loseConnection()
-    assert inside.site.watches.watcher_count == 0
+    assert embedded.site.watches.watcher_count == 0
     assert body.reason is None
-    inside.clock.advance(0)
+    embedded.clock.advance(0)
     assert body.reason is not None
-    inside.settle(inside.client().set("/a", "3"))
+    embedded.settle(embedded.client().set("/a", "3"))
     assert len(body.chunks) == 3
 
 
 def test_unread_stream_is_closed_at_the_backlog_limit():
-    inside = EmbeddedMember(stream_backlog_max=3)
-    response, body = stream(inside), BodyRecorder()
+    embedded = EmbeddedMember(stream_backlog_max=3)
+    response, body = stream(embedded), BodyRecorder()
     for number in range(5):
-        inside.settle(inside.client().set("/a", str(number)))
-    assert inside.site.watches.watcher_count == 0
+        embedded.settle(embedded.client().set("/a", str(number)))
+    assert embedded.site.watches.watcher_count == 0
     response.deliverBody(body)
     assert body.chunks == []
     assert body.reason.check(ResponseDone)
 
 
-def test_a_stream_ends_when_the_member_stops(inside):
-    response, body = stream(inside), BodyRecorder()
+def test_a_stream_ends_when_the_member_stops(embedded):
+    response, body = stream(embedded), BodyRecorder()
     response.deliverBody(body)
-    assert inside.site.drain(5).called
+    assert embedded.site.drain(5).called
     assert body.reason.check(ResponseDone)
 
 
-def test_aborted_body_is_not_reported_as_complete(inside):
-    response, body = stream(inside), BodyRecorder()
+def test_aborted_body_is_not_reported_as_complete(embedded):
+    response, body = stream(embedded), BodyRecorder()
     response.deliverBody(body)
-    (call,) = inside.site.calls
+    (call,) = embedded.site.calls
     call.abort()
     assert not body.reason.check(ResponseDone)
-    assert inside.site.watches.watcher_count == 0
+    assert embedded.site.watches.watcher_count == 0
 
 
 def test_exception_in_one_sink_does_not_affect_other_calls(logged_failures):
     """This holds even when the calls were queued together."""
-    inside = EmbeddedMember(is_open=False)
+    embedded = EmbeddedMember(is_open=False)
 
     class Broken:
         def write_response(self, response, cors):
@@ -499,26 +501,26 @@ def test_exception_in_one_sink_does_not_affect_other_calls(logged_failures):
         def abort(self):
             pass
 
-    inside.site.submit(Call(CallRequest(method=b"GET", target=b"/version"), Broken()))
-    pending = inside.client().get("/a")
-    inside.site.start_serving()
+    embedded.site.submit(Call(CallRequest(method=b"GET", target=b"/version"), Broken()))
+    pending = embedded.client().get("/a")
+    embedded.site.start_serving()
     with pytest.raises(KeyNotFound):
-        inside.settle(pending)
-    assert not inside.site.calls
+        embedded.settle(pending)
+    assert not embedded.site.calls
     assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
 
 
-def test_call_is_dropped_if_its_body_protocol_raises(inside, logged_failures):
+def test_call_is_dropped_if_its_body_protocol_raises(embedded, logged_failures):
     class Broken(BodyRecorder):
         def dataReceived(self, data):
             raise ZeroDivisionError
 
-    response, body = stream(inside), Broken()
+    response, body = stream(embedded), Broken()
     response.deliverBody(body)
-    inside.settle(inside.client().set("/a", "1"))
-    assert inside.site.watches.watcher_count == 0
-    assert not inside.site.calls
+    embedded.settle(embedded.client().set("/a", "1"))
+    assert embedded.site.watches.watcher_count == 0
+    assert not embedded.site.calls
     assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
-    inside.settle(inside.client().set("/a", "2"))
+    embedded.settle(embedded.client().set("/a", "2"))

@@ -149,7 +149,7 @@ class Listener:
         self.subscription = subscription
         self.dozes_seconds = dozes_seconds
         self.after = None
-        self.heard = []
+        self.received = []
         self.missed = []
 
     async def listen(self):
@@ -160,7 +160,7 @@ class Listener:
                 item = await self.subscription.next()
                 match item:
                     case Message():
-                        self.heard.append(item.offset)
+                        self.received.append(item.offset)
                     case Missed():
                         self.missed.append(item)
                 if self.dozes_seconds and rng.random() < 0.1:
@@ -169,11 +169,11 @@ class Listener:
             return
 
     def problems(self):
-        heard, reached = self.heard, self.subscription.position
-        if heard != sorted(set(heard)):
-            yield f"heard {heard}"
+        received, reached = self.received, self.subscription.position
+        if received != sorted(set(received)):
+            yield f"heard {received}"
         for offset in self.publisher.at:
-            told = offset in heard or any(
+            told = offset in received or any(
                 each.after < offset < each.before for each in self.missed
             )
             if self.after < offset <= reached and not told:
@@ -238,7 +238,7 @@ def test_messages_that_expire_undelivered_are_reported_as_missed(seed):
         assert list(each.problems()) == []
     # A subscriber that never stalled misses nothing and gets no false alarm.
     assert awake.missed == []
-    assert max(publisher.at) in awake.heard
+    assert max(publisher.at) in awake.received
     assert any(each.missed for each in dozing), "this seed proves nothing"
 
 
@@ -267,7 +267,7 @@ def test_rejoining_member_does_not_hide_expired_messages(cluster):
     ).subscribe(after=0)
     cluster.result_of(published.publish("heard"))
     assert cluster.result_of(listening.next()).text == "heard"
-    heard = listening.next()
+    received = listening.next()
     cluster.settle()
     far.isolate()
     cluster.result_of(published.publish("first"))
@@ -280,7 +280,7 @@ def test_rejoining_member_does_not_hide_expired_messages(cluster):
     last = cluster.result_of(published.publish("last"))
     cluster.advance(1)
     far.heal()
-    items = [cluster.result_of(heard)]
+    items = [cluster.result_of(received)]
     while items[-1] != Message(last, "last"):
         items.append(cluster.result_of(listening.next()))
     assert any(isinstance(each, Missed) for each in items), items

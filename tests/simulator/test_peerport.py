@@ -18,14 +18,14 @@ class Echo(Protocol):
 
 class HelloClient(Protocol):
     def __init__(self):
-        self.heard = b""
+        self.received = b""
         self.lost = False
 
     def connectionMade(self):
         self.transport.write(b"hello")
 
     def dataReceived(self, data):
-        self.heard += data
+        self.received += data
 
     def connectionLost(self, reason):
         self.lost = True
@@ -73,7 +73,7 @@ def test_a_connection_waits_until_it_is_accepted(world):
     assert outcomes == []
     world.answers.accept(Factory.forProtocol(Echo))
     world.run(1)
-    assert outcomes[0].heard == b"HELLO"
+    assert outcomes[0].received == b"HELLO"
 
 
 def test_rejecting_port_closes_inbound_connections(world):
@@ -107,10 +107,10 @@ def test_cut_link_delivers_data_after_it_heals(world):
     world.run(0.0025)  # connected, with the request in flight
     world.network.cut(2, 1)
     world.run(9)
-    assert not outcomes or outcomes[0].heard == b""
+    assert not outcomes or outcomes[0].received == b""
     world.network.heal()
     world.run(1)
-    assert outcomes[0].heard == b"HELLO"
+    assert outcomes[0].received == b"HELLO"
 
 
 def test_canceled_attempt_leaves_no_connection_open(world):

@@ -24,29 +24,29 @@ def process_on(timeline, rate=1.0, crashed=lambda: None, after_iteration=lambda:
 
 
 def test_simultaneous_calls_run_in_scheduling_order(timeline):
-    said = []
+    calls = []
     for number in (3, 1, 2):
-        timeline.after(1, said.append, number)
-    timeline.after(0.5, said.append, 0)
+        timeline.after(1, calls.append, number)
+    timeline.after(0.5, calls.append, 0)
     timeline.run(2)
-    assert said == [0, 3, 1, 2]
+    assert calls == [0, 3, 1, 2]
     assert timeline.now == 2
 
 
 def test_timer_can_be_canceled_reset_and_delayed(timeline):
-    said = []
-    gone = timeline.after(1, said.append, "gone")
-    moved = timeline.after(1, said.append, "moved")
-    delayed = timeline.after(1, said.append, "delayed")
+    calls = []
+    gone = timeline.after(1, calls.append, "gone")
+    moved = timeline.after(1, calls.append, "moved")
+    delayed = timeline.after(1, calls.append, "delayed")
     gone.cancel()
     moved.reset(3)
     delayed.delay(1)
     assert verifyObject(IDelayedCall, moved)
     assert set(timeline.pending()) == {moved, delayed}
     timeline.run(2)
-    assert said == ["delayed"]
+    assert calls == ["delayed"]
     timeline.run(3)
-    assert said == ["delayed", "moved"]
+    assert calls == ["delayed", "moved"]
     with pytest.raises(AlreadyCalled):
         moved.cancel()
     with pytest.raises(AlreadyCancelled):
@@ -56,12 +56,12 @@ def test_timer_can_be_canceled_reset_and_delayed(timeline):
 def test_a_fast_clock_makes_a_looping_call_come_sooner(timeline):
     process = process_on(timeline, rate=2.0)
     assert verifyObject(IReactorTime, process)
-    said = []
-    loop = LoopingCall(lambda: said.append(timeline.now))
+    calls = []
+    loop = LoopingCall(lambda: calls.append(timeline.now))
     loop.clock = process
     loop.start(1, now=False)
     timeline.run(3.2)
-    assert said == pytest.approx([0.5, 1.0, 1.5, 2.0, 2.5, 3.0], abs=1e-5)
+    assert calls == pytest.approx([0.5, 1.0, 1.5, 2.0, 2.5, 3.0], abs=1e-5)
     assert len(process.getDelayedCalls()) == 1
 
 
@@ -84,51 +84,51 @@ def test_a_wall_clock_steps_and_the_monotonic_one_does_not(timeline):
 
 def test_paused_process_runs_its_timers_in_order_on_resume(timeline):
     process = process_on(timeline)
-    said = []
+    calls = []
     process.pause()
-    process.callLater(2, said.append, 2)
-    process.callLater(1, said.append, 1)
+    process.callLater(2, calls.append, 2)
+    process.callLater(1, calls.append, 1)
     timeline.run(5)
-    assert said == []
+    assert calls == []
     process.resume()
     process.resume()
     timeline.run(6)
-    assert said == [1, 2]
+    assert calls == [1, 2]
 
 
 def test_a_timer_of_a_paused_process_can_still_be_cancelled_or_moved(timeline):
     process = process_on(timeline)
-    said = []
+    calls = []
     process.pause()
-    gone = process.callLater(1, said.append, "gone")
-    moved = process.callLater(1, said.append, "moved")
+    gone = process.callLater(1, calls.append, "gone")
+    moved = process.callLater(1, calls.append, "moved")
     timeline.run(2)
     assert gone.active()
     gone.cancel()
     moved.reset(5)
-    process.run(said.append, "called")
+    process.run(calls.append, "called")
     process.resume()
     timeline.run(3)
-    assert said == ["called"]
+    assert calls == ["called"]
     timeline.run(8)
-    assert said == ["called", "moved"]
+    assert calls == ["called", "moved"]
 
 
 def test_exited_process_runs_no_more_calls(timeline):
     process = process_on(timeline)
-    said = []
-    process.callLater(1, said.append, 1)
+    calls = []
+    process.callLater(1, calls.append, 1)
     process.end()
     timeline.run(5)
-    assert said == []
+    assert calls == []
 
 
 def test_process_reports_crashes_and_completed_iterations(timeline):
-    said = []
+    calls = []
     process = process_on(
         timeline,
-        crashed=lambda: said.append("crashed"),
-        after_iteration=lambda: said.append("turned"),
+        crashed=lambda: calls.append("crashed"),
+        after_iteration=lambda: calls.append("turned"),
     )
 
     def crash():
@@ -137,4 +137,4 @@ def test_process_reports_crashes_and_completed_iterations(timeline):
     process.callLater(1, list)
     process.callLater(2, crash)
     timeline.run(5)
-    assert said == ["turned", "crashed"]
+    assert calls == ["turned", "crashed"]

@@ -21,15 +21,15 @@ TESTS = 7
 
 @pytest.fixture(scope="module")
 def examples(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("examples")
+    directory = tmp_path_factory.mktemp("examples")
     found = _BLOCK.findall(PAGE.read_text(encoding="utf-8"))
     for name, text in found:
-        (folder / name).write_text(textwrap.dedent(text), encoding="utf-8")
+        (directory / name).write_text(textwrap.dedent(text), encoding="utf-8")
     assert len(found) == PAGE.read_text(encoding="utf-8").count(".. code-block::")
-    return folder
+    return directory
 
 
-def run(folder, *arguments):
+def run(directory, *arguments):
     environment = {
         name: value
         for name, value in os.environ.items()
@@ -37,7 +37,7 @@ def run(folder, *arguments):
     }
     done = subprocess.run(
         [sys.executable, *arguments],
-        cwd=folder,
+        cwd=directory,
         capture_output=True,
         text=True,
         timeout=LIMIT_SECONDS,
@@ -50,20 +50,20 @@ def run(folder, *arguments):
 
 def test_documented_examples_pass_under_pytest(examples):
     strict = "error::kvd.testing.LeftoverWarning"
-    said = run(examples, "-m", "pytest", "-q", "-W", strict, "-p", "no:cacheprovider")
+    output = run(examples, "-m", "pytest", "-q", "-W", strict, "-p", "no:cacheprovider")
 
-    assert f"{TESTS} passed" in said
+    assert f"{TESTS} passed" in output
 
 
 def test_documented_test_cases_pass_under_trial(examples):
     trial = "from twisted.scripts.trial import run; run()"
-    said = run(examples, "-c", trial, "test_greeting")
+    output = run(examples, "-c", trial, "test_greeting")
 
-    assert "PASSED (successes=2)" in said
-    assert "LeftoverWarning" not in said
+    assert "PASSED (successes=2)" in output
+    assert "LeftoverWarning" not in output
 
 
 def test_documented_example_passes_under_unittest(examples):
-    said = run(examples, "test_over_http_too.py")
+    output = run(examples, "test_over_http_too.py")
 
-    assert "OK" in said
+    assert "OK" in output

@@ -44,34 +44,34 @@ def member(running):
     return running
 
 
-def ask(member, key, method="GET", body=None):
+def call_v2(member, key, method="GET", body=None):
     headers = {"Content-Type": "application/x-www-form-urlencoded"}
     request = Request(f"{member.url}/v2/{key}", body, headers, method=method)
-    with urlopen(request, timeout=LIMIT_SECONDS) as answer:
-        return answer.read()
+    with urlopen(request, timeout=LIMIT_SECONDS) as response:
+        return response.read()
 
 
 def value(member, key):
-    return json.loads(ask(member, f"keys/{key}"))["node"]["value"]
+    return json.loads(call_v2(member, f"keys/{key}"))["node"]["value"]
 
 
 def keys(member):
-    nodes = json.loads(ask(member, "keys/"))["node"].get("nodes", [])
+    nodes = json.loads(call_v2(member, "keys/"))["node"].get("nodes", [])
     return [node["key"] for node in nodes]
 
 
 def test_member_process_serves_on_loopback(member):
-    ask(member, "keys/a", "PUT", b"value=1")
+    call_v2(member, "keys/a", "PUT", b"value=1")
 
     assert value(member, "a") == "1"
     assert member.url == f"http://{member.host}:{member.port}"
     assert member.host == "127.0.0.1"
-    members = json.loads(ask(member, "members"))["members"]
+    members = json.loads(call_v2(member, "members"))["members"]
     assert members[0]["clientURLs"] == [member.url]
 
 
 def test_member_process_keeps_its_data_and_port_across_restarts(member):
-    ask(member, "keys/a", "PUT", b"value=1")
+    call_v2(member, "keys/a", "PUT", b"value=1")
     url = member.url
 
     member.restart()
@@ -86,8 +86,8 @@ def test_member_process_keeps_its_data_and_port_across_restarts(member):
 
 
 def test_reset_leaves_the_member_running_and_empty(member):
-    ask(member, "keys/a", "PUT", b"value=1")
-    ask(member, "keys/b%20%3F/c", "PUT", b"value=1")
+    call_v2(member, "keys/a", "PUT", b"value=1")
+    call_v2(member, "keys/b%20%3F/c", "PUT", b"value=1")
     assert keys(member)
     member.kill()
 
@@ -96,27 +96,27 @@ def test_reset_leaves_the_member_running_and_empty(member):
     assert keys(member) == []
 
 
-def ask_v3(member, method, **request):
+def call_v3(member, method, **request):
     body = json.dumps(request).encode()
-    with urlopen(f"{member.url}/v3/{method}", body, LIMIT_SECONDS) as answer:
-        return json.loads(answer.read())
+    with urlopen(f"{member.url}/v3/{method}", body, LIMIT_SECONDS) as response:
+        return json.loads(response.read())
 
 
 def test_reset_deletes_v3_keys_and_leases(member):
-    lease = ask_v3(member, "lease/grant", TTL=600)["ID"]
-    ask_v3(member, "kv/put", key="YQ==", value="Yg==", lease=lease)
-    ask_v3(member, "kv/put", key="Yg==")
+    lease = call_v3(member, "lease/grant", TTL=600)["ID"]
+    call_v3(member, "kv/put", key="YQ==", value="Yg==", lease=lease)
+    call_v3(member, "kv/put", key="Yg==")
 
     member.reset()
 
-    assert "count" not in ask_v3(member, "kv/range", key="AA==", range_end="AA==")
-    assert "leases" not in ask_v3(member, "lease/leases")
+    assert "count" not in call_v3(member, "kv/range", key="AA==", range_end="AA==")
+    assert "leases" not in call_v3(member, "lease/leases")
 
 
 def test_reset_replaces_a_member_that_cannot_be_cleared(member):
     user = b'{"user": "root", "password": "secret"}'
-    ask(member, "auth/users/root", "PUT", user)
-    ask(member, "auth/enable", "PUT")
+    call_v2(member, "auth/users/root", "PUT", user)
+    call_v2(member, "auth/enable", "PUT")
     guest = b'{"role": "guest", "revoke": {"kv": {"read": ["/*"], "write": ["/*"]}}}'
     request = Request(f"{member.url}/v2/auth/roles/guest", guest, method="PUT")
     request.add_header("Authorization", "Basic cm9vdDpzZWNyZXQ=")
@@ -135,10 +135,10 @@ def test_reset_replaces_a_member_that_cannot_be_cleared(member):
 
 def test_close_removes_the_temporary_directory():
     with MemberProcess() as member:
-        folder = member._server.location.directory
-        assert folder.is_dir()
+        directory = member._server.location.directory
+        assert directory.is_dir()
 
-    assert not folder.exists()
+    assert not directory.exists()
     assert not member.is_running
     for attribute in ("url", "port"):
         with pytest.raises(ServerFailed, match="not started"):
@@ -148,7 +148,7 @@ def test_close_removes_the_temporary_directory():
 
 def test_close_keeps_a_user_supplied_directory(tmp_path):
     with MemberProcess(directory=tmp_path) as member:
-        ask(member, "keys/a", "PUT", b"value=1")
+        call_v2(member, "keys/a", "PUT", b"value=1")
 
     assert (tmp_path / "data").is_dir()
 
@@ -176,9 +176,9 @@ def test_unclosed_member_is_cleaned_up_at_interpreter_exit():
         timeout=LIMIT_SECONDS,
         check=True,
     )
-    pid, folder = done.stdout.split()
+    pid, directory = done.stdout.split()
 
-    assert not os.path.exists(folder)
+    assert not os.path.exists(directory)
     with pytest.raises(ProcessLookupError):
         os.kill(int(pid), 0)
 

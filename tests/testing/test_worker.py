@@ -29,67 +29,69 @@ def world():
 
 
 def test_jobs_run_in_order_in_later_iterations(world):
-    said = []
+    results = []
     for number in range(3):
-        world.worker.call(lambda number=number: number).addCallback(said.append)
-    assert said == []
+        world.worker.call(lambda number=number: number).addCallback(results.append)
+    assert results == []
     world.timeline.run(1)
-    assert said == [0, 1, 2]
+    assert results == [0, 1, 2]
 
 
 def test_a_sync_makes_a_job_slow(world):
     world.disk.sync_seconds = 1.0
-    said = []
+    results = []
     world.disk.make_directory("/d")
-    world.worker.call(lambda: world.disk.sync_directory("/d")).addCallback(said.append)
+    world.worker.call(lambda: world.disk.sync_directory("/d")).addCallback(
+        results.append
+    )
     world.timeline.run(0.4)
-    assert said == []
+    assert results == []
     world.timeline.run(1.6)
-    assert said == [None]
+    assert results == [None]
 
 
 def test_an_error_goes_to_the_jobs_deferred(world):
     def job():
         raise StorageError("broken")
 
-    said = []
-    world.worker.call(job).addErrback(lambda failure: said.append(failure.value))
+    results = []
+    world.worker.call(job).addErrback(lambda failure: results.append(failure.value))
     world.timeline.run(1)
-    assert isinstance(said[0], StorageError)
+    assert isinstance(results[0], StorageError)
 
 
 def test_a_crash_in_a_job_ends_the_machine_and_nothing_is_reported(world):
     def job():
         raise SimulatedCrash
 
-    said = []
-    world.worker.call(job).addBoth(said.append)
+    results = []
+    world.worker.call(job).addBoth(results.append)
     world.timeline.run(1)
-    assert said == []
+    assert results == []
     assert world.crashes == 1
 
 
 def test_stop_finishes_queued_jobs_and_rejects_new_ones(world):
-    said = []
-    world.worker.call(lambda: "job").addCallback(said.append)
-    world.worker.stop().addCallback(lambda _: said.append("stopped"))
+    results = []
+    world.worker.call(lambda: "job").addCallback(results.append)
+    world.worker.stop().addCallback(lambda _: results.append("stopped"))
     refused = world.worker.call(lambda: "late")
-    refused.addErrback(lambda failure: said.append(failure.type))
+    refused.addErrback(lambda failure: results.append(failure.type))
     world.timeline.run(1)
-    assert said == [StorageError, "job", "stopped"]
-    world.worker.stop().addCallback(lambda _: said.append("again"))
-    assert said[-1] == "again"
+    assert results == [StorageError, "job", "stopped"]
+    world.worker.stop().addCallback(lambda _: results.append("again"))
+    assert results[-1] == "again"
 
 
 def test_an_idle_worker_stops_too(world):
-    said = []
-    world.worker.stop().addCallback(said.append)
-    assert said == []
+    results = []
+    world.worker.stop().addCallback(results.append)
+    assert results == []
     world.timeline.run(1)
-    assert said == [None]
+    assert results == [None]
 
 
-def saving(world, *, sync_seconds=1.0):
+def submit_save(world, *, sync_seconds=1.0):
     """Submit a job that writes and fsyncs two bytes. Return a list for its result."""
     world.disk.make_directory("/d")
     file = world.disk.create("/d/f")
@@ -100,15 +102,15 @@ def saving(world, *, sync_seconds=1.0):
         file.append(b"ab")
         file.sync()
 
-    said = []
-    world.worker.call(job).addCallback(said.append)
-    return said
+    results = []
+    world.worker.call(job).addCallback(results.append)
+    return results
 
 
 def test_power_loss_can_leave_a_job_durable_but_unreported(world):
-    said = saving(world)
+    results = submit_save(world)
     world.timeline.run(0.76)  # the job runs after 0.25 to 0.75 s
-    assert said == []
+    assert results == []
     assert world.disk.job is None
     world.process.end()
     world.disk.power_cut()
@@ -121,18 +123,18 @@ def test_power_loss_can_leave_a_job_partly_executed():
         world = World()
         world.disk = FaultyDisk(Random(seed))
         world.worker = SimulatedWorker(world.process, world.disk, Random(2))
-        said = saving(world)
+        results = submit_save(world)
         world.timeline.run(0.2)
         world.process.end()
         world.disk.power_cut()
-        assert said == []
+        assert results == []
         found.add(world.disk.read("/d/f", 0, 9))
     assert found >= {b"", b"a", b"ab"}
 
 
 def test_pending_job_is_interrupted_by_process_exit(world):
     """Data that the job has written stays readable from the page cache."""
-    saving(world)
+    submit_save(world)
     world.timeline.run(0.2)
     world.process.end()
     world.disk.process_exit()

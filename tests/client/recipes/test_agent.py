@@ -23,8 +23,8 @@ from kvd.client.recipes import (
     ServiceAgent,
     ServiceRegistry,
 )
-from tests.client.cluster import A, FakeResponse, refusal, result
-from tests.client.recipes.test_registry import happened, listed, node
+from tests.client.cluster import A, FakeResponse, error_body, result
+from tests.client.recipes.test_registry import node, respond_with_listing, send_event
 
 
 class Redirected(FakeResponse):
@@ -35,7 +35,7 @@ class Redirected(FakeResponse):
 
 
 @attrs.define(eq=False)
-class Sent:
+class SentRequest:
     """A recorded request to an instance, which the test responds to or fails."""
 
     method: bytes
@@ -45,7 +45,7 @@ class Sent:
     outcome: Deferred
     cancelled: bool = False
 
-    def begin(self, code=200, **headers):
+    def send_headers(self, code=200, **headers):
         response = Redirected(code, headers)
         self.outcome.callback(response)
         return response
@@ -53,12 +53,12 @@ class Sent:
     def refuse(self):
         self.outcome.errback(error.ConnectionRefusedError())
 
-    def break_off(self):
+    def drop_connection(self):
         self.outcome.errback(ResponseNeverReceived([Failure(error.ConnectionLost())]))
 
 
 @implementer(IAgent)
-class Network:
+class FakeAgent:
     """A fake Twisted agent that records requests instead of sending them."""
 
     def __init__(self):
@@ -70,7 +70,9 @@ class Network:
             # Simulate cancellation during the connection attempt.
             deferred.errback(error.ConnectError())
 
-        sent = Sent(method, uri.decode(), headers, bodyProducer, Deferred(cancel))
+        sent = SentRequest(
+            method, uri.decode(), headers, bodyProducer, Deferred(cancel)
+        )
         self.sent.append(sent)
         return sent.outcome
 
@@ -85,7 +87,7 @@ class Network:
 
 @pytest.fixture
 def network():
-    return Network()
+    return FakeAgent()
 
 
 @pytest.fixture
@@ -98,45 +100,45 @@ def agent(registry, network):
     return ServiceAgent(registry, network)
 
 
-def known(cluster, agent, *nodes):
+def request_with_instances(cluster, agent, *nodes):
     """Send a first request, and respond to its lookup with these instances."""
-    asked = agent.request(b"GET", b"service://web/")
-    listed(cluster, *nodes)
-    return asked
+    pending = agent.request(b"GET", b"service://web/")
+    respond_with_listing(cluster, *nodes)
+    return pending
 
 
-def asking(agent, path="/", method=b"GET", **more):
+def request_service(agent, path="/", method=b"GET", **more):
     return agent.request(method, b"service://web" + path.encode(), **more)
 
 
 def test_first_request_waits_for_the_instance_list(cluster, agent, network):
     headers = Headers({"X-A": ["b"]})
-    asked = agent.request(b"PUT", b"service://web/a/%20b?c=d", headers)
+    pending = agent.request(b"PUT", b"service://web/a/%20b?c=d", headers)
     assert not network.sent
-    listed(cluster, node("w1", 7, "10.0.0.1:80"))
+    respond_with_listing(cluster, node("w1", 7, "10.0.0.1:80"))
     assert (network.last.method, network.last.url) == (
         b"PUT",
         "http://10.0.0.1:80/a/%20b?c=d",
     )
     assert network.last.headers == headers
-    network.last.begin(201)
-    assert result(asked).code == 201
+    network.last.send_headers(201)
+    assert result(pending).code == 201
     assert [each.id for each in agent.instances("web")] == ["w1"]
     assert agent.instances("other") == ()
     verifyObject(IAgent, agent)
 
 
 def test_requests_are_balanced_round_robin(cluster, agent, network):
-    known(cluster, agent, node("w1", 7), node("w2", 8))
+    request_with_instances(cluster, agent, node("w1", 7), node("w2", 8))
     for _ in range(3):
-        asking(agent)
+        request_service(agent)
     assert network.hosts == ["w1", "w2", "w1", "w2"]
 
 
 def test_instance_address_may_be_a_url_with_a_path(cluster, agent, network):
-    known(cluster, agent, node("w1", 7, "https://w1.example/base/"))
+    request_with_instances(cluster, agent, node("w1", 7, "https://w1.example/base/"))
     assert network.last.url == "https://w1.example/base/"
-    asking(agent, "/x")
+    request_service(agent, "/x")
     assert network.last.url == "https://w1.example/base/x"
 
 
@@ -146,66 +148,70 @@ def test_non_service_urls_are_passed_through(agent, network):
 
 
 def test_instance_list_changes_apply_immediately(cluster, agent, network):
-    known(cluster, agent, node("w1", 7))
-    happened(cluster, "expire", node("w1", 51), 51)
+    request_with_instances(cluster, agent, node("w1", 7))
+    send_event(cluster, "expire", node("w1", 51), 51)
     with pytest.raises(NoInstance, match="no instance of web is registered"):
-        result(asking(agent))
-    happened(cluster, "create", node("w2", 52), 52)
-    asking(agent)
+        result(request_service(agent))
+    send_event(cluster, "create", node("w2", 52), 52)
+    request_service(agent)
     assert network.hosts == ["w1", "w2"]
 
 
 def test_unsent_request_is_retried_on_another_instance(cluster, agent, network):
-    asked = known(cluster, agent, node("w1", 7), node("w2", 8), node("w3", 9))
+    pending = request_with_instances(
+        cluster, agent, node("w1", 7), node("w2", 8), node("w3", 9)
+    )
     network.last.refuse()
     network.last.refuse()
     assert network.hosts == ["w1", "w2", "w3"]
-    network.last.begin(200)
-    assert result(asked).code == 200
+    network.last.send_headers(200)
+    assert result(pending).code == 200
     # The failed instances are ejected.
-    asking(agent)
-    asking(agent)
+    request_service(agent)
+    request_service(agent)
     assert network.hosts[3:] == ["w3", "w3"]
 
 
 @pytest.mark.parametrize("method", [b"GET", b"POST"])
 def test_possibly_sent_request_is_not_retried(cluster, agent, network, method):
-    known(cluster, agent, node("w1", 7), node("w2", 8))
-    asked = asking(agent, method=method)
-    network.last.break_off()
+    request_with_instances(cluster, agent, node("w1", 7), node("w2", 8))
+    pending = request_service(agent, method=method)
+    network.last.drop_connection()
     with pytest.raises(ResponseNeverReceived):
-        result(asked)
+        result(pending)
     assert network.hosts == ["w1", "w2"]
 
 
 def test_error_of_last_instance_is_raised_when_all_fail(cluster, agent, network):
-    asked = known(cluster, agent, node("w1", 7), node("w2", 8))
+    pending = request_with_instances(cluster, agent, node("w1", 7), node("w2", 8))
     network.last.refuse()
     network.last.refuse()
     with pytest.raises(error.ConnectionRefusedError):
-        result(asked)
+        result(pending)
     # All instances are ejected, so the agent uses them anyway.
-    asking(agent)
+    request_service(agent)
     assert len(network.sent) == 3
 
 
 def test_attempts_max_limits_the_instances_tried(cluster, registry, network):
     agent = ServiceAgent(registry, network, attempts_max=2)
-    asked = known(cluster, agent, *(node(f"w{each}", 7) for each in range(5)))
+    pending = request_with_instances(
+        cluster, agent, *(node(f"w{each}", 7) for each in range(5))
+    )
     network.last.refuse()
     network.last.refuse()
     with pytest.raises(error.ConnectionRefusedError):
-        result(asked)
+        result(pending)
     assert len(network.sent) == 2
 
 
 def test_request_body_is_retried_only_if_it_was_not_read_yet(cluster, agent, network):
-    known(cluster, agent, *(node(f"w{each}", 7) for each in range(4)))
+    request_with_instances(cluster, agent, *(node(f"w{each}", 7) for each in range(4)))
 
     def body():
-        return FileBodyProducer(io.BytesIO(b"x" * 10), cooperator=Reads())
+        return FileBodyProducer(io.BytesIO(b"x" * 10), cooperator=IdleCooperator())
 
-    asked = asking(agent, method=b"POST", bodyProducer=body())
+    pending = request_service(agent, method=b"POST", bodyProducer=body())
     network.last.refuse()
     assert network.last.body.length == 10
     network.last.body.startProducing(None)
@@ -214,11 +220,11 @@ def test_request_body_is_retried_only_if_it_was_not_read_yet(cluster, agent, net
     network.last.body.stopProducing()
     network.last.refuse()
     with pytest.raises(error.ConnectionRefusedError):
-        result(asked)
+        result(pending)
     assert len(network.sent) == 3
 
 
-class Reads:
+class IdleCooperator:
     """A fake cooperator and task that never read the body."""
 
     def cooperate(self, _):
@@ -235,43 +241,43 @@ class Reads:
 
 
 def test_instance_that_returns_503_is_ejected(cluster, agent, network):
-    asked = known(cluster, agent, node("w1", 7), node("w2", 8))
-    network.last.begin(503)
-    assert result(asked).code == 503
+    pending = request_with_instances(cluster, agent, node("w1", 7), node("w2", 8))
+    network.last.send_headers(503)
+    assert result(pending).code == 503
     for _ in range(3):
-        asking(agent)
+        request_service(agent)
     assert network.hosts == ["w1", "w2", "w2", "w2"]
     cluster.clock.advance(1)
-    asked = asking(agent)
-    network.last.begin(404)
-    asking(agent)
-    asking(agent)
+    pending = request_service(agent)
+    network.last.send_headers(404)
+    request_service(agent)
+    request_service(agent)
     assert network.hosts[4:] == ["w1", "w2", "w1"]
 
 
 def test_instance_that_times_out_is_ejected(cluster, registry, network):
     agent = ServiceAgent(registry, network, response_seconds=3)
-    asked = known(cluster, agent, node("w1", 7), node("w2", 8))
+    pending = request_with_instances(cluster, agent, node("w1", 7), node("w2", 8))
     cluster.clock.advance(3)
     with pytest.raises(defer.TimeoutError, match="within 3 s"):
-        result(asked)
+        result(pending)
     assert network.last.cancelled
-    asking(agent)
-    asking(agent)
+    request_service(agent)
+    request_service(agent)
     # The request is not retried, because it may have been applied.
     assert network.hosts == ["w1", "w2", "w2"]
 
 
 def test_canceled_request_is_not_retried_or_counted_as_failure(cluster, agent, network):
-    known(cluster, agent, node("w1", 7), node("w2", 8))
-    asked = asking(agent)
-    asked.cancel()
+    request_with_instances(cluster, agent, node("w1", 7), node("w2", 8))
+    pending = request_service(agent)
+    pending.cancel()
     with pytest.raises(CancelledError):
-        result(asked)
+        result(pending)
     assert network.last.cancelled
     assert network.hosts == ["w1", "w2"]
-    asking(agent)
-    asking(agent)
+    request_service(agent)
+    request_service(agent)
     assert network.hosts[2:] == ["w1", "w2"]
 
 
@@ -280,21 +286,21 @@ def test_request_counts_as_in_flight_until_its_body_is_complete(
 ):
     agent = ServiceAgent(registry, network, picker=LeastRequests)
     client = HTTPClient(agent)
-    first = known(cluster, agent, node("w1", 7), node("w2", 8))
-    network.last.begin(200)
+    first = request_with_instances(cluster, agent, node("w1", 7), node("w2", 8))
+    network.last.send_headers(200)
     kept = result(first)  # keep the response without reading its body
     second = client.get("service://web/", reactor=cluster.clock)
     texts = []
-    second.addCallback(lambda answer: answer.text()).addCallback(texts.append)
-    response = network.last.begin(200, **{"Content-Type": "text/plain"})
-    response.piece(b"all ")
-    asking(agent)
-    network.last.begin(200)
-    response.piece(b"of it")
+    second.addCallback(lambda reply: reply.text()).addCallback(texts.append)
+    response = network.last.send_headers(200, **{"Content-Type": "text/plain"})
+    response.send_chunk(b"all ")
+    request_service(agent)
+    network.last.send_headers(200)
+    response.send_chunk(b"of it")
     assert not texts
     response.end()
     assert texts == ["all of it"]
-    asking(agent)
+    request_service(agent)
     assert network.hosts[:3] == ["w1", "w2", "w1"]
     assert network.hosts[3] == "w2", "one answer is complete"
     assert kept.code == 200
@@ -302,10 +308,10 @@ def test_request_counts_as_in_flight_until_its_body_is_complete(
 
 def test_discarded_response_no_longer_counts_as_in_flight(cluster, registry, network):
     agent = ServiceAgent(registry, network, picker=LeastRequests)
-    asked = known(cluster, agent, node("w1", 7), node("w2", 8))
-    network.last.begin(200)
-    result(asked)
-    del asked
+    pending = request_with_instances(cluster, agent, node("w1", 7), node("w2", 8))
+    network.last.send_headers(200)
+    result(pending)
+    del pending
     network.sent.clear()
     gc.collect()
     loads = agent._services["web"].balancer._current_loads()
@@ -314,71 +320,73 @@ def test_discarded_response_no_longer_counts_as_in_flight(cluster, registry, net
 
 def test_response_without_a_body_completes_immediately(cluster, registry, network):
     agent = ServiceAgent(registry, network, picker=LeastRequests)
-    asked = known(cluster, agent, node("w1", 7))
+    pending = request_with_instances(cluster, agent, node("w1", 7))
     response = FakeResponse(204, {})
     response.length = 0
     network.last.outcome.callback(response)
-    answer = result(asked)
+    reply = result(pending)
     loads = agent._services["web"].balancer._current_loads()
-    assert (answer.code, loads[0].in_flight) == (204, 0)
+    assert (reply.code, loads[0].in_flight) == (204, 0)
 
 
 def test_relative_redirect_goes_to_the_same_instance(cluster, agent, network):
     client = HTTPClient(agent)
-    asked = client.get("service://web/old?a=b", reactor=cluster.clock)
-    listed(cluster, node("w1", 7, "10.0.0.1:80"), node("w2", 8, "10.0.0.2:80"))
-    network.last.begin(302, Location="/new")
+    pending = client.get("service://web/old?a=b", reactor=cluster.clock)
+    respond_with_listing(
+        cluster, node("w1", 7, "10.0.0.1:80"), node("w2", 8, "10.0.0.2:80")
+    )
+    network.last.send_headers(302, Location="/new")
     assert network.last.url == "http://10.0.0.1:80/new"
-    network.last.begin(200)
-    answer = result(asked)
-    assert (answer.code, answer.history()[0].code) == (200, 302)
+    network.last.send_headers(200)
+    reply = result(pending)
+    assert (reply.code, reply.history()[0].code) == (200, 302)
 
 
 def test_request_times_out_waiting_for_the_instance_list(cluster, registry, network):
     agent = ServiceAgent(registry, network, ready_seconds=2)
-    asked = asking(agent)
+    pending = request_service(agent)
     cluster.clock.advance(2)
     with pytest.raises(NoInstance, match="timed out loading"):
-        result(asked)
-    asked = asking(agent)
-    listed(cluster, node("w1", 7))
-    network.last.begin(200)
-    assert result(asked).code == 200
+        result(pending)
+    pending = request_service(agent)
+    respond_with_listing(cluster, node("w1", 7))
+    network.last.send_headers(200)
+    assert result(pending).code == 200
 
 
 def test_denied_instance_lookup_is_retried_by_the_next_request(cluster, agent, network):
-    first, second = asking(agent), asking(agent)
-    cluster.last.answer(401, refusal(110))
-    for asked in (first, second):
+    first, second = request_service(agent), request_service(agent)
+    cluster.last.reply_with(401, error_body(110))
+    for pending in (first, second):
         with pytest.raises(Unauthorized):
-            result(asked)
-    asking(agent)
-    listed(cluster, node("w1", 7))
+            result(pending)
+    request_service(agent)
+    respond_with_listing(cluster, node("w1", 7))
     assert network.hosts == ["w1"]
 
 
 def test_pending_requests_and_services_are_limited(cluster, registry, network):
     agent = ServiceAgent(registry, network, pending_max=2, services_max=1)
-    asked = known(cluster, agent, node("w1", 7))
+    pending = request_with_instances(cluster, agent, node("w1", 7))
     with pytest.raises(LimitExceeded, match="1 services"):
         result(agent.request(b"GET", b"service://other/"))
-    asking(agent)
+    request_service(agent)
     with pytest.raises(LimitExceeded, match="2 requests"):
-        result(asking(agent))
-    network.sent[0].begin(200)
-    assert result(asked).code == 200
-    asking(agent)
+        result(request_service(agent))
+    network.sent[0].send_headers(200)
+    assert result(pending).code == 200
+    request_service(agent)
     assert len(network.sent) == 3
 
 
 def test_closing_the_agent_stops_its_watches(cluster, agent, network):
-    known(cluster, agent, node("w1", 7))
+    request_with_instances(cluster, agent, node("w1", 7))
     agent.close()
     assert cluster.last.cancelled
-    asked = asking(agent)
+    pending = request_service(agent)
     agent.close()
     with pytest.raises(Closed):
-        result(asked)
+        result(pending)
 
 
 def test_outlier_policy_and_failure_statuses_are_configurable(
@@ -390,15 +398,15 @@ def test_outlier_policy_and_failure_statuses_are_configurable(
         outliers=Outliers(failures_max=2),
         failure_statuses=frozenset({500}),
     )
-    known(cluster, agent, node("w1", 7), node("w2", 8))
-    network.last.begin(503)
-    asking(agent)
-    network.last.begin(500)
-    asking(agent)
-    network.last.begin(500)
-    asking(agent)
-    network.last.begin(500)
-    asking(agent)
+    request_with_instances(cluster, agent, node("w1", 7), node("w2", 8))
+    network.last.send_headers(503)
+    request_service(agent)
+    network.last.send_headers(500)
+    request_service(agent)
+    network.last.send_headers(500)
+    request_service(agent)
+    network.last.send_headers(500)
+    request_service(agent)
     assert network.hosts == ["w1", "w2", "w1", "w2", "w1"]
 
 
@@ -409,9 +417,9 @@ def test_exception_from_the_underlying_agent_fails_the_request(cluster, registry
             raise ValueError("no such port")
 
     agent = ServiceAgent(registry, Broken())
-    asked = known(cluster, agent, node("w1", 7))
+    pending = request_with_instances(cluster, agent, node("w1", 7))
     with pytest.raises(ValueError, match="no such port"):
-        result(asked)
+        result(pending)
 
 
 def test_synchronous_response_leaves_no_timeout_pending(cluster, registry):
@@ -421,5 +429,5 @@ def test_synchronous_response_leaves_no_timeout_pending(cluster, registry):
             return succeed(FakeResponse(200, {}))
 
     agent = ServiceAgent(registry, Quick(), response_seconds=1)
-    assert result(known(cluster, agent, node("w1", 7))).code == 200
+    assert result(request_with_instances(cluster, agent, node("w1", 7))).code == 200
     assert not [each for each in cluster.clock.getDelayedCalls() if each.getTime() < 10]

@@ -33,13 +33,13 @@ class Service:
             each for each in self.balancer._current_loads() if each.instance.id == name
         )
 
-    def ask(self, name):
+    def start_request(self, name):
         load = self.load(name)
         load.begin()
         return load
 
     def fail(self, name):
-        load = self.ask(name)
+        load = self.start_request(name)
         load.end()
         load.failed()
 
@@ -60,9 +60,9 @@ def test_round_robin_keeps_its_position_when_the_list_changes(clock):
 def test_least_requests_picks_instance_with_fewest_in_flight(clock):
     service = Service(clock, LeastRequests(), *"abc")
     for name in "aab":
-        service.ask(name)
+        service.start_request(name)
     assert service.picks(2) == "cc"
-    service.ask("c")
+    service.start_request("c")
     assert service.picks(4) == "bcbc"
     service.load("a").end()
     service.load("a").end()
@@ -71,12 +71,12 @@ def test_least_requests_picks_instance_with_fewest_in_flight(clock):
 
 def test_least_requests_spreads_load_evenly(clock):
     service = Service(clock, LeastRequests(), *"abc")
-    asked = Counter()
+    counts = Counter()
     for _ in range(30):
         name = service.pick()
-        service.ask(name)
-        asked[name] += 1
-    assert set(asked.values()) == {10}
+        service.start_request(name)
+        counts[name] += 1
+    assert set(counts.values()) == {10}
 
 
 def test_ejection_time_doubles_with_each_failure(clock):
@@ -106,7 +106,7 @@ def test_ejected_instance_gets_one_trial_request_at_a_time(clock):
     service = Service(clock, LeastRequests(), *"ab")
     service.fail("a")
     clock.advance(1)
-    trial = service.ask("a")
+    trial = service.start_request("a")
     assert service.picks(2) == "bb"
     trial.succeeded()
     trial.end()
@@ -117,13 +117,13 @@ def test_abandoned_trial_request_allows_another_trial(clock):
     service = Service(clock, LeastRequests(), *"ab")
     service.fail("a")
     clock.advance(1)
-    service.ask("a").end()
+    service.start_request("a").end()
     assert service.pick() == "a"
 
 
 def test_concurrent_failures_count_as_one(clock):
     service = Service(clock, RoundRobin(), *"ab")
-    loads = [service.ask("a") for _ in range(50)]
+    loads = [service.start_request("a") for _ in range(50)]
     for load in loads:
         load.end()
         load.failed()
@@ -148,7 +148,7 @@ def test_a_tried_instance_is_not_tried_again(clock):
 
 def test_load_of_unregistered_instance_is_dropped(clock):
     service = Service(clock, RoundRobin(), *"ab")
-    busy = service.ask("a")
+    busy = service.start_request("a")
     service.fail("b")
     service.now = []
     assert service.pick() is None

@@ -6,12 +6,12 @@ import pytest
 from twisted.internet.defer import CancelledError
 
 from kvd.client.recipes import Barrier
-from tests.client.cluster import A, Cluster, event, refusal, result, waiting
+from tests.client.cluster import A, FakeCluster, error_body, event, is_pending, result
 
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return FakeCluster()
 
 
 @pytest.fixture
@@ -20,56 +20,56 @@ def barrier(cluster):
     return Barrier(cluster.client(A), "/gate", unique=lambda: next(names))
 
 
-def read(cluster, value, index=7, etcd_index=50):
+def respond_to_read(cluster, value, index=7, etcd_index=50):
     assert cluster.last.target == "/v2/keys/gate?quorum=true"
     if value is None:
-        cluster.last.answer(404, refusal(100, index=etcd_index))
+        cluster.last.reply_with(404, error_body(100, index=etcd_index))
         return
     node = {"key": "/gate", "value": value, "createdIndex": 3, "modifiedIndex": index}
     document = {"action": "get", "node": node}
-    cluster.last.answer(200, document, Etcd_Index=etcd_index)
+    cluster.last.reply_with(200, document, Etcd_Index=etcd_index)
 
 
-def asked(cluster):
+def last_form(cluster):
     assert (cluster.last.method, cluster.last.target) == ("PUT", "/v2/keys/gate")
     return {
         name: value for name, [value] in parse_qs(cluster.last.body.decode()).items()
     }
 
 
-def swapped(cluster, value, prev_index):
-    assert asked(cluster) == {"value": value, "prevIndex": str(prev_index)}
-    cluster.last.answer(200, event("compareAndSwap", "/gate", value, 60))
+def accept_swap(cluster, value, prev_index):
+    assert last_form(cluster) == {"value": value, "prevIndex": str(prev_index)}
+    cluster.last.reply_with(200, event("compareAndSwap", "/gate", value, 60))
 
 
 def test_barrier_without_a_key_is_open(cluster, barrier):
     passing = barrier.wait()
-    read(cluster, None)
+    respond_to_read(cluster, None)
     assert result(passing) is None
-    asking = barrier.is_blocked()
-    read(cluster, None)
-    assert result(asking) is False
+    checking = barrier.is_blocked()
+    respond_to_read(cluster, None)
+    assert result(checking) is False
 
 
 def test_first_block_creates_the_barrier_key(cluster, barrier):
     blocking = barrier.block()
-    read(cluster, None)
-    assert asked(cluster) == {"value": "blocked u1", "prevExist": "false"}
-    cluster.last.answer(201, event("create", "/gate", "blocked u1"))
+    respond_to_read(cluster, None)
+    assert last_form(cluster) == {"value": "blocked u1", "prevExist": "false"}
+    cluster.last.reply_with(201, event("create", "/gate", "blocked u1"))
     assert result(blocking) is None
-    asking = barrier.is_blocked()
-    read(cluster, "blocked u1")
-    assert result(asking) is True
+    checking = barrier.is_blocked()
+    respond_to_read(cluster, "blocked u1")
+    assert result(checking) is True
 
 
 def test_release_and_block_update_the_same_key(cluster, barrier):
     releasing = barrier.release()
-    read(cluster, "blocked x", index=9)
-    swapped(cluster, "open u1", 9)
+    respond_to_read(cluster, "blocked x", index=9)
+    accept_swap(cluster, "open u1", 9)
     assert result(releasing) is None
     blocking = barrier.block()
-    read(cluster, "open u1", index=60)
-    swapped(cluster, "blocked u2", 60)
+    respond_to_read(cluster, "open u1", index=60)
+    accept_swap(cluster, "blocked u2", 60)
     assert result(blocking) is None
 
 
@@ -82,50 +82,50 @@ def test_delayed_block_cannot_take_effect_after_a_release(
 ):
     """To prevent that, a release writes the key even if the barrier is already open."""
     blocking = barrier.block()
-    read(cluster, found, index=9)
-    late = asked(cluster)
+    respond_to_read(cluster, found, index=9)
+    late = last_form(cluster)
     blocking.addErrback(lambda _: None).cancel()
     releasing = barrier.release()
-    read(cluster, found, index=9)
-    assert waiting(releasing)
+    respond_to_read(cluster, found, index=9)
+    assert is_pending(releasing)
     assert late == {"value": "blocked u1", **compared}
-    assert asked(cluster) == {"value": "open u2", **compared}
-    cluster.last.answer(200, event("compareAndSwap", "/gate", "open u2", 60))
+    assert last_form(cluster) == {"value": "open u2", **compared}
+    cluster.last.reply_with(200, event("compareAndSwap", "/gate", "open u2", 60))
     assert result(releasing) is None
 
 
 def test_delayed_release_cannot_take_effect_after_a_block(cluster, barrier):
     blocking = barrier.block()
-    read(cluster, "blocked x", index=9)
-    swapped(cluster, "blocked u1", 9)
+    respond_to_read(cluster, "blocked x", index=9)
+    accept_swap(cluster, "blocked u1", 9)
     assert result(blocking) is None
 
 
 def test_block_rereads_the_key_after_losing_a_race(cluster, barrier):
     blocking = barrier.block()
-    read(cluster, "open x", index=9)
-    cluster.last.answer(412, refusal(101))
-    read(cluster, "open y", index=10)
-    swapped(cluster, "blocked u2", 10)
+    respond_to_read(cluster, "open x", index=9)
+    cluster.last.reply_with(412, error_body(101))
+    respond_to_read(cluster, "open y", index=10)
+    accept_swap(cluster, "blocked u2", 10)
     assert result(blocking) is None
 
 
 def test_release_is_recognized_after_a_lost_response(cluster, barrier):
     releasing = barrier.release()
-    read(cluster, "blocked x", index=9)
-    cluster.last.break_off()
-    read(cluster, "open u1", index=10)
+    respond_to_read(cluster, "blocked x", index=9)
+    cluster.last.drop_connection()
+    respond_to_read(cluster, "open u1", index=10)
     assert result(releasing) is None
 
 
 def test_block_with_ambiguous_outcome_is_written_again(cluster, barrier):
     """The first write can no longer be applied, so repeating the block is safe."""
     blocking = barrier.block()
-    read(cluster, "open x", index=9)
-    cluster.last.break_off()
-    read(cluster, "open y", index=12)
-    read(cluster, "open y", index=12)
-    swapped(cluster, "blocked u2", 12)
+    respond_to_read(cluster, "open x", index=9)
+    cluster.last.drop_connection()
+    respond_to_read(cluster, "open y", index=12)
+    respond_to_read(cluster, "open y", index=12)
+    accept_swap(cluster, "blocked u2", 12)
     assert result(blocking) is None
 
 
@@ -140,31 +140,31 @@ def test_block_with_ambiguous_outcome_is_written_again(cluster, barrier):
 )
 def test_waiting_clients_pass_when_barrier_is_released(cluster, barrier, change):
     passing = barrier.wait()
-    read(cluster, "blocked x", etcd_index=50)
+    respond_to_read(cluster, "blocked x", etcd_index=50)
     assert cluster.last.target == "/v2/keys/gate?wait=true&waitIndex=51"
-    cluster.last.answer(200, event("compareAndSwap", "/gate", "blocked z", 51))
+    cluster.last.reply_with(200, event("compareAndSwap", "/gate", "blocked z", 51))
     assert cluster.last.target == "/v2/keys/gate?wait=true&waitIndex=52"
-    assert waiting(passing)
-    cluster.last.answer(200, change)
+    assert is_pending(passing)
+    cluster.last.reply_with(200, change)
     assert result(passing) is None
 
 
 @pytest.mark.parametrize("now", ["open z", None])
 def test_wait_uses_the_current_value_after_history_is_lost(cluster, barrier, now):
     passing = barrier.wait()
-    read(cluster, "blocked x", etcd_index=50)
-    cluster.last.answer(400, refusal(401, index=2000))
-    read(cluster, "blocked y", etcd_index=2000)
+    respond_to_read(cluster, "blocked x", etcd_index=50)
+    cluster.last.reply_with(400, error_body(401, index=2000))
+    respond_to_read(cluster, "blocked y", etcd_index=2000)
     assert cluster.last.target == "/v2/keys/gate?wait=true&waitIndex=2001"
-    cluster.last.answer(400, refusal(401, index=4000))
-    assert waiting(passing)
-    read(cluster, now, etcd_index=4000)
+    cluster.last.reply_with(400, error_body(401, index=4000))
+    assert is_pending(passing)
+    respond_to_read(cluster, now, etcd_index=4000)
     assert result(passing) is None
 
 
 def test_canceling_a_wait_cancels_its_watch(cluster, barrier):
     passing = barrier.wait()
-    read(cluster, "blocked x")
+    respond_to_read(cluster, "blocked x")
     passing.cancel()
     with pytest.raises(CancelledError):
         result(passing)
@@ -176,8 +176,8 @@ def test_block_retries_through_connection_failures(cluster, barrier):
     blocking = barrier.block()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
-    read(cluster, "open x", index=9)
+    respond_to_read(cluster, "open x", index=9)
     cluster.last.refuse()
     cluster.clock.advance(0.2)
-    swapped(cluster, "blocked u1", 9)
+    accept_swap(cluster, "blocked u1", 9)
     assert result(blocking) is None

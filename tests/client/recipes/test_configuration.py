@@ -6,7 +6,7 @@ import pytest
 
 from kvd.client import LimitExceeded, Limits, Unauthorized
 from kvd.client.recipes import Absent, ConfigWatcher
-from tests.client.cluster import A, refusal, result, waiting
+from tests.client.cluster import A, error_body, is_pending, result
 
 LIST = "/v2/keys/config/web?recursive=true&quorum=true"
 
@@ -21,41 +21,43 @@ def node(name, value, index, **more):
     return {**found, "value": value, "createdIndex": index, **more}
 
 
-def folder(name, *nodes):
+def directory(name, *nodes):
     return {"key": f"/config/web/{name}", "dir": True, "nodes": list(nodes)}
 
 
-def listed(cluster, *nodes, index=50):
+def respond_with_listing(cluster, *nodes, index=50):
     assert cluster.last.target == LIST
     relisted(cluster, *nodes, index=index)
 
 
 def relisted(cluster, *nodes, index):
     top = {"key": "/config/web", "dir": True, "nodes": list(nodes)}
-    cluster.last.answer(200, {"action": "get", "node": top}, Etcd_Index=index)
+    cluster.last.reply_with(200, {"action": "get", "node": top}, Etcd_Index=index)
 
 
-def happened(cluster, action, changed, index):
+def send_event(cluster, action, changed, index):
     assert "wait=true" in cluster.last.target
     found = {**changed, "modifiedIndex": index}
-    cluster.last.answer(200, {"action": action, "node": found}, Etcd_Index=index)
+    cluster.last.reply_with(200, {"action": action, "node": found}, Etcd_Index=index)
 
 
 class Listener:
     """A change callback that records its arguments."""
 
     def __init__(self):
-        self.told = []
+        self.changes_seen = []
 
     def __call__(self, settings, changes):
-        self.told.append((settings.index, *((c.name, c.old, c.new) for c in changes)))
+        self.changes_seen.append(
+            (settings.index, *((c.name, c.old, c.new) for c in changes))
+        )
 
 
 def test_config_maps_the_keys_under_its_path(cluster, client):
     config = ConfigWatcher(client, "/config/web/")
     started = config.start()
-    pool = folder("pool", node("pool/size", "4", 8))
-    listed(cluster, node("name", "a", 7), pool, folder("empty"))
+    pool = directory("pool", node("pool/size", "4", 8))
+    respond_with_listing(cluster, node("name", "a", 7), pool, directory("empty"))
     assert result(started) is None
     assert dict(config) == {"name": "a", "pool/size": "4"}
     assert (len(config), "name" in config, "pool" in config) == (2, True, False)
@@ -68,11 +70,11 @@ def test_missing_directory_gives_an_empty_config(cluster, client):
     started = config.start()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
-    assert waiting(started)
-    cluster.last.answer(404, refusal(100, index=40))
+    assert is_pending(started)
+    cluster.last.reply_with(404, error_body(100, index=40))
     assert result(started) is None
     assert (dict(config), config.index) == ({}, 40)
-    happened(cluster, "create", node("a", "1", 41), 41)
+    send_event(cluster, "create", node("a", "1", 41), 41)
     assert dict(config) == {"a": "1"}
 
 
@@ -80,13 +82,17 @@ def test_change_callback_gets_old_and_new_values(cluster, client):
     listener = Listener()
     config = ConfigWatcher(client, "/config/web", changed=listener)
     config.start()
-    listed(cluster, node("a", "1", 7), node("d/x", "2", 8), node("d/y", "3", 9))
-    happened(cluster, "set", node("a", "5", 51), 51)
-    happened(cluster, "set", node("a", "5", 52), 52)  # unchanged value, so no callback
-    happened(cluster, "create", node("b", "6", 53), 53)
-    happened(cluster, "delete", folder("d"), 54)
+    respond_with_listing(
+        cluster, node("a", "1", 7), node("d/x", "2", 8), node("d/y", "3", 9)
+    )
+    send_event(cluster, "set", node("a", "5", 51), 51)
+    send_event(
+        cluster, "set", node("a", "5", 52), 52
+    )  # unchanged value, so no callback
+    send_event(cluster, "create", node("b", "6", 53), 53)
+    send_event(cluster, "delete", directory("d"), 54)
     absent = Absent.ABSENT
-    assert listener.told == [
+    assert listener.changes_seen == [
         (50, ("a", absent, "1"), ("d/x", absent, "2"), ("d/y", absent, "3")),
         (51, ("a", "1", "5")),
         (53, ("b", absent, "6")),
@@ -99,9 +105,9 @@ def test_change_callback_gets_old_and_new_values(cluster, client):
 def test_settings_snapshot_is_immutable(cluster, client):
     config = ConfigWatcher(client, "/config/web")
     config.start()
-    listed(cluster, node("a", "1", 7))
+    respond_with_listing(cluster, node("a", "1", 7))
     before = config.settings
-    happened(cluster, "set", node("a", "2", 51), 51)
+    send_event(cluster, "set", node("a", "2", 51), 51)
     assert (before.index, dict(before.values)) == (50, {"a": "1"})
     assert (config.settings.index, config["a"]) == (51, "2")
     with pytest.raises(TypeError):
@@ -120,15 +126,15 @@ def test_defaults_are_used_for_missing_settings(cluster, client):
     assert dict(config) == {"size": 4, "name": None}
     assert (config.index, config.age_seconds) == (0, float("inf"))
     config.start()
-    listed(cluster, node("size", "4", 7))
-    happened(cluster, "set", node("size", "5", 51), 51)
-    happened(cluster, "set", node("name", "null", 52), 52)
-    happened(cluster, "expire", node("size", None, 53), 53)
-    assert listener.told == [(51, ("size", 4, 5)), (53, ("size", 5, 4))]
+    respond_with_listing(cluster, node("size", "4", 7))
+    send_event(cluster, "set", node("size", "5", 51), 51)
+    send_event(cluster, "set", node("name", "null", 52), 52)
+    send_event(cluster, "expire", node("size", None, 53), 53)
+    assert listener.changes_seen == [(51, ("size", 4, 5)), (53, ("size", 5, 4))]
     assert dict(config) == {"size": 4, "name": None}
 
 
-def small(name, value):
+def validate_small(name, value):
     if value > 9:
         raise ValueError(f"{name} is at most 9")
 
@@ -140,26 +146,26 @@ def test_invalid_value_is_reported_and_last_valid_value_is_kept(cluster, client)
         "/config/web",
         decode=json.loads,
         defaults={"b": 1},
-        validate=small,
+        validate=validate_small,
         changed=listener,
-        rejected=lambda *said: reported.append(said),
+        rejected=lambda *args: reported.append(args),
     )
     config.start()
-    listed(cluster, node("a", "1", 7), node("b", "{", 8))
+    respond_with_listing(cluster, node("a", "1", 7), node("b", "{", 8))
     assert dict(config) == {"a": 1, "b": 1}
-    happened(cluster, "set", node("a", "10", 51), 51)
+    send_event(cluster, "set", node("a", "10", 51), 51)
     assert (config["a"], config.index) == (1, 51)
     assert config.rejected["a"] == "ValueError: a is at most 9"
     assert [name for name, _ in reported] == ["b", "a"]
     assert reported[0][1].startswith("JSONDecodeError")
-    happened(cluster, "set", node("a", "9", 52), 52)
-    happened(cluster, "set", node("a", "[]", 53), 53)
+    send_event(cluster, "set", node("a", "9", 52), 52)
+    send_event(cluster, "set", node("a", "[]", 53), 53)
     assert config["a"] == 9
     assert config.rejected["a"].startswith("TypeError")
-    happened(cluster, "delete", node("a", None, 54), 54)
+    send_event(cluster, "delete", node("a", None, 54), 54)
     assert dict(config) == {"b": 1}
     assert list(config.rejected) == ["b"]
-    assert [each[0] for each in listener.told] == [50, 52, 54]
+    assert [each[0] for each in listener.changes_seen] == [50, 52, 54]
 
 
 def test_invalid_value_is_logged_when_there_is_no_callback(
@@ -167,7 +173,7 @@ def test_invalid_value_is_logged_when_there_is_no_callback(
 ):
     config = ConfigWatcher(client, "/config/web", decode=int)
     config.start()
-    listed(cluster, node("a", "secret", 7))
+    respond_with_listing(cluster, node("a", "secret", 7))
     (event,) = logged_warnings
     assert "secret" not in str({**event, "log_logger": None})
     assert event["name"] == "a"
@@ -180,14 +186,16 @@ def test_changes_missed_with_lost_history_are_applied_together(cluster, client):
         "/config/web",
         decode=int,
         changed=listener,
-        rejected=lambda *said: reported.append(said),
+        rejected=lambda *args: reported.append(args),
     )
     config.start()
-    listed(cluster, node("a", "1", 7), node("b", "2", 8), node("x", "no", 9))
-    cluster.last.answer(400, refusal(401, index=2000))
+    respond_with_listing(
+        cluster, node("a", "1", 7), node("b", "2", 8), node("x", "no", 9)
+    )
+    cluster.last.reply_with(400, error_body(401, index=2000))
     same = node("x", "no", 9, ttl=3)
     relisted(cluster, node("a", "5", 1500), node("c", "6", 1600), same, index=2000)
-    assert listener.told[1:] == [
+    assert listener.changes_seen[1:] == [
         (2000, ("a", 1, 5), ("b", 2, Absent.ABSENT), ("c", Absent.ABSENT, 6))
     ]
     assert dict(config) == {"a": 5, "c": 6}
@@ -197,32 +205,32 @@ def test_changes_missed_with_lost_history_are_applied_together(cluster, client):
 def test_config_keeps_its_values_and_ages_during_an_outage(cluster, client):
     config = ConfigWatcher(client, "/config/web")
     config.start()
-    listed(cluster, node("a", "1", 7))
+    respond_with_listing(cluster, node("a", "1", 7))
     for seconds in (0.05, 0.2, 0.5, 1.0, 2.0, 5.0, 5.0):
         cluster.last.refuse()
         cluster.clock.advance(seconds)
     assert config["a"] == "1"
     assert config.age_seconds == 13.75
-    happened(cluster, "set", node("a", "2", 51), 51)
+    send_event(cluster, "set", node("a", "2", 51), 51)
     # The age is unchanged, because the member that sent the event may be stale.
     assert (config["a"], config.age_seconds) == ("2", 13.75)
-    cluster.last.begin(200)
+    cluster.last.send_headers(200)
     cluster.clock.advance(30)
-    cluster.last.answer(200, {"health": "true"})
+    cluster.last.reply_with(200, {"health": "true"})
     assert config.age_seconds == 0
 
 
 def test_config_is_updated_before_the_callback_runs(cluster, client, logged_failures):
     seen = []
 
-    def hear(settings, changes):
+    def on_change(settings, changes):
         seen.append((config.settings is settings, dict(config)))
         raise LookupError(str(changes))
 
-    config = ConfigWatcher(client, "/config/web", changed=hear)
+    config = ConfigWatcher(client, "/config/web", changed=on_change)
     config.start()
-    listed(cluster, node("a", "1", 7), node("b", "2", 7))
-    happened(cluster, "set", node("a", "2", 51), 51)
+    respond_with_listing(cluster, node("a", "1", 7), node("b", "2", 7))
+    send_event(cluster, "set", node("a", "2", 51), 51)
     assert seen == [(True, {"a": "1", "b": "2"}), (True, {"a": "2", "b": "2"})]
     assert len(logged_failures) == 2
     logged_failures.clear()
@@ -231,16 +239,16 @@ def test_config_is_updated_before_the_callback_runs(cluster, client, logged_fail
 def test_keys_max_limits_the_number_of_settings(cluster, client):
     config = ConfigWatcher(client, "/config/web", keys_max=1)
     started = config.start()
-    listed(cluster, node("a", "1", 7), node("b", "2", 7))
+    respond_with_listing(cluster, node("a", "1", 7), node("b", "2", 7))
     with pytest.raises(LimitExceeded):
         result(started)
     config.start()
-    listed(cluster, node("a", "1", 7))
-    happened(cluster, "set", node("b", "2", 51), 51)
+    respond_with_listing(cluster, node("a", "1", 7))
+    send_event(cluster, "set", node("b", "2", 51), 51)
     assert isinstance(config.problem, LimitExceeded)
     assert dict(config) == {"a": "1"}
     cluster.clock.advance(5)
-    listed(cluster, node("b", "2", 51), index=60)
+    respond_with_listing(cluster, node("b", "2", 51), index=60)
     assert dict(config) == {"b": "2"}
     assert config.problem is None
 
@@ -248,17 +256,17 @@ def test_keys_max_limits_the_number_of_settings(cluster, client):
 def test_age_stays_accurate_when_the_watch_is_denied(cluster, client):
     config = ConfigWatcher(client, "/config/web")
     config.start()
-    listed(cluster, node("a", "1", 7))
-    response = cluster.last.begin(401)
+    respond_with_listing(cluster, node("a", "1", 7))
+    response = cluster.last.send_headers(401)
     cluster.clock.advance(30)
-    cluster.last.answer(200, {"health": "true"})
+    cluster.last.reply_with(200, {"health": "true"})
     cluster.clock.advance(2)
-    response.piece(json.dumps(refusal(110)).encode())
+    response.send_chunk(json.dumps(error_body(110)).encode())
     response.end()
     assert isinstance(config.problem, Unauthorized)
     assert config.age_seconds == 2
     cluster.clock.advance(5)
-    cluster.last.answer(401, refusal(110))
+    cluster.last.reply_with(401, error_body(110))
     assert config.age_seconds == 7
 
 
@@ -267,7 +275,7 @@ def test_closed_config_keeps_its_last_values(cluster, client):
     config.start()
     assert cluster.last.target == "/v2/keys/?recursive=true&quorum=true"
     top = {"dir": True, "nodes": [{"key": "/a", "value": "1", "modifiedIndex": 7}]}
-    cluster.last.answer(200, {"action": "get", "node": top}, Etcd_Index=50)
+    cluster.last.reply_with(200, {"action": "get", "node": top}, Etcd_Index=50)
     config.close()
     assert dict(config) == {"a": "1"}
     assert not cluster.clock.getDelayedCalls()

@@ -6,12 +6,12 @@ import pytest
 
 from kvd.client import NoResponse, OutcomeUnknown, Unauthorized
 from kvd.client.recipes import Counter, NotANumber
-from tests.client.cluster import A, Cluster, refusal, result, waiting
+from tests.client.cluster import A, FakeCluster, error_body, is_pending, result
 
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return FakeCluster()
 
 
 @pytest.fixture
@@ -26,137 +26,137 @@ def counter(cluster):
     )
 
 
-def read(cluster, value, index=7):
+def respond_to_read(cluster, value, index=7):
     """Respond to the counter's linearizable read with this value."""
     assert (cluster.last.method, cluster.last.target) == (
         "GET",
         "/v2/keys/hits?quorum=true",
     )
     if value is None:
-        cluster.last.answer(404, refusal(100))
+        cluster.last.reply_with(404, error_body(100))
         return
     node = {"key": "/hits", "value": value, "createdIndex": 3, "modifiedIndex": index}
-    cluster.last.answer(200, {"action": "get", "node": node})
+    cluster.last.reply_with(200, {"action": "get", "node": node})
 
 
-def asked(cluster):
+def last_form(cluster):
     assert (cluster.last.method, cluster.last.target) == ("PUT", "/v2/keys/hits")
     return {
         name: value for name, [value] in parse_qs(cluster.last.body.decode()).items()
     }
 
 
-def swapped(cluster, value, prev_index, index=8):
+def accept_swap(cluster, value, prev_index, index=8):
     """Check the compare-and-swap request, and respond with success."""
-    assert asked(cluster) == {"value": value, "prevIndex": str(prev_index)}
+    assert last_form(cluster) == {"value": value, "prevIndex": str(prev_index)}
     node = {"key": "/hits", "value": value, "createdIndex": 3, "modifiedIndex": index}
-    cluster.last.answer(200, {"action": "compareAndSwap", "node": node})
+    cluster.last.reply_with(200, {"action": "compareAndSwap", "node": node})
 
 
 def test_first_addition_creates_the_counter_key(cluster, counter):
     adding = counter.add(5)
-    read(cluster, None)
-    assert asked(cluster) == {"value": "5 1 u1", "prevExist": "false"}
+    respond_to_read(cluster, None)
+    assert last_form(cluster) == {"value": "5 1 u1", "prevExist": "false"}
     node = {"key": "/hits", "value": "5 1 u1", "createdIndex": 3, "modifiedIndex": 3}
-    cluster.last.answer(201, {"action": "create", "node": node})
+    cluster.last.reply_with(201, {"action": "create", "node": node})
     assert result(adding) == 5
 
 
 def test_addition_returns_the_new_value(cluster, counter):
     adding = counter.add(-2)
-    read(cluster, "5 1 a")
-    swapped(cluster, "3 2 a u1", 7)
+    respond_to_read(cluster, "5 1 a")
+    accept_swap(cluster, "3 2 a u1", 7)
     assert result(adding) == 3
 
 
 def test_only_the_latest_operations_are_remembered(cluster, counter):
     adding = counter.add()
-    read(cluster, "5 9 a b c")
-    swapped(cluster, "6 10 b c u1", 7)
+    respond_to_read(cluster, "5 9 a b c")
+    accept_swap(cluster, "6 10 b c u1", 7)
     assert result(adding) == 6
 
 
 def test_counter_starts_from_a_plain_number_in_the_key(cluster, counter):
     adding = counter.add()
-    read(cluster, "41")
-    swapped(cluster, "42 1 u1", 7)
+    respond_to_read(cluster, "41")
+    accept_swap(cluster, "42 1 u1", 7)
     assert result(adding) == 42
 
 
 def test_addition_rereads_the_value_after_losing_a_race(cluster, counter):
     adding = counter.add()
-    read(cluster, "1 1 a", index=7)
-    cluster.last.answer(412, refusal(101))
-    read(cluster, "2 2 a b", index=8)
-    swapped(cluster, "3 3 a b u1", 8)
+    respond_to_read(cluster, "1 1 a", index=7)
+    cluster.last.reply_with(412, error_body(101))
+    respond_to_read(cluster, "2 2 a b", index=8)
+    accept_swap(cluster, "3 3 a b u1", 8)
     assert result(adding) == 3
 
 
 def test_addition_retries_after_losing_the_race_to_create_the_key(cluster, counter):
     adding = counter.add()
-    read(cluster, None)
-    cluster.last.answer(412, refusal(105))
-    read(cluster, "2 2 a b", index=8)
-    swapped(cluster, "3 3 a b u1", 8)
+    respond_to_read(cluster, None)
+    cluster.last.reply_with(412, error_body(105))
+    respond_to_read(cluster, "2 2 a b", index=8)
+    accept_swap(cluster, "3 3 a b u1", 8)
     assert result(adding) == 3
 
 
 def test_addition_is_recognized_after_a_lost_response(cluster, counter):
     adding = counter.add()
-    read(cluster, "1 1 a")
-    cluster.last.break_off()
-    read(cluster, "2 2 a u1", index=8)
+    respond_to_read(cluster, "1 1 a")
+    cluster.last.drop_connection()
+    respond_to_read(cluster, "2 2 a u1", index=8)
     assert result(adding) == 2
 
 
 def test_unapplied_addition_is_resent_with_the_same_index(cluster, counter):
     adding = counter.add()
-    read(cluster, "1 1 a")
-    cluster.last.break_off()
-    read(cluster, "1 1 a")
-    assert waiting(adding)
+    respond_to_read(cluster, "1 1 a")
+    cluster.last.drop_connection()
+    respond_to_read(cluster, "1 1 a")
+    assert is_pending(adding)
     cluster.clock.advance(0.2)
-    swapped(cluster, "2 2 a u1", 7)
+    accept_swap(cluster, "2 2 a u1", 7)
     assert result(adding) == 2
 
 
 def test_resent_addition_is_counted_once_if_the_first_attempt_applies(cluster, counter):
     adding = counter.add()
-    read(cluster, "1 1 a")
-    cluster.last.break_off()
-    read(cluster, "1 1 a")
+    respond_to_read(cluster, "1 1 a")
+    cluster.last.drop_connection()
+    respond_to_read(cluster, "1 1 a")
     cluster.clock.advance(0.2)
-    cluster.last.answer(412, refusal(101))
-    read(cluster, "2 2 a u1", index=8)
+    cluster.last.reply_with(412, error_body(101))
+    respond_to_read(cluster, "2 2 a u1", index=8)
     assert result(adding) == 2
 
 
 def test_addition_is_recognized_after_later_additions_by_others(cluster, counter):
     adding = counter.add()
-    read(cluster, "1 1 a")
-    cluster.last.break_off()
-    read(cluster, "4 4 u1 x y", index=10)
-    read(cluster, "4 4 u1 x y", index=10)
+    respond_to_read(cluster, "1 1 a")
+    cluster.last.drop_connection()
+    respond_to_read(cluster, "4 4 u1 x y", index=10)
+    respond_to_read(cluster, "4 4 u1 x y", index=10)
     assert result(adding) == 2, "the number just after it"
 
 
 def test_addition_that_certainly_failed_is_retried(cluster, counter):
     adding = counter.add()
-    read(cluster, "1 1 a")
-    cluster.last.break_off()
-    read(cluster, "3 3 a x y", index=9)
-    read(cluster, "3 3 a x y", index=9)
-    read(cluster, "3 3 a x y", index=9)
-    swapped(cluster, "4 4 x y u1", 9)
+    respond_to_read(cluster, "1 1 a")
+    cluster.last.drop_connection()
+    respond_to_read(cluster, "3 3 a x y", index=9)
+    respond_to_read(cluster, "3 3 a x y", index=9)
+    respond_to_read(cluster, "3 3 a x y", index=9)
+    accept_swap(cluster, "4 4 x y u1", 9)
     assert result(adding) == 4
 
 
 def test_after_too_many_other_additions_the_outcome_is_unknown(cluster, counter):
     adding = counter.add()
-    read(cluster, "1 1 a")
-    cluster.last.break_off()
-    read(cluster, "5 5 w x y", index=11)
-    read(cluster, "5 5 w x y", index=11)
+    respond_to_read(cluster, "1 1 a")
+    cluster.last.drop_connection()
+    respond_to_read(cluster, "5 5 w x y", index=11)
+    respond_to_read(cluster, "5 5 w x y", index=11)
     with pytest.raises(OutcomeUnknown):
         result(adding)
 
@@ -164,9 +164,9 @@ def test_after_too_many_other_additions_the_outcome_is_unknown(cluster, counter)
 def test_outcome_is_unknown_when_the_verifying_read_gets_no_response(cluster, counter):
     """The addition may have been applied, and a failed read cannot rule that out."""
     adding = counter.add()
-    read(cluster, "1 1 a", index=7)
-    cluster.last.break_off()
-    read(cluster, "4 3 a u1 b", index=9)
+    respond_to_read(cluster, "1 1 a", index=7)
+    cluster.last.drop_connection()
+    respond_to_read(cluster, "4 3 a u1 b", index=9)
     cluster.clock.advance(5)
     cluster.last.refuse()
     with pytest.raises(OutcomeUnknown):
@@ -175,24 +175,24 @@ def test_outcome_is_unknown_when_the_verifying_read_gets_no_response(cluster, co
 
 def test_outcome_is_unknown_when_the_verifying_read_is_denied(cluster, counter):
     adding = counter.add()
-    read(cluster, "1 1 a", index=7)
-    cluster.last.break_off()
-    cluster.last.answer(401, refusal(110))
+    respond_to_read(cluster, "1 1 a", index=7)
+    cluster.last.drop_connection()
+    cluster.last.reply_with(401, error_body(110))
     with pytest.raises(OutcomeUnknown):
         result(adding)
 
 
 def test_repeated_operation_id_is_not_applied_again(cluster, counter):
     adding = counter.add(10, operation="order-17")
-    read(cluster, "12 2 order-17 x")
+    respond_to_read(cluster, "12 2 order-17 x")
     assert result(adding) == 12
-    assert len(cluster.asked) == 1
+    assert len(cluster.requests) == 1
 
 
 def test_operation_id_is_stored_in_the_counter_key(cluster, counter):
     adding = counter.add(10, operation="order-17")
-    read(cluster, "2 1 x")
-    swapped(cluster, "12 2 x order-17", 7)
+    respond_to_read(cluster, "2 1 x")
+    accept_swap(cluster, "12 2 x order-17", 7)
     assert result(adding) == 12
 
 
@@ -200,14 +200,14 @@ def test_operation_id_is_stored_in_the_counter_key(cluster, counter):
 def test_empty_or_whitespace_operation_id_is_rejected(cluster, counter, name):
     with pytest.raises(ValueError, match="space"):
         counter.add(operation=name)
-    assert not cluster.asked
+    assert not cluster.requests
 
 
 def test_addition_that_is_never_sent_raises_no_response(cluster, counter):
     adding = counter.add()
-    read(cluster, "1 1 a")
+    respond_to_read(cluster, "1 1 a")
     for _ in range(26):
-        assert waiting(adding)
+        assert is_pending(adding)
         cluster.last.refuse()
         cluster.clock.advance(0.2)
     with pytest.raises(NoResponse):
@@ -219,15 +219,15 @@ def test_outcome_is_unknown_when_writes_are_never_acknowledged(
     cluster, counter, answers
 ):
     adding = counter.add()
-    read(cluster, "1 1 a")
-    cluster.last.break_off()
-    while cluster.clock.seconds() < 5 + 0.3 and waiting(adding):
+    respond_to_read(cluster, "1 1 a")
+    cluster.last.drop_connection()
+    while cluster.clock.seconds() < 5 + 0.3 and is_pending(adding):
         if cluster.last.method == "GET" and answers:
-            read(cluster, "1 1 a")
+            respond_to_read(cluster, "1 1 a")
         elif cluster.last.method == "GET":
             cluster.last.refuse()
         else:
-            cluster.last.break_off()
+            cluster.last.drop_connection()
             continue
         cluster.clock.advance(0.2)
     with pytest.raises(OutcomeUnknown):
@@ -236,9 +236,9 @@ def test_outcome_is_unknown_when_writes_are_never_acknowledged(
 
 def test_outcome_stays_unknown_when_retries_cannot_be_sent(cluster, counter):
     adding = counter.add()
-    read(cluster, "1 1 a")
-    cluster.last.break_off()
-    read(cluster, "1 1 a")
+    respond_to_read(cluster, "1 1 a")
+    cluster.last.drop_connection()
+    respond_to_read(cluster, "1 1 a")
     for _ in range(26):
         cluster.clock.advance(0.2)
         cluster.last.outcome.called or cluster.last.refuse()
@@ -247,41 +247,41 @@ def test_outcome_stays_unknown_when_retries_cannot_be_sent(cluster, counter):
 
 
 def test_value_is_read_with_retries(cluster, counter):
-    asking = counter.value()
+    reading = counter.value()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
-    read(cluster, "12 2 a b")
-    assert result(asking) == 12
-    asking = counter.value()
-    read(cluster, None)
-    assert result(asking) == 0
+    respond_to_read(cluster, "12 2 a b")
+    assert result(reading) == 12
+    reading = counter.value()
+    respond_to_read(cluster, None)
+    assert result(reading) == 0
 
 
 @pytest.mark.parametrize("value", ["", "many", "1 many", "1.5"])
 def test_non_numeric_value_raises_and_is_not_overwritten(cluster, counter, value):
     adding = counter.add()
-    read(cluster, value)
+    respond_to_read(cluster, value)
     with pytest.raises(NotANumber):
         result(adding)
-    assert len(cluster.asked) == 1
+    assert len(cluster.requests) == 1
 
 
 def test_a_missing_permission_is_reported(cluster, counter):
     adding = counter.add()
-    read(cluster, "1")
-    cluster.last.answer(401, refusal(110))
+    respond_to_read(cluster, "1")
+    cluster.last.reply_with(401, error_body(110))
     with pytest.raises(Unauthorized):
         result(adding)
 
 
 def test_malformed_response_is_not_retried(cluster, counter):
     adding = counter.add()
-    cluster.last.answer(200, b"hello")
+    cluster.last.reply_with(200, b"hello")
     with pytest.raises(OutcomeUnknown):
         result(adding)
     adding = counter.add()
-    read(cluster, "1")
-    cluster.last.answer(200, b"hello")
+    respond_to_read(cluster, "1")
+    cluster.last.reply_with(200, b"hello")
     with pytest.raises(OutcomeUnknown):
         result(adding)
 

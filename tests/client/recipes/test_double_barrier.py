@@ -5,12 +5,12 @@ from twisted.internet.defer import CancelledError
 
 from kvd.client import BadResponse, Limits, Unauthorized
 from kvd.client.recipes import DoubleBarrier
-from tests.client.cluster import A, Cluster, event, refusal, result, waiting
+from tests.client.cluster import A, FakeCluster, error_body, event, is_pending, result
 
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return FakeCluster()
 
 
 @pytest.fixture
@@ -20,7 +20,7 @@ def barrier(cluster):
     return DoubleBarrier(client, "/meet/", 2, unique=lambda: next(names))
 
 
-def there(index, value="other"):
+def participant_node(index, value="other"):
     return {
         "key": f"/meet/present/{index:02}",
         "value": value,
@@ -35,179 +35,194 @@ def round_of(*names, index):
     return {**node, "createdIndex": index, "modifiedIndex": index}
 
 
-def listed(cluster, *present, last=None, index=50):
+def respond_with_listing(cluster, *present, last=None, index=50):
     assert cluster.last.target == "/v2/keys/meet?recursive=true&quorum=true"
     nodes = [{"key": "/meet/present", "dir": True, "nodes": list(present)}]
     nodes += [last] if last else []
     node = {"key": "/meet", "dir": True, "nodes": nodes}
-    cluster.last.answer(200, {"action": "get", "node": node}, Etcd_Index=index)
+    cluster.last.reply_with(200, {"action": "get", "node": node}, Etcd_Index=index)
 
 
-def created(cluster, index, value="u1"):
+def accept_creation(cluster, index, value="u1"):
     assert (cluster.last.method, cluster.last.target) == (
         "POST",
         "/v2/keys/meet/present",
     )
-    cluster.last.answer(201, {"action": "create", "node": there(index, value)})
+    cluster.last.reply_with(
+        201, {"action": "create", "node": participant_node(index, value)}
+    )
 
 
-def happened(cluster, action, node, index):
+def send_event(cluster, action, node, index):
     assert (
         cluster.last.target
         == f"/v2/keys/meet?wait=true&waitIndex={index}&recursive=true"
     )
-    cluster.last.answer(
+    cluster.last.reply_with(
         200, {"action": action, "node": {**node, "modifiedIndex": index}}
     )
 
 
 def entered(cluster, barrier):
     entering = barrier.enter()
-    created(cluster, 7)
-    listed(cluster, there(6), there(7), last=round_of("06", "07", index=20))
+    accept_creation(cluster, 7)
+    respond_with_listing(
+        cluster,
+        participant_node(6),
+        participant_node(7),
+        last=round_of("06", "07", index=20),
+    )
     return result(entering)
 
 
 def test_last_client_to_arrive_starts_the_round(cluster, barrier):
     entering = barrier.enter()
-    created(cluster, 7)
-    listed(cluster, there(7, "u1"), there(6))
+    accept_creation(cluster, 7)
+    respond_with_listing(cluster, participant_node(7, "u1"), participant_node(6))
     assert (cluster.last.method, cluster.last.target) == ("PUT", "/v2/keys/meet/round")
     assert cluster.last.body == b"value=u2+06+07&prevExist=false"
-    cluster.last.answer(201, event("create", "/meet/round", "u2 06 07", 51))
-    assert waiting(entering)
-    happened(cluster, "create", round_of("06", "07", index=51), 51)
+    cluster.last.reply_with(201, event("create", "/meet/round", "u2 06 07", 51))
+    assert is_pending(entering)
+    send_event(cluster, "create", round_of("06", "07", index=51), 51)
     inside = result(entering)
     assert (inside.round, inside.token, inside.is_held) == (51, 7, True)
 
 
 def test_earlier_client_enters_when_the_round_starts(cluster, barrier):
     entering = barrier.enter()
-    created(cluster, 7)
-    listed(cluster, there(7, "u1"))
-    happened(cluster, "create", there(51), 51)
+    accept_creation(cluster, 7)
+    respond_with_listing(cluster, participant_node(7, "u1"))
+    send_event(cluster, "create", participant_node(51), 51)
     assert cluster.last.method == "PUT", "he sees it himself"
-    cluster.last.answer(412, refusal(105))
-    happened(cluster, "create", round_of("07", "51", index=52), 52)
+    cluster.last.reply_with(412, error_body(105))
+    send_event(cluster, "create", round_of("07", "51", index=52), 52)
     assert result(entering).round == 52
 
 
 def test_round_start_is_recognized_after_a_lost_response(cluster, barrier):
     entering = barrier.enter()
-    created(cluster, 7)
-    listed(cluster, there(7, "u1"), there(6))
-    cluster.last.break_off()
+    accept_creation(cluster, 7)
+    respond_with_listing(cluster, participant_node(7, "u1"), participant_node(6))
+    cluster.last.drop_connection()
     assert cluster.last.target == "/v2/keys/meet/round?quorum=true"
     node = round_of("06", "07", index=51)
-    cluster.last.answer(200, {"action": "get", "node": node})
-    happened(cluster, "create", node, 51)
+    cluster.last.reply_with(200, {"action": "get", "node": node})
+    send_event(cluster, "create", node, 51)
     assert result(entering).round == 51
 
 
 def test_extra_client_waits_for_the_next_round(cluster, barrier):
     entering = barrier.enter()
-    created(cluster, 7)
+    accept_creation(cluster, 7)
     before = round_of("05", "06", index=40)
-    listed(cluster, there(5), there(6), there(7, "u1"), last=before)
-    happened(cluster, "create", there(51), 51)
-    happened(cluster, "delete", there(5), 52)
-    assert waiting(entering), "one of the last round is there yet"
-    happened(cluster, "expire", there(6), 53)
+    respond_with_listing(
+        cluster,
+        participant_node(5),
+        participant_node(6),
+        participant_node(7, "u1"),
+        last=before,
+    )
+    send_event(cluster, "create", participant_node(51), 51)
+    send_event(cluster, "delete", participant_node(5), 52)
+    assert is_pending(entering), "one of the last round is there yet"
+    send_event(cluster, "expire", participant_node(6), 53)
     assert (cluster.last.method, cluster.last.target) == ("PUT", "/v2/keys/meet/round")
     assert cluster.last.body == b"value=u2+07+51&prevIndex=40"
 
 
 def test_client_not_among_the_oldest_does_not_start_a_round(cluster, barrier):
     barrier.enter()
-    created(cluster, 9)
-    listed(cluster, there(5), there(6), there(9, "u1"))
+    accept_creation(cluster, 9)
+    respond_with_listing(
+        cluster, participant_node(5), participant_node(6), participant_node(9, "u1")
+    )
     assert cluster.last.target.startswith("/v2/keys/meet?wait=true")
 
 
 def test_leave_completes_when_all_participant_keys_are_gone(cluster, barrier):
     inside = entered(cluster, barrier)
-    over = inside.when_lost()
+    lost = inside.when_lost()
     leaving = inside.leave()
     assert not inside.is_held
-    assert result(over) == "released by this client"
+    assert result(lost) == "released by this client"
     assert (cluster.last.method, cluster.last.target) == (
         "DELETE",
         "/v2/keys/meet/present/07?prevValue=u1",
     )
-    cluster.last.answer(200, event("compareAndDelete"))
-    listed(cluster, there(6), there(9), index=60)
-    happened(cluster, "create", there(61), 61)
-    assert waiting(leaving)
-    happened(cluster, "expire", there(6), 62)
+    cluster.last.reply_with(200, event("compareAndDelete"))
+    respond_with_listing(cluster, participant_node(6), participant_node(9), index=60)
+    send_event(cluster, "create", participant_node(61), 61)
+    assert is_pending(leaving)
+    send_event(cluster, "expire", participant_node(6), 62)
     assert result(leaving) is None, "those of the next round do not matter"
     assert not cluster.clock.getDelayedCalls()
 
 
 def test_leave_completes_if_the_barrier_directory_is_missing(cluster, barrier):
     leaving = entered(cluster, barrier).leave()
-    cluster.last.answer(200, event("compareAndDelete"))
-    cluster.last.answer(404, refusal(100))
+    cluster.last.reply_with(200, event("compareAndDelete"))
+    cluster.last.reply_with(404, error_body(100))
     assert result(leaving) is None
 
 
 def test_participant_key_is_renewed_and_its_loss_is_reported(cluster, barrier):
     inside = entered(cluster, barrier)
-    over = inside.when_lost()
+    lost = inside.when_lost()
     cluster.clock.advance(10)
     assert b"refresh=true" in cluster.last.body
-    cluster.last.answer(404, refusal(100))
-    assert result(over) == "the key expired or was deleted"
+    cluster.last.reply_with(404, error_body(100))
+    assert result(lost) == "the key expired or was deleted"
 
 
 @pytest.mark.parametrize("seen", ["by itself", "by looking"])
 def test_client_reenters_if_its_key_is_lost_while_waiting(cluster, barrier, seen):
     entering = barrier.enter()
-    created(cluster, 7)
+    accept_creation(cluster, 7)
     if seen == "by looking":
-        listed(cluster, there(6))
+        respond_with_listing(cluster, participant_node(6))
     else:
-        listed(cluster, there(7, "u1"))
+        respond_with_listing(cluster, participant_node(7, "u1"))
         cluster.clock.advance(10)
-        cluster.last.answer(404, refusal(100))
+        cluster.last.reply_with(404, error_body(100))
     assert cluster.last.method == "DELETE"
-    cluster.last.answer(404, refusal(100))
+    cluster.last.reply_with(404, error_body(100))
     cluster.clock.advance(0.2)
-    created(cluster, 9, "u2")
-    assert waiting(entering)
+    accept_creation(cluster, 9, "u2")
+    assert is_pending(entering)
 
 
 def test_a_cancelled_wait_removes_its_key(cluster, barrier):
     entering = barrier.enter()
-    created(cluster, 7)
-    listed(cluster, there(7, "u1"))
+    accept_creation(cluster, 7)
+    respond_with_listing(cluster, participant_node(7, "u1"))
     entering.cancel()
     with pytest.raises(CancelledError):
         result(entering)
     assert cluster.last.method == "DELETE"
-    cluster.last.answer(200, event("compareAndDelete"))
+    cluster.last.reply_with(200, event("compareAndDelete"))
     assert not cluster.clock.getDelayedCalls()
 
 
 def test_client_joins_round_started_by_another_after_a_lost_response(cluster, barrier):
     entering = barrier.enter()
-    created(cluster, 7)
-    listed(cluster, there(7, "u1"), there(6))
-    cluster.last.break_off()
+    accept_creation(cluster, 7)
+    respond_with_listing(cluster, participant_node(7, "u1"), participant_node(6))
+    cluster.last.drop_connection()
     node = {**round_of("06", "07", index=51), "value": "y 06 07"}
-    cluster.last.answer(200, {"action": "get", "node": node})
-    happened(cluster, "create", node, 51)
+    cluster.last.reply_with(200, {"action": "get", "node": node})
+    send_event(cluster, "create", node, 51)
     assert result(entering).round == 51
 
 
 @pytest.mark.parametrize(
     ("status", "document", "problem"),
-    [(401, refusal(110), Unauthorized), (200, b"hello", BadResponse)],
+    [(401, error_body(110), Unauthorized), (200, b"hello", BadResponse)],
 )
 def test_non_retryable_error_fails_enter(cluster, barrier, status, document, problem):
     entering = barrier.enter()
-    created(cluster, 7)
-    cluster.last.answer(status, document)
-    cluster.last.answer(200, event("compareAndDelete"))
+    accept_creation(cluster, 7)
+    cluster.last.reply_with(status, document)
+    cluster.last.reply_with(200, event("compareAndDelete"))
     with pytest.raises(problem):
         result(entering)
 

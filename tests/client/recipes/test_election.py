@@ -5,12 +5,12 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.client import Closed
 from kvd.client.recipes import Election, Leader
-from tests.client.cluster import A, Cluster, refusal, result, waiting
+from tests.client.cluster import A, FakeCluster, error_body, is_pending, result
 
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return FakeCluster()
 
 
 @pytest.fixture
@@ -28,16 +28,16 @@ def key(index, name, **more):
     }
 
 
-def listed(cluster, *nodes, index=50):
+def respond_with_listing(cluster, *nodes, index=50):
     assert cluster.last.target.startswith("/v2/keys/elect?quorum=true")
     node = {"key": "/elect", "dir": True, "nodes": list(nodes)}
-    cluster.last.answer(200, {"action": "get", "node": node}, Etcd_Index=index)
+    cluster.last.reply_with(200, {"action": "get", "node": node}, Etcd_Index=index)
 
 
-def happened(cluster, action, node, index):
+def send_event(cluster, action, node, index):
     expected = "/v2/keys/elect?wait=true"
     assert cluster.last.target.startswith(expected)
-    cluster.last.answer(
+    cluster.last.reply_with(
         200, {"action": action, "node": {**node, "modifiedIndex": index}}
     )
 
@@ -46,45 +46,45 @@ def test_first_candidate_stores_its_name_and_becomes_leader(cluster, election):
     campaign = election.campaign("ann the first")
     assert cluster.last.body == b"value=u+ann+the+first&ttl=30"
     node = {**key(7, ""), "value": "u ann the first"}
-    cluster.last.answer(201, {"action": "create", "node": node})
-    listed(cluster, node)
+    cluster.last.reply_with(201, {"action": "create", "node": node})
+    respond_with_listing(cluster, node)
     assert result(campaign).token == 7
 
 
 def test_leader_returns_the_oldest_candidate_or_none(cluster, election):
-    asked = election.leader()
-    listed(cluster, key(9, "bo"), key(7, "ann lee"), key(3, "", dir=True))
-    assert result(asked) == Leader("ann lee", 7)
-    asked = election.leader()
-    listed(cluster)
-    assert result(asked) is None
-    asked = election.leader()
-    cluster.last.answer(404, refusal(100))
-    assert result(asked) is None
+    pending = election.leader()
+    respond_with_listing(cluster, key(9, "bo"), key(7, "ann lee"), key(3, "", dir=True))
+    assert result(pending) == Leader("ann lee", 7)
+    pending = election.leader()
+    respond_with_listing(cluster)
+    assert result(pending) is None
+    pending = election.leader()
+    cluster.last.reply_with(404, error_body(100))
+    assert result(pending) is None
 
 
 def test_observer_yields_each_leader_once(cluster, election):
     observer = election.observe()
     first = observer.next()
-    listed(cluster, key(9, "bo"), key(7, "ann"), index=50)
+    respond_with_listing(cluster, key(9, "bo"), key(7, "ann"), index=50)
     assert result(first) == Leader("ann", 7)
     second = observer.next()
     assert cluster.last.target.endswith("waitIndex=51&recursive=true")
-    happened(cluster, "create", key(51, "cy"), 51)
-    happened(cluster, "expire", key(51, ""), 52)
-    assert waiting(second)
-    happened(cluster, "delete", key(7, ""), 53)
+    send_event(cluster, "create", key(51, "cy"), 51)
+    send_event(cluster, "expire", key(51, ""), 52)
+    assert is_pending(second)
+    send_event(cluster, "delete", key(7, ""), 53)
     assert result(second) == Leader("bo", 9)
     third = observer.next()
-    happened(cluster, "compareAndDelete", key(9, ""), 54)
+    send_event(cluster, "compareAndDelete", key(9, ""), 54)
     assert result(third) is None
     fourth = observer.next()
-    happened(cluster, "create", key(55, "di"), 55)
+    send_event(cluster, "create", key(55, "di"), 55)
     assert result(fourth) == Leader("di", 55)
     fifth = observer.next()
-    happened(cluster, "set", {"key": "/elect/sub/x", "value": "u x"}, 56)
-    assert waiting(fifth)
-    happened(cluster, "delete", {"key": "/elect", "dir": True}, 57)
+    send_event(cluster, "set", {"key": "/elect/sub/x", "value": "u x"}, 56)
+    assert is_pending(fifth)
+    send_event(cluster, "delete", {"key": "/elect", "dir": True}, 57)
     assert result(fifth) is None
 
 
@@ -92,18 +92,18 @@ def test_observer_yields_none_when_there_are_no_candidates(cluster, election):
     first = election.observe().next()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
-    cluster.last.answer(404, refusal(100, index=40))
+    cluster.last.reply_with(404, error_body(100, index=40))
     assert result(first) is None
 
 
 def test_observer_yields_current_leader_after_history_is_lost(cluster, election):
     observer = election.observe()
     first = observer.next()
-    listed(cluster, key(7, "ann"))
+    respond_with_listing(cluster, key(7, "ann"))
     assert result(first) == Leader("ann", 7)
     second = observer.next()
-    cluster.last.answer(400, refusal(401, index=2000))
-    listed(cluster, key(99, "zoe"), index=2000)
+    cluster.last.reply_with(400, error_body(401, index=2000))
+    respond_with_listing(cluster, key(99, "zoe"), index=2000)
     assert result(second) == Leader("zoe", 99)
 
 
@@ -117,7 +117,7 @@ def test_loop_over_observer_exits_when_it_is_closed(cluster, election):
         return "ended"
 
     looking = Deferred.fromCoroutine(look())
-    listed(cluster, key(7, "ann"))
+    respond_with_listing(cluster, key(7, "ann"))
     observer.close()
     assert result(looking) == "ended"
     assert seen == [Leader("ann", 7)]
@@ -130,14 +130,14 @@ def test_observer_closed_before_start_sends_no_request(cluster, election):
     observer.close()
     with pytest.raises(Closed):
         result(observer.next())
-    assert not cluster.asked
+    assert not cluster.requests
 
 
 def test_observer_closed_during_start_yields_only_the_first_leader(cluster, election):
     observer = election.observe()
     first = observer.next()
     observer.close()
-    listed(cluster, key(7, "ann"))
+    respond_with_listing(cluster, key(7, "ann"))
     assert result(first) == Leader("ann", 7)
     with pytest.raises(Closed):
         result(observer.next())
@@ -154,15 +154,17 @@ def test_candidate_canceled_after_losing_leadership_does_not_campaign(
 
     leading = election.lead("ann", work)
     node = {**key(7, ""), "value": "u ann"}
-    cluster.last.answer(201, {"action": "create", "node": node})
-    listed(cluster, node)
+    cluster.last.reply_with(201, {"action": "create", "node": node})
+    respond_with_listing(cluster, node)
     cluster.clock.advance(10)
-    cluster.last.answer(404, refusal(100))  # the refresh fails, so leadership is lost
+    cluster.last.reply_with(
+        404, error_body(100)
+    )  # the refresh fails, so leadership is lost
     leading.cancel()
     assert (cluster.last.method, cluster.last.target[:16]) == (
         "DELETE",
         "/v2/keys/elect/7",
     )
-    cluster.last.answer(404, refusal(100))
+    cluster.last.reply_with(404, error_body(100))
     with pytest.raises(CancelledError):
         result(leading)

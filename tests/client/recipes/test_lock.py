@@ -9,14 +9,22 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.client import Limits, Unauthorized
 from kvd.client.recipes import Lock
-from tests.client.cluster import A, B, Cluster, event, refusal, result, waiting
+from tests.client.cluster import (
+    A,
+    B,
+    FakeCluster,
+    error_body,
+    event,
+    is_pending,
+    result,
+)
 
 TTL = 30
 
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return FakeCluster()
 
 
 @pytest.fixture
@@ -36,39 +44,39 @@ def key(index, value="other", **more):
     }
 
 
-def created(cluster, index, value="u1"):
+def accept_creation(cluster, index, value="u1"):
     assert (cluster.last.method, cluster.last.target) == ("POST", "/v2/keys/lock")
     assert parse_qs(cluster.last.body.decode()) == {"value": [value], "ttl": ["30"]}
-    cluster.last.answer(201, {"action": "create", "node": key(index, value)})
+    cluster.last.reply_with(201, {"action": "create", "node": key(index, value)})
 
 
-def listed(cluster, *nodes, index=50):
+def respond_with_listing(cluster, *nodes, index=50):
     assert cluster.last.target == "/v2/keys/lock?quorum=true"
     node = {"key": "/lock", "dir": True, "nodes": list(nodes)}
-    cluster.last.answer(200, {"action": "get", "node": node}, Etcd_Index=index)
+    cluster.last.reply_with(200, {"action": "get", "node": node}, Etcd_Index=index)
 
 
 def acquired(cluster, lock, index=7):
     acquiring = lock.acquire()
-    created(cluster, index)
-    listed(cluster, key(index, "u1"))
+    accept_creation(cluster, index)
+    respond_with_listing(cluster, key(index, "u1"))
     return result(acquiring)
 
 
-def refreshed(cluster, index=20):
+def accept_refresh(cluster, index=20):
     assert b"refresh=true" in cluster.last.body
     assert b"prevValue=u1" in cluster.last.body
-    cluster.last.answer(200, event("compareAndSwap", index=index))
+    cluster.last.reply_with(200, event("compareAndSwap", index=index))
 
 
 def prev_index(asked):
     return int(parse_qs(asked.body.decode())["prevIndex"][0])
 
 
-def looked(cluster, node):
+def respond_to_owner_check(cluster, node):
     """Respond to the read that checks the lock key's owner."""
     assert cluster.last.target == "/v2/keys/lock/7?quorum=true"
-    cluster.last.answer(200, {"action": "get", "node": node})
+    cluster.last.reply_with(200, {"action": "get", "node": node})
 
 
 def test_oldest_key_holds_the_lock_with_its_index_as_token(cluster, lock):
@@ -79,47 +87,49 @@ def test_oldest_key_holds_the_lock_with_its_index_as_token(cluster, lock):
 
 def test_waiter_watches_only_the_key_just_before_its_own(cluster, lock):
     acquiring = lock.acquire()
-    created(cluster, 7)
+    accept_creation(cluster, 7)
     directory = key(2, dir=True)
-    listed(cluster, key(9), key(3), key(7, "u1"), key(5), directory, index=50)
+    respond_with_listing(
+        cluster, key(9), key(3), key(7, "u1"), key(5), directory, index=50
+    )
     assert cluster.last.target == "/v2/keys/lock/5?wait=true&waitIndex=51"
-    cluster.last.answer(200, event("delete", "/lock/5", index=60))
-    listed(cluster, key(3), key(7, "u1"), index=60)
+    cluster.last.reply_with(200, event("delete", "/lock/5", index=60))
+    respond_with_listing(cluster, key(3), key(7, "u1"), index=60)
     assert cluster.last.target == "/v2/keys/lock/3?wait=true&waitIndex=61"
-    cluster.last.answer(200, event("expire", "/lock/3", index=61))
-    assert waiting(acquiring)
-    listed(cluster, key(7, "u1"), key(9))
+    cluster.last.reply_with(200, event("expire", "/lock/3", index=61))
+    assert is_pending(acquiring)
+    respond_with_listing(cluster, key(7, "u1"), key(9))
     assert result(acquiring).token == 7
 
 
 def test_lock_key_is_found_after_a_lost_creation_response(cluster, lock):
     acquiring = lock.acquire()
-    cluster.last.break_off()
-    listed(cluster, key(6), key(7, "u1"))
-    listed(cluster, key(7, "u1"))
+    cluster.last.drop_connection()
+    respond_with_listing(cluster, key(6), key(7, "u1"))
+    respond_with_listing(cluster, key(7, "u1"))
     assert result(acquiring).token == 7
 
 
 def test_missing_lock_key_is_recreated_with_a_new_unique_value(cluster, lock):
     acquiring = lock.acquire()
-    cluster.last.break_off()
-    listed(cluster, key(6))
-    listed(cluster, key(6))
+    cluster.last.drop_connection()
+    respond_with_listing(cluster, key(6))
+    respond_with_listing(cluster, key(6))
     cluster.clock.advance(0.2)
-    created(cluster, 9, "u2")
-    listed(cluster, key(8, "u1"), key(9, "u2"))
+    accept_creation(cluster, 9, "u2")
+    respond_with_listing(cluster, key(8, "u1"), key(9, "u2"))
     assert cluster.last.target.startswith("/v2/keys/lock/8?wait")
-    assert waiting(acquiring)
+    assert is_pending(acquiring)
 
 
 def test_acquire_retries_when_no_member_responds(cluster, lock):
     acquiring = lock.acquire()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
-    created(cluster, 9, "u2")
+    accept_creation(cluster, 9, "u2")
     cluster.last.refuse()
     cluster.clock.advance(0.2)
-    listed(cluster, key(9, "u2"))
+    respond_with_listing(cluster, key(9, "u2"))
     assert result(acquiring).token == 9
 
 
@@ -128,27 +138,27 @@ def test_held_lock_key_is_refreshed(cluster, lock):
     lost = held.when_lost()
     for _ in range(10):
         cluster.clock.advance(10)
-        refreshed(cluster)
+        accept_refresh(cluster)
     assert held.is_held
-    assert waiting(lost)
+    assert is_pending(lost)
 
 
 def test_lock_key_is_refreshed_while_waiting(cluster, lock):
     lock.acquire()
-    created(cluster, 7)
-    listed(cluster, key(5), key(7, "u1"))
+    accept_creation(cluster, 7)
+    respond_with_listing(cluster, key(5), key(7, "u1"))
     cluster.clock.advance(10)
-    refreshed(cluster)
+    accept_refresh(cluster)
 
 
 def test_failed_refresh_is_retried_promptly(cluster, lock):
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
-    cluster.last.answer(500, b"no")
+    cluster.last.reply_with(500, b"no")
     cluster.clock.advance(0.2)
-    refreshed(cluster)
+    accept_refresh(cluster)
     cluster.clock.advance(10)
-    refreshed(cluster)
+    accept_refresh(cluster)
     assert held.is_held
 
 
@@ -161,7 +171,7 @@ def test_lock_survives_hung_member_if_ttl_is_twice_the_request_timeout(cluster):
     cluster.clock.advance(TTL / 2)
     cluster.clock.advance(0.2)
     assert cluster.last.endpoint == B
-    refreshed(cluster)
+    accept_refresh(cluster)
     cluster.clock.advance(TTL / 3)
     assert held.is_held
 
@@ -173,7 +183,7 @@ def test_holder_is_notified_before_its_key_can_expire(cluster, lock):
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
     cluster.clock.advance(5)
-    refreshed(cluster)  # sent at 10 s, acknowledged at 15 s
+    accept_refresh(cluster)  # sent at 10 s, acknowledged at 15 s
     lost = held.when_lost()
     cluster.clock.advance(21.9)
     assert held.is_held
@@ -217,14 +227,14 @@ def test_loss_is_detected_on_time_even_if_its_timer_was_set_late(
 
 def test_waiter_suspended_past_its_ttl_queues_again(cluster, lock):
     acquiring = lock.acquire()
-    created(cluster, 7)
+    accept_creation(cluster, 7)
     cluster.clock.rightNow += 27
-    listed(cluster, key(7, "u1"))
+    respond_with_listing(cluster, key(7, "u1"))
     assert cluster.last.method == "DELETE"
-    cluster.last.answer(404, refusal(100))
+    cluster.last.reply_with(404, error_body(100))
     cluster.clock.advance(0.2)
-    created(cluster, 9, "u2")
-    listed(cluster, key(9, "u2"))
+    accept_creation(cluster, 9, "u2")
+    respond_with_listing(cluster, key(9, "u2"))
     assert result(acquiring).token == 9
 
 
@@ -233,7 +243,7 @@ def test_holder_is_notified_when_its_key_is_gone(cluster, lock, code):
     held = acquired(cluster, lock)
     lost = held.when_lost()
     cluster.clock.advance(10)
-    cluster.last.answer(404, refusal(code))
+    cluster.last.reply_with(404, error_body(code))
     assert result(lost) == "the key expired or was deleted"
     assert not cluster.clock.getDelayedCalls()
 
@@ -242,9 +252,9 @@ def test_holder_is_notified_when_its_key_has_another_owner(cluster, lock):
     held = acquired(cluster, lock)
     lost = held.when_lost()
     cluster.clock.advance(10)
-    cluster.last.answer(412, refusal(101))
-    assert waiting(lost)
-    looked(cluster, key(7, "other", modifiedIndex=20))
+    cluster.last.reply_with(412, error_body(101))
+    assert is_pending(lost)
+    respond_to_owner_check(cluster, key(7, "other", modifiedIndex=20))
     assert result(lost) == "the key expired or was deleted"
     assert not cluster.clock.getDelayedCalls()
 
@@ -254,10 +264,10 @@ def test_delayed_refresh_cannot_apply_after_a_later_one(cluster, lock):
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
     lost = cluster.last
-    lost.break_off()
+    lost.drop_connection()
     cluster.clock.advance(0.2)
     assert prev_index(lost) == prev_index(cluster.last) == 7
-    refreshed(cluster, index=21)  # the first refresh can no longer be applied
+    accept_refresh(cluster, index=21)  # the first refresh can no longer be applied
     cluster.clock.advance(10)
     assert prev_index(cluster.last) == 21
     assert held.is_held
@@ -267,16 +277,16 @@ def test_renewal_continues_after_an_applied_refresh_loses_its_response(cluster, 
     held = acquired(cluster, lock)
     lost = held.when_lost()
     cluster.clock.advance(10)
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     cluster.clock.advance(0.2)
-    cluster.last.answer(412, refusal(101))
-    looked(cluster, key(7, "u1", modifiedIndex=20))
+    cluster.last.reply_with(412, error_body(101))
+    respond_to_owner_check(cluster, key(7, "u1", modifiedIndex=20))
     cluster.clock.advance(0)
     assert prev_index(cluster.last) == 20
-    refreshed(cluster, index=21)
+    accept_refresh(cluster, index=21)
     cluster.clock.advance(10)
     assert prev_index(cluster.last) == 21
-    assert waiting(lost)
+    assert is_pending(lost)
 
 
 def test_owner_check_is_retried_until_the_lock_is_lost(cluster, lock):
@@ -284,7 +294,7 @@ def test_owner_check_is_retried_until_the_lock_is_lost(cluster, lock):
     lost = held.when_lost()
     cluster.clock.advance(10)
     while not lost.called:
-        cluster.last.answer(412, refusal(101))
+        cluster.last.reply_with(412, error_body(101))
         cluster.last.refuse()
         cluster.clock.advance(0.2)
     assert 26 < cluster.clock.seconds() <= 27.2
@@ -293,18 +303,18 @@ def test_owner_check_is_retried_until_the_lock_is_lost(cluster, lock):
 
 def test_key_lost_while_waiting_is_recreated(cluster, lock):
     acquiring = lock.acquire()
-    created(cluster, 7)
-    listed(cluster, key(5), key(7, "u1"))
+    accept_creation(cluster, 7)
+    respond_with_listing(cluster, key(5), key(7, "u1"))
     cluster.clock.advance(10)
-    cluster.last.answer(404, refusal(100))
+    cluster.last.reply_with(404, error_body(100))
     assert (cluster.last.method, cluster.last.target) == (
         "DELETE",
         "/v2/keys/lock/7?prevValue=u1",
     )
-    cluster.last.answer(404, refusal(100))
+    cluster.last.reply_with(404, error_body(100))
     cluster.clock.advance(0.2)
-    created(cluster, 9, "u2")
-    listed(cluster, key(9, "u2"))
+    accept_creation(cluster, 9, "u2")
+    respond_with_listing(cluster, key(9, "u2"))
     assert result(acquiring).token == 9
 
 
@@ -314,10 +324,10 @@ def test_a_release_is_repeated_until_its_outcome_is_known(cluster, lock):
     released = held.release()
     assert not held.is_held
     assert result(lost) == "released by this client"
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     cluster.clock.advance(0.2)
     assert cluster.last.target == "/v2/keys/lock/7?prevValue=u1"
-    cluster.last.answer(404, refusal(100))
+    cluster.last.reply_with(404, error_body(100))
     assert result(released) is None
     assert not cluster.clock.getDelayedCalls()
 
@@ -328,10 +338,10 @@ def test_release_continues_after_its_deferred_is_canceled(cluster, lock):
     with pytest.raises(CancelledError):
         result(released)
     assert not cluster.last.cancelled
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     cluster.clock.advance(0.2)
     assert cluster.last.target == "/v2/keys/lock/7?prevValue=u1"
-    cluster.last.answer(200, event("compareAndDelete"))
+    cluster.last.reply_with(200, event("compareAndDelete"))
     assert not cluster.clock.getDelayedCalls()
 
 
@@ -350,7 +360,7 @@ def test_release_retries_for_a_full_ttl_after_an_unacknowledged_refresh(cluster,
     """That refresh may have extended the key beyond the last acknowledged one."""
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     held.release()
     while cluster.clock.getDelayedCalls():
         assert cluster.clock.seconds() < 10 + TTL + 1
@@ -378,14 +388,14 @@ def test_release_is_retried_when_the_client_is_at_its_request_limit(cluster):
     writing = cluster.last
     released = held.release()
     assert cluster.last is writing
-    assert waiting(released)
-    writing.answer(200, event())
+    assert is_pending(released)
+    writing.reply_with(200, event())
     cluster.clock.advance(0.2)
     assert (cluster.last.method, cluster.last.target[:14]) == (
         "DELETE",
         "/v2/keys/lock/",
     )
-    cluster.last.answer(200, event("compareAndDelete"))
+    cluster.last.reply_with(200, event("compareAndDelete"))
     assert result(released) is None
 
 
@@ -418,13 +428,13 @@ def test_canceled_when_lost_deferreds_are_not_retained(cluster, lock):
 
 def test_a_cancelled_wait_removes_its_key(cluster, lock):
     acquiring = lock.acquire()
-    created(cluster, 7)
-    listed(cluster, key(5), key(7, "u1"))
+    accept_creation(cluster, 7)
+    respond_with_listing(cluster, key(5), key(7, "u1"))
     acquiring.cancel()
     with pytest.raises(CancelledError):
         result(acquiring)
     assert cluster.last.method == "DELETE"
-    cluster.last.answer(200, event("compareAndDelete"))
+    cluster.last.reply_with(200, event("compareAndDelete"))
     assert not cluster.clock.getDelayedCalls()
 
 
@@ -433,15 +443,15 @@ def test_acquire_canceled_during_key_creation_finds_and_deletes_the_key(cluster,
     acquiring.cancel()
     with pytest.raises(CancelledError):
         result(acquiring)
-    listed(cluster, key(7, "u1"))
+    respond_with_listing(cluster, key(7, "u1"))
     assert cluster.last.target == "/v2/keys/lock/7?prevValue=u1"
-    cluster.last.answer(200, event("compareAndDelete"))
+    cluster.last.reply_with(200, event("compareAndDelete"))
 
 
 def test_a_missing_permission_is_reported(cluster, lock):
     acquiring = lock.acquire()
-    cluster.last.answer(401, refusal(110))
-    cluster.last.answer(401, refusal(110))
+    cluster.last.reply_with(401, error_body(110))
+    cluster.last.reply_with(401, error_body(110))
     with pytest.raises(Unauthorized):
         result(acquiring)
 
@@ -455,11 +465,11 @@ def test_async_with_releases_the_lock_on_error(cluster, lock):
             await inside
 
     working = Deferred.fromCoroutine(work())
-    created(cluster, 7)
-    listed(cluster, key(7, "u1"))
+    accept_creation(cluster, 7)
+    respond_with_listing(cluster, key(7, "u1"))
     inside.errback(LookupError())
     assert cluster.last.method == "DELETE"
-    cluster.last.answer(200, event("compareAndDelete"))
+    cluster.last.reply_with(200, event("compareAndDelete"))
     with pytest.raises(LookupError):
         result(working)
 
@@ -473,8 +483,8 @@ def test_discarded_async_with_block_releases_in_next_reactor_iteration(cluster, 
 
     working = work()
     Deferred.fromCoroutine(working)
-    created(cluster, 7)
-    listed(cluster, key(7, "u1"))
+    accept_creation(cluster, 7)
+    respond_with_listing(cluster, key(7, "u1"))
 
     working.close()
 
@@ -491,20 +501,20 @@ def test_invalid_ttl_or_margin_is_rejected(cluster):
 
 def test_waiter_queues_again_when_lock_directory_is_deleted(cluster, lock):
     acquiring = lock.acquire()
-    created(cluster, 7)
-    cluster.last.answer(404, refusal(100))
-    cluster.last.answer(404, refusal(100))
+    accept_creation(cluster, 7)
+    cluster.last.reply_with(404, error_body(100))
+    cluster.last.reply_with(404, error_body(100))
     cluster.clock.advance(0.2)
-    created(cluster, 9, "u2")
-    listed(cluster, key(9, "u2"))
+    accept_creation(cluster, 9, "u2")
+    respond_with_listing(cluster, key(9, "u2"))
     assert result(acquiring).token == 9
 
 
 def test_lookup_of_possibly_created_key_is_retried(cluster, lock):
     acquiring = lock.acquire()
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
-    listed(cluster, key(7, "u1"))
-    listed(cluster, key(7, "u1"))
+    respond_with_listing(cluster, key(7, "u1"))
+    respond_with_listing(cluster, key(7, "u1"))
     assert result(acquiring).token == 7

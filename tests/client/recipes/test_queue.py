@@ -14,14 +14,14 @@ from kvd.client import (
     Unauthorized,
 )
 from kvd.client.recipes import ClaimLost, Full, Item, Queue
-from tests.client.cluster import A, Cluster, event, refusal, result, waiting
+from tests.client.cluster import A, FakeCluster, error_body, event, is_pending, result
 
 TTL = 30
 
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return FakeCluster()
 
 
 @pytest.fixture
@@ -52,7 +52,7 @@ def file(key, value, created, modified=None):
     }
 
 
-def listed(cluster, *, items=(), claims=(), failed=(), index=50):
+def respond_with_listing(cluster, *, items=(), claims=(), failed=(), index=50):
     """Respond to the linearizable read of the whole queue."""
     assert cluster.last.target == "/v2/keys/q?recursive=true&quorum=true"
     nodes = [
@@ -60,7 +60,7 @@ def listed(cluster, *, items=(), claims=(), failed=(), index=50):
         for name, found in (("items", items), ("claims", claims), ("failed", failed))
     ]
     node = {"key": "/q", "dir": True, "nodes": nodes}
-    cluster.last.answer(200, {"action": "get", "node": node}, Etcd_Index=index)
+    cluster.last.reply_with(200, {"action": "get", "node": node}, Etcd_Index=index)
 
 
 def form(cluster):
@@ -78,12 +78,12 @@ def claims(cluster, name, mark="u1"):
     assert form(cluster) == {"value": mark, "ttl": "30", "prevExist": "false"}
 
 
-def claimed(cluster, name, index, mark="u1"):
+def accept_claim(cluster, name, index, mark="u1"):
     claims(cluster, name, mark)
-    cluster.last.answer(201, event("create", f"/q/claims/{name}", mark, index))
+    cluster.last.reply_with(201, event("create", f"/q/claims/{name}", mark, index))
 
 
-def counted(cluster, name, value, prev_index, index):
+def accept_attempt(cluster, name, value, prev_index, index):
     """Check and acknowledge the write that records an attempt in the item."""
     assert (cluster.last.method, cluster.last.target) == (
         "PUT",
@@ -91,30 +91,30 @@ def counted(cluster, name, value, prev_index, index):
     )
     assert form(cluster) == {"value": value, "prevIndex": str(prev_index)}
     node = file(f"items/{name}", value, prev_index, index)
-    cluster.last.answer(200, {"action": "compareAndSwap", "node": node})
+    cluster.last.reply_with(200, {"action": "compareAndSwap", "node": node})
 
 
-def taken(cluster, queue):
+def take_item(cluster, queue):
     queue = queue.take()
-    listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-    claimed(cluster, "07", 51)
-    counted(cluster, "07", "1 51 p sweep", 7, 52)
+    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
+    accept_claim(cluster, "07", 51)
+    accept_attempt(cluster, "07", "1 51 p sweep", 7, 52)
     return result(queue)
 
 
-def withdrawn(cluster, name="07", mark="u1"):
+def accept_withdrawal(cluster, name="07", mark="u1"):
     assert (cluster.last.method, cluster.last.target) == (
         "DELETE",
         f"/v2/keys/q/claims/{name}?prevValue={mark}",
     )
-    cluster.last.answer(200, event("compareAndDelete"))
+    cluster.last.reply_with(200, event("compareAndDelete"))
 
 
-def happened(cluster, action, key, value="v", index=51):
+def send_event(cluster, action, key, value="v", index=51):
     assert (
         cluster.last.target == f"/v2/keys/q?wait=true&waitIndex={index}&recursive=true"
     )
-    cluster.last.answer(200, event(action, f"/q/{key}", value, index))
+    cluster.last.reply_with(200, event(action, f"/q/{key}", value, index))
 
 
 # -- Putting items ---------------------------------------------------------------------
@@ -124,44 +124,44 @@ def test_put_appends_an_item(cluster, queue):
     putting = queue.put("sweep the floor")
     assert (cluster.last.method, cluster.last.target) == ("POST", "/v2/keys/q/items")
     assert form(cluster) == {"value": "0 0 u1 sweep the floor"}
-    cluster.last.answer(201, event("create", "/q/items/007", "0 0 u1 sweep", 7))
+    cluster.last.reply_with(201, event("create", "/q/items/007", "0 0 u1 sweep", 7))
     assert result(putting) == "007"
 
 
 def test_put_is_recognized_after_a_lost_response(cluster, queue):
     putting = queue.put("sweep")
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
     items = [
         file("items/07", "0 0 other sweep", 7),
         file("items/08", "1 9 u1 sweep", 8),
     ]
-    listed(cluster, items=items)
+    respond_with_listing(cluster, items=items)
     assert result(putting) == "08", "though somebody has claimed it already"
 
 
 def test_put_is_recognized_even_if_its_item_has_already_failed(cluster, queue):
     putting = queue.put("sweep")
-    cluster.last.break_off()
-    listed(cluster, failed=[file("failed/08", "1 9 u1 sweep", 8)])
+    cluster.last.drop_connection()
+    respond_with_listing(cluster, failed=[file("failed/08", "1 9 u1 sweep", 8)])
     assert result(putting) == "08"
 
 
 def test_put_that_cannot_be_found_raises_outcome_unknown(cluster, queue):
     putting = queue.put("sweep")
-    cluster.last.break_off()
-    listed(cluster, items=[file("items/07", "0 0 other sweep", 7)])
+    cluster.last.drop_connection()
+    respond_with_listing(cluster, items=[file("items/07", "0 0 other sweep", 7)])
     with pytest.raises(OutcomeUnknown):
         result(putting)
-    assert len(cluster.asked) == 2, "and it is not put again"
+    assert len(cluster.requests) == 2, "and it is not put again"
 
 
 def test_put_lookup_is_retried_for_retry_seconds(cluster, make):
     putting = make(retry_seconds=1).put("sweep")
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     for _ in range(6):
-        assert waiting(putting)
+        assert is_pending(putting)
         cluster.last.refuse()
         cluster.clock.advance(0.2)
     with pytest.raises(OutcomeUnknown):
@@ -177,7 +177,7 @@ def test_put_that_reaches_no_member_raises_no_response(cluster, queue):
 
 def test_put_raises_bad_response_for_a_malformed_response(cluster, queue):
     putting = queue.put("sweep")
-    cluster.last.answer(200, b"hello")
+    cluster.last.reply_with(200, b"hello")
     with pytest.raises(BadResponse):
         result(putting)
 
@@ -186,18 +186,20 @@ def test_put_to_a_full_queue_raises_full(cluster, make):
     queue = make(size_max=2)
     putting = queue.put("sweep")
     items, failed = [file("items/07", "x", 7)], [file("failed/03", "y", 5)]
-    listed(cluster, items=items, failed=failed, claims=[file("claims/07", "c", 8)])
+    respond_with_listing(
+        cluster, items=items, failed=failed, claims=[file("claims/07", "c", 8)]
+    )
     with pytest.raises(Full):
         result(putting)
     putting = queue.put("sweep")
-    listed(cluster, items=items, claims=[file("claims/07", "c", 8)])
-    cluster.last.answer(201, event("create", "/q/items/09", "0 0 u sweep", 9))
+    respond_with_listing(cluster, items=items, claims=[file("claims/07", "c", 8)])
+    cluster.last.reply_with(201, event("create", "/q/items/09", "0 0 u sweep", 9))
     assert result(putting) == "09"
 
 
 def test_missing_queue_directory_is_not_full(cluster, make):
     make(size_max=1).put("sweep")
-    cluster.last.answer(404, refusal(100))
+    cluster.last.reply_with(404, error_body(100))
     assert cluster.last.method == "POST"
 
 
@@ -216,9 +218,9 @@ def test_the_oldest_item_is_claimed_and_the_attempt_counted(cluster, queue):
         file("items/09", "0 0 p mop", 9),
         file("items/07", "2 40 p sweep it", 7, 41),
     ]
-    listed(cluster, items=items)
-    claimed(cluster, "07", 51)
-    counted(cluster, "07", "3 51 p sweep it", 41, 52)
+    respond_with_listing(cluster, items=items)
+    accept_claim(cluster, "07", 51)
+    accept_attempt(cluster, "07", "3 51 p sweep it", 41, 52)
     claim = result(queue)
     assert claim.item == Item("07", "sweep it", 3)
     assert claim.token == 51
@@ -228,170 +230,170 @@ def test_the_oldest_item_is_claimed_and_the_attempt_counted(cluster, queue):
 def test_items_claimed_by_others_are_skipped(cluster, queue):
     queue = queue.take()
     items = [file(f"items/0{each}", "0 0 p sweep", each) for each in (7, 8)]
-    listed(cluster, items=items, claims=[file("claims/07", "other", 20)])
-    claimed(cluster, "08", 51)
-    counted(cluster, "08", "1 51 p sweep", 8, 52)
+    respond_with_listing(cluster, items=items, claims=[file("claims/07", "other", 20)])
+    accept_claim(cluster, "08", 51)
+    accept_attempt(cluster, "08", "1 51 p sweep", 8, 52)
     assert result(queue).item.name == "08"
 
 
 def test_worker_rereads_the_queue_after_losing_a_claim_race(cluster, queue):
     queue = queue.take()
     items = [file(f"items/0{each}", "0 0 p sweep", each) for each in (7, 8)]
-    listed(cluster, items=items)
+    respond_with_listing(cluster, items=items)
     claims(cluster, "07")
-    cluster.last.answer(412, refusal(105))
-    listed(cluster, items=items, claims=[file("claims/07", "other", 51)])
+    cluster.last.reply_with(412, error_body(105))
+    respond_with_listing(cluster, items=items, claims=[file("claims/07", "other", 51)])
     claims(cluster, "08", "u2")
-    assert waiting(queue)
+    assert is_pending(queue)
 
 
 def test_item_completed_during_the_claim_is_skipped(cluster, queue):
     queue = queue.take()
     items = [file(f"items/0{each}", "0 0 p sweep", each) for each in (7, 8)]
-    listed(cluster, items=items)
-    claimed(cluster, "07", 51)
-    cluster.last.answer(404, refusal(100))
+    respond_with_listing(cluster, items=items)
+    accept_claim(cluster, "07", 51)
+    cluster.last.reply_with(404, error_body(100))
     assert cluster.last.target == "/v2/keys/q/items/07?quorum=true"
-    cluster.last.answer(404, refusal(100))
-    withdrawn(cluster)
-    listed(cluster, items=items[1:])
+    cluster.last.reply_with(404, error_body(100))
+    accept_withdrawal(cluster)
+    respond_with_listing(cluster, items=items[1:])
     claims(cluster, "08", "u2")
-    assert waiting(queue)
+    assert is_pending(queue)
 
 
 def test_take_waits_for_an_item(cluster, queue):
     queue = queue.take()
-    cluster.last.answer(404, refusal(100, index=50))
-    happened(cluster, "create", "items/51", "0 0 p sweep", 51)
-    claimed(cluster, "51", 52)
-    counted(cluster, "51", "1 52 p sweep", 51, 53)
+    cluster.last.reply_with(404, error_body(100, index=50))
+    send_event(cluster, "create", "items/51", "0 0 p sweep", 51)
+    accept_claim(cluster, "51", 52)
+    accept_attempt(cluster, "51", "1 52 p sweep", 51, 53)
     assert result(queue).item.text == "sweep"
 
 
 @pytest.mark.parametrize("action", ["expire", "compareAndDelete"])
 def test_item_is_redelivered_when_its_claim_is_gone(cluster, queue, action):
     queue = queue.take()
-    listed(
+    respond_with_listing(
         cluster,
         items=[file("items/07", "1 8 p sweep", 7, 9)],
         claims=[file("claims/07", "other", 8)],
     )
-    happened(cluster, action, "claims/07", None, 51)
-    claimed(cluster, "07", 52)
-    counted(cluster, "07", "2 52 p sweep", 9, 53)
+    send_event(cluster, action, "claims/07", None, 51)
+    accept_claim(cluster, "07", 52)
+    accept_attempt(cluster, "07", "2 52 p sweep", 9, 53)
     assert result(queue).item.attempts == 2
 
 
 def test_take_uses_current_listing_after_history_is_lost(cluster, queue):
     queue = queue.take()
-    listed(cluster)
-    cluster.last.answer(400, refusal(401, index=2000))
+    respond_with_listing(cluster)
+    cluster.last.reply_with(400, error_body(401, index=2000))
     node = {"key": "/q/items", "dir": True, "nodes": [file("items/07", "1 9 p a", 7)]}
     root = {"key": "/q", "dir": True, "nodes": [node]}
-    cluster.last.answer(200, {"action": "get", "node": root}, Etcd_Index=2000)
+    cluster.last.reply_with(200, {"action": "get", "node": root}, Etcd_Index=2000)
     claims(cluster, "07")
-    assert waiting(queue)
+    assert is_pending(queue)
 
 
 def test_plain_text_in_the_directory_is_an_item(cluster, queue):
     queue = queue.take()
-    listed(cluster, items=[file("items/07", "sweep the floor", 7)])
-    claimed(cluster, "07", 51)
-    counted(cluster, "07", "1 51 - sweep the floor", 7, 52)
+    respond_with_listing(cluster, items=[file("items/07", "sweep the floor", 7)])
+    accept_claim(cluster, "07", 51)
+    accept_attempt(cluster, "07", "1 51 - sweep the floor", 7, 52)
     assert result(queue).item == Item("07", "sweep the floor", 1)
 
 
 def test_claim_is_recognized_after_a_lost_response(cluster, queue):
     queue = queue.take()
-    listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
+    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     claims(cluster, "07")
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     assert cluster.last.target == "/v2/keys/q/claims/07?quorum=true"
     node = file("claims/07", "u1", 51)
-    cluster.last.answer(200, {"action": "get", "node": node})
-    counted(cluster, "07", "1 51 p sweep", 7, 52)
+    cluster.last.reply_with(200, {"action": "get", "node": node})
+    accept_attempt(cluster, "07", "1 51 p sweep", 7, 52)
     assert result(queue).token == 51
 
 
 def test_claim_with_lost_response_may_belong_to_another_worker(cluster, queue):
     queue = queue.take()
     items = [file(f"items/0{each}", "0 0 p sweep", each) for each in (7, 8)]
-    listed(cluster, items=items)
+    respond_with_listing(cluster, items=items)
     claims(cluster, "07")
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     node = file("claims/07", "other", 51)
-    cluster.last.answer(200, {"action": "get", "node": node})
-    listed(cluster, items=items, claims=[node])
+    cluster.last.reply_with(200, {"action": "get", "node": node})
+    respond_with_listing(cluster, items=items, claims=[node])
     claims(cluster, "08", "u2")
-    assert waiting(queue)
+    assert is_pending(queue)
 
 
 def test_newer_item_is_not_taken_while_a_claim_outcome_is_unknown(cluster, queue):
     queue = queue.take()
     items = [file(f"items/0{each}", "0 0 p sweep", each) for each in (7, 8)]
-    listed(cluster, items=items)
-    cluster.last.break_off()
-    cluster.last.answer(404, refusal(100))
+    respond_with_listing(cluster, items=items)
+    cluster.last.drop_connection()
+    cluster.last.reply_with(404, error_body(100))
     cluster.clock.advance(0.2)
     claims(cluster, "07")
-    assert waiting(queue)
+    assert is_pending(queue)
 
 
 def test_late_write_from_an_older_claim_does_not_block_a_new_claim(cluster, queue):
     """A suspended worker records its attempt late, and this one is counted after it."""
     queue = queue.take()
-    listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-    claimed(cluster, "07", 51)
-    cluster.last.answer(412, refusal(101))
+    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
+    accept_claim(cluster, "07", 51)
+    cluster.last.reply_with(412, error_body(101))
     node = file("items/07", "1 40 p sweep", 7, 52)
-    cluster.last.answer(200, {"action": "get", "node": node})
-    counted(cluster, "07", "2 51 p sweep", 52, 53)
+    cluster.last.reply_with(200, {"action": "get", "node": node})
+    accept_attempt(cluster, "07", "2 51 p sweep", 52, 53)
     assert result(queue).item.attempts == 2
 
 
 def test_worker_yields_to_a_newer_claim_on_the_item(cluster, queue):
     queue = queue.take()
-    listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-    claimed(cluster, "07", 51)
-    cluster.last.break_off()
+    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
+    accept_claim(cluster, "07", 51)
+    cluster.last.drop_connection()
     node = file("items/07", "1 60 p sweep", 7, 61)
-    cluster.last.answer(200, {"action": "get", "node": node})
-    cluster.last.answer(200, {"action": "get", "node": node})
-    withdrawn(cluster)
+    cluster.last.reply_with(200, {"action": "get", "node": node})
+    cluster.last.reply_with(200, {"action": "get", "node": node})
+    accept_withdrawal(cluster)
     cluster.clock.advance(0.2)
-    listed(cluster, claims=[file("claims/07", "other", 60)])
-    assert waiting(queue)
+    respond_with_listing(cluster, claims=[file("claims/07", "other", 60)])
+    assert is_pending(queue)
 
 
 def test_claim_lost_before_it_is_recorded_is_abandoned(cluster, queue):
     queue = queue.take()
-    listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-    claimed(cluster, "07", 51)
+    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
+    accept_claim(cluster, "07", 51)
     counting = cluster.last
     cluster.clock.advance(10)
     assert b"refresh=true" in cluster.last.body
-    cluster.last.answer(404, refusal(100))
+    cluster.last.reply_with(404, error_body(100))
     node = file("items/07", "1 51 p sweep", 7, 52)
-    counting.answer(200, {"action": "compareAndSwap", "node": node})
-    withdrawn(cluster)
+    counting.reply_with(200, {"action": "compareAndSwap", "node": node})
+    accept_withdrawal(cluster)
     cluster.clock.advance(0.2)
     assert cluster.last.target == "/v2/keys/q?recursive=true&quorum=true"
-    assert waiting(queue)
+    assert is_pending(queue)
 
 
 def test_worker_suspended_during_its_claim_does_not_get_the_item(cluster, queue):
     queue = queue.take()
-    listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-    claimed(cluster, "07", 51)
+    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
+    accept_claim(cluster, "07", 51)
     cluster.clock.rightNow += 27
-    counted(cluster, "07", "1 51 p sweep", 7, 52)
-    withdrawn(cluster)
-    assert waiting(queue)
+    accept_attempt(cluster, "07", "1 51 p sweep", 7, 52)
+    accept_withdrawal(cluster)
+    assert is_pending(queue)
 
 
 def test_canceling_take_cancels_its_watch(cluster, queue):
     queue = queue.take()
-    listed(cluster)
+    respond_with_listing(cluster)
     queue.cancel()
     with pytest.raises(CancelledError):
         result(queue)
@@ -401,20 +403,20 @@ def test_canceling_take_cancels_its_watch(cluster, queue):
 
 def test_take_canceled_during_its_claim_releases_the_claim(cluster, queue):
     queue = queue.take()
-    listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
+    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     claims(cluster, "07")
     queue.cancel()
     with pytest.raises(CancelledError):
         result(queue)
-    withdrawn(cluster)
+    accept_withdrawal(cluster)
     assert not cluster.clock.getDelayedCalls()
 
 
 def test_a_missing_permission_is_reported(cluster, queue):
     queue = queue.take()
-    listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
-    cluster.last.answer(401, refusal(110))
-    cluster.last.answer(401, refusal(110))
+    respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
+    cluster.last.reply_with(401, error_body(110))
+    cluster.last.reply_with(401, error_body(110))
     with pytest.raises(Unauthorized):
         result(queue)
 
@@ -422,7 +424,7 @@ def test_a_missing_permission_is_reported(cluster, queue):
 def test_closing_the_client_fails_a_pending_take(cluster, make):
     client = cluster.client(A)
     queue = Queue(client, "/q").take()
-    listed(cluster)
+    respond_with_listing(cluster)
     client.close()
     with pytest.raises(Closed):
         result(queue)
@@ -432,97 +434,97 @@ def test_closing_the_client_fails_a_pending_take(cluster, make):
 
 
 def test_done_deletes_the_item_and_then_its_claim(cluster, queue):
-    claim = taken(cluster, queue)
-    over = claim.when_lost()
+    claim = take_item(cluster, queue)
+    lost = claim.when_lost()
     finishing = claim.done()
     assert (cluster.last.method, cluster.last.target) == (
         "DELETE",
         "/v2/keys/q/items/07?prevIndex=52",
     )
     assert claim.is_held
-    cluster.last.answer(200, event("compareAndDelete"))
-    assert result(over) == "the queue item was completed"
-    withdrawn(cluster)
+    cluster.last.reply_with(200, event("compareAndDelete"))
+    assert result(lost) == "the queue item was completed"
+    accept_withdrawal(cluster)
     assert result(finishing) is None
     assert not cluster.clock.getDelayedCalls()
 
 
 def test_done_is_tried_until_its_outcome_is_known(cluster, queue):
-    finishing = taken(cluster, queue).done()
-    cluster.last.break_off()
+    finishing = take_item(cluster, queue).done()
+    cluster.last.drop_connection()
     cluster.clock.advance(0.2)
     cluster.last.refuse()
     cluster.clock.advance(0.2)
     assert cluster.last.target == "/v2/keys/q/items/07?prevIndex=52"
-    cluster.last.answer(404, refusal(100))
-    withdrawn(cluster)
+    cluster.last.reply_with(404, error_body(100))
+    accept_withdrawal(cluster)
     assert result(finishing) is None
 
 
 def test_done_after_a_lost_claim_reports_the_other_claim(cluster, queue):
-    claim = taken(cluster, queue)
-    over = claim.when_lost()
+    claim = take_item(cluster, queue)
+    lost = claim.when_lost()
     finishing = claim.done()
-    cluster.last.answer(412, refusal(101))
-    assert result(over) == "another client claimed the queue item"
-    withdrawn(cluster)
+    cluster.last.reply_with(412, error_body(101))
+    assert result(lost) == "another client claimed the queue item"
+    accept_withdrawal(cluster)
     with pytest.raises(ClaimLost):
         result(finishing)
 
 
 def test_done_is_tried_once_after_the_claim_has_expired(cluster, queue):
-    claim = taken(cluster, queue)
+    claim = take_item(cluster, queue)
     cluster.clock.advance(27)
     assert not claim.is_held
     finishing = claim.done()
-    cluster.last.break_off()
-    withdrawn(cluster)
+    cluster.last.drop_connection()
+    accept_withdrawal(cluster)
     with pytest.raises(OutcomeUnknown):
         result(finishing)
 
 
 def test_done_outcome_stays_unknown_when_its_retry_cannot_be_sent(cluster, queue):
-    claim = taken(cluster, queue)
+    claim = take_item(cluster, queue)
     done = claim.done()
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     cluster.clock.advance(0.2)
     again = cluster.last
     cluster.clock.advance(10)
-    cluster.last.answer(404, refusal(100))  # the claim is gone
+    cluster.last.reply_with(404, error_body(100))  # the claim is gone
     again.refuse()
-    withdrawn(cluster)
+    accept_withdrawal(cluster)
     with pytest.raises(OutcomeUnknown):
         result(done)
 
 
 def test_done_is_not_retried_after_a_malformed_response(cluster, queue):
-    claim = taken(cluster, queue)
+    claim = take_item(cluster, queue)
     finishing = claim.done()
-    cluster.last.answer(200, b"hello")
+    cluster.last.reply_with(200, b"hello")
     with pytest.raises(BadResponse):
         result(finishing)
     assert claim.is_held, "it may be tried again"
 
 
 def test_claim_is_renewed_and_its_loss_is_reported(cluster, queue):
-    claim = taken(cluster, queue)
-    over = claim.when_lost()
+    claim = take_item(cluster, queue)
+    lost = claim.when_lost()
     cluster.clock.advance(10)
     assert cluster.last.target == "/v2/keys/q/claims/07"
     assert form(cluster)["refresh"] == "true"
     assert form(cluster)["prevValue"] == "u1"
-    cluster.last.answer(200, event("compareAndSwap"))
+    cluster.last.reply_with(200, event("compareAndSwap"))
     cluster.clock.advance(10)
     assert claim.is_held
-    cluster.last.answer(404, refusal(100))
-    assert result(over) == "the key expired or was deleted"
+    cluster.last.reply_with(404, error_body(100))
+    assert result(lost) == "the key expired or was deleted"
 
 
 def test_release_deletes_the_claim_key(cluster, queue):
-    claim = taken(cluster, queue)
+    claim = take_item(cluster, queue)
     releasing = claim.release()
     assert not claim.is_held
-    withdrawn(cluster)
+    accept_withdrawal(cluster)
     assert result(releasing) is None
     assert not cluster.clock.getDelayedCalls()
 
@@ -532,27 +534,27 @@ def test_release_deletes_the_claim_key(cluster, queue):
 
 def test_item_out_of_attempts_is_set_aside_without_counting_another(cluster, make):
     queue = make(attempts_max=2).take()
-    listed(cluster, items=[file("items/07", "2 40 p poison", 7, 41)])
-    claimed(cluster, "07", 51)
-    counted(cluster, "07", "2 51 p poison", 41, 52)
+    respond_with_listing(cluster, items=[file("items/07", "2 40 p poison", 7, 41)])
+    accept_claim(cluster, "07", 51)
+    accept_attempt(cluster, "07", "2 51 p poison", 41, 52)
     assert cluster.last.target == "/v2/keys/q/failed/07"
     assert form(cluster) == {"value": "2 51 p poison", "prevExist": "false"}
-    cluster.last.answer(201, event("create"))
+    cluster.last.reply_with(201, event("create"))
     assert cluster.last.target == "/v2/keys/q/items/07?prevIndex=52"
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     cluster.clock.advance(0.2)
-    cluster.last.answer(200, event("compareAndDelete"))
-    withdrawn(cluster)
+    cluster.last.reply_with(200, event("compareAndDelete"))
+    accept_withdrawal(cluster)
     assert cluster.last.target == "/v2/keys/q?recursive=true&quorum=true"
-    assert waiting(queue)
+    assert is_pending(queue)
 
 
 def test_an_item_half_set_aside_by_a_dead_worker_is_removed(cluster, make):
     make(attempts_max=1).take()
-    listed(cluster, items=[file("items/07", "2 40 p poison", 7, 41)])
-    claimed(cluster, "07", 51)
-    counted(cluster, "07", "2 51 p poison", 41, 52)
-    cluster.last.answer(412, refusal(105))
+    respond_with_listing(cluster, items=[file("items/07", "2 40 p poison", 7, 41)])
+    accept_claim(cluster, "07", 51)
+    accept_attempt(cluster, "07", "2 51 p poison", 41, 52)
+    cluster.last.reply_with(412, error_body(105))
     assert cluster.last.target == "/v2/keys/q/items/07?prevIndex=52"
 
 
@@ -561,35 +563,37 @@ def test_a_worker_that_cannot_set_an_item_aside_leaves_it_to_the_next(
     cluster, make, how
 ):
     queue = make(attempts_max=1).take()
-    listed(cluster, items=[file("items/07", "1 40 p poison", 7, 41)])
-    claimed(cluster, "07", 51)
-    counted(cluster, "07", "1 51 p poison", 41, 52)
+    respond_with_listing(cluster, items=[file("items/07", "1 40 p poison", 7, 41)])
+    accept_claim(cluster, "07", 51)
+    accept_attempt(cluster, "07", "1 51 p poison", 41, 52)
     if how == "seen by another":
-        cluster.last.break_off()
+        cluster.last.drop_connection()
         other = {"action": "get", "node": file("failed/07", "1 40 p poison", 60)}
-        cluster.last.answer(200, other)
+        cluster.last.reply_with(200, other)
     else:
-        cluster.last.answer(201, event("create"))
+        cluster.last.reply_with(201, event("create"))
         if how == "overtaken":
-            cluster.last.answer(412, refusal(101))
+            cluster.last.reply_with(412, error_body(101))
         else:
             cluster.clock.rightNow += 27
             cluster.clock.advance(0)
-            removing = next(each for each in cluster.asked if each.method == "DELETE")
-            removing.break_off()
-    withdrawn(cluster)
+            removing = next(
+                each for each in cluster.requests if each.method == "DELETE"
+            )
+            removing.drop_connection()
+    accept_withdrawal(cluster)
     cluster.clock.advance(0.2)
-    listed(cluster)
-    assert waiting(queue)
+    respond_with_listing(cluster)
+    assert is_pending(queue)
 
 
 def test_malformed_response_fails_take(cluster, make):
     queue = make(attempts_max=1).take()
-    listed(cluster, items=[file("items/07", "1 40 p poison", 7, 41)])
-    claimed(cluster, "07", 51)
-    counted(cluster, "07", "1 51 p poison", 41, 52)
-    cluster.last.answer(200, b"hello")
-    withdrawn(cluster)
+    respond_with_listing(cluster, items=[file("items/07", "1 40 p poison", 7, 41)])
+    accept_claim(cluster, "07", 51)
+    accept_attempt(cluster, "07", "1 51 p poison", 41, 52)
+    cluster.last.reply_with(200, b"hello")
+    accept_withdrawal(cluster)
     with pytest.raises(BadResponse):
         result(queue)
 
@@ -597,9 +601,9 @@ def test_malformed_response_fails_take(cluster, make):
 def test_a_token_from_another_cluster_blocks_no_claim(cluster, queue):
     """Imported items may name claims that do not exist here yet."""
     queue = queue.take()
-    listed(cluster, items=[file("items/07", "2 9000 p sweep", 7)])
-    claimed(cluster, "07", 51)
-    counted(cluster, "07", "3 51 p sweep", 7, 52)
+    respond_with_listing(cluster, items=[file("items/07", "2 9000 p sweep", 7)])
+    accept_claim(cluster, "07", 51)
+    accept_attempt(cluster, "07", "3 51 p sweep", 7, 52)
     assert result(queue).item == Item("07", "sweep", 3)
 
 
@@ -607,14 +611,14 @@ def test_item_with_oversized_numbers_is_treated_as_plain_text(cluster, queue):
     looking = queue.items()
     text = f"{'1' * 5000} 2 p sweep"
     node = {"key": "/q/items", "dir": True, "nodes": [file("items/07", text, 7)]}
-    cluster.last.answer(200, {"action": "get", "node": node})
+    cluster.last.reply_with(200, {"action": "get", "node": node})
     assert result(looking) == (Item("07", text, 0),)
 
 
 def test_put_outcome_is_unknown_when_its_lookup_is_denied(cluster, queue):
     putting = queue.put("sweep")
-    cluster.last.break_off()
-    cluster.last.answer(401, refusal(110))
+    cluster.last.drop_connection()
+    cluster.last.reply_with(401, error_body(110))
     with pytest.raises(OutcomeUnknown):
         result(putting)
 
@@ -622,14 +626,14 @@ def test_put_outcome_is_unknown_when_its_lookup_is_denied(cluster, queue):
 def test_directory_at_a_claim_key_does_not_cause_a_busy_loop(cluster, queue):
     queue = queue.take()
     for name in ("u1", "u2"):
-        listed(cluster, items=[file("items/07", "0 0 p sweep", 7)])
+        respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
         claims(cluster, "07", name)
-        cluster.last.answer(412, refusal(105))
-    asked = len(cluster.asked)
+        cluster.last.reply_with(412, error_body(105))
+    asked = len(cluster.requests)
     assert cluster.last.method == "PUT"
     cluster.clock.advance(0.2)
-    assert len(cluster.asked) == asked + 1
-    assert waiting(queue)
+    assert len(cluster.requests) == asked + 1
+    assert is_pending(queue)
 
 
 def test_items_can_be_listed_and_failed_items_discarded(cluster, queue):
@@ -638,17 +642,17 @@ def test_items_can_be_listed_and_failed_items_discarded(cluster, queue):
     nodes = [file("items/09", "mop", 9), file("items/07", "2 40 p sweep", 7, 41)]
     nodes.append({"key": "/q/items/sub", "dir": True, "createdIndex": 3})
     node = {"key": "/q/items", "dir": True, "nodes": nodes}
-    cluster.last.answer(200, {"action": "get", "node": node})
+    cluster.last.reply_with(200, {"action": "get", "node": node})
     assert result(looking) == (Item("07", "sweep", 2), Item("09", "mop", 0))
     looking = queue.failed()
     assert cluster.last.target == "/v2/keys/q/failed?quorum=true"
-    cluster.last.answer(404, refusal(100))
+    cluster.last.reply_with(404, error_body(100))
     assert result(looking) == ()
-    for status, answer in ((200, event("delete")), (404, refusal(100))):
+    for status, body in ((200, event("delete")), (404, error_body(100))):
         discarding = queue.discard(Item("07", "sweep", 2))
         assert (cluster.last.method, cluster.last.target) == (
             "DELETE",
             "/v2/keys/q/failed/07",
         )
-        cluster.last.answer(status, answer)
+        cluster.last.reply_with(status, body)
         assert result(discarding) is None

@@ -15,7 +15,7 @@ from kvd.client import (
     Unauthorized,
 )
 from kvd.client.recipes import Message, Missed, PositionLost, Topic
-from tests.client.cluster import A, event, refusal, result, waiting
+from tests.client.cluster import A, error_body, event, is_pending, result
 
 PATH = "/v2/keys/topic"
 POSITION = f"{PATH}/_subscribers/bill"
@@ -32,7 +32,7 @@ def topic(client):
     return Topic(client, "/topic", retain_seconds=100, unique=lambda: next(names))
 
 
-def counted(client, count):
+def topic_with_retain_max(client, count):
     return Topic(client, "/topic", retain_seconds=None, retain_max=count)
 
 
@@ -49,35 +49,35 @@ def messages(*offsets):
     return [Message(each, f"m{each}") for each in offsets]
 
 
-def created(cluster, index, text):
+def accept_creation(cluster, index, text):
     asked = cluster.last
     assert (asked.method, asked.target) == ("POST", PATH)
     assert json.loads(parse_qs(asked.body.decode())["value"][0])["text"] == text
-    asked.answer(201, {"action": "create", "node": node(index, text)})
+    asked.reply_with(201, {"action": "create", "node": node(index, text)})
 
 
-def listed(cluster, *offsets, index=50, target=f"{PATH}?quorum=true"):
+def respond_with_listing(cluster, *offsets, index=50, target=f"{PATH}?quorum=true"):
     assert cluster.last.target == target
     top = {"key": "/topic", "dir": True, "nodes": [node(each) for each in offsets]}
-    cluster.last.answer(200, {"action": "get", "node": top}, Etcd_Index=index)
+    cluster.last.reply_with(200, {"action": "get", "node": top}, Etcd_Index=index)
 
 
 def relisted(cluster, *offsets, index):
     """Report lost history to the watch, and respond with these retained messages."""
     assert "wait=true" in cluster.last.target
-    cluster.last.answer(400, refusal(401, index=index))
+    cluster.last.reply_with(400, error_body(401, index=index))
     target = f"{PATH}?quorum=true&recursive=true&sorted=true"
-    listed(cluster, *offsets, index=index, target=target)
+    respond_with_listing(cluster, *offsets, index=index, target=target)
 
 
-def happened(cluster, action, changed):
+def send_event(cluster, action, changed):
     assert "wait=true" in cluster.last.target
-    cluster.last.answer(200, {"action": action, "node": changed})
+    cluster.last.reply_with(200, {"action": action, "node": changed})
 
 
 def published(cluster, *offsets):
     for each in offsets:
-        happened(cluster, "create", node(each))
+        send_event(cluster, "create", node(each))
 
 
 def subscribed(cluster, topic, index=40):
@@ -85,7 +85,7 @@ def subscribed(cluster, topic, index=40):
     subscription = topic.subscribe()
     started = subscription.start()
     assert cluster.last.target == f"{PATH}/_now?quorum=true"
-    cluster.last.answer(404, refusal(100, index=index))
+    cluster.last.reply_with(404, error_body(100, index=index))
     assert result(started) == index
     return subscription
 
@@ -95,35 +95,35 @@ def subscribed(cluster, topic, index=40):
 
 def test_published_message_gets_an_offset_and_a_ttl(cluster, topic):
     publishing = topic.publish("grüße\n")
-    said = parse_qs(cluster.last.body.decode())
-    assert said["ttl"] == ["100"]
-    created(cluster, 7, "grüße\n")
+    form = parse_qs(cluster.last.body.decode())
+    assert form["ttl"] == ["100"]
+    accept_creation(cluster, 7, "grüße\n")
     assert result(publishing) == 7
 
 
 def test_message_is_looked_up_after_a_lost_publish_response(cluster, topic):
     publishing = topic.publish("one")
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
     others = [node(6, "one", value=value("one", "z")), node(7, value=value("one"))]
     top = {"key": "/topic", "dir": True, "nodes": others}
-    cluster.last.answer(200, {"action": "get", "node": top}, Etcd_Index=9)
+    cluster.last.reply_with(200, {"action": "get", "node": top}, Etcd_Index=9)
     assert result(publishing) == 7
 
 
 def test_publish_outcome_is_unknown_when_its_lookup_is_denied(cluster, topic):
     publishing = topic.publish("one")
-    cluster.last.break_off()
-    cluster.last.answer(401, refusal(110))
+    cluster.last.drop_connection()
+    cluster.last.reply_with(401, error_body(110))
     with pytest.raises(OutcomeUnknown):
         result(publishing)
 
 
 def test_publish_outcome_is_unknown_when_message_is_not_found(cluster, topic):
     publishing = topic.publish("one")
-    cluster.last.break_off()
-    cluster.last.answer(404, refusal(100))
+    cluster.last.drop_connection()
+    cluster.last.reply_with(404, error_body(100))
     with pytest.raises(OutcomeUnknown):
         result(publishing)
     publishing = topic.publish("one")
@@ -131,62 +131,62 @@ def test_publish_outcome_is_unknown_when_message_is_not_found(cluster, topic):
     with pytest.raises(NoResponse):
         result(publishing)
     publishing = topic.publish("one")
-    cluster.last.answer(200, b"<html>")
+    cluster.last.reply_with(200, b"<html>")
     with pytest.raises(OutcomeUnknown):
         result(publishing)
 
 
 def test_publish_trims_oldest_messages_before_it_fires(cluster, client):
-    topic = counted(client, 3)
+    topic = topic_with_retain_max(client, 3)
     publishing = topic.publish("one")
     assert "ttl" not in parse_qs(cluster.last.body.decode())
-    created(cluster, 9, "one")
-    listed(cluster, 9, 7, 3, 5, 1)
+    accept_creation(cluster, 9, "one")
+    respond_with_listing(cluster, 9, 7, 3, 5, 1)
     for offset in (1, 3):
-        assert waiting(publishing)
+        assert is_pending(publishing)
         assert cluster.last.method == "DELETE"
         assert cluster.last.target.endswith(f"/{offset:020}")
-        cluster.last.answer(404, refusal(100))
+        cluster.last.reply_with(404, error_body(100))
     assert result(publishing) == 9
 
 
 def test_trimming_runs_after_each_tenth_of_retain_max(cluster, client):
-    topic = counted(client, 40)
+    topic = topic_with_retain_max(client, 40)
     offset = 100
 
     def publish():
         nonlocal offset
         offset += 1
         publishing = topic.publish("x")
-        created(cluster, offset, "x")
+        accept_creation(cluster, offset, "x")
         return publishing
 
     first = publish()
-    listed(cluster, 101)
+    respond_with_listing(cluster, 101)
     assert result(first) == 101
     for _ in range(3):
         assert result(publish()) == offset
     publishing = publish()
-    assert waiting(publishing)
-    listed(cluster, *range(65, 106))
+    assert is_pending(publishing)
+    respond_with_listing(cluster, *range(65, 106))
     assert cluster.last.target.endswith("/" + "65".zfill(20))
-    cluster.last.answer(200, event("delete"))
+    cluster.last.reply_with(200, event("delete"))
     assert result(publishing) == 105
     assert result(publish()) == 106
 
 
 def test_trims_run_one_at_a_time_and_a_failed_trim_is_retried(cluster, client):
-    topic = counted(client, 3)
+    topic = topic_with_retain_max(client, 3)
     first = topic.publish("a")
     second = topic.publish("b")
-    posts = list(cluster.asked)
-    posts[0].answer(201, {"action": "create", "node": node(5)})
-    posts[1].answer(201, {"action": "create", "node": node(6)})
-    assert len(cluster.asked) == 3
+    posts = list(cluster.requests)
+    posts[0].reply_with(201, {"action": "create", "node": node(5)})
+    posts[1].reply_with(201, {"action": "create", "node": node(6)})
+    assert len(cluster.requests) == 3
     cluster.last.refuse()
     assert result(first) == 5
-    assert waiting(second)
-    listed(cluster, 5, 6)
+    assert is_pending(second)
+    respond_with_listing(cluster, 5, 6)
     assert result(second) == 6
 
 
@@ -226,7 +226,7 @@ def test_subscription_starts_after_the_given_offset(cluster, topic):
 def test_subscription_after_zero_starts_with_oldest_message(cluster, topic):
     subscription = topic.subscribe(after=0)
     started = subscription.start()
-    listed(cluster, 9, 7, 8, index=50)
+    respond_with_listing(cluster, 9, 7, 8, index=50)
     assert result(started) == 0
     got = [result(subscription.next()) for _ in range(3)]
     assert got == messages(7, 8, 9)
@@ -235,7 +235,7 @@ def test_subscription_after_zero_starts_with_oldest_message(cluster, topic):
     assert "waitIndex=51" in cluster.last.target
     empty = topic.subscribe(after=0)
     item = empty.next()
-    cluster.last.answer(404, refusal(100, index=60))
+    cluster.last.reply_with(404, error_body(100, index=60))
     published(cluster, 61)
     assert result(item) == Message(61, "m61")
 
@@ -243,17 +243,17 @@ def test_subscription_after_zero_starts_with_oldest_message(cluster, topic):
 def test_only_key_creations_in_the_topic_are_messages(cluster, topic):
     subscription = subscribed(cluster, topic)
     item = subscription.next()
-    happened(cluster, "expire", node(41, value=None))
-    happened(cluster, "update", node(30, modifiedIndex=42))
-    happened(cluster, "set", {**node(43), "key": "/topic/sub/x"})
-    happened(cluster, "set", node(44, dir=True, value=None))
-    happened(cluster, "delete", {"key": "/topic", "dir": True, "modifiedIndex": 45})
-    assert waiting(item)
-    happened(cluster, "create", node(46, value="by hand"))
+    send_event(cluster, "expire", node(41, value=None))
+    send_event(cluster, "update", node(30, modifiedIndex=42))
+    send_event(cluster, "set", {**node(43), "key": "/topic/sub/x"})
+    send_event(cluster, "set", node(44, dir=True, value=None))
+    send_event(cluster, "delete", {"key": "/topic", "dir": True, "modifiedIndex": 45})
+    assert is_pending(item)
+    send_event(cluster, "create", node(46, value="by hand"))
     assert result(item) == Message(46, "by hand")
     for odd in ("[]", '{"id":"a","text":3}', '{"text":"a"}', "[" * 100_000):
         item = subscription.next()
-        happened(cluster, "create", node(subscription.position + 1, value=odd))
+        send_event(cluster, "create", node(subscription.position + 1, value=odd))
         assert result(item).text == odd
 
 
@@ -300,18 +300,18 @@ def test_unreliable_surviving_message_does_not_suppress_missed_notice(
 ):
     subscription = topic.subscribe(after=45)
     item = subscription.next()
-    cluster.last.answer(400, refusal(401, index=2000))
+    cluster.last.reply_with(400, error_body(401, index=2000))
     top = {"key": "/topic", "dir": True, "nodes": [seen, node(77)]}
-    cluster.last.answer(200, {"action": "get", "node": top}, Etcd_Index=2000)
+    cluster.last.reply_with(200, {"action": "get", "node": top}, Etcd_Index=2000)
     assert result(item) == Missed(45, 77)
 
 
 def test_no_missed_notice_while_last_message_is_far_from_expiry(cluster, topic):
     subscription = topic.subscribe(after=45)
     item = subscription.next()
-    cluster.last.answer(400, refusal(401, index=2000))
+    cluster.last.reply_with(400, error_body(401, index=2000))
     top = {"key": "/topic", "dir": True, "nodes": [node(45, ttl=30), node(77, ttl=60)]}
-    cluster.last.answer(200, {"action": "get", "node": top}, Etcd_Index=2000)
+    cluster.last.reply_with(200, {"action": "get", "node": top}, Etcd_Index=2000)
     assert result(item) == Message(77, "m77")
 
 
@@ -331,14 +331,14 @@ def test_no_missed_notice_within_the_retention_time(cluster, topic):
 def test_no_missed_notice_if_probes_showed_subscription_was_current(cluster, topic):
     subscription = subscribed(cluster, topic)
     item = subscription.next()
-    cluster.last.begin(200)
+    cluster.last.send_headers(200)
     poll = cluster.last
     for _ in range(9):
         cluster.clock.advance(30)
-        cluster.last.answer(200, {"health": "true"})
+        cluster.last.reply_with(200, {"health": "true"})
     assert poll.target.endswith("waitIndex=41&recursive=true")
     cluster.clock.advance(30)
-    cluster.last.answer(503, {"health": "false"})
+    cluster.last.reply_with(503, {"health": "false"})
     cluster.clock.advance(0.05)
     relisted(cluster, 77, index=2000)
     assert result(item) == Message(77, "m77")
@@ -350,10 +350,10 @@ def test_event_buffered_during_suspension_does_not_suppress_missed_notice(
     """An event that arrived during a pause says nothing about later messages."""
     subscription = subscribed(cluster, topic)
     item = subscription.next()
-    response = cluster.last.begin(200, Etcd_Index=40)
+    response = cluster.last.send_headers(200, Etcd_Index=40)
     cluster.clock.advance(200)
     found = {"action": "create", "node": node(43)}
-    response.piece(json.dumps(found).encode())
+    response.send_chunk(json.dumps(found).encode())
     response.end()
     assert result(item) == Message(43, "m43")
     item = subscription.next()
@@ -362,7 +362,7 @@ def test_event_buffered_during_suspension_does_not_suppress_missed_notice(
 
 
 def test_no_missed_notice_if_fewer_than_retain_max_messages_remain(cluster, client):
-    topic = counted(client, 3)
+    topic = topic_with_retain_max(client, 3)
     subscription = topic.subscribe(after=45)
     item = subscription.next()
     relisted(cluster, 77, 78, index=2000)
@@ -375,18 +375,18 @@ def test_no_missed_notice_if_fewer_than_retain_max_messages_remain(cluster, clie
 
 def test_loop_over_subscription_exits_when_it_is_closed(cluster, topic):
     subscription = subscribed(cluster, topic)
-    heard = []
+    received = []
 
     async def listen():
         async for item in subscription:
-            heard.append(item)
+            received.append(item)
         return "ended"
 
     listening = Deferred.fromCoroutine(listen())
     published(cluster, 43)
     subscription.close()
     assert result(listening) == "ended"
-    assert heard == messages(43)
+    assert received == messages(43)
     assert cluster.last.cancelled
     with pytest.raises(Closed):
         result(subscription.next())
@@ -401,7 +401,7 @@ def test_loop_over_subscription_exits_when_it_is_closed(cluster, topic):
 def test_a_subscription_that_is_closed_delivers_nothing_more(cluster, topic):
     subscription = topic.subscribe(after=0)
     item = subscription.next()
-    listed(cluster, 7, 8)
+    respond_with_listing(cluster, 7, 8)
     assert result(item) == Message(7, "m7")
     subscription.close()
     with pytest.raises(Closed):
@@ -439,12 +439,12 @@ def test_canceled_next_loses_no_message(cluster, topic):
 def test_a_missing_permission_is_reported(cluster, topic):
     for subscription in (topic.subscribe(), topic.subscribe(after=0)):
         item = subscription.next()
-        cluster.last.answer(401, refusal(110))
+        cluster.last.reply_with(401, error_body(110))
         with pytest.raises(Unauthorized):
             result(item)
     for subscription in (topic.subscribe(), topic.durable("bill")):
         item = subscription.next()
-        cluster.last.answer(200, b"<html>")
+        cluster.last.reply_with(200, b"<html>")
         with pytest.raises(OutcomeUnknown):
             result(item)
 
@@ -455,33 +455,33 @@ def test_a_missing_permission_is_reported(cluster, topic):
 def position(cluster, text):
     assert cluster.last.target == f"{POSITION}?quorum=true"
     if text is None:
-        cluster.last.answer(404, refusal(100, index=40))
+        cluster.last.reply_with(404, error_body(100, index=40))
     else:
         key = "/topic/_subscribers/bill"
-        cluster.last.answer(200, event("get", key, text), Etcd_Index=50)
+        cluster.last.reply_with(200, event("get", key, text), Etcd_Index=50)
 
 
-def saving(cluster, status=200, document=None, **fields):
+def respond_to_save(cluster, status=200, document=None, **fields):
     assert (cluster.last.method, cluster.last.target) == ("PUT", POSITION)
-    said = {
+    form = {
         name: each[0] for name, each in parse_qs(cluster.last.body.decode()).items()
     }
-    assert said == fields
-    cluster.last.answer(status, document or event())
+    assert form == fields
+    cluster.last.reply_with(status, document or event())
 
 
 def test_new_durable_subscription_starts_now_and_saves_its_position(cluster, topic):
     subscription = topic.durable("bill")
     started = subscription.start()
     position(cluster, None)
-    saving(cluster, value="40", prevExist="false")
+    respond_to_save(cluster, value="40", prevExist="false")
     assert result(started) == 40
     assert subscription.saved == 40
     item = subscription.next()
     assert "waitIndex=41" in cluster.last.target
     published(cluster, 43)
     done = subscription.done(result(item))
-    saving(cluster, value="43", prevValue="40")
+    respond_to_save(cluster, value="43", prevValue="40")
     assert result(done) is None
     assert subscription.saved == 43
 
@@ -490,8 +490,8 @@ def test_new_durable_subscription_can_start_with_oldest_message(cluster, topic):
     subscription = topic.durable("bill", oldest=True)
     item = subscription.next()
     position(cluster, None)
-    saving(cluster, value="0", prevExist="false")
-    listed(cluster, 7, 8)
+    respond_to_save(cluster, value="0", prevExist="false")
+    respond_with_listing(cluster, 7, 8)
     assert result(item) == Message(7, "m7")
 
 
@@ -514,14 +514,14 @@ def test_durable_subscription_reports_missed_messages(cluster, topic):
     missed = result(item)
     assert missed == Missed(43, 77)
     done = subscription.done(missed)
-    saving(cluster, value="76", prevValue="43")
+    respond_to_save(cluster, value="76", prevValue="43")
     assert result(done) is None
 
 
 def test_concurrent_starts_with_one_name_share_the_saved_position(cluster, topic):
     started = topic.durable("bill").start()
     position(cluster, None)
-    saving(cluster, 412, refusal(105), value="40", prevExist="false")
+    respond_to_save(cluster, 412, error_body(105), value="40", prevExist="false")
     position(cluster, "38")
     assert result(started) == 38
 
@@ -529,7 +529,7 @@ def test_concurrent_starts_with_one_name_share_the_saved_position(cluster, topic
 def test_initial_position_is_found_after_a_lost_response(cluster, topic):
     started = topic.durable("bill").start()
     position(cluster, None)
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     cluster.clock.advance(0.2)
     position(cluster, "40")
     assert result(started) == 40
@@ -541,18 +541,18 @@ def test_done_saves_the_position_despite_failures(cluster, topic):
     position(cluster, "40")
     done = subscription.done(Message(43, ""))
     later = subscription.done(Message(50, ""))
-    cluster.last.break_off()
+    cluster.last.drop_connection()
     cluster.clock.advance(0.2)
-    saving(cluster, 412, refusal(101), value="43", prevValue="40")
+    respond_to_save(cluster, 412, error_body(101), value="43", prevValue="40")
     position(cluster, "43")
     assert result(done) is None
-    saving(cluster, 412, refusal(101), value="50", prevValue="43")
+    respond_to_save(cluster, 412, error_body(101), value="50", prevValue="43")
     position(cluster, "43")
-    saving(cluster, value="50", prevValue="43")
+    respond_to_save(cluster, value="50", prevValue="43")
     assert result(later) is None
-    asked = len(cluster.asked)
+    asked = len(cluster.requests)
     assert result(subscription.done(Message(47, ""))) is None
-    assert len(cluster.asked) == asked
+    assert len(cluster.requests) == asked
 
 
 @pytest.mark.parametrize("found", ["60", None, "x"])
@@ -561,7 +561,7 @@ def test_a_position_saved_by_another_subscription_is_noticed(cluster, topic, fou
     subscription.start()
     position(cluster, "40")
     done = subscription.done(Message(43, ""))
-    saving(cluster, 412, refusal(101), value="43", prevValue="40")
+    respond_to_save(cluster, 412, error_body(101), value="43", prevValue="40")
     position(cluster, found)
     with pytest.raises(PositionLost):
         result(done)
@@ -581,20 +581,20 @@ def test_non_numeric_saved_position_is_rejected(cluster, topic):
     with pytest.raises(PositionLost):
         result(started)
     done = topic.durable("bill").done(Message(43, ""))
-    cluster.last.answer(401, refusal(110))
+    cluster.last.reply_with(401, error_body(110))
     with pytest.raises(KeysError):
         result(done)
     done = topic.durable("bill").done(Message(43, ""))
-    cluster.last.answer(200, b"<html>")
+    cluster.last.reply_with(200, b"<html>")
     with pytest.raises(OutcomeUnknown):
         result(done)
 
 
 def test_forget_deletes_the_saved_position(cluster, topic):
-    for status, document in ((200, event("delete")), (404, refusal(100))):
+    for status, document in ((200, event("delete")), (404, error_body(100))):
         forgotten = topic.forget("bill")
         assert (cluster.last.method, cluster.last.target) == ("DELETE", POSITION)
-        cluster.last.answer(status, document)
+        cluster.last.reply_with(status, document)
         assert result(forgotten) is None
     with pytest.raises(ValueError, match="invalid name"):
         topic.durable("a/b")

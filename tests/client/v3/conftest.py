@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.client.v3.gateway import Gateway
+from tests.client.v3.gateway import FakeGateway
 
 
 @pytest.fixture
 def gateway():
-    return Gateway()
+    return FakeGateway()

@@ -6,10 +6,10 @@ import json
 from base64 import b64encode
 
 from kvd.client.v3 import Client
-from tests.client.cluster import A, B, C, Cluster
+from tests.client.cluster import A, B, C, FakeCluster
 
 
-class Gateway(Cluster):
+class FakeGateway(FakeCluster):
     """A fake treq client that records v3 requests instead of sending them."""
 
     def client(self, *endpoints, **options):
@@ -23,19 +23,19 @@ class Gateway(Cluster):
     @property
     def methods(self):
         """The methods that were called, in that order."""
-        return [each.target.removeprefix("/v3/") for each in self.asked]
+        return [each.target.removeprefix("/v3/") for each in self.requests]
 
     def respond(self, revision=9, **fields):
         """Send a successful response to the last request."""
-        self.last.answer(200, {"header": {"revision": str(revision)}, **fields})
+        self.last.reply_with(200, {"header": {"revision": str(revision)}, **fields})
 
-    def done(self, *responses, revision=9):
+    def respond_to_txn(self, *responses, revision=9):
         """Respond to the last request as a transaction that succeeded."""
         self.respond(revision, succeeded=True, responses=responses)
 
     def refuse(self, status, code, text):
         """Reject the last request in the error format of etcd 3.4 and 3.5."""
-        self.last.answer(status, {"error": text, "message": text, "code": code})
+        self.last.reply_with(status, {"error": text, "message": text, "code": code})
 
 
 def b64(text):

@@ -25,24 +25,24 @@ from kvd.client.v3 import (
     prefix,
     unchanged,
 )
-from tests.client.cluster import A, B, C, result, waiting
+from tests.client.cluster import A, B, C, is_pending, result
 from tests.client.v3.gateway import PUT, b64, kv
 
 
 def test_get_returns_the_key_value(gateway):
-    asked = gateway.client().get("/k")
+    pending = gateway.client().get("/k")
     assert gateway.methods == ["kv/range"]
     assert gateway.message["key"] == b64("/k")
     gateway.respond(kvs=[kv("/k", "hé", 7, lease="12")], count="1")
-    found = result(asked)
+    found = result(pending)
     assert (found.name, found.text, found.value) == ("/k", "hé", "hé".encode())
     assert (found.mod_revision, found.version, found.lease) == (7, 1, 12)
 
 
 def test_an_absent_key_is_none(gateway):
-    asked = gateway.client().get("/k")
+    pending = gateway.client().get("/k")
     gateway.respond()
-    assert result(asked) is None
+    assert result(pending) is None
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def test_namespace_is_added_to_requests_and_stripped_from_responses(
 def test_empty_key_is_rejected(gateway):
     with pytest.raises(ValueError, match="empty"):
         gateway.client(namespace="/shop").delete("")
-    assert not gateway.asked
+    assert not gateway.requests
 
 
 def test_scan_reads_all_pages_at_one_revision(gateway):
@@ -89,51 +89,51 @@ def test_scan_reads_all_pages_at_one_revision(gateway):
         found = gateway.client().scan(prefix("/"), page=2)
         return [each.name async for each in found]
 
-    asked = Deferred.fromCoroutine(scan())
+    pending = Deferred.fromCoroutine(scan())
     assert (gateway.message["limit"], gateway.message["revision"]) == (2, 0)
     gateway.respond(30, kvs=[kv("/a"), kv("/b")], more=True, count="3")
     assert (gateway.message["key"], gateway.message["revision"]) == (b64("/b\0"), 30)
     assert gateway.message["range_end"] == b64("0")
     gateway.respond(35, kvs=[kv("/c")], count="1")
-    assert result(asked) == ["/a", "/b", "/c"]
+    assert result(pending) == ["/a", "/b", "/c"]
 
 
 def test_put_returns_its_revision(gateway):
-    asked = gateway.client().put("/k", "v")
+    pending = gateway.client().put("/k", "v")
     assert gateway.message["success"] == [
         {"request_put": {"key": b64("/k"), "value": b64("v"), "lease": 0}}
     ]
-    gateway.done(PUT, revision=31)
-    assert result(asked) == 31
+    gateway.respond_to_txn(PUT, revision=31)
+    assert result(pending) == 31
 
 
 def test_delete_returns_the_number_of_deleted_keys(gateway):
-    asked = gateway.client().delete(prefix("/a"))
-    gateway.done({"response_delete_range": {"deleted": "3"}})
-    assert result(asked) == 3
-    asked = gateway.client().delete("/none")
-    gateway.done({"response_delete_range": {}})
-    assert result(asked) == 0
+    pending = gateway.client().delete(prefix("/a"))
+    gateway.respond_to_txn({"response_delete_range": {"deleted": "3"}})
+    assert result(pending) == 3
+    pending = gateway.client().delete("/none")
+    gateway.respond_to_txn({"response_delete_range": {}})
+    assert result(pending) == 0
 
 
 def test_false_condition_raises_compare_failed(gateway):
     client = gateway.client()
     read = client.get("/k")
     gateway.respond(kvs=[kv("/k", revision=7)])
-    asked = client.put(b"/k", "w", when=[unchanged(result(read)), absent("/b")])
+    pending = client.put(b"/k", "w", when=[unchanged(result(read)), absent("/b")])
     assert gateway.message["compare"] == [
         {"key": b64("/k"), "target": "MOD", "result": "EQUAL", "mod_revision": 7},
         {"key": b64("/b"), "target": "CREATE", "result": "EQUAL", "create_revision": 0},
     ]
     gateway.respond(12)
-    with pytest.raises(CompareFailed) as said:
-        result(asked)
-    assert (said.value.cause, said.value.index) == ("/k", 12)
+    with pytest.raises(CompareFailed) as caught:
+        result(pending)
+    assert (caught.value.cause, caught.value.index) == ("/k", 12)
 
 
 def test_txn_returns_results_of_the_executed_branch(gateway):
     inner = Txn(when=[Compare("/v", "value", "!=", "x")], then=[Delete("/v")])
-    asked = gateway.client().txn(
+    pending = gateway.client().txn(
         when=[Compare(prefix("/a"), "version", ">", 3)],
         then=[Put("/a", "1")],
         otherwise=[Get("/a"), inner, Put("/b", b"\xff")],
@@ -149,7 +149,7 @@ def test_txn_returns_results_of_the_executed_branch(gateway):
             PUT,
         ]
     )
-    done = result(asked)
+    done = result(pending)
     listing, inside, revision = done.results
     assert (done.succeeded, done.revision, revision) == (False, 9, 9)
     assert (listing.kvs[0].name, listing.revision) == ("/a", 9)
@@ -180,10 +180,10 @@ def test_invalid_lease_ttl_is_rejected_locally(gateway, ttl):
 
 
 def test_canceling_a_put_cancels_its_http_request(gateway):
-    asked = gateway.client().put("/k", "v")
-    asked.cancel()
+    pending = gateway.client().put("/k", "v")
+    pending.cancel()
     with pytest.raises(CancelledError):
-        result(asked)
+        result(pending)
     assert gateway.last.cancelled
     assert not gateway.clock.getDelayedCalls()
 
@@ -194,7 +194,7 @@ def test_only_idempotent_requests_are_resent(gateway, trouble):
         if trouble == "fails":
             gateway.refuse(503, 14, "etcdserver: request timed out")
         else:
-            gateway.last.break_off()
+            gateway.last.drop_connection()
 
     client = gateway.client()
     written = client.put("/k", "v")
@@ -202,27 +202,27 @@ def test_only_idempotent_requests_are_resent(gateway, trouble):
     with pytest.raises(OutcomeUnknown):
         result(written)
     assert gateway.endpoints == [A]
-    asked = [
+    pending = [
         client.get("/k"),
         client.txn(then=[Get("/a"), Get("/b")]),
         client.call("maintenance/status", {}, reads=True),
         client.txn(then=[Put("/a", "1")], idempotent=True),
     ]
-    for each in asked:
-        assert waiting(each)
-    for each, request in zip(asked, gateway.asked[1:], strict=True):
-        before = len(gateway.asked)
-        request.break_off()
-        assert len(gateway.asked) == before + 1
+    for each in pending:
+        assert is_pending(each)
+    for each, request in zip(pending, gateway.requests[1:], strict=True):
+        before = len(gateway.requests)
+        request.drop_connection()
+        assert len(gateway.requests) == before + 1
         gateway.last.refuse()
         gateway.last.refuse()
-        with pytest.raises(NoResponse if each is not asked[-1] else OutcomeUnknown):
+        with pytest.raises(NoResponse if each is not pending[-1] else OutcomeUnknown):
             result(each)
 
 
 def test_rejection_after_a_lost_response_gives_unknown_outcome(gateway):
     txn = gateway.client().txn(then=[Put("/a", "1")], idempotent=True)
-    gateway.last.break_off()
+    gateway.last.drop_connection()
     gateway.refuse(429, 8, "etcdserver: mvcc: database space exceeded")
     with pytest.raises(OutcomeUnknown, match="space exceeded"):
         result(txn)
@@ -234,7 +234,7 @@ def test_listing_has_the_requested_revision(gateway):
     gateway.respond(70, kvs=[kv("/k")])
     assert result(read).revision == 5
     done = gateway.client().txn(then=[Get("/k", revision=5), Get("/k")])
-    gateway.done({"response_range": {}}, {"response_range": {}}, revision=70)
+    gateway.respond_to_txn({"response_range": {}}, {"response_range": {}}, revision=70)
     assert [each.revision for each in result(done).results] == [5, 70]
 
 
@@ -249,12 +249,12 @@ def test_listing_has_the_requested_revision(gateway):
     ],
 )
 def test_error_class_is_chosen_by_message_text(gateway, status, code, text, kind):
-    asked = gateway.client().get("/k")
+    pending = gateway.client().get("/k")
     gateway.refuse(status, code, f"etcdserver: {text}")
-    with pytest.raises(RequestRejected) as said:
-        result(asked)
-    assert type(said.value) is kind
-    assert (said.value.code, said.value.message) == (code, f"etcdserver: {text}")
+    with pytest.raises(RequestRejected) as caught:
+        result(pending)
+    assert type(caught.value) is kind
+    assert (caught.value.code, caught.value.message) == (code, f"etcdserver: {text}")
 
 
 def test_error_formats_of_etcd_3_6_and_of_streams_are_parsed(gateway):
@@ -262,11 +262,11 @@ def test_error_formats_of_etcd_3_6_and_of_streams_are_parsed(gateway):
         {"code": 5, "message": "etcdserver: requested lease not found"},
         {"error": {"grpc_code": 5, "message": "etcdserver: requested lease not found"}},
     ):
-        asked = gateway.client().call("lease/revoke", {"ID": 5})
-        gateway.last.answer(404, document)
-        with pytest.raises(LeaseNotFound) as said:
-            result(asked)
-        assert said.value.code == 5
+        pending = gateway.client().call("lease/revoke", {"ID": 5})
+        gateway.last.reply_with(404, document)
+        with pytest.raises(LeaseNotFound) as caught:
+            result(pending)
+        assert caught.value.code == 5
 
 
 @pytest.mark.parametrize(
@@ -277,18 +277,18 @@ def test_error_formats_of_etcd_3_6_and_of_streams_are_parsed(gateway):
     ],
 )
 def test_unavailable_gateway_error_includes_a_hint(gateway, status, text, hint):
-    asked = gateway.client().get("/k")
-    gateway.last.answer(status, text)
+    pending = gateway.client().get("/k")
+    gateway.last.reply_with(status, text)
     with pytest.raises(RequestRejected, match=hint):
-        result(asked)
+        result(pending)
 
 
 @pytest.mark.parametrize("body", [b"<html>", b"[]", b'{"count":"1"}'])
 def test_malformed_response_raises_bad_response(gateway, body):
-    asked = gateway.client().get("/k")
-    gateway.last.answer(200, body)
+    pending = gateway.client().get("/k")
+    gateway.last.reply_with(200, body)
     with pytest.raises(BadResponse, match="not a valid v3 API response"):
-        result(asked)
+        result(pending)
 
 
 def member(number, **fields):
@@ -303,11 +303,11 @@ def member(number, **fields):
 
 def test_endpoint_sync_skips_learners(gateway):
     client = gateway.client(A, sync_seconds=60)
-    asked = client.get("/k")
+    pending = client.get("/k")
     assert gateway.methods == ["cluster/member/list"]
     gateway.respond(members=[member(1), member(2), member(30, isLearner=True)])
     gateway.respond()
-    assert result(asked) is None
+    assert result(pending) is None
     assert client.endpoints == (A, B)
     listed = client.members()
     gateway.respond(members=[member(1), member(30, isLearner=True)])

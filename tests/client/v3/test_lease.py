@@ -5,28 +5,28 @@ from twisted.internet.defer import CancelledError
 
 from kvd.client import LimitExceeded, Limits, RequestRejected
 from kvd.client.v3 import LeaseNotFound, Put
-from tests.client.cluster import A, B, C, result, waiting
+from tests.client.cluster import A, B, C, is_pending, result
 
 TTL = 30
 
 
 def granted(gateway, client=None, ttl=TTL):
-    asked = (client or gateway.client()).lease(ttl)
+    pending = (client or gateway.client()).lease(ttl)
     gateway.respond(ID=str(gateway.message["ID"]), TTL=str(ttl))
-    return result(asked)
+    return result(pending)
 
 
 def renew(gateway, ttl=TTL):
     assert gateway.methods[-1] == "lease/keepalive"
-    gateway.last.answer(200, {"result": {"ID": "1", "TTL": str(ttl)}})
+    gateway.last.reply_with(200, {"result": {"ID": "1", "TTL": str(ttl)}})
 
 
 def test_lease_has_the_ttl_that_the_server_granted(gateway):
-    asked = gateway.client().lease(1)
+    pending = gateway.client().lease(1)
     lease_id = gateway.message["ID"]
     assert (gateway.methods, gateway.message["TTL"]) == (["lease/grant"], 1)
     gateway.respond(ID=str(lease_id), TTL="2")
-    lease = result(asked)
+    lease = result(pending)
     assert (lease.id, lease.ttl, lease.is_held) == (lease_id, 2, True)
 
 
@@ -42,9 +42,9 @@ def test_put_attaches_the_key_to_its_lease(gateway):
 def test_lease_is_renewed_every_third_of_its_ttl(gateway):
     lease = granted(gateway)
     for _ in range(1000):
-        asked = len(gateway.asked)
+        pending = len(gateway.requests)
         gateway.clock.advance(9.9)
-        assert len(gateway.asked) == asked
+        assert len(gateway.requests) == pending
         gateway.clock.advance(0.1)
         assert gateway.message == {"ID": lease.id}
         renew(gateway)
@@ -56,7 +56,7 @@ def test_failed_renewal_is_retried_on_other_members(gateway):
     lease = granted(gateway)
     gateway.clock.advance(10)
     for _ in range(3):
-        gateway.last.break_off()
+        gateway.last.drop_connection()
     gateway.clock.advance(0.2)
     assert gateway.endpoints[1:] == [A, B, C, A]
     renew(gateway)
@@ -78,7 +78,7 @@ def test_unrenewable_lease_is_reported_lost_before_it_expires(gateway):
     lease = granted(gateway)
     lost = [lease.when_lost(), lease.when_lost()]
     gateway.clock.advance(10)
-    while waiting(lost[0]):
+    while is_pending(lost[0]):
         for _ in range(3):
             gateway.last.refuse()
         gateway.clock.advance(0.2)
@@ -92,17 +92,17 @@ def test_unrenewable_lease_is_reported_lost_before_it_expires(gateway):
 
 
 def test_lease_deadline_counts_from_when_the_request_was_sent(gateway):
-    asked = gateway.client().lease(TTL)
+    pending = gateway.client().lease(TTL)
     gateway.clock.advance(4)
     gateway.respond(TTL=str(TTL))
-    lost = result(asked).when_lost()
+    lost = result(pending).when_lost()
     gateway.clock.advance(6)
     gateway.clock.advance(4)
     renew(gateway)  # it was sent after 10 s
     gateway.clock.advance(6)
     assert gateway.methods == ["lease/grant", "lease/keepalive", "lease/keepalive"]
     while gateway.clock.seconds() < 36.9:
-        assert waiting(lost)
+        assert is_pending(lost)
         gateway.clock.advance(0.1)
     gateway.clock.advance(0.1)
     assert result(lost) == "the TTL could not be renewed in time"
@@ -121,7 +121,7 @@ def test_lease_revoked_by_the_cluster_is_lost_at_next_renewal(gateway):
     lease = granted(gateway)
     lost = lease.when_lost()
     gateway.clock.advance(10)
-    gateway.last.answer(200, {"result": {"ID": "1"}})
+    gateway.last.reply_with(200, {"result": {"ID": "1"}})
     assert result(lost) == "the lease expired or was revoked"
     assert not lease.is_held
     assert not gateway.clock.getDelayedCalls()
@@ -133,9 +133,9 @@ def test_release_retries_the_revocation_until_a_member_responds(gateway):
     assert (result(lost), lease.is_held) == ("released by this client", False)
     assert (gateway.methods[-1], gateway.message) == ("lease/revoke", {"ID": lease.id})
     for _ in range(3):
-        gateway.last.break_off()
+        gateway.last.drop_connection()
     gateway.clock.advance(0.2)
-    assert waiting(released)
+    assert is_pending(released)
     gateway.refuse(404, 5, "etcdserver: requested lease not found")
     assert result(released) is None
     assert not gateway.clock.getDelayedCalls()
@@ -143,7 +143,7 @@ def test_release_retries_the_revocation_until_a_member_responds(gateway):
 
 def test_release_stops_retrying_after_the_ttl(gateway):
     released = granted(gateway, ttl=2).release()
-    while waiting(released):
+    while is_pending(released):
         for _ in range(3):
             gateway.last.refuse()
         gateway.clock.advance(0.2)
@@ -160,38 +160,38 @@ def test_a_lease_of_a_closed_client_is_lost_with_its_next_renewal(gateway):
 
 
 def test_grant_is_retried_with_the_same_lease_id(gateway):
-    asked = gateway.client().lease(TTL)
+    pending = gateway.client().lease(TTL)
     first = gateway.message
-    gateway.last.break_off()
+    gateway.last.drop_connection()
     assert (gateway.endpoints, gateway.message) == ([A, B], first)
     gateway.refuse(412, 9, "etcdserver: lease already exists")
-    assert result(asked).id == first["ID"]
+    assert result(pending).id == first["ID"]
 
 
 def test_canceled_grant_revokes_the_lease(gateway):
-    asked = gateway.client().lease(TTL)
+    pending = gateway.client().lease(TTL)
     lease_id = gateway.message["ID"]
-    asked.cancel()
+    pending.cancel()
     with pytest.raises(CancelledError):
-        result(asked)
+        result(pending)
     assert (gateway.methods[-1], gateway.message) == ("lease/revoke", {"ID": lease_id})
     gateway.respond()
     assert not gateway.clock.getDelayedCalls()
 
 
 def test_rejected_grant_raises_request_rejected(gateway):
-    asked = gateway.client().lease(10**10)
+    pending = gateway.client().lease(10**10)
     gateway.refuse(400, 11, "etcdserver: too large lease TTL")
     with pytest.raises(RequestRejected, match="too large"):
-        result(asked)
+        result(pending)
 
 
 def test_put_with_expired_lease_raises_lease_not_found(gateway):
     client = gateway.client()
-    asked = client.put("/k", "v", lease=granted(gateway, client))
+    pending = client.put("/k", "v", lease=granted(gateway, client))
     gateway.refuse(404, 5, "etcdserver: requested lease not found")
     with pytest.raises(LeaseNotFound):
-        result(asked)
+        result(pending)
 
 
 def test_renewal_is_retried_when_the_client_is_at_its_request_limit(gateway):

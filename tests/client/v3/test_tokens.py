@@ -4,25 +4,25 @@ import pytest
 
 from kvd.client import RequestRejected
 from kvd.client.v3 import AuthenticationFailed, PermissionDenied
-from tests.client.cluster import A, result, waiting
+from tests.client.cluster import A, is_pending, result
 from tests.client.v3.gateway import NO_USERS, OLD_TOKEN
 
 USER = "ann", "secret"
 
 
 def tokens(gateway):
-    return [each.headers.get("Authorization") for each in gateway.asked]
+    return [each.headers.get("Authorization") for each in gateway.requests]
 
 
 def test_token_is_fetched_before_the_first_request(gateway):
     client = gateway.client(auth=USER)
-    asked = [client.get("/a"), client.get("/b")]
+    pending = [client.get("/a"), client.get("/b")]
     assert gateway.methods == ["auth/authenticate"]
     assert gateway.message == {"name": "ann", "password": "secret"}
     gateway.respond(token="t.1")
     assert gateway.methods[1:] == ["kv/range"] * 2
     assert tokens(gateway) == [None, "t.1", "t.1"]
-    assert all(map(waiting, asked))
+    assert all(map(is_pending, pending))
 
 
 @pytest.mark.parametrize(
@@ -35,60 +35,60 @@ def test_token_is_fetched_before_the_first_request(gateway):
 )
 def test_rejected_token_is_renewed_once_for_all_waiting_requests(gateway, refusal):
     client = gateway.client(auth=USER)
-    asked = [client.get("/a"), client.put("/b", "v")]
+    pending = [client.get("/a"), client.put("/b", "v")]
     gateway.respond(token="t.1")
     status, code, text = refusal
-    for request in gateway.asked[1:]:
-        request.answer(status, {"error": text, "message": text, "code": code})
+    for request in gateway.requests[1:]:
+        request.reply_with(status, {"error": text, "message": text, "code": code})
     assert gateway.methods[3:] == ["auth/authenticate"]
     gateway.respond(token="t.2")
     assert gateway.methods[4:] == ["kv/range", "kv/txn"]
     assert tokens(gateway)[4:] == ["t.2", "t.2"]
-    assert all(map(waiting, asked))
+    assert all(map(is_pending, pending))
     gateway.refuse(*refusal)
-    with pytest.raises(RequestRejected) as said:
-        result(asked[1])
-    assert said.value.message == text
-    assert len(gateway.asked) == 6
+    with pytest.raises(RequestRejected) as caught:
+        result(pending[1])
+    assert caught.value.message == text
+    assert len(gateway.requests) == 6
 
 
 def test_permission_denied_does_not_renew_the_token(gateway):
-    asked = gateway.client(auth=USER).get("/a")
+    pending = gateway.client(auth=USER).get("/a")
     gateway.respond(token="t.1")
     gateway.refuse(403, 7, "etcdserver: permission denied")
     with pytest.raises(PermissionDenied):
-        result(asked)
+        result(pending)
 
 
 def test_a_client_without_a_user_gets_no_token(gateway):
-    asked = gateway.client().get("/a")
+    pending = gateway.client().get("/a")
     gateway.refuse(400, 3, "etcdserver: user name is empty")
     with pytest.raises(RequestRejected, match="user name is empty"):
-        result(asked)
+        result(pending)
     assert tokens(gateway) == [None]
 
 
 def test_client_with_credentials_works_while_auth_is_disabled(gateway):
     client = gateway.client(auth=USER)
-    asked = client.get("/a")
+    pending = client.get("/a")
     gateway.refuse(*NO_USERS)
     assert tokens(gateway) == [None, None]
     gateway.refuse(400, 3, "etcdserver: user name is empty")  # auth is now enabled
     gateway.respond(token="t.1")
     assert tokens(gateway)[-1] == "t.1"
     gateway.respond()
-    assert result(asked) is None
+    assert result(pending) is None
 
 
 def test_a_wrong_password_is_an_error_and_the_next_request_tries_again(gateway):
     client = gateway.client(auth=USER)
     for _ in range(2):
-        asked = client.get("/a")
+        pending = client.get("/a")
         assert gateway.methods[-1] == "auth/authenticate"
         text = "authentication failed, invalid user ID or password"
         gateway.refuse(400, 3, f"etcdserver: {text}")
         with pytest.raises(AuthenticationFailed):
-            result(asked)
+            result(pending)
 
 
 def test_canceling_one_request_does_not_block_others_from_a_token(gateway):

@@ -5,7 +5,7 @@ from base64 import b64encode
 import pytest
 
 from kvd.client.recipes import ConfigWatcher, Lock, Topic
-from tests.client.cluster import A, B, result, waiting
+from tests.client.cluster import A, B, is_pending, result
 from tests.client.v3.gateway import b64, kv, line
 
 TTL = 30
@@ -33,7 +33,7 @@ def granted(gateway):
 def acquired(gateway, *endpoints):
     acquiring = Lock(gateway.client(*endpoints), "/lock", ttl=TTL).acquire()
     own = granted(gateway)
-    gateway.done({"response_put": {}}, found(own))
+    gateway.respond_to_txn({"response_put": {}}, found(own))
     gateway.respond(kvs=[own])
     return result(acquiring), own
 
@@ -51,7 +51,7 @@ def test_a_lock_is_a_key_with_a_lease_of_its_own(gateway):
 def test_lock_waits_for_a_key_with_a_non_utf8_name(gateway):
     Lock(gateway.client(), "/lock", ttl=TTL).acquire()
     own = granted(gateway)
-    gateway.done({"response_put": {}}, found(own))
+    gateway.respond_to_txn({"response_put": {}}, found(own))
     before = kv("", revision=3) | {"key": b64encode(b"/lock/\xff").decode()}
     gateway.respond(kvs=[before, own])
     assert gateway.message["create_request"]["key"] == before["key"]
@@ -61,7 +61,7 @@ def test_lock_key_creation_is_resent_after_a_lost_response(gateway):
     acquiring = Lock(gateway.client(), "/lock", ttl=TTL).acquire()
     own = granted(gateway)
     first = gateway.message
-    gateway.last.break_off()
+    gateway.last.drop_connection()
     assert (gateway.endpoints[-2:], gateway.message) == ([A, B], first)
     gateway.respond(responses=[found(own)])  # the key exists, so the condition fails
     gateway.respond(kvs=[own])
@@ -88,7 +88,7 @@ def test_new_lease_is_granted_if_first_expires_before_key_creation(
     gateway.refuse(404, 5, "etcdserver: requested lease not found")
     gateway.clock.advance(0.2)
     assert granted(gateway)["lease"] != first["lease"]
-    assert waiting(acquiring)
+    assert is_pending(acquiring)
 
 
 @pytest.mark.parametrize("other", [[], [kv("/lock/x", "", 9, lease="5")]])
@@ -96,7 +96,7 @@ def test_lock_is_lost_when_its_key_is_gone_but_its_lease_is_alive(gateway, other
     held, own = acquired(gateway)
     lost = held.when_lost()
     gateway.clock.advance(10)
-    gateway.last.answer(200, {"result": {"ID": own["lease"], "TTL": str(TTL)}})
+    gateway.last.reply_with(200, {"result": {"ID": own["lease"], "TTL": str(TTL)}})
     gateway.respond(kvs=other)
     assert result(lost) == "the key expired or was deleted"
 
@@ -113,7 +113,7 @@ def test_config_watcher_applies_a_transaction_atomically(gateway):
     gateway.respond(kvs=[kv("/config/a", "1"), kv("/config/b", "1")])
     result(started)
     events = [{"kv": kv(f"/config/{name}", "2", 10)} for name in "ab"]
-    gateway.last.begin().piece(line(10, *events))
+    gateway.last.send_headers().send_chunk(line(10, *events))
     assert seen == [({"a": "1", "b": "1"}, 2), ({"a": "2", "b": "2"}, 2)]
     config.close()
 

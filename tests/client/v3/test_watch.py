@@ -5,7 +5,7 @@ from twisted.internet.error import ConnectionLost
 
 from kvd.client import BadResponse, Closed, LimitExceeded, Limits, RequestRejected
 from kvd.client.v3 import Changes, Compacted, PermissionDenied, Relisted, prefix
-from tests.client.cluster import A, B, C, result, waiting
+from tests.client.cluster import A, B, C, is_pending, result
 from tests.client.v3.gateway import b64, deleted, kv, line
 
 KEYS = prefix("/d/")
@@ -19,15 +19,15 @@ def removal(key, revision):
     return {"type": "DELETE", "kv": deleted(key, revision)}
 
 
-def begin(gateway, revision=None):
+def open_stream(gateway, revision=None):
     """Respond to the last request with a newly created watch stream."""
     revision = revision or created(gateway)["start_revision"] - 1
-    response = gateway.last.begin()
-    response.piece(line(revision, created=True))
+    response = gateway.last.send_headers()
+    response.send_chunk(line(revision, created=True))
     return response
 
 
-def told(change):
+def summarize(change):
     """Return the revision of a delivered change, followed by its keys."""
     found = result(change)
     assert isinstance(found, Changes)
@@ -51,27 +51,27 @@ def test_watch_starts_after_given_revision_and_delivers_whole_revisions(gateway)
         "prev_kv": False,
         "filters": [],
     }
-    response = begin(gateway)
-    assert waiting(change)
-    response.piece(line(7, put("/d/a", 5), removal("/d/b", 5), put("/d/a", 7)))
+    response = open_stream(gateway)
+    assert is_pending(change)
+    response.send_chunk(line(7, put("/d/a", 5), removal("/d/b", 5), put("/d/a", 7)))
     first = result(change)
     assert [(each.kv.name, each.removed) for each in first.events] == [
         ("/d/a", False),
         ("/d/b", True),
     ]
     assert watch.revision == 5
-    assert told(watch.next()) == (7, "/d/a")
+    assert summarize(watch.next()) == (7, "/d/a")
     assert watch.revision == 7
-    assert len(gateway.asked) == 1
+    assert len(gateway.requests) == 1
 
 
 def test_watch_without_a_revision_starts_at_the_current_one(gateway):
     watch = gateway.client().watch("/k")
     started = watch.start()
     assert gateway.methods == ["kv/range"]
-    gateway.last.break_off()
-    gateway.last.break_off()
-    gateway.last.break_off()
+    gateway.last.drop_connection()
+    gateway.last.drop_connection()
+    gateway.last.drop_connection()
     assert watch.revision is None
     gateway.clock.advance(0.05)
     gateway.respond(30)
@@ -87,7 +87,7 @@ def test_watch_options_select_filters_and_previous_values(gateway):
     assert (asked["key"], asked["filters"]) == (b64("/shop/k"), ["NODELETE"])
     assert asked["prev_kv"]
     event = put("/shop/k", 5, prev_kv=kv("/shop/k", "old", 3))
-    begin(gateway).piece(line(5, event))
+    open_stream(gateway).send_chunk(line(5, event))
     (event,) = result(change).events
     assert (event.kv.name, event.previous.text) == ("/k", "old")
 
@@ -95,80 +95,82 @@ def test_watch_options_select_filters_and_previous_values(gateway):
 def test_response_lines_may_be_split_across_chunks(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     changes = [watch.next() for _ in range(3)]
-    response = begin(gateway)
+    response = open_stream(gateway)
     lines = line(5, put("/d/a", 5)) + line(6, put("/d/b", 6)) + line(7, put("/d/c", 7))
-    response.piece(lines[:50])
-    response.piece(lines[50:-20])
+    response.send_chunk(lines[:50])
+    response.send_chunk(lines[50:-20])
     assert [each.called for each in changes] == [True, True, False]
-    response.piece(lines[-20:])
-    assert [told(each)[0] for each in changes] == [5, 6, 7]
+    response.send_chunk(lines[-20:])
+    assert [summarize(each)[0] for each in changes] == [5, 6, 7]
 
 
 def test_watch_resumes_at_the_revision_of_a_truncated_line(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
-    response = begin(gateway)
-    response.piece(line(5, put("/d/a", 5)) + line(6, put("/d/b", 6))[:-9])
-    assert told(change) == (5, "/d/a")
+    response = open_stream(gateway)
+    response.send_chunk(line(5, put("/d/a", 5)) + line(6, put("/d/b", 6))[:-9])
+    assert summarize(change) == (5, "/d/a")
     change = watch.next()
     response.end(ConnectionLost())
     gateway.clock.advance(0.05)
     assert (gateway.last.endpoint, created(gateway)["start_revision"]) == (B, 6)
-    begin(gateway).piece(line(6, put("/d/b", 6)))
-    assert told(change) == (6, "/d/b")
+    open_stream(gateway).send_chunk(line(6, put("/d/b", 6)))
+    assert summarize(change) == (6, "/d/b")
 
 
 def test_fragmented_revision_is_delivered_only_when_complete(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
-    response = begin(gateway)
-    response.piece(line(7, put("/d/a", 5), put("/d/a", 6), fragment=True))
-    assert told(change) == (5, "/d/a")
+    response = open_stream(gateway)
+    response.send_chunk(line(7, put("/d/a", 5), put("/d/a", 6), fragment=True))
+    assert summarize(change) == (5, "/d/a")
     change = watch.next()
-    response.piece(line(7, put("/d/b", 6), fragment=True))
-    assert waiting(change)
+    response.send_chunk(line(7, put("/d/b", 6), fragment=True))
+    assert is_pending(change)
     assert watch.revision == 5
-    response.piece(line(7, put("/d/c", 6), put("/d/a", 7)))
-    assert told(change) == (6, "/d/a", "/d/b", "/d/c")
-    assert told(watch.next()) == (7, "/d/a")
+    response.send_chunk(line(7, put("/d/c", 6), put("/d/a", 7)))
+    assert summarize(change) == (6, "/d/a", "/d/b", "/d/c")
+    assert summarize(watch.next()) == (7, "/d/a")
 
 
 def test_incomplete_fragmented_revision_is_requested_again(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
-    response = begin(gateway)
-    response.piece(line(5, put("/d/a", 5), fragment=True))
+    response = open_stream(gateway)
+    response.send_chunk(line(5, put("/d/a", 5), fragment=True))
     response.end(ConnectionLost())
     gateway.clock.advance(0.05)
     assert created(gateway)["start_revision"] == 5
-    begin(gateway).piece(line(5, put("/d/a", 5), put("/d/b", 5)))
-    assert told(change) == (5, "/d/a", "/d/b")
+    open_stream(gateway).send_chunk(line(5, put("/d/a", 5), put("/d/b", 5)))
+    assert summarize(change) == (5, "/d/a", "/d/b")
 
 
-@pytest.mark.parametrize("trouble", ["refuse", "break_off", "fails", "ends", "error"])
-def test_watch_fails_over_to_another_member(gateway, trouble):
+@pytest.mark.parametrize("failure", ["refuse", "break_off", "fails", "ends", "error"])
+def test_watch_fails_over_to_another_member(gateway, failure):
     change = gateway.client().watch(KEYS, after=4).next()
-    if trouble == "fails":
+    if failure == "fails":
         error = {"grpc_code": 14, "http_code": 503, "message": "etcdserver: no leader"}
-        gateway.last.answer(503, {"error": error})
-    elif trouble == "ends":
-        begin(gateway).end()
-    elif trouble == "error":
-        begin(gateway).piece(b'{"error":{"grpc_code":14,"message":"stopped"}}\n')
+        gateway.last.reply_with(503, {"error": error})
+    elif failure == "ends":
+        open_stream(gateway).end()
+    elif failure == "error":
+        open_stream(gateway).send_chunk(
+            b'{"error":{"grpc_code":14,"message":"stopped"}}\n'
+        )
     else:
-        getattr(gateway.last, trouble)()
+        getattr(gateway.last, failure)()
     gateway.clock.advance(0.05)
     assert (gateway.last.endpoint, created(gateway)["start_revision"]) == (B, 5)
-    begin(gateway).piece(line(5, put("/d/a", 5)))
-    assert told(change) == (5, "/d/a")
+    open_stream(gateway).send_chunk(line(5, put("/d/a", 5)))
+    assert summarize(change) == (5, "/d/a")
 
 
 def test_progress_notification_advances_an_idle_watch(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     watch.next()
-    response = begin(gateway)
+    response = open_stream(gateway)
     assert watch.revision == 4
-    response.piece(line(900))
+    response.send_chunk(line(900))
     assert watch.revision == 900
     response.end(ConnectionLost())
     gateway.clock.advance(0.05)
@@ -178,15 +180,15 @@ def test_progress_notification_advances_an_idle_watch(gateway):
 def test_watch_delivers_relisted_after_a_compaction(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
-    response = begin(gateway, 2000)
-    response.piece(line(0, canceled=True, compact_revision="1500"))
+    response = open_stream(gateway, 2000)
+    response.send_chunk(line(0, canceled=True, compact_revision="1500"))
     assert response.dropped, "both servers leave the connection open"
     assert (gateway.methods[-1], gateway.message["limit"]) == ("kv/range", 1000)
     gateway.respond(2000, kvs=[kv("/d/a")], more=True)
     gateway.refuse(400, 11, "etcdserver: mvcc: required revision has been compacted")
     gateway.clock.advance(0.05)
     assert created(gateway)["start_revision"] == 5
-    begin(gateway).piece(line(0, canceled=True, compact_revision="2010"))
+    open_stream(gateway).send_chunk(line(0, canceled=True, compact_revision="2010"))
     gateway.respond(2020, kvs=[kv("/d/a")], more=True)
     gateway.respond(2025, kvs=[kv("/d/b")])
     relisted = result(change)
@@ -200,7 +202,9 @@ def test_watch_delivers_relisted_after_a_compaction(gateway):
 
 def test_compaction_is_an_error_when_relist_is_disabled(gateway):
     change = gateway.client().watch(KEYS, after=4, relist=False).next()
-    begin(gateway, 2000).piece(line(0, canceled=True, compact_revision="1500"))
+    open_stream(gateway, 2000).send_chunk(
+        line(0, canceled=True, compact_revision="1500")
+    )
     with pytest.raises(Compacted):
         result(change)
 
@@ -210,8 +214,8 @@ def test_watch_canceled_by_the_server_raises_its_reason(gateway):
     text = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
     for _ in range(2):
         change = watch.next()
-        response = gateway.last.begin()
-        response.piece(line(9, created=True, canceled=True, cancel_reason=text))
+        response = gateway.last.send_headers()
+        response.send_chunk(line(9, created=True, canceled=True, cancel_reason=text))
         with pytest.raises(PermissionDenied):
             result(change)
         assert response.dropped
@@ -232,8 +236,8 @@ def test_a_refused_token_is_renewed_once(gateway, text):
         assert gateway.methods[-1] == "auth/authenticate"
         gateway.respond(token=token)
         assert gateway.last.headers["Authorization"] == token
-        assert waiting(change)
-        gateway.last.begin().piece(
+        assert is_pending(change)
+        gateway.last.send_headers().send_chunk(
             line(9, created=True, canceled=True, cancel_reason=text)
         )
     with pytest.raises(RequestRejected, match=r"invalid auth token|permission denied"):
@@ -247,12 +251,12 @@ def test_watch_resumes_from_its_last_revision_after_token_expiry(gateway):
     gateway.respond(token="t.0")
     for revision in (5, 6, 7):
         assert created(gateway)["start_revision"] == revision
-        response = begin(gateway)
-        response.piece(line(revision, put("/d/a", revision)))
-        assert told(change) == (revision, "/d/a")
+        response = open_stream(gateway)
+        response.send_chunk(line(revision, put("/d/a", revision)))
+        assert summarize(change) == (revision, "/d/a")
         change = watch.next()
         text = "etcdserver: revision of auth store is old"
-        response.piece(line(revision, canceled=True, cancel_reason=text))
+        response.send_chunk(line(revision, canceled=True, cancel_reason=text))
         assert gateway.methods[-1] == "auth/authenticate"
         gateway.respond(token=f"t.{revision}")
         gateway.clock.advance(0.05)
@@ -262,35 +266,35 @@ def test_watch_resumes_from_its_last_revision_after_token_expiry(gateway):
 def test_error_is_raised_once_after_the_buffered_changes(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
-    response = begin(gateway)
-    response.piece(line(7, *(put("/d/a", revision) for revision in (5, 6, 7))))
+    response = open_stream(gateway)
+    response.send_chunk(line(7, *(put("/d/a", revision) for revision in (5, 6, 7))))
     text = "etcdserver: permission denied"
-    response.piece(line(7, canceled=True, cancel_reason=text))
-    assert [told(each) for each in (change, watch.next(), watch.next())] == [
+    response.send_chunk(line(7, canceled=True, cancel_reason=text))
+    assert [summarize(each) for each in (change, watch.next(), watch.next())] == [
         (revision, "/d/a") for revision in (5, 6, 7)
     ]
-    assert len(gateway.asked) == 1
+    assert len(gateway.requests) == 1
     with pytest.raises(PermissionDenied):
         result(watch.next())
     change = watch.next()
-    begin(gateway).piece(line(8, put("/d/a", 8)))
-    assert told(change) == (8, "/d/a")
+    open_stream(gateway).send_chunk(line(8, put("/d/a", 8)))
+    assert summarize(change) == (8, "/d/a")
 
 
 def test_error_response_with_a_stalled_body_times_out(gateway):
     change = gateway.client(A).watch(KEYS, after=4).next()
-    gateway.last.begin(400)
+    gateway.last.send_headers(400)
     gateway.clock.advance(10)
     gateway.clock.advance(1)
-    assert [gateway.methods, waiting(change)] == [["watch"] * 2, True]
+    assert [gateway.methods, is_pending(change)] == [["watch"] * 2, True]
 
 
 def test_closing_a_paused_watch_resumes_reading_to_disconnect(gateway):
     """A TLS shutdown has to read the member's close_notify."""
     watch = gateway.client(limits=Limits(changes_max=1)).watch(KEYS, after=4)
     watch.next()
-    response = begin(gateway)
-    response.piece(line(9, put("/d/a", 5), put("/d/a", 6)))
+    response = open_stream(gateway)
+    response.send_chunk(line(9, put("/d/a", 5), put("/d/a", 6)))
     assert response.paused
     watch.close()
     assert response.dropped
@@ -303,7 +307,7 @@ def test_closing_a_paused_watch_resumes_reading_to_disconnect(gateway):
 def test_malformed_stream_raises_bad_response(gateway, piece):
     client = gateway.client(limits=Limits(body_bytes_max=90))
     change = client.watch(KEYS, after=4).next()
-    gateway.last.begin().piece(piece)
+    gateway.last.send_headers().send_chunk(piece)
     with pytest.raises(BadResponse):
         result(change)
 
@@ -312,29 +316,29 @@ def test_idle_watches_fail_over_from_an_unhealthy_member(gateway):
     """All watches on one member share a single probe."""
     client = gateway.client(limits=Limits(watch_idle_seconds=30))
     changes = [client.watch(KEYS, after=4).next() for _ in range(3)]
-    for request in gateway.asked:
-        request.begin()
+    for request in gateway.requests:
+        request.send_headers()
     gateway.clock.advance(30)
-    assert [each.target for each in gateway.asked[3:]] == ["/health?exclude=NOSPACE"]
-    gateway.last.answer(200, {"health": "true"})
+    assert [each.target for each in gateway.requests[3:]] == ["/health?exclude=NOSPACE"]
+    gateway.last.reply_with(200, {"health": "true"})
     gateway.clock.advance(30)
-    assert [each.target for each in gateway.asked[4:]] == ["/health?exclude=NOSPACE"]
-    gateway.last.answer(503, {"health": "false"})
+    assert [each.target for each in gateway.requests[4:]] == ["/health?exclude=NOSPACE"]
+    gateway.last.reply_with(503, {"health": "false"})
     gateway.clock.advance(0.05)
     assert gateway.endpoints[5:] == [B] * 3
     assert gateway.methods[5:] == ["watch"] * 3
-    assert all(map(waiting, changes))
+    assert all(map(is_pending, changes))
 
 
 def test_idle_stream_is_reopened_periodically(gateway):
     """The server may have dropped the connection without the client noticing."""
     client = gateway.client(A, limits=Limits(watch_idle_seconds=30))
     client.watch(KEYS, after=4).next()
-    response = begin(gateway)
+    response = open_stream(gateway)
     for _ in range(25):
         assert not response.dropped
         gateway.clock.advance(30)
-        gateway.last.answer(200, {"health": "true"})
+        gateway.last.reply_with(200, {"health": "true"})
     assert response.dropped
     gateway.clock.advance(0.05)
     assert gateway.methods[-1] == "watch"
@@ -344,28 +348,28 @@ def test_slow_consumer_pauses_the_stream(gateway):
     client = gateway.client(limits=Limits(changes_max=4, watch_idle_seconds=30))
     watch = client.watch(KEYS, after=0)
     first = watch.next()
-    response = begin(gateway)
+    response = open_stream(gateway)
     for revision in range(1, 6):
         assert not response.paused
-        response.piece(line(revision, put("/d/a", revision)))
+        response.send_chunk(line(revision, put("/d/a", revision)))
     assert response.paused
-    assert told(first) == (1, "/d/a")
-    assert (watch.revision, told(watch.next())) == (1, (2, "/d/a"))
+    assert summarize(first) == (1, "/d/a")
+    assert (watch.revision, summarize(watch.next())) == (1, (2, "/d/a"))
     assert response.paused
-    assert told(watch.next()) == (3, "/d/a")
+    assert summarize(watch.next()) == (3, "/d/a")
     assert not response.paused
 
 
 def test_watch_does_not_reconnect_while_its_buffer_is_full(gateway):
     watch = gateway.client(limits=Limits(changes_max=1)).watch(KEYS, after=0)
     watch.next()
-    response = begin(gateway)
-    response.piece(line(2, put("/d/a", 1), put("/d/a", 2)))
+    response = open_stream(gateway)
+    response.send_chunk(line(2, put("/d/a", 1), put("/d/a", 2)))
     response.end(ConnectionLost())
     for _ in range(10):
         gateway.clock.advance(5)
-    assert len(gateway.asked) == 1
-    assert told(watch.next()) == (2, "/d/a")
+    assert len(gateway.requests) == 1
+    assert summarize(watch.next()) == (2, "/d/a")
     gateway.clock.advance(5)
     assert created(gateway)["start_revision"] == 3
 
@@ -377,27 +381,29 @@ def test_watch_reports_when_it_was_last_up_to_date(gateway):
 
     def probe():
         clock.advance(30)
-        gateway.last.answer(200, {"health": "true"})
+        gateway.last.reply_with(200, {"health": "true"})
 
     watch.next()
-    response = begin(gateway, 9)  # revisions 5 to 9 may still be pending
+    response = open_stream(gateway, 9)  # revisions 5 to 9 may still be pending
     probe()
     assert watch.current_seconds is None
     probe()
     assert watch.current_seconds == 60
-    response.piece(line(12, put("/d/a", 10)))  # more events may follow
+    response.send_chunk(line(12, put("/d/a", 10)))  # more events may follow
     probe()
     assert watch.current_seconds == 60
     watch.next()
-    response.piece(line(12, put("/d/a", 12)))
+    response.send_chunk(line(12, put("/d/a", 12)))
     probe()
     assert watch.current_seconds == 120
-    response.piece(line(13, put("/d/a", 13)))  # not consumed by the application yet
+    response.send_chunk(
+        line(13, put("/d/a", 13))
+    )  # not consumed by the application yet
     probe()
     assert (watch.revision, watch.current_seconds) == (12, 120)
     result(watch.next())
     change = watch.next()
-    response.piece(line(0, canceled=True, compact_revision="1500"))
+    response.send_chunk(line(0, canceled=True, compact_revision="1500"))
     gateway.respond(2000)
     assert watch.current_seconds == 150
     assert result(change).unwatched_seconds == 30
@@ -407,7 +413,7 @@ def test_closed_watch_leaves_no_connection_or_timer(gateway):
     client = gateway.client()
     watch = client.watch(KEYS, after=4)
     change = watch.next()
-    response = begin(gateway)
+    response = open_stream(gateway)
     watch.close()
     with pytest.raises(Closed):
         result(change)
@@ -419,14 +425,14 @@ def test_closed_watch_leaves_no_connection_or_timer(gateway):
 
 def test_closing_the_client_closes_its_watches(gateway):
     client = gateway.client()
-    heard = []
-    listening = client.watch(KEYS, after=4).each(heard.append)
-    response = begin(gateway)
-    response.piece(line(5, put("/d/a", 5)))
-    assert waiting(listening)
+    received = []
+    listening = client.watch(KEYS, after=4).each(received.append)
+    response = open_stream(gateway)
+    response.send_chunk(line(5, put("/d/a", 5)))
+    assert is_pending(listening)
     client.close()
     assert result(listening) is None
-    assert [each.revision for each in heard] == [5]
+    assert [each.revision for each in received] == [5]
     assert response.dropped
     assert not gateway.clock.getDelayedCalls()
 

@@ -13,12 +13,12 @@ from kvd.testing import InMemoryMember, LeftoverWarning
 
 def leftovers(member):
     """Close the member, and return the messages of its leftover warnings."""
-    with warnings.catch_warnings(record=True) as told:
+    with warnings.catch_warnings(record=True) as reported:
         warnings.simplefilter("always")
         member.close()
-    assert {each.category for each in told} <= {LeftoverWarning}
-    assert all(each.filename == __file__ for each in told)
-    return [str(each.message) for each in told]
+    assert {each.category for each in reported} <= {LeftoverWarning}
+    assert all(each.filename == __file__ for each in reported)
+    return [str(each.message) for each in reported]
 
 
 def test_a_program_that_closes_everything_leaves_no_warning():
@@ -49,8 +49,8 @@ def test_open_watch_causes_a_leftover_warning():
     watch.each(lambda _: None)
     member.settle()
 
-    (told,) = leftovers(member)
-    assert told.startswith("watches that were not closed: GET /v2/keys/a?wait=true")
+    (reported,) = leftovers(member)
+    assert reported.startswith("watches that were not closed: GET /v2/keys/a?wait=true")
 
 
 def test_unclosed_client_causes_a_leftover_warning():
@@ -58,8 +58,8 @@ def test_unclosed_client_causes_a_leftover_warning():
     client = Client(member.reactor, [member.url])
     member.result_of(client.set("/a", "1"))
 
-    told = leftovers(member)
-    assert told[0] == ("client connections that were not closed: to 10.0.0.1:2379")
+    reported = leftovers(member)
+    assert reported[0] == ("client connections that were not closed: to 10.0.0.1:2379")
 
 
 def test_pending_timer_is_named_in_a_leftover_warning():
@@ -67,10 +67,10 @@ def test_pending_timer_is_named_in_a_leftover_warning():
     for _ in range(7):
         member.reactor.callLater(5, leftovers, member)
 
-    (told,) = leftovers(member)
-    assert told.startswith("timers that were not canceled: ")
-    assert f"{__name__}.leftovers in 5 s" in told
-    assert told.endswith("and 2 more")
+    (reported,) = leftovers(member)
+    assert reported.startswith("timers that were not canceled: ")
+    assert f"{__name__}.leftovers in 5 s" in reported
+    assert reported.endswith("and 2 more")
 
 
 def test_open_port_causes_a_leftover_warning():

@@ -35,11 +35,11 @@ from kvd.testing import InMemoryCluster
 from kvd.testing.pipes import IN_FLIGHT_BYTES_MAX
 
 
-class Talker(Protocol):
+class RecordingProtocol(Protocol):
     """A protocol that records the received data and the reason for disconnection."""
 
     def __init__(self):
-        self.heard = b""
+        self.received = b""
         self.ended = None
         self.made = Deferred()
 
@@ -47,41 +47,41 @@ class Talker(Protocol):
         self.made.callback(self)
 
     def dataReceived(self, data):
-        self.heard += data
+        self.received += data
 
     def connectionLost(self, reason):
         self.ended = reason.type
 
 
 @implementer(IHalfCloseableProtocol)
-class Listener(Talker):
+class HalfCloseableProtocol(RecordingProtocol):
     """A half-closeable protocol that records which directions have closed."""
 
-    said_all = heard_all = False
+    write_closed = read_closed = False
 
     def readConnectionLost(self):
-        self.heard_all = True
+        self.read_closed = True
 
     def writeConnectionLost(self):
-        self.said_all = True
+        self.write_closed = True
 
 
-class Ends:
+class ConnectionPair:
     """Both ends of a connection."""
 
-    def __init__(self, member, kind=Talker):
+    def __init__(self, member, kind=RecordingProtocol):
         self.server, self.client = kind(), kind()
         self.port = member.reactor.listenTCP(
             0, Factory.forProtocol(lambda: self.server)
         )
-        self.factory = Connecting(self.client)
+        self.factory = RecordingFactory(self.client)
         self.connector = member.reactor.connectTCP(
             "localhost", self.port.getHost().port, self.factory
         )
         member.settle()
 
 
-class Connecting(ClientFactory):
+class RecordingFactory(ClientFactory):
     noisy = False
 
     def __init__(self, protocol):
@@ -97,7 +97,7 @@ class Connecting(ClientFactory):
 
 @pytest.fixture
 def ends(member):
-    ends = Ends(member)
+    ends = ConnectionPair(member)
     yield ends
     for each in (ends.client, ends.server):
         each.transport.loseConnection()
@@ -110,7 +110,7 @@ def test_data_flows_in_both_directions(member, ends):
     ends.client.transport.write(b"")
     member.settle()
 
-    assert (ends.server.heard, ends.client.heard) == (b"ping", b"pong")
+    assert (ends.server.received, ends.client.received) == (b"ping", b"pong")
     peer, host = ends.server.transport.getPeer(), ends.client.transport.getHost()
     assert peer == host
     assert ends.client.transport.getPeer() == ends.server.transport.getHost()
@@ -126,7 +126,7 @@ def test_data_written_before_a_close_arrives(member, ends):
     ends.client.transport.write(b"nobody hears this")
     member.settle()
 
-    assert ends.server.heard == b"bye"
+    assert ends.server.received == b"bye"
     assert ends.server.ended is ends.client.ended is error.ConnectionDone
     assert ends.factory.lost is error.ConnectionDone
 
@@ -147,14 +147,14 @@ def test_the_connector_disconnects(member, ends):
 
 
 def test_paused_port_queues_connections_until_resumed(member):
-    servers = [Talker(), Talker()]
+    servers = [RecordingProtocol(), RecordingProtocol()]
     waiting = iter(servers)
     port = member.reactor.listenTCP(0, Factory.forProtocol(lambda: next(waiting)))
     port.stopReading()
-    clients = [Talker(), Talker()]
+    clients = [RecordingProtocol(), RecordingProtocol()]
     for client in clients:
         where = "localhost", port.getHost().port
-        member.reactor.connectTCP(*where, Connecting(client))
+        member.reactor.connectTCP(*where, RecordingFactory(client))
     member.settle()
     clients[0].transport.abortConnection()
     clients[1].transport.write(b"early")
@@ -162,7 +162,7 @@ def test_paused_port_queues_connections_until_resumed(member):
     port.startReading()
     member.settle()
 
-    assert [each.heard for each in servers] == [b"early", b""]
+    assert [each.received for each in servers] == [b"early", b""]
     assert clients[0].ended is error.ConnectionAborted
     clients[1].transport.loseConnection()
     port.stopListening()
@@ -170,20 +170,20 @@ def test_paused_port_queues_connections_until_resumed(member):
 
 
 def test_connection_can_be_half_closed(member):
-    ends = Ends(member, Listener)
+    ends = ConnectionPair(member, HalfCloseableProtocol)
     ends.client.transport.write(b"question")
     ends.client.transport.loseWriteConnection()
     ends.client.transport.loseWriteConnection()
     member.settle()
-    assert ends.client.said_all
-    assert ends.server.heard_all
+    assert ends.client.write_closed
+    assert ends.server.read_closed
     assert ends.client.ended is ends.server.ended is None
 
     ends.server.transport.write(b"answer")
     ends.server.transport.loseWriteConnection()
     member.settle()
 
-    assert ends.client.heard == b"answer"
+    assert ends.client.received == b"answer"
     assert ends.client.ended is ends.server.ended is error.ConnectionDone
     ends.port.stopListening()
 
@@ -193,7 +193,7 @@ def test_writing_to_a_closed_peer_closes_the_connection(member, ends):
     ends.server.transport.write(b"too late")
     member.settle()
 
-    assert ends.client.heard == b""
+    assert ends.client.received == b""
     assert ends.server.ended in {error.ConnectionDone, error.ConnectionLost}
 
 
@@ -204,7 +204,7 @@ def test_paused_reader_pauses_a_push_producer(member, ends):
     producer.resumeProducing()
     member.settle()
     assert producer.paused
-    assert ends.client.heard == b""
+    assert ends.client.received == b""
     assert IN_FLIGHT_BYTES_MAX < producer.made < 2 * IN_FLIGHT_BYTES_MAX
 
     ends.client.transport.resumeProducing()
@@ -214,7 +214,7 @@ def test_paused_reader_pauses_a_push_producer(member, ends):
     ends.server.transport.loseConnection()  # the close waits for the producer
     ends.server.transport.unregisterProducer()
     member.settle()
-    assert len(ends.client.heard) == producer.made
+    assert len(ends.client.received) == producer.made
     assert ends.client.ended is error.ConnectionDone
 
 
@@ -260,7 +260,7 @@ class Greeting(Resource):
         return b"hello " + request.getClientAddress().host.encode()
 
 
-class Pulled:
+class PullProducer:
     """A pull producer that writes one chunk each time it is resumed."""
 
     def __init__(self, transport, pieces):
@@ -280,14 +280,14 @@ class Pulled:
 
 def test_pull_producer_is_limited_by_the_reader(member, ends):
     ends.client.transport.pauseProducing()
-    pulled = Pulled(ends.server.transport, 300)
+    pulled = PullProducer(ends.server.transport, 300)
     ends.server.transport.registerProducer(pulled, False)
     member.settle()
     assert 100 < pulled.left < 300
 
     ends.client.transport.resumeProducing()
     member.settle()
-    assert len(ends.client.heard) == 300 * 1024
+    assert len(ends.client.received) == 300 * 1024
 
 
 def test_in_memory_web_server_is_reachable_with_treq(member):
@@ -337,7 +337,7 @@ def test_reactor_provides_the_twisted_interfaces(member, ends):
 
 
 def test_twisted_string_endpoints_work_in_memory(member):
-    server, client = Talker(), Talker()
+    server, client = RecordingProtocol(), RecordingProtocol()
 
     async def connect():
         listening = serverFromString(member.reactor, "tcp:7000")
@@ -350,7 +350,7 @@ def test_twisted_string_endpoints_work_in_memory(member):
 
     member.result_of(connect())
     member.settle()
-    assert server.heard == b"hello"
+    assert server.received == b"hello"
 
 
 def test_cluster_uses_no_sockets_or_threads(monkeypatch):
@@ -368,7 +368,7 @@ def test_cluster_uses_no_sockets_or_threads(monkeypatch):
 
 def test_port_without_a_listener_refuses_connections(member):
     for host, port in (("localhost", 1), ("m1", 1), ("10.9.9.9", 1)):
-        factory = Connecting(Talker())
+        factory = RecordingFactory(RecordingProtocol())
         member.reactor.connectTCP(host, port, factory)
         member.settle()
         assert factory.failed is error.ConnectionRefusedError
@@ -395,8 +395,8 @@ def test_a_connection_without_a_protocol_is_closed(member):
             return None
 
     port = member.reactor.listenTCP(0, Closed())
-    talker = Talker()
-    factory = Connecting(talker)
+    talker = RecordingProtocol()
+    factory = RecordingFactory(talker)
     member.reactor.connectTCP("localhost", port.getHost().port, factory)
     member.settle()
 
@@ -406,7 +406,7 @@ def test_a_connection_without_a_protocol_is_closed(member):
 
 def test_connection_attempt_times_out(member):
     member.isolate(clients=True)
-    factory = Connecting(Talker())
+    factory = RecordingFactory(RecordingProtocol())
     member.reactor.connectTCP("m1", 2379, factory, timeout=3)
     member.advance(3.1)
 
@@ -418,7 +418,7 @@ def test_connection_attempt_times_out(member):
 
 def test_connection_attempt_can_be_canceled(member):
     member.isolate(clients=True)
-    factory = Connecting(Talker())
+    factory = RecordingFactory(RecordingProtocol())
     member.reactor.connectTCP("m1", 2379, factory).disconnect()
 
     assert factory.failed is error.UserError

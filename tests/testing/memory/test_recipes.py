@@ -277,23 +277,23 @@ def test_service_discovery_and_balancing_work_in_memory(cluster, connect):
     agent = ServiceAgent(registry, Agent(reactor, pool=pool))
     http = treq.client.HTTPClient(agent)
 
-    async def ask():
+    async def fetch():
         response = await http.get("service://web/")
         return await response.text()
 
-    def asked():
-        return {cluster.result_of(ask()) for _ in range(4)}
+    def responding_instances():
+        return {cluster.result_of(fetch()) for _ in range(4)}
 
-    assert asked() == {"one", "two"}
+    assert responding_instances() == {"one", "two"}
     near.isolate(members=False, clients=True)
     cluster.advance(15)
     assert not registered["one"].is_registered
-    assert asked() == {"two"}
+    assert responding_instances() == {"two"}
 
     near.heal()
     cluster.result_of(registered["one"].when_registered())
     cluster.settle()
-    assert asked() == {"one", "two"}
+    assert responding_instances() == {"one", "two"}
 
     agent.close()
     for name, port in ports.items():

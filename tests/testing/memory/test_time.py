@@ -23,9 +23,9 @@ def test_members_are_serving_as_soon_as_they_are_created():
 
 def test_virtual_time_does_not_pass_by_itself(member):
     before = member.seconds
-    asked = member.client().get("/")
+    pending = member.client().get("/")
 
-    assert not asked.called
+    assert not pending.called
     assert member.seconds == before
 
 
@@ -54,11 +54,11 @@ def test_watchers_see_the_expiry_before_advance_returns(cluster):
 
 def test_settle_completes_in_flight_requests_within_milliseconds(cluster):
     before = cluster.seconds
-    asked = cluster.client().set("/a", "1")
+    pending = cluster.client().set("/a", "1")
 
     cluster.settle()
 
-    assert asked.result.node.value == "1"
+    assert pending.result.node.value == "1"
     assert len({each.etcd_index for each in cluster.members}) == 1
     assert cluster.seconds - before < 0.1
 
@@ -156,10 +156,10 @@ def test_wait_timeout_lists_the_requests_in_flight(cluster):
         await watch.start()
         return await watch.next()
 
-    with pytest.raises(WaitTimeout) as told:
+    with pytest.raises(WaitTimeout) as observed:
         cluster.result_of(work(), seconds=5)
 
-    text = str(told.value)
+    text = str(observed.value)
     assert "5 s of virtual time" in text
     assert "work (line" in text
     assert "GET /v2/keys/never?wait=true" in text
@@ -175,13 +175,13 @@ def test_wait_timeout_lists_the_active_faults(cluster):
     others = [each for each in cluster.members if each is not leader]
     others[0].pause()
     others[1].isolate(clients=True)
-    asked = cluster.client(others[1]).get("/")
-    asked.addErrback(lambda failure: failure.trap(CancelledError))
+    pending = cluster.client(others[1]).get("/")
+    pending.addErrback(lambda failure: failure.trap(CancelledError))
 
-    with pytest.raises(WaitTimeout) as told:
+    with pytest.raises(WaitTimeout) as observed:
         cluster.result_of(Deferred(), seconds=1)
 
-    text = str(told.value)
+    text = str(observed.value)
     assert "the result of a Deferred" in text
     assert "leader: none" in text
     assert f"{leader.name} is down" in text
@@ -193,7 +193,7 @@ def test_wait_timeout_lists_the_active_faults(cluster):
     assert cut in text
     assert f"1 packets between the clients and {others[1].name}" in text
     assert "fail 2 x GET /v2/keys/k" in text
-    asked.cancel()
+    pending.cancel()
 
 
 def test_wait_timeout_lists_the_pending_timers(member):
@@ -238,21 +238,21 @@ def test_advance_cannot_be_called_reentrantly(member):
         member.advance(1)
 
 
-def course(seed):
+def run_scenario(seed):
     """Run a short scenario, and return its observable times and results."""
     with InMemoryCluster(seed=seed) as cluster:
-        told = [cluster.seconds, cluster.leader.name]
+        observed = [cluster.seconds, cluster.leader.name]
         client = cluster.client()
         cluster.result_of(client.set("/a", "1"))
         cluster.drop_leader()
         cluster.wait_for_leader()
         answer = cluster.result_of(client.set("/b", "2"))
-        return [*told, cluster.seconds, cluster.leader.name, answer]
+        return [*observed, cluster.seconds, cluster.leader.name, answer]
 
 
 def test_same_seed_gives_the_same_results():
-    assert course(7) == course(7)
-    assert course(7) != course(8)
+    assert run_scenario(7) == run_scenario(7)
+    assert run_scenario(7) != run_scenario(8)
 
 
 @pytest.mark.parametrize("members", [0, 10])

@@ -5,14 +5,14 @@ from __future__ import annotations
 from base64 import b64encode
 
 
-def ask(cluster, method, body, *, member=0):
+def call_v3(cluster, method, body, *, member=0):
     """Call a v3 method through the JSON gateway, and return the decoded response."""
 
-    async def asked():
+    async def send():
         url = f"{cluster.endpoints[member]}/v3/{method}"
         return await (await cluster.http.post(url, json=body)).json()
 
-    return cluster.result_of(asked())
+    return cluster.result_of(send())
 
 
 def encoded(text):
@@ -20,31 +20,31 @@ def encoded(text):
 
 
 def test_a_key_lives_as_long_as_its_lease(cluster):
-    lease = ask(cluster, "lease/grant", {"TTL": 10})["ID"]
+    lease = call_v3(cluster, "lease/grant", {"TTL": 10})["ID"]
     key = {"key": encoded("/services/web")}
-    ask(cluster, "kv/put", {**key, "value": encoded("here"), "lease": lease})
-    assert ask(cluster, "kv/range", key, member=1)["count"] == "1"
+    call_v3(cluster, "kv/put", {**key, "value": encoded("here"), "lease": lease})
+    assert call_v3(cluster, "kv/range", key, member=1)["count"] == "1"
 
     cluster.advance(5)
-    assert ask(cluster, "lease/keepalive", {"ID": lease})["result"]["TTL"] == "10"
+    assert call_v3(cluster, "lease/keepalive", {"ID": lease})["result"]["TTL"] == "10"
     cluster.advance(8)
-    assert ask(cluster, "kv/range", key)["count"] == "1"
+    assert call_v3(cluster, "kv/range", key)["count"] == "1"
 
     cluster.advance(5)
-    assert "count" not in ask(cluster, "kv/range", key)
+    assert "count" not in call_v3(cluster, "kv/range", key)
 
 
 def test_restarted_member_serves_v3_requests_again(member):
     key = {"key": encoded("k")}
-    ask(member, "kv/put", {**key, "value": encoded("v")})
+    call_v3(member, "kv/put", {**key, "value": encoded("v")})
 
     member.restart()
-    assert ask(member, "kv/range", key)["kvs"][0]["value"] == encoded("v")
+    assert call_v3(member, "kv/range", key)["kvs"][0]["value"] == encoded("v")
     member.stop()
     member.start()
     member.wait_until_serving()
 
-    assert ask(member, "kv/range", key)["count"] == "1"
+    assert call_v3(member, "kv/range", key)["count"] == "1"
 
 
 def test_a_lease_and_a_watch_outlive_the_leader(cluster):
