@@ -261,8 +261,8 @@ class Components:
             is_removed=lambda member_id: member_id in cluster.removed,
             is_removal_established=lambda: self.raft.is_established,
             directory_ids=DirectoryIds(
-                founders=self.folder.initial_members,
-                begun=True,
+                initial_members=self.folder.initial_members,
+                has_started=True,
                 own_id=settings.member_id,
                 cluster=cluster,
             ),

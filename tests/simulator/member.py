@@ -223,7 +223,7 @@ class CheckedRun(Run):
             member_id_of=member_id_at,
             feature_level_max=self.machine.feature_level_max,
         )
-        begun = await self._beginning.begin(opened, read_seconds=0.0)
+        begun = await self._beginning.run(opened, read_seconds=0.0)
         self.known_at_join = {record.member_id for record in begun[1].remotes}
         self._folder = await self._read_folder()
         self.directory_id = self._folder.directory_id
@@ -245,8 +245,8 @@ class CheckedRun(Run):
             identity.member_id, identity.cluster_id, self.directory_id
         )
         self._directories = DirectoryIds(
-            founders=self._folder.initial_members,
-            begun=True,
+            initial_members=self._folder.initial_members,
+            has_started=True,
             own_id=identity.member_id,
             cluster=self.cluster,
         )

@@ -60,8 +60,8 @@ class BootstrapTransport:
         self._clock = clock
         self._urls = urls
         self._directory_ids = DirectoryIds(
-            founders=founders,
-            begun=False,
+            initial_members=founders,
+            has_started=False,
             own_id=identity.member_id,
             cluster=ClusterMachine(),
         )

@@ -266,7 +266,9 @@ class InboundConnection(MessageConnection):
             ids = encode_initial_members(state.initial_members.directory_ids)
             # Older releases take any response with ``initial_members`` to mean that bootstrap
             # is done.
-            bootstrap_fields = {"founders": ids} if state.begun else {"known": ids}
+            bootstrap_fields = (
+                {"founders": ids} if state.has_started else {"known": ids}
+            )
             bootstrap_fields["level"] = state.initial_members.feature_level
         return {
             "version": version,

@@ -281,7 +281,7 @@ class PeerListener:
         Return this member's bootstrap progress, for an initial member that polls it.
         """
         return BootstrapState(
-            self._directory_ids.initial_members, self._directory_ids.begun
+            self._directory_ids.initial_members, self._directory_ids.has_started
         )
 
     def facts(self) -> bytes:

@@ -85,7 +85,7 @@ class OutboundConnection(MessageConnection):
         self._expected = expected
         self._expected_directory_id = expected_directory_id
         self.directory_id = 0
-        self.bootstrap_state = BootstrapState(InitialMembers({}), begun=False)
+        self.bootstrap_state = BootstrapState(InitialMembers({}), has_started=False)
         self.purpose = purpose
         self._ping_outstanding = False
         self.handshake: Deferred[OutboundConnection] = Deferred(
@@ -161,7 +161,9 @@ class OutboundConnection(MessageConnection):
         founders = InitialMembers(
             ids or {self._expected: values["folder"] or 0}, values["level"] or FIRST
         )
-        self.bootstrap_state = BootstrapState(founders, begun=bool(values["founders"]))
+        self.bootstrap_state = BootstrapState(
+            founders, has_started=bool(values["founders"])
+        )
         return None
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:

@@ -91,7 +91,7 @@ class BootstrapAgreement:
             unreachable: dict[int, str] = {}
             states = await self._query_all_peers(unreachable)
             for state in states.values():
-                if state.begun:
+                if state.has_started:
                     await self._persist(state.initial_members)
                     return state.initial_members
             if not unreachable and all(

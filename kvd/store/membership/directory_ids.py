@@ -37,11 +37,11 @@ class BootstrapState:
     The answer of a founder to another one.
 
     :ivar initial_members: the founders that it knows, at first itself alone.
-    :ivar begun: true if it takes part in the cluster already.
+    :ivar has_started: true if it takes part in the cluster already.
     """
 
     initial_members: InitialMembers
-    begun: bool
+    has_started: bool
 
 
 class DirectoryIds:
@@ -49,7 +49,7 @@ class DirectoryIds:
     The folder ids of the members, as far as this member knows them.
 
     :ivar initial_members: the founders of the cluster, or of the one that is to be founded.
-    :ivar begun: true if this member takes part in the cluster, or is about to.
+    :ivar has_started: true if this member takes part in the cluster, or is about to.
     :param own_id: id of this member.
     :param cluster: the members, as of the applied log.
     """
@@ -57,13 +57,13 @@ class DirectoryIds:
     def __init__(
         self,
         *,
-        founders: InitialMembers,
-        begun: bool,
+        initial_members: InitialMembers,
+        has_started: bool,
         own_id: int,
         cluster: ClusterMachine,
     ) -> None:
-        self.initial_members = founders
-        self.begun = begun
+        self.initial_members = initial_members
+        self.has_started = has_started
         self._own_id = own_id
         self._cluster = cluster
 
@@ -94,7 +94,7 @@ class DirectoryIds:
         After this member has begun, only a founder may that still has the data folder of the
         founding, and has not taken part since.
         """
-        if not self.begun:
+        if not self.has_started:
             return True
         record = self._cluster.member(member_id)
         has_run = record is not None and bool(record.client_urls)

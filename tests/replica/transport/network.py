@@ -358,8 +358,8 @@ class Member:
             is_removed=self.removed_ids.__contains__,
             is_removal_established=lambda: self.is_removal_established,
             directory_ids=DirectoryIds(
-                founders=InitialMembers(self.initial_members, FEATURE_LEVEL),
-                begun=True,
+                initial_members=InitialMembers(self.initial_members, FEATURE_LEVEL),
+                has_started=True,
                 own_id=member_id,
                 cluster=self._cluster,
             ),

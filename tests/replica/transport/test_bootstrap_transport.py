@@ -26,7 +26,8 @@ def url_of(member_id):
 def state_without_peers(member_id, level=4):
     """The answer of a founder before it has heard of all others."""
     return BootstrapState(
-        InitialMembers({member_id: directory_id_of(member_id)}, level), begun=False
+        InitialMembers({member_id: directory_id_of(member_id)}, level),
+        has_started=False,
     )
 
 
@@ -74,7 +75,9 @@ def test_two_founders_without_data_tell_each_other_what_they_know():
     assert result_of(world, two.query_state(1)) == state_without_peers(1)
     known = InitialMembers({1: 0xF7, 2: UNKNOWN}, 3)
     one.announce(known)
-    assert result_of(world, two.query_state(1)) == BootstrapState(known, begun=False)
+    assert result_of(world, two.query_state(1)) == BootstrapState(
+        known, has_started=False
+    )
 
 
 def test_a_founder_is_asked_with_the_folder_that_it_told_last():
@@ -82,12 +85,14 @@ def test_a_founder_is_asked_with_the_folder_that_it_told_last():
     one = bootstrapping_member(world, 1)
     assert isinstance(result_of(world, one.query_state(2)), DataLost)
     one.announce(InitialMembers({1: 0xF7, 2: directory_id_of(2)}, 4))
-    assert result_of(world, one.query_state(2)).begun
+    assert result_of(world, one.query_state(2)).has_started
 
 
 def test_a_founder_that_has_begun_tells_the_founders():
     world, _ = begun()
-    state = BootstrapState(InitialMembers(INITIAL_MEMBERS, FEATURE_LEVEL), begun=True)
+    state = BootstrapState(
+        InitialMembers(INITIAL_MEMBERS, FEATURE_LEVEL), has_started=True
+    )
     assert result_of(world, bootstrapping_member(world, 1).query_state(2)) == state
 
 
@@ -109,7 +114,7 @@ def test_a_founder_of_an_older_release_says_its_folder_alone(monkeypatch):
         world, bootstrapping_member(world, 1).query_state(2)
     ) == state_without_peers(2, level=1)
     world, _ = begun()
-    state = BootstrapState(InitialMembers(INITIAL_MEMBERS, 1), begun=True)
+    state = BootstrapState(InitialMembers(INITIAL_MEMBERS, 1), has_started=True)
     assert result_of(world, bootstrapping_member(world, 1).query_state(2)) == state
 
 

@@ -28,7 +28,9 @@ QUERIES_MAX = 100
 
 def state_with_only_self(member_id, folder_id=UNKNOWN, level=LEVEL):
     """Return the state of a peer whose bootstrap list names only itself."""
-    return BootstrapState(InitialMembers({member_id: folder_id}, level), begun=False)
+    return BootstrapState(
+        InitialMembers({member_id: folder_id}, level), has_started=False
+    )
 
 
 def state_with_list(founders, *, begun=False):
@@ -285,8 +287,8 @@ class SimulatedMember:
 
     def bootstrap(self, founders):
         """Bootstrap, and count the peers that depend on this member's lost data."""
-        self.world.begun += 1
-        self.life = self.world.begun
+        self.world.has_started += 1
+        self.life = self.world.has_started
         for other in self.world.initial_members.values():
             for member_id, life in other.met:
                 if member_id == self.member_id and life != self.life:
@@ -299,7 +301,7 @@ class World:
     def __init__(self, seed, count):
         self.random = Random(seed)
         self.clock = Clock()
-        self.begun = self.forgotten = self.differing = 0
+        self.has_started = self.forgotten = self.differing = 0
         self.initial_members = {}
         for member_id in range(1, count + 1):
             self.initial_members[member_id] = SimulatedMember(self, member_id)
@@ -430,7 +432,7 @@ def test_simulation_detects_skipping_the_comparison_of_lists(monkeypatch):
             and UNKNOWN not in received.directory_ids.values()
         ):
             return {
-                item: state if state.begun else state_with_list(received)
+                item: state if state.has_started else state_with_list(received)
                 for item, state in states.items()
             }
         return states

@@ -24,8 +24,8 @@ FOUNDERS = {1: 0xF1, 2: 0xF2}
 
 def folders(machine, *, founders=FOUNDERS, begun=True, own_id=1):
     return DirectoryIds(
-        founders=InitialMembers(founders),
-        begun=begun,
+        initial_members=InitialMembers(founders),
+        has_started=begun,
         own_id=own_id,
         cluster=machine,
     )
