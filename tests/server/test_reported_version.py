@@ -16,11 +16,11 @@ STATUS = (
 
 
 def responses(config, *requests):
-    house = MemberHarness()
-    house.start(config)
-    house.run()
-    bodies = [house.ask(request).partition(b"\r\n\r\n")[2] for request in requests]
-    house.stop()
+    harness = MemberHarness()
+    harness.start(config)
+    harness.run()
+    bodies = [harness.ask(request).partition(b"\r\n\r\n")[2] for request in requests]
+    harness.stop()
     return bodies
 
 

@@ -277,7 +277,7 @@ class Transport(StringTransport):
 
 
 @pytest.fixture
-def house():
+def harness():
     instance = MemberHarness()
 
     def observe(event):
@@ -299,170 +299,172 @@ PUT = (
 GET = b"GET /v2/keys/a HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-def test_process_is_notified_when_a_snapshot_compacts_the_log(house):
-    house.start(attrs.evolve(CONFIG, snapshot_count=20))
-    house.run()
-    assert "freed" not in house.process.said
+def test_process_is_notified_when_a_snapshot_compacts_the_log(harness):
+    harness.start(attrs.evolve(CONFIG, snapshot_count=20))
+    harness.run()
+    assert "freed" not in harness.process.said
     for _ in range(20):
-        house.ask(PUT)
-    assert house.process.said.count("freed") == 1
+        harness.ask(PUT)
+    assert harness.process.said.count("freed") == 1
 
 
-def test_stop_interrupts_wal_recovery(house, monkeypatch):
-    house.start()
-    house.run()
-    house.ask(PUT)
-    house.stop()
-    house.lines.clear()
+def test_stop_interrupts_wal_recovery(harness, monkeypatch):
+    harness.start()
+    harness.run()
+    harness.ask(PUT)
+    harness.stop()
+    harness.lines.clear()
     monkeypatch.setattr("kvd.replica.storage.replay.PROGRESS_BYTES", 1)
-    house.start()
-    house.worker.hold_when = lambda: True
-    house.run(0.1)
+    harness.start()
+    harness.worker.hold_when = lambda: True
+    harness.run(0.1)
     stopped = []
-    house.service.stopService().addCallback(stopped.append)
-    house.worker.hold_when = lambda: False
-    house.worker.release()
-    house.run(0.1)
+    harness.service.stopService().addCallback(stopped.append)
+    harness.worker.hold_when = lambda: False
+    harness.worker.release()
+    harness.run(0.1)
     assert stopped == [None]
-    house.line(level="info", text="MiB of the WAL, up to index")  # logged exactly once
-    assert not any("recovered" in text for _, text in house.lines)
-    assert house.process.said == ["prepare"]
-    assert house.disk.locked == set()
+    harness.line(
+        level="info", text="MiB of the WAL, up to index"
+    )  # logged exactly once
+    assert not any("recovered" in text for _, text in harness.lines)
+    assert harness.process.said == ["prepare"]
+    assert harness.disk.locked == set()
 
 
-def test_unset_system_clock_causes_a_warning(house, monkeypatch):
+def test_unset_system_clock_causes_a_warning(harness, monkeypatch):
     monkeypatch.setattr("time.time_ns", lambda: 5 * 10**9)
-    house.start()
-    house.line(level="warn", text="the system clock is set to 1970-01-01; keys")
-    house.stop()
-    house.lines.clear()
+    harness.start()
+    harness.line(level="warn", text="the system clock is set to 1970-01-01; keys")
+    harness.stop()
+    harness.lines.clear()
     monkeypatch.undo()
-    house.start()
-    assert not any("the system clock is set to" in text for _, text in house.lines)
-    house.stop()
+    harness.start()
+    assert not any("the system clock is set to" in text for _, text in harness.lines)
+    harness.stop()
 
 
-def test_client_connections_are_limited_by_process_capacity(house):
-    house.start(room=ConnectionLimits(clients=1, handshakes=1))
-    house.run()
-    assert b"HTTP/1.1 404" in house.ask(GET)  # this connection stays open
-    assert b"too many connections" in house.ask(GET)
-    house.stop()
+def test_client_connections_are_limited_by_process_capacity(harness):
+    harness.start(room=ConnectionLimits(clients=1, handshakes=1))
+    harness.run()
+    assert b"HTTP/1.1 404" in harness.ask(GET)  # this connection stays open
+    assert b"too many connections" in harness.ask(GET)
+    harness.stop()
 
 
-def test_new_member_bootstraps_its_cluster_and_serves(house):
-    service = house.start(warnings=["option x is odd"], source="kvd.yml")
+def test_new_member_bootstraps_its_cluster_and_serves(harness):
+    service = harness.start(warnings=["option x is odd"], source="kvd.yml")
     served = []
     service.serving.addCallback(served.append)
-    house.run()
+    harness.run()
     assert served == [None]
-    assert house.process.said == ["prepare", "recovered", "serving"]
-    assert house.line(level="warn", text="odd") == "option x is odd"
-    house.line(level="info", text="configuration from kvd.yml")
-    house.line(level="info", text="using data directory /data")
-    house.line(
+    assert harness.process.said == ["prepare", "recovered", "serving"]
+    assert harness.line(level="warn", text="odd") == "option x is odd"
+    harness.line(level="info", text="configuration from kvd.yml")
+    harness.line(level="info", text="using data directory /data")
+    harness.line(
         level="info",
         text="listening for peers on http://127.0.0.1:2380,http://[::1]:2380",
     )
-    house.line(level="info", text="clients on http://127.0.0.1:2379")
-    house.line(
+    harness.line(level="info", text="clients on http://127.0.0.1:2379")
+    harness.line(
         level="info", text="starting member default (ID 8e9e05c52164694d) of cluster"
     )
-    house.line(
+    harness.line(
         level="info", text="bootstrapping a new cluster; initial members: default"
     )
-    assert not any("recovered from disk in" in text for _, text in house.lines)
-    house.line(level="info", text="ready to serve")
-    assert b"201 Created" in house.ask(PUT)
-    house.stop()
+    assert not any("recovered from disk in" in text for _, text in harness.lines)
+    harness.line(level="info", text="ready to serve")
+    assert b"201 Created" in harness.ask(PUT)
+    harness.stop()
 
 
-def test_unauthenticated_public_peer_port_causes_a_warning(house):
-    house.start()
-    house.run(0.1)
-    assert not any("certificates are not required" in text for _, text in house.lines)
-    house.stop()
+def test_unauthenticated_public_peer_port_causes_a_warning(harness):
+    harness.start()
+    harness.run(0.1)
+    assert not any("certificates are not required" in text for _, text in harness.lines)
+    harness.stop()
     urls = ("http://127.0.0.1:1", "http://0.0.0.0:2380")
-    house.start(attrs.evolve(CONFIG, listen_peer_urls=urls))
-    house.run(0.1)
-    house.line(
+    harness.start(attrs.evolve(CONFIG, listen_peer_urls=urls))
+    harness.run(0.1)
+    harness.line(
         level="warn",
         text="certificates are not required on http://0.0.0.0:2380, so anyone",
     )
-    house.stop()
+    harness.stop()
 
 
-def test_failed_component_creation_releases_ports_and_locks(house):
+def test_failed_component_creation_releases_ports_and_locks(harness):
     signing = TokenSigning(method="RS256", private_key="/missing")
-    house.start(attrs.evolve(CONFIG, auth_token=signing))
-    house.run()
-    house.line(level="critical", text="cannot start: auth-token")
-    house.stop()
-    assert house.disk.locked == set()
-    assert all(port.closed for port in house.reactor.ports.values())
-    house.start()
-    house.run()
-    assert b"201 Created" in house.ask(PUT)
-    house.stop()
+    harness.start(attrs.evolve(CONFIG, auth_token=signing))
+    harness.run()
+    harness.line(level="critical", text="cannot start: auth-token")
+    harness.stop()
+    assert harness.disk.locked == set()
+    assert all(port.closed for port in harness.reactor.ports.values())
+    harness.start()
+    harness.run()
+    assert b"201 Created" in harness.ask(PUT)
+    harness.stop()
 
 
-def test_restart_recovers_the_data(house):
-    house.start()
-    house.run()
-    house.line(level="info", text="configuration from the embedding application")
-    house.ask(PUT)
-    house.stop()
-    assert house.lines[-1] == ("info", "stopped")
-    house.lines.clear()
+def test_restart_recovers_the_data(harness):
+    harness.start()
+    harness.run()
+    harness.line(level="info", text="configuration from the embedding application")
+    harness.ask(PUT)
+    harness.stop()
+    assert harness.lines[-1] == ("info", "stopped")
+    harness.lines.clear()
     # The initial-* options are ignored from now on.
-    house.start(attrs.evolve(THREE, name="other", initial_cluster_token="other"))
-    house.run()
-    assert not any("new cluster" in text for _, text in house.lines)
-    house.line(level="info", text="recovered from disk in 0.0 s: ")
-    house.line(
+    harness.start(attrs.evolve(THREE, name="other", initial_cluster_token="other"))
+    harness.run()
+    assert not any("new cluster" in text for _, text in harness.lines)
+    harness.line(level="info", text="recovered from disk in 0.0 s: ")
+    harness.line(
         level="info", text="starting member other (ID 8e9e05c52164694d) of cluster"
     )
-    assert b'"value":"1"' in house.ask(GET)
-    house.stop()
+    assert b'"value":"1"' in harness.ask(GET)
+    harness.stop()
 
 
-def test_restart_recovers_from_the_snapshot(house):
+def test_restart_recovers_from_the_snapshot(harness):
     config = attrs.evolve(CONFIG, snapshot_count=3, snapshot_catchup_entries=1)
-    house.start(config)
-    house.run()
+    harness.start(config)
+    harness.run()
     for _ in range(5):
-        house.ask(PUT)
-    house.stop()
-    house.lines.clear()
-    house.start(config)
-    house.run()
-    house.line(level="info", text="snapshot at index")
-    assert b'"value":"1"' in house.ask(GET)
-    house.stop()
+        harness.ask(PUT)
+    harness.stop()
+    harness.lines.clear()
+    harness.start(config)
+    harness.run()
+    harness.line(level="info", text="snapshot at index")
+    assert b'"value":"1"' in harness.ask(GET)
+    harness.stop()
 
 
-def test_restart_applies_the_log_in_small_batches(house):
-    house.start()
-    house.run()
+def test_restart_applies_the_log_in_small_batches(harness):
+    harness.start()
+    harness.run()
     head, _ = PUT.split(b"\r\n\r\n")
     value = b"value=" + b"x" * 30_000
     put = head.replace(b": 7", b": %d" % len(value)) + b"\r\n\r\n" + value
     for _ in range(60):
-        assert b"\r\n\r\n" in house.ask(put)
-    house.stop()
-    service = house.start()
+        assert b"\r\n\r\n" in harness.ask(put)
+    harness.stop()
+    service = harness.start()
     applied = [0]
     while applied[-1] < 60:
-        assert house.process.said == ["prepare"], house.lines
+        assert harness.process.said == ["prepare"], harness.lines
         if service._components is not None:
             applied.append(service._components.node.applied_index)
-        house.run_next_call()
+        harness.run_next_call()
     slices = [now - before for before, now in itertools.pairwise(applied)]
     assert max(slices) <= 8 * 3
-    house.stop()
+    harness.stop()
 
 
-def test_corrupt_newest_snapshot_loses_no_data(house):
+def test_corrupt_newest_snapshot_loses_no_data(harness):
     """The WAL is always kept back to the second-newest snapshot, across restarts."""
     config = attrs.evolve(
         CONFIG,
@@ -476,38 +478,38 @@ def test_corrupt_newest_snapshot_loses_no_data(house):
     chance = Random(3)
     number = 0
     for _ in range(6):
-        house.start(config)
-        house.run(2.0)
+        harness.start(config)
+        harness.run(2.0)
         if number:
-            assert b'"value":"%d"' % number in house.ask(GET)
+            assert b'"value":"%d"' % number in harness.ask(GET)
         for _ in range(chance.randint(1, 20)):
             number += 1
             put = PUT.replace(b": 7", b": %d" % len(b"value=%d" % number))
             put = put.removesuffix(b"value=1") + b"value=%d" % number
-            assert b'"value":"%d"' % number in house.ask(put)
+            assert b'"value":"%d"' % number in harness.ask(put)
         if chance.random() < 0.5:
-            house.stop()
+            harness.stop()
         else:
-            house.disk.power_cut()
-        name = [name for name in house.disk.list(directory) if name.endswith(".snap")][
-            -1
-        ]
+            harness.disk.power_cut()
+        name = [
+            name for name in harness.disk.list(directory) if name.endswith(".snap")
+        ][-1]
         path = f"{directory}/{name}"
-        house.disk.truncate(path, chance.randrange(house.disk.size(path)))
-    assert house.disk.list("/data/member/wal")[0] > "0000000000000010"
-    assert any("and skipping it" in line for _, line in house.lines)
+        harness.disk.truncate(path, chance.randrange(harness.disk.size(path)))
+    assert harness.disk.list("/data/member/wal")[0] > "0000000000000010"
+    assert any("and skipping it" in line for _, line in harness.lines)
 
 
-def test_request_ids_are_unique_across_restarts(house, monkeypatch):
+def test_request_ids_are_unique_across_restarts(harness, monkeypatch):
     """The wall clock is frozen here. In practice it may even be set back."""
     monkeypatch.setattr(
         "kvd.server.service.time.time_ns", lambda: 1_700_000_000 * 10**9
     )
     for _ in range(3):
-        service = house.start()
-        house.run()
-        house.ask(PUT)
-        house.stop()
+        service = harness.start()
+        harness.run()
+        harness.ask(PUT)
+        harness.stop()
     entries = service._opened.recovered.entries
     ids = [
         peek_request_id(entry.data)
@@ -540,12 +542,12 @@ def test_a_huge_snapshot_count_does_not_let_the_log_grow_without_bound():
 
 
 @pytest.mark.parametrize("strict", [True, False])
-def test_strict_reconfig_check_is_passed_to_raft(house, strict):
-    service = house.start(attrs.evolve(CONFIG, strict_reconfig_check=strict))
-    house.run()
+def test_strict_reconfig_check_is_passed_to_raft(harness, strict):
+    service = harness.start(attrs.evolve(CONFIG, strict_reconfig_check=strict))
+    harness.run()
     config = service._components.node._raft.config
     assert config.strict_reconfig is strict
-    house.stop()
+    harness.stop()
 
 
 class FakeAgreement:
@@ -575,62 +577,62 @@ READY = b"GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n"
 LOG = b"PUT /config/local/log HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b"
 
 
-def test_metrics_port_serves_metrics_and_probes_without_a_leader(house, monkeypatch):
+def test_metrics_port_serves_metrics_and_probes_without_a_leader(harness, monkeypatch):
     skip_bootstrap_agreement(monkeypatch)
     urls = ("http://127.0.0.1:9379",)
-    house.start(attrs.evolve(THREE, listen_metrics_urls=urls))
-    house.run(5.0)
-    house.line(
+    harness.start(attrs.evolve(THREE, listen_metrics_urls=urls))
+    harness.run(5.0)
+    harness.line(
         level="info", text="serving metrics and health checks on http://127.0.0.1:9379"
     )
-    page = house.ask(METRICS, 9379)
+    page = harness.ask(METRICS, 9379)
     assert b"\netcd_server_has_leader 0.0\n" in page
     assert page.count(b"\netcd_network_active_peers{") == 2
     assert b"etcd_cluster_version{" not in page
-    unready = house.ask(READY, 9379)
+    unready = harness.ask(READY, 9379)
     assert unready.startswith(b"HTTP/1.1 503 ")
     assert b"[-]published failed" in unready
-    assert house.ask(METRICS) == b""
-    port = house.reactor.ports["127.0.0.1", 9379]
-    house.stop()
+    assert harness.ask(METRICS) == b""
+    port = harness.reactor.ports["127.0.0.1", 9379]
+    harness.stop()
     assert port.closed
 
 
-def test_web_ui_is_served_without_a_leader(house, monkeypatch):
+def test_web_ui_is_served_without_a_leader(harness, monkeypatch):
     skip_bootstrap_agreement(monkeypatch)
-    house.start(THREE)
-    house.run(5.0)
-    assert house.ask(PAGE).startswith(b"HTTP/1.1 200 OK\r\n")
-    assert house.ask(GET) == b""
+    harness.start(THREE)
+    harness.run(5.0)
+    assert harness.ask(PAGE).startswith(b"HTTP/1.1 200 OK\r\n")
+    assert harness.ask(GET) == b""
 
 
-def test_disabled_web_ui_returns_404(house):
-    service = house.start(attrs.evolve(CONFIG, ui="off"))
-    house.run()
-    assert house.ask(PAGE).startswith(b"HTTP/1.1 404 Not Found\r\n")
+def test_disabled_web_ui_returns_404(harness):
+    service = harness.start(attrs.evolve(CONFIG, ui="off"))
+    harness.run()
+    assert harness.ask(PAGE).startswith(b"HTTP/1.1 404 Not Found\r\n")
     assert service._components.page is None
 
 
-def test_metrics_port_in_use_is_reported(house):
+def test_metrics_port_in_use_is_reported(harness):
     reactor = Reactor()
     reactor.taken = {9379}
     urls = ("http://127.0.0.1:9379",)
-    house.start(attrs.evolve(CONFIG, listen_metrics_urls=urls), reactor=reactor)
-    house.run(0.1)
+    harness.start(attrs.evolve(CONFIG, listen_metrics_urls=urls), reactor=reactor)
+    harness.run(0.1)
     text = "cannot start: listen-metrics-urls: cannot listen on http://127.0.0.1:9379:"
-    house.line(level="critical", text=text)
-    house.stop()
+    harness.line(level="critical", text=text)
+    harness.stop()
 
 
-def test_metrics_reflect_the_served_requests(house):
-    service = house.start(attrs.evolve(CONFIG, snapshot_count=3))
-    house.run()
+def test_metrics_reflect_the_served_requests(harness):
+    service = harness.start(attrs.evolve(CONFIG, snapshot_count=3))
+    harness.run()
     for _ in range(5):
-        house.ask(PUT)
-    house.ask(GET)
-    house.ask(b"GET /v2/keys/no?recursive=true HTTP/1.1\r\nHost: x\r\n\r\n")
-    house.run(1.0)
-    page = house.ask(METRICS).decode()
+        harness.ask(PUT)
+    harness.ask(GET)
+    harness.ask(b"GET /v2/keys/no?recursive=true HTTP/1.1\r\nHost: x\r\n\r\n")
+    harness.run(1.0)
+    page = harness.ask(METRICS).decode()
     minor = SERVER_VERSION.rpartition(".")[0]
     for line in (
         "etcd_server_is_leader 1.0",
@@ -648,79 +650,79 @@ def test_metrics_reflect_the_served_requests(house):
     newest = service._components.node.snapshots.newest
     assert f"kvd_snapshot_index {newest.index}.0\n" in page
     assert "kvd_snapshot_age_seconds 1." in page
-    house.stop()
+    harness.stop()
 
 
-def test_log_level_request_changes_the_process_log_level(house):
-    house.start()
-    house.run()
+def test_log_level_request_changes_the_process_log_level(harness):
+    harness.start()
+    harness.run()
     for body in (b'{"Level":"loud"}', b'{"Level":"W"}'):
-        said = house.ask(LOG % (len(body), body))
+        said = harness.ask(LOG % (len(body), body))
     assert said.startswith(b"HTTP/1.1 204 ")
-    assert house.process.said == ["prepare", "recovered", "serving", "warn"]
-    house.stop()
+    assert harness.process.said == ["prepare", "recovered", "serving", "warn"]
+    harness.stop()
 
 
-def test_clients_wait_until_there_is_a_leader(house, monkeypatch):
+def test_clients_wait_until_there_is_a_leader(harness, monkeypatch):
     skip_bootstrap_agreement(monkeypatch)
-    house.start(THREE)
-    house.run(5.0)
-    house.line(level="info", text="initial members: default, second, third")
-    assert house.ask(GET) == b""
-    assert "recovered" not in house.process.said
-    assert not house.service.serving.called
-    house.stop()
+    harness.start(THREE)
+    harness.run(5.0)
+    harness.line(level="info", text="initial members: default, second, third")
+    assert harness.ask(GET) == b""
+    assert "recovered" not in harness.process.said
+    assert not harness.service.serving.called
+    harness.stop()
 
 
-def test_stop_closes_the_ports_and_unlocks_the_data_directory(house):
-    house.start()
-    house.run()
-    ports = list(house.reactor.ports.values())
+def test_stop_closes_the_ports_and_unlocks_the_data_directory(harness):
+    harness.start()
+    harness.run()
+    ports = list(harness.reactor.ports.values())
     assert [port.where for port in ports] == [
         ("127.0.0.1", 2380),
         ("::1", 2380),
         ("127.0.0.1", 2379),
     ]
-    house.stop()
+    harness.stop()
     assert all(port.closed for port in ports)
-    assert house.worker.stopped
-    assert house.reactor.getDelayedCalls() == []
-    house.disk.lock("/data/lock").release()
+    assert harness.worker.stopped
+    assert harness.reactor.getDelayedCalls() == []
+    harness.disk.lock("/data/lock").release()
 
 
-def test_audit_log_records_writes_and_reopens_on_sighup(house, monkeypatch, tmp_path):
+def test_audit_log_records_writes_and_reopens_on_sighup(harness, monkeypatch, tmp_path):
     def worker(reactor, **_):
         return Worker(reactor)
 
     monkeypatch.setattr("kvd.server.service.ThreadWorker", worker)
     file = tmp_path / "audit.log"
-    house.start(attrs.evolve(CONFIG, audit_log=str(file)))
-    house.run()
-    house.ask(PUT)
+    harness.start(attrs.evolve(CONFIG, audit_log=str(file)))
+    harness.run()
+    harness.ask(PUT)
     assert b'"key":"/a","index":' in file.read_bytes()
     file.unlink()
-    house.process.hangup()
-    metrics = house.ask(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
+    harness.process.hangup()
+    metrics = harness.ask(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
     assert b"\nkvd_audit_lines_lost_total 0.0\n" in metrics
-    house.ask(PUT.replace(b"PUT", b"DELETE"))
-    house.stop()
+    harness.ask(PUT.replace(b"PUT", b"DELETE"))
+    harness.stop()
     assert b'"deleted":["/a"],"index":' in file.read_bytes()
 
 
-def test_unwritable_audit_log_fails_startup(house):
-    house.start(attrs.evolve(CONFIG, audit_log="/"))
-    house.run(0.1)
-    house.line(level="critical", text="cannot start: audit-log: cannot write to /")
-    house.stop()
+def test_unwritable_audit_log_fails_startup(harness):
+    harness.start(attrs.evolve(CONFIG, audit_log="/"))
+    harness.run(0.1)
+    harness.line(level="critical", text="cannot start: audit-log: cannot write to /")
+    harness.stop()
 
 
-def test_ports_in_use_are_all_reported_before_any_file_is_created(house):
+def test_ports_in_use_are_all_reported_before_any_file_is_created(harness):
     reactor = Reactor()
     reactor.taken = {2379, 2380}
-    house.start(reactor=reactor)
-    house.run(0.1)
-    assert house.process.said == ["prepare", 1]
-    assert [text for level, text in house.lines if level == "critical"] == [
+    harness.start(reactor=reactor)
+    harness.run(0.1)
+    assert harness.process.said == ["prepare", 1]
+    assert [text for level, text in harness.lines if level == "critical"] == [
         (
             f"cannot start: {option}: cannot listen on {url}: Address already in use; use "
             "an address of this machine and a free port"
@@ -731,19 +733,19 @@ def test_ports_in_use_are_all_reported_before_any_file_is_created(house):
             ("listen-client-urls", "http://127.0.0.1:2379"),
         )
     ]
-    house.stop()
-    assert not house.disk.exists("/data")
+    harness.stop()
+    assert not harness.disk.exists("/data")
 
 
-def test_locked_data_directory_is_reported(house):
-    house.disk.make_directory("/data")
-    taken = house.disk.lock("/data/lock")
-    house.start()
-    house.run(0.1)
-    assert house.process.said == ["prepare", 1]
+def test_locked_data_directory_is_reported(harness):
+    harness.disk.make_directory("/data")
+    taken = harness.disk.lock("/data/lock")
+    harness.start()
+    harness.run(0.1)
+    assert harness.process.said == ["prepare", 1]
     text = "cannot start: data-dir: /data/lock: the directory is in use by another kvd"
-    house.line(level="critical", text=text)
-    house.stop()
+    harness.line(level="critical", text=text)
+    harness.stop()
     taken.release()
 
 
@@ -787,69 +789,71 @@ def test_storage_error_names_the_option_and_absolute_path_once(
     )
 
 
-def test_permission_error_on_the_data_directory_is_reported(house):
+def test_permission_error_on_the_data_directory_is_reported(harness):
     def make_folder(path):
         raise PermissionError(errno.EACCES, "Permission denied", path)
 
-    house.disk.make_directory = make_folder
-    house.start(attrs.evolve(CONFIG, wal_dir="/log"))
-    house.run(0.1)
-    assert house.process.said == ["prepare", 1]
-    text = house.line(level="critical", text="Permission denied")
+    harness.disk.make_directory = make_folder
+    harness.start(attrs.evolve(CONFIG, wal_dir="/log"))
+    harness.run(0.1)
+    assert harness.process.said == ["prepare", 1]
+    text = harness.line(level="critical", text="Permission denied")
     assert text == (
         "cannot start: data-dir: /data: Permission denied; it must be owned by the "
         "user that kvd runs as (use chown -R)"
     )
-    house.stop()
+    harness.stop()
 
 
-def test_missing_wal_fails_startup_with_replacement_advice(house):
-    house.start()
-    house.run()
-    house.stop()
-    segment, _seal = house.disk.list("/data/member/wal")
-    house.disk.remove(f"/data/member/wal/{segment}")
-    house.start()
-    house.run(0.1)
-    line = house.line(level="critical", text="cannot start: data-dir: /data/member/wal")
+def test_missing_wal_fails_startup_with_replacement_advice(harness):
+    harness.start()
+    harness.run()
+    harness.stop()
+    segment, _seal = harness.disk.list("/data/member/wal")
+    harness.disk.remove(f"/data/member/wal/{segment}")
+    harness.start()
+    harness.run(0.1)
+    line = harness.line(
+        level="critical", text="cannot start: data-dir: /data/member/wal"
+    )
     assert (
         "the WAL is missing; leave the data directory unchanged and replace this member"
         in line
     )
-    house.stop()
+    harness.stop()
 
 
-def test_member_missing_from_initial_cluster_does_not_start(house):
-    house.start(attrs.evolve(CONFIG, name="stranger"))
-    house.run(0.1)
-    assert house.process.said == ["prepare", 1]
-    house.line(level="critical", text='couldn\'t find local name "stranger"')
-    house.stop()
-    assert not house.disk.exists("/data/member/identity")
+def test_member_missing_from_initial_cluster_does_not_start(harness):
+    harness.start(attrs.evolve(CONFIG, name="stranger"))
+    harness.run(0.1)
+    assert harness.process.said == ["prepare", 1]
+    harness.line(level="critical", text='couldn\'t find local name "stranger"')
+    harness.stop()
+    assert not harness.disk.exists("/data/member/identity")
 
 
-def test_member_that_lost_its_data_does_not_bootstrap_again(house, monkeypatch):
+def test_member_that_lost_its_data_does_not_bootstrap_again(harness, monkeypatch):
     # The member has forgotten its votes and the entries that it acknowledged.
     skip_bootstrap_agreement(
         monkeypatch, fail(DataLost("member 1 has already been bootstrapped"))
     )
-    house.start(THREE)
-    house.run(0.1)
-    assert house.process.said == ["prepare", 1]
+    harness.start(THREE)
+    harness.run(0.1)
+    assert harness.process.said == ["prepare", 1]
     text = "data-dir /data: member 1 has already been bootstrapped"
-    house.line(level="critical", text=text)
-    house.stop()
-    assert not house.disk.exists("/data/member/identity")
+    harness.line(level="critical", text=text)
+    harness.stop()
+    assert not harness.disk.exists("/data/member/identity")
 
 
-def test_empty_directory_gets_a_new_id_at_each_start(house):
+def test_empty_directory_gets_a_new_id_at_each_start(harness):
     """The directory may come from an image of a machine on which kvd once ran."""
     ids = []
     for _ in range(2):
-        house.start(THREE)
-        house.run(0.1)
-        house.stop()
-        content = house.disk.read(
+        harness.start(THREE)
+        harness.run(0.1)
+        harness.stop()
+        content = harness.disk.read(
             "/data/member/folder", 0, DIRECTORY_IDENTITY_BYTES_MAX
         )
         assert not decode_directory_identity(content).initial_members.directory_ids
@@ -857,7 +861,7 @@ def test_empty_directory_gets_a_new_id_at_each_start(house):
     assert ids[0] != ids[1]
 
 
-def test_directory_keeps_its_id_if_peers_may_rely_on_it(house):
+def test_directory_keeps_its_id_if_peers_may_rely_on_it(harness):
     own = initial_member_records(THREE)[0].member_id
     known = DirectoryIdentity(
         0xF1, InitialMembers({own: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST)
@@ -866,100 +870,104 @@ def test_directory_keeps_its_id_if_peers_may_rely_on_it(house):
         (known, True),
         (attrs.evolve(known, directory_id=0xF2), False),  # copied from another member
     ):
-        house.disk = SimulatedDisk(Random(1))
-        house.start(THREE)
-        house.run(0.1)
-        house.stop()
-        house.disk.remove("/data/member/folder")
-        house.disk.create("/data/member/folder").append(
+        harness.disk = SimulatedDisk(Random(1))
+        harness.start(THREE)
+        harness.run(0.1)
+        harness.stop()
+        harness.disk.remove("/data/member/folder")
+        harness.disk.create("/data/member/folder").append(
             encode_directory_identity(directory)
         )
-        house.start(THREE)
-        house.run(0.1)
-        house.stop()
-        content = house.disk.read(
+        harness.start(THREE)
+        harness.run(0.1)
+        harness.stop()
+        content = harness.disk.read(
             "/data/member/folder", 0, DIRECTORY_IDENTITY_BYTES_MAX
         )
         assert (decode_directory_identity(content) == directory) is is_kept
 
 
-def test_stop_cancels_bootstrap_and_creates_no_identity(house):
-    house.start(THREE)
-    house.run(0.1)
-    house.line(level="info", text="checking with the other initial members")
-    ports = [house.reactor.ports[where, 2380] for where in ("127.0.0.1", "::1")]
+def test_stop_cancels_bootstrap_and_creates_no_identity(harness):
+    harness.start(THREE)
+    harness.run(0.1)
+    harness.line(level="info", text="checking with the other initial members")
+    ports = [harness.reactor.ports[where, 2380] for where in ("127.0.0.1", "::1")]
     assert all(port.reading for port in ports)  # bootstrap queries are served
-    house.stop()
-    assert house.process.said == ["prepare"]
-    assert not any(level == "critical" for level, _ in house.lines)
-    assert not house.disk.exists("/data/member/identity")
+    harness.stop()
+    assert harness.process.said == ["prepare"]
+    assert not any(level == "critical" for level, _ in harness.lines)
+    assert not harness.disk.exists("/data/member/identity")
 
 
-def test_interrupted_bootstrap_is_repeated(house):
-    house.start()
-    house.worker.hold_when = lambda: house.disk.exists("/data/member/identity")
-    house.run(0.1)
-    assert not any("new cluster" in text for _, text in house.lines)
-    house.disk.process_exit()  # crash before the first entries are written
-    house.lines.clear()
-    house.start()
-    house.run()
-    house.line(
+def test_interrupted_bootstrap_is_repeated(harness):
+    harness.start()
+    harness.worker.hold_when = lambda: harness.disk.exists("/data/member/identity")
+    harness.run(0.1)
+    assert not any("new cluster" in text for _, text in harness.lines)
+    harness.disk.process_exit()  # crash before the first entries are written
+    harness.lines.clear()
+    harness.start()
+    harness.run()
+    harness.line(
         level="info", text="bootstrapping a new cluster; initial members: default"
     )
-    house.line(level="info", text="ready to serve")
-    house.stop()
+    harness.line(level="info", text="ready to serve")
+    harness.stop()
 
 
-def test_interrupted_bootstrap_rejects_a_changed_cluster_token(house):
-    house.start()
-    house.worker.hold_when = lambda: house.disk.exists("/data/member/identity")
-    house.run(0.1)
-    assert not any("new cluster" in text for _, text in house.lines)
-    house.disk.process_exit()
-    house.start(attrs.evolve(CONFIG, initial_cluster_token="another"))
-    house.run()
-    house.line(level="critical", text="initial-cluster: the value has changed")
-    assert house.process.said == ["prepare", 1]
-    house.stop()
+def test_interrupted_bootstrap_rejects_a_changed_cluster_token(harness):
+    harness.start()
+    harness.worker.hold_when = lambda: harness.disk.exists("/data/member/identity")
+    harness.run(0.1)
+    assert not any("new cluster" in text for _, text in harness.lines)
+    harness.disk.process_exit()
+    harness.start(attrs.evolve(CONFIG, initial_cluster_token="another"))
+    harness.run()
+    harness.line(level="critical", text="initial-cluster: the value has changed")
+    assert harness.process.said == ["prepare", 1]
+    harness.stop()
 
 
-def test_the_event_history_survives_restarts_from_a_snapshot(house):
+def test_the_event_history_survives_restarts_from_a_snapshot(harness):
     """The history has 5,000 events, and its limit changes between restarts."""
     larger = attrs.evolve(
         CONFIG, event_history=5000, snapshot_count=1500, snapshot_catchup_entries=0
     )
-    house.start(larger)
-    house.run()
+    harness.start(larger)
+    harness.run()
     for _ in range(50):
         for number in range(100):
             body = encode_command(Command(Op.SET, "/k", str(number)))
-            house.service._components.node.propose("v2", body)
-        house.run(0.1)
+            harness.service._components.node.propose("v2", body)
+        harness.run(0.1)
 
     def first_event(since):
-        watched = house.service._components.v2.watch(
-            "/", recursive=True, stream=False, since=since, callback=house.lines.append
+        watched = harness.service._components.v2.watch(
+            "/",
+            recursive=True,
+            stream=False,
+            since=since,
+            callback=harness.lines.append,
         )
         return watched.event.node.modified_index
 
-    index = house.service._components.v2.index
+    index = harness.service._components.v2.index
     first = index - 4999
     assert first_event(first) == first
-    house.stop()
+    harness.stop()
     # Each start adds an event. The snapshot also contains some older events.
     for size, oldest in ((5000, first + 1), (10_000, first), (2000, index - 1996)):
-        house.lines.clear()
-        house.start(attrs.evolve(larger, event_history=size))
-        house.run()
-        house.line(
+        harness.lines.clear()
+        harness.start(attrs.evolve(larger, event_history=size))
+        harness.run()
+        harness.line(
             level="info", text="recovered from disk in 0.0 s: snapshot at index 4"
         )
         assert first_event(oldest) == oldest
         if size <= 5000:
             with pytest.raises(RequestError, match="cleared"):
                 first_event(oldest - 1)
-        house.stop()
+        harness.stop()
 
 
 def fake_member_query(*answers):
@@ -984,322 +992,330 @@ FACTS = ClusterInfo(
 )
 
 
-def test_joining_member_waits_for_the_leader(house, monkeypatch):
+def test_joining_member_waits_for_the_leader(harness, monkeypatch):
     monkeypatch.setattr(
         "kvd.server.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
     )
-    house.start(EXISTING)
-    house.run(0.5)
-    house.line(level="info", text="joining cluster c1, which has 3 members")
-    house.line(level="info", text="starting member default (ID 1) of cluster c1")
-    parts = house.service._components
+    harness.start(EXISTING)
+    harness.run(0.5)
+    harness.line(level="info", text="joining cluster c1, which has 3 members")
+    harness.line(level="info", text="starting member default (ID 1) of cluster c1")
+    parts = harness.service._components
     assert parts.cluster.members() == ()
     assert set(parts.transport._peers) == {2, 3}
     assert not parts.node.is_leader
-    house.run(5)
+    harness.run(5)
     assert parts.node.status().raft.term == 0
-    house.stop()
+    harness.stop()
     # Resuming the join is safe, even if no peer responds.
-    house.lines.clear()
+    harness.lines.clear()
     monkeypatch.setattr("kvd.server.bootstrap.join.query_members", fake_member_query())
-    house.start(EXISTING)
-    house.run(0.5)
-    house.line(level="info", text="starting member default (ID 1) of cluster c1")
-    house.stop()
+    harness.start(EXISTING)
+    harness.run(0.5)
+    harness.line(level="info", text="starting member default (ID 1) of cluster c1")
+    harness.stop()
 
 
-def test_joining_member_keeps_its_term_across_a_restart(house, monkeypatch):
+def test_joining_member_keeps_its_term_across_a_restart(harness, monkeypatch):
     monkeypatch.setattr(
         "kvd.server.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
     )
-    house.start(EXISTING)
-    house.run(0.5)
-    house.service._components.node.received(Heartbeat(1, 2, 7, 0, 1))
-    house.run(0.5)
-    assert house.service._components.node.status().raft.term == 7
-    house.run(5)
-    house.stop()
+    harness.start(EXISTING)
+    harness.run(0.5)
+    harness.service._components.node.received(Heartbeat(1, 2, 7, 0, 1))
+    harness.run(0.5)
+    assert harness.service._components.node.status().raft.term == 7
+    harness.run(5)
+    harness.stop()
     monkeypatch.setattr(
         "kvd.server.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
     )
-    house.start(EXISTING)
-    house.run(0.5)
-    assert house.service._components.node.status().raft.term >= 7
-    assert set(house.service._components.transport._peers) == {2, 3}
-    house.stop()
+    harness.start(EXISTING)
+    harness.run(0.5)
+    assert harness.service._components.node.status().raft.term >= 7
+    assert set(harness.service._components.transport._peers) == {2, 3}
+    harness.stop()
 
 
 @pytest.mark.parametrize("heard", [True, False])
 def test_joined_member_ignores_the_initial_options_on_restart(
-    house, monkeypatch, heard
+    harness, monkeypatch, heard
 ):
     """The data directory holds its identity even before the first snapshot arrives."""
     monkeypatch.setattr(
         "kvd.server.bootstrap.join.query_members", fake_member_query(succeed(FACTS))
     )
-    house.start(EXISTING)
-    house.run(0.5)
+    harness.start(EXISTING)
+    harness.run(0.5)
     if heard:
-        house.service._components.node.received(Heartbeat(1, 2, 7, 0, 1))
-        house.run(0.5)
-    house.stop()
-    house.lines.clear()
+        harness.service._components.node.received(Heartbeat(1, 2, 7, 0, 1))
+        harness.run(0.5)
+    harness.stop()
+    harness.lines.clear()
     for options in (CONFIG, THREE, attrs.evolve(CONFIG, initial_cluster=())):
-        house.start(options)
-        house.run(0.5)
-        assert house.process.said == ["prepare"]
-        house.line(level="info", text="starting member default (ID 1) of cluster c1")
-        house.stop()
-        house.lines.clear()
+        harness.start(options)
+        harness.run(0.5)
+        assert harness.process.said == ["prepare"]
+        harness.line(level="info", text="starting member default (ID 1) of cluster c1")
+        harness.stop()
+        harness.lines.clear()
     # It has no data yet from which to force a new cluster.
-    house.start(attrs.evolve(CONFIG, force_new_cluster=True))
-    house.run(0.5)
-    house.line(level="critical", text="contains no member data")
-    house.stop()
+    harness.start(attrs.evolve(CONFIG, force_new_cluster=True))
+    harness.run(0.5)
+    harness.line(level="critical", text="contains no member data")
+    harness.stop()
 
 
-def test_joining_member_that_was_not_added_creates_no_identity(house, monkeypatch):
+def test_joining_member_that_was_not_added_creates_no_identity(harness, monkeypatch):
     facts = attrs.evolve(FACTS, members=FACTS.members[1:])
     responses = succeed(facts), succeed(facts)
     monkeypatch.setattr(
         "kvd.server.bootstrap.join.query_members", fake_member_query(*responses)
     )
-    house.start(EXISTING)
-    house.run(0.5)
-    assert house.process.said == ["prepare", 1]
-    house.line(level="critical", text="cannot start: initial-cluster: error validating")
-    house.stop()
-    assert not house.disk.exists("/data/member/identity")
+    harness.start(EXISTING)
+    harness.run(0.5)
+    assert harness.process.said == ["prepare", 1]
+    harness.line(
+        level="critical", text="cannot start: initial-cluster: error validating"
+    )
+    harness.stop()
+    assert not harness.disk.exists("/data/member/identity")
 
 
-def test_stop_waits_for_a_disk_operation_in_progress(house):
-    house.start()
-    house.worker.held = True
-    house.run(0.1)
+def test_stop_waits_for_a_disk_operation_in_progress(harness):
+    harness.start()
+    harness.worker.held = True
+    harness.run(0.1)
     ended = []
-    house.service.stopService().addCallback(ended.append)
-    house.run(0.1)
+    harness.service.stopService().addCallback(ended.append)
+    harness.run(0.1)
     assert ended == []
-    house.worker.release()
-    house.run(0.5)
+    harness.worker.release()
+    harness.run(0.5)
     assert ended == [None]
-    assert house.worker.stopped
-    assert house.reactor.getDelayedCalls() == []
+    assert harness.worker.stopped
+    assert harness.reactor.getDelayedCalls() == []
 
 
-def test_startup_exception_is_logged_with_its_traceback(house, logged_failures):
-    house.start()
-    house.disk.make_directory = None
-    house.run(0.1)
-    assert house.process.said == ["prepare", 1]
+def test_startup_exception_is_logged_with_its_traceback(harness, logged_failures):
+    harness.start()
+    harness.disk.make_directory = None
+    harness.run(0.1)
+    assert harness.process.said == ["prepare", 1]
     (failure,) = logged_failures
     assert failure.check(TypeError)
     logged_failures.clear()
-    house.stop()
+    harness.stop()
 
 
-def test_exception_in_raft_core_is_fatal(house, monkeypatch, logged_failures):
+def test_exception_in_raft_core_is_fatal(harness, monkeypatch, logged_failures):
     """T03: the member must not keep running with partially updated state."""
-    house.start()
-    house.run()
-    raft = house.service._components.node._raft
+    harness.start()
+    harness.run()
+    raft = harness.service._components.node._raft
 
     def tick():
         raise InvariantViolated("planted")
 
     monkeypatch.setattr(raft, "tick", tick)
-    house.run(0.5)
-    assert house.process.said == ["prepare", "recovered", "serving", 1]
-    line = house.line(level="critical", text="InvariantViolated: planted")
+    harness.run(0.5)
+    assert harness.process.said == ["prepare", "recovered", "serving", 1]
+    line = harness.line(level="critical", text="InvariantViolated: planted")
     assert "restart it" in line
     assert all(failure.check(InvariantViolated) for failure in logged_failures)
     logged_failures.clear()
-    house.stop()
+    harness.stop()
 
 
-def test_data_lost_error_is_logged_with_recovery_advice(house):
-    house.start()
-    house.run()
+def test_data_lost_error_is_logged_with_recovery_advice(harness):
+    harness.start()
+    harness.run()
     error = DataLost(f"member 1 has already been bootstrapped{MISSING_DATA_ADVICE}")
-    house.service._on_fatal_error(error)
-    line = house.line(level="critical", text="member 1 has already been bootstrapped")
+    harness.service._on_fatal_error(error)
+    line = harness.line(level="critical", text="member 1 has already been bootstrapped")
     assert "remove the member, add it again" in line
     assert line.endswith("; stopping this member")
-    house.stop()
+    harness.stop()
 
 
-def test_diverged_member_is_quarantined_with_recovery_advice(house):
-    house.start()
-    house.run()
-    house.service._components.node._on_corrupt_state(
+def test_diverged_member_is_quarantined_with_recovery_advice(harness):
+    harness.start()
+    harness.run()
+    harness.service._components.node._on_corrupt_state(
         "the state at log index 7 is wrong"
     )
-    house.run(0.1)
-    assert house.process.said == ["prepare", "recovered", "serving", 1]
-    line = house.line(
+    harness.run(0.1)
+    assert harness.process.said == ["prepare", "recovered", "serving", 1]
+    line = harness.line(
         level="critical", text="the state at log index 7 is wrong; stopping"
     )
     assert (
         "the other members have all of it. Move this member's data directory aside"
         in line
     )
-    house.stop()
-    house.start()
-    house.run(0.1)
+    harness.stop()
+    harness.start()
+    harness.run(0.1)
     text = "cannot start: data-dir: /data/member/quarantine: the state at log index 7"
-    house.line(level="critical", text=text)
-    house.stop()
+    harness.line(level="critical", text=text)
+    harness.stop()
 
 
-def test_member_with_lost_entries_is_quarantined(house):
-    house.start()
-    house.run()
-    house.service._components.node.driver.fail(EntriesLost("index 9 is committed but"))
-    house.run(0.1)
-    assert house.process.said == ["prepare", "recovered", "serving", 1]
-    line = house.line(level="critical", text="EntriesLost: index 9 is committed but")
+def test_member_with_lost_entries_is_quarantined(harness):
+    harness.start()
+    harness.run()
+    harness.service._components.node.driver.fail(
+        EntriesLost("index 9 is committed but")
+    )
+    harness.run(0.1)
+    assert harness.process.said == ["prepare", "recovered", "serving", 1]
+    line = harness.line(level="critical", text="EntriesLost: index 9 is committed but")
     assert "Do not restart it on this data directory" in line
     assert "fix the cause and restart it" not in line
-    house.stop()
-    house.start()
-    house.run(0.1)
-    line = house.line(level="critical", text="member/quarantine: index 9 is committed")
+    harness.stop()
+    harness.start()
+    harness.run(0.1)
+    line = harness.line(
+        level="critical", text="member/quarantine: index 9 is committed"
+    )
     assert "replace" in line
     assert "Lost log entries" in line
     assert "Inconsistent data" not in line
-    house.stop()
+    harness.stop()
 
 
 @pytest.mark.parametrize(
     ("snapshot_count", "begins"), [(3, "cannot start: "), (1000, "UpgradeRequired: ")]
 )
 def test_outdated_release_exits_and_leaves_the_data_intact(
-    house, monkeypatch, snapshot_count, begins
+    harness, monkeypatch, snapshot_count, begins
 ):
     config = attrs.evolve(CONFIG, snapshot_count=snapshot_count)
     newer = partial(ClusterMachine, feature_level_max=NEWEST + 1)
     for start in range(2):
         with monkeypatch.context() as patched:
             patched.setattr("kvd.server.components.ClusterMachine", newer)
-            house.start(config)
-            house.run()
-            assert b"kvd_feature_level %d.0\n" % (NEWEST + 1) in house.ask(METRICS)
+            harness.start(config)
+            harness.run()
+            assert b"kvd_feature_level %d.0\n" % (NEWEST + 1) in harness.ask(METRICS)
             for _ in range(5):
-                house.ask(PUT)
-            assert (b'"prevNode"' in house.ask(PUT)) or not start
-            house.stop()
+                harness.ask(PUT)
+            assert (b'"prevNode"' in harness.ask(PUT)) or not start
+            harness.stop()
         if start == 0:
-            house.lines.clear()
-            house.start(config)
-            house.run(0.5)
-            assert house.process.said[-1] == 1
-            assert "serving" not in house.process.said
+            harness.lines.clear()
+            harness.start(config)
+            harness.run(0.5)
+            assert harness.process.said[-1] == 1
+            assert "serving" not in harness.process.said
             text = (
                 f"is at feature level {NEWEST + 1}, but this kvd release supports "
                 "only up to"
             )
-            line = house.line(level="critical", text=text)
+            line = harness.line(level="critical", text=text)
             assert line.startswith(begins)
             assert "install a newer kvd" in line
-            house.stop()
+            harness.stop()
 
 
-def test_failed_fsync_stops_the_member(house, monkeypatch, logged_failures):
-    house.start()
-    house.run()
+def test_failed_fsync_stops_the_member(harness, monkeypatch, logged_failures):
+    harness.start()
+    harness.run()
     monkeypatch.setattr(
-        house.service._opened.persistence,
+        harness.service._opened.persistence,
         "_save",
         lambda *_: (_ for _ in ()).throw(StorageError("planted", path="/data/x")),
     )
-    response = house.ask(PUT)
+    response = harness.ask(PUT)
     assert b"201" not in response
-    assert house.process.said == ["prepare", "recovered", "serving", 1]
-    house.line(level="critical", text="StorageError: /data/x: planted")
+    assert harness.process.said == ["prepare", "recovered", "serving", 1]
+    harness.line(level="critical", text="StorageError: /data/x: planted")
     logged_failures.clear()
-    house.stop()
+    harness.stop()
 
 
-def test_removed_member_exits_with_advice(house):
-    house.start()
-    house.run()
-    house.service._components.node._on_removed("it was removed")
-    assert house.process.said == ["prepare", "recovered", "serving", EXIT_NO_RESTART]
-    house.line(level="critical", text="Move its data directory /data")
-    house.stop()
+def test_removed_member_exits_with_advice(harness):
+    harness.start()
+    harness.run()
+    harness.service._components.node._on_removed("it was removed")
+    assert harness.process.said == ["prepare", "recovered", "serving", EXIT_NO_RESTART]
+    harness.line(level="critical", text="Move its data directory /data")
+    harness.stop()
 
 
-def test_pending_requests_fail_immediately_on_a_removed_member(house):
-    house.start()
-    house.run()
-    house.service._components.node.driver.stopped = True  # so that no request completes
-    client = house.service._components.site.buildProtocol(None)
-    wire = Transport(client, house.reactor)
+def test_pending_requests_fail_immediately_on_a_removed_member(harness):
+    harness.start()
+    harness.run()
+    harness.service._components.node.driver.stopped = (
+        True  # so that no request completes
+    )
+    client = harness.service._components.site.buildProtocol(None)
+    wire = Transport(client, harness.reactor)
     client.makeConnection(wire)
     client.dataReceived(PUT)
     assert wire.value() == b""
-    house.service._components.node._on_removed("it was removed")
-    started = house.reactor.seconds()
-    house.stop()
+    harness.service._components.node._on_removed("it was removed")
+    started = harness.reactor.seconds()
+    harness.stop()
     assert b"etcdserver: server stopped" in wire.value()
-    assert house.reactor.seconds() - started < 1
+    assert harness.reactor.seconds() - started < 1
 
 
-def test_torn_wal_write_is_logged_as_a_warning(house):
-    house.start()
-    house.run()
-    house.stop()
-    name, _seal = house.disk.list("/data/member/wal")
-    file = house.disk.append_to(f"/data/member/wal/{name}")
+def test_torn_wal_write_is_logged_as_a_warning(harness):
+    harness.start()
+    harness.run()
+    harness.stop()
+    name, _seal = harness.disk.list("/data/member/wal")
+    file = harness.disk.append_to(f"/data/member/wal/{name}")
     file.append(b"\x01\x02\x03")  # a torn write
     file.close()
-    house.lines.clear()
-    house.start()
-    house.run()
-    assert any(level == "warn" and name in text for level, text in house.lines)
-    house.line(level="info", text="ready to serve")
-    house.stop()
+    harness.lines.clear()
+    harness.start()
+    harness.run()
+    assert any(level == "warn" and name in text for level, text in harness.lines)
+    harness.line(level="info", text="ready to serve")
+    harness.stop()
 
 
-def test_exception_when_starting_to_serve_stops_the_member(house, monkeypatch):
-    house.start()
-    house.process.recovered = None
-    house.run()
-    assert house.process.said == ["prepare", 1]
-    house.line(level="critical", text="TypeError")
-    house.stop()
+def test_exception_when_starting_to_serve_stops_the_member(harness, monkeypatch):
+    harness.start()
+    harness.process.recovered = None
+    harness.run()
+    assert harness.process.said == ["prepare", 1]
+    harness.line(level="critical", text="TypeError")
+    harness.stop()
 
 
-def test_second_stop_waits_for_the_same_shutdown(house):
+def test_second_stop_waits_for_the_same_shutdown(harness):
     """An application may stop its member, and then the reactor with all services."""
-    service = house.start()
-    house.run()
-    house.worker.held = True
-    port = house.reactor.ports["127.0.0.1", 2379]
+    service = harness.start()
+    harness.run()
+    harness.worker.held = True
+    port = harness.reactor.ports["127.0.0.1", 2379]
     protocol = port.factory.buildProtocol(None)
-    protocol.makeConnection(Transport(protocol, house.reactor))
+    protocol.makeConnection(Transport(protocol, harness.reactor))
     protocol.dataReceived(b"PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: x\r\n\r\n")
     stops = [service.stopService()]
-    house.run(0.1)
+    harness.run(0.1)
     stops.append(service.stopService())
-    house.run(1)
+    harness.run(1)
     assert [stop.called for stop in stops] == [False, False]
-    house.worker.release()
-    house.run(7)
+    harness.worker.release()
+    harness.run(7)
     stops.append(service.stopService())
     assert [stop.called for stop in stops] == [True, True, True]
-    house.line(level="info", text="stopped")
+    harness.line(level="info", text="stopped")
 
 
-def test_member_stopped_before_it_has_a_leader_never_serves(house):
-    service = house.start()
+def test_member_stopped_before_it_has_a_leader_never_serves(harness):
+    service = harness.start()
     while not service._components:
-        assert house.process.said == ["prepare"], house.lines
-        house.reactor.advance(0)
-    house.stop()
+        assert harness.process.said == ["prepare"], harness.lines
+        harness.reactor.advance(0)
+    harness.stop()
     service._serve(service._components)
     assert not service.serving.called
-    assert house.process.said == ["prepare"]
+    assert harness.process.said == ["prepare"]
 
 
 class Recorder:
@@ -1323,10 +1339,10 @@ class Recorder:
 
 
 @pytest.mark.parametrize("handed", [True, False])
-def test_leader_transfers_leadership_before_closing_anything(house, handed):
+def test_leader_transfers_leadership_before_closing_anything(harness, handed):
     """Checks the shutdown order of T04. tests/integration tests the real transfer."""
-    service = house.start()
-    house.run()
+    service = harness.start()
+    harness.run()
     parts = service._components
     calls = []
     service._components = Recorder("parts", calls)
@@ -1348,7 +1364,7 @@ def test_leader_transfers_leadership_before_closing_anything(house, handed):
     service._metrics_ports = Recorder("metrics ports", calls)
     service._opened = Recorder("opened", calls)
     service._opened.persistence = Recorder("storage", calls)
-    house.stop()
+    harness.stop()
     assert calls == [
         ("node.successor",),
         ("node.transfer_leadership", 7),
@@ -1369,7 +1385,7 @@ def test_leader_transfers_leadership_before_closing_anything(house, handed):
         if handed
         else "leadership transfer to 7 timed out"
     )
-    house.line(level="info", text=text)
+    harness.line(level="info", text=text)
     parts.node.stop()
 
 

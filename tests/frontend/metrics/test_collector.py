@@ -26,7 +26,7 @@ def test_certificates_and_pauses_are_told_where_there_are_any():
     house = MemberHarness()
     service = house.start()
     house.run()
-    parts = service._parts
+    parts = service._components
     pages = []
     paused = Histogram((1.0,))
     paused.observe(0.5)

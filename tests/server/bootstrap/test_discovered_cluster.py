@@ -19,7 +19,7 @@ DISCOVERED = attrs.evolve(CONFIG, discovery=URL, initial_cluster=())
 
 
 @pytest.fixture
-def house():
+def harness():
     instance = MemberHarness()
 
     def observe(event):
@@ -43,32 +43,32 @@ def discovery(monkeypatch):
     return service
 
 
-def test_member_bootstraps_its_cluster_through_discovery(house, discovery):
-    house.start(DISCOVERED)
-    house.run()
-    house.line(level="info", text="initial members: default=http://localhost:2380")
-    house.line(
+def test_member_bootstraps_its_cluster_through_discovery(harness, discovery):
+    harness.start(DISCOVERED)
+    harness.run()
+    harness.line(level="info", text="initial members: default=http://localhost:2380")
+    harness.line(
         level="info", text="bootstrapping a new cluster; initial members: default"
     )
-    house.line(level="info", text="ready to serve")
-    house.stop()
+    harness.line(level="info", text="ready to serve")
+    harness.stop()
     # A member that has data does not contact the discovery service.
     discovery.asked.clear()
-    house.lines.clear()
-    house.start(DISCOVERED)
-    house.run()
-    house.line(level="warn", text=f"discovery: ignoring {URL}")
-    house.line(level="info", text="ready to serve")
+    harness.lines.clear()
+    harness.start(DISCOVERED)
+    harness.run()
+    harness.line(level="warn", text=f"discovery: ignoring {URL}")
+    harness.line(level="info", text="ready to serve")
     assert discovery.asked == []
-    house.stop()
+    harness.stop()
 
 
-def test_failed_discovery_is_logged_and_creates_no_identity(house, discovery):
+def test_failed_discovery_is_logged_and_creates_no_identity(harness, discovery):
     discovery.put("1", "other=http://10.0.0.9:2380")
-    house.start(attrs.evolve(DISCOVERED, discovery_fallback="exit"))
-    house.run(0.1)
-    assert house.process.said == ["prepare", 1]
-    assert [text for level, text in house.lines if level == "critical"] == [
+    harness.start(attrs.evolve(DISCOVERED, discovery_fallback="exit"))
+    harness.run(0.1)
+    assert harness.process.said == ["prepare", 1]
+    assert [text for level, text in harness.lines if level == "critical"] == [
         "cannot start: failed to join discovery cluster (discovery: cluster is full)",
         (
             f"cannot start: discovery token {URL} was used, but failed to bootstrap the "
@@ -79,86 +79,88 @@ def test_failed_discovery_is_logged_and_creates_no_identity(house, discovery):
             "again."
         ),
     ]
-    house.stop()
-    assert not house.disk.exists("/data/member/identity")
+    harness.stop()
+    assert not harness.disk.exists("/data/member/identity")
 
 
-def test_duplicate_discovered_urls_are_rejected(house, discovery):
+def test_duplicate_discovered_urls_are_rejected(harness, discovery):
     discovery.put("_config/size", "2")
     discovery.put("1", "other=http://localhost:2380")
-    house.start(DISCOVERED)
-    house.run(0.1)
-    house.line(level="critical", text="has duplicate url")
-    assert house.process.said == ["prepare", 1]
-    house.stop()
+    harness.start(DISCOVERED)
+    harness.run(0.1)
+    harness.line(level="critical", text="has duplicate url")
+    assert harness.process.said == ["prepare", 1]
+    harness.stop()
 
 
-def test_stop_cancels_discovery_and_creates_no_identity(house, discovery):
+def test_stop_cancels_discovery_and_creates_no_identity(harness, discovery):
     discovery.put("_config/size", "2")
-    house.start(DISCOVERED)
-    house.run(0.1)
-    house.line(level="info", text="1 of 2 members have registered; waiting for 1 more")
-    ports = [house.reactor.ports[where, 2380] for where in ("127.0.0.1", "::1")]
+    harness.start(DISCOVERED)
+    harness.run(0.1)
+    harness.line(
+        level="info", text="1 of 2 members have registered; waiting for 1 more"
+    )
+    ports = [harness.reactor.ports[where, 2380] for where in ("127.0.0.1", "::1")]
     assert all(port.reading for port in ports)  # peers that connect are rejected
-    house.stop()
-    assert house.process.said == ["prepare"]
-    assert not any(level == "critical" for level, _ in house.lines)
-    assert not house.disk.exists("/data/member/identity")
+    harness.stop()
+    assert harness.process.said == ["prepare"]
+    assert not any(level == "critical" for level, _ in harness.lines)
+    assert not harness.disk.exists("/data/member/identity")
 
 
-def test_interrupted_bootstrap_reuses_its_registration(house, discovery):
-    house.start(DISCOVERED)
-    house.worker.hold_when = lambda: house.disk.exists("/data/member/identity")
-    house.run(0.1)
-    assert not any("new cluster" in text for _, text in house.lines)
-    house.disk.process_exit()  # crash before the first entries are written
-    house.lines.clear()
-    house.start(DISCOVERED)
-    house.run()
-    house.line(level="info", text="ready to serve")
-    house.stop()
+def test_interrupted_bootstrap_reuses_its_registration(harness, discovery):
+    harness.start(DISCOVERED)
+    harness.worker.hold_when = lambda: harness.disk.exists("/data/member/identity")
+    harness.run(0.1)
+    assert not any("new cluster" in text for _, text in harness.lines)
+    harness.disk.process_exit()  # crash before the first entries are written
+    harness.lines.clear()
+    harness.start(DISCOVERED)
+    harness.run()
+    harness.line(level="info", text="ready to serve")
+    harness.stop()
 
 
-def test_member_resumes_discovery_after_a_restart(house, discovery):
+def test_member_resumes_discovery_after_a_restart(harness, discovery):
     discovery.put("_config/size", "2")
     for _ in range(2):
-        house.start(DISCOVERED)
-        house.run(0.1)
-        house.line(level="info", text="1 of 2 members have registered")
-        house.stop()
-        house.lines.clear()
+        harness.start(DISCOVERED)
+        harness.run(0.1)
+        harness.line(level="info", text="1 of 2 members have registered")
+        harness.stop()
+        harness.lines.clear()
     discovery.put("1", "other=http://10.0.0.9:2380")
-    house.start(DISCOVERED)
-    house.run(0.5)
-    house.line(
+    harness.start(DISCOVERED)
+    harness.run(0.5)
+    harness.line(
         level="info", text="initial members: default=http://localhost:2380,other="
     )
-    house.stop()
+    harness.stop()
 
 
-def test_member_that_lost_its_data_cannot_register_again(house, discovery):
+def test_member_that_lost_its_data_cannot_register_again(harness, discovery):
     discovery.put("_config/size", "2")
-    house.start(DISCOVERED)
-    house.run(0.1)
-    house.stop()
-    house.disk.remove("/data/member/discovery")
-    house.lines.clear()
-    house.start(DISCOVERED)
-    house.run(0.1)
-    house.line(level="critical", text="(discovery: found duplicate id)")
-    house.stop()
+    harness.start(DISCOVERED)
+    harness.run(0.1)
+    harness.stop()
+    harness.disk.remove("/data/member/discovery")
+    harness.lines.clear()
+    harness.start(DISCOVERED)
+    harness.run(0.1)
+    harness.line(level="critical", text="(discovery: found duplicate id)")
+    harness.stop()
 
 
-def test_joining_member_rejects_a_discovery_url(house, discovery):
-    house.start(attrs.evolve(DISCOVERED, initial_cluster_state="existing"))
-    house.run(0.1)
+def test_joining_member_rejects_a_discovery_url(harness, discovery):
+    harness.start(attrs.evolve(DISCOVERED, initial_cluster_state="existing"))
+    harness.run(0.1)
     text = "discovery: discovery URL should not be set when joining existing"
-    house.line(level="critical", text=text)
+    harness.line(level="critical", text=text)
     assert discovery.asked == []
-    house.stop()
+    harness.stop()
 
 
-def test_joining_member_finds_its_peers_in_srv_records(house, monkeypatch):
+def test_joining_member_finds_its_peers_in_srv_records(harness, monkeypatch):
     records = FakeDns(
         {HTTP: [SrvTarget(0, "localhost", 2380), SrvTarget(0, "10.0.0.9", 2380)]}
     )
@@ -166,7 +168,7 @@ def test_joining_member_finds_its_peers_in_srv_records(house, monkeypatch):
         "kvd.server.bootstrap.start.InitialMemberDiscovery",
         partial(InitialMemberDiscovery, records=records),
     )
-    house.start(
+    harness.start(
         attrs.evolve(
             CONFIG,
             discovery_srv="example.com",
@@ -174,11 +176,13 @@ def test_joining_member_finds_its_peers_in_srv_records(house, monkeypatch):
             initial_cluster_state="existing",
         )
     )
-    house.run(0.1)
-    house.line(level="info", text="found member 0=http://10.0.0.9:2380")
-    house.line(level="info", text="fetching the member list from the existing cluster")
-    assert [client[:2] for client in house.reactor.tcpClients] == [("10.0.0.9", 2380)]
-    house.stop()
+    harness.run(0.1)
+    harness.line(level="info", text="found member 0=http://10.0.0.9:2380")
+    harness.line(
+        level="info", text="fetching the member list from the existing cluster"
+    )
+    assert [client[:2] for client in harness.reactor.tcpClients] == [("10.0.0.9", 2380)]
+    harness.stop()
 
 
 NAMED = attrs.evolve(
@@ -188,43 +192,43 @@ NAMED = attrs.evolve(
 )
 
 
-def test_advertised_peer_url_may_use_another_host_name(house):
-    house.start(NAMED)
-    house.run()
-    house.line(level="info", text="ready to serve")
-    house.stop()
+def test_advertised_peer_url_may_use_another_host_name(harness):
+    harness.start(NAMED)
+    harness.run()
+    harness.line(level="info", text="ready to serve")
+    harness.stop()
 
 
-def test_advertised_peer_url_must_resolve_to_its_initial_cluster_entry(house):
+def test_advertised_peer_url_must_resolve_to_its_initial_cluster_entry(harness):
     cluster = (("default", ("http://10.0.0.7:2380",)),)
-    house.start(attrs.evolve(NAMED, initial_cluster=cluster))
-    house.run(0.1)
+    harness.start(attrs.evolve(NAMED, initial_cluster=cluster))
+    harness.run(0.1)
     text = (
         "--initial-cluster has default=http://10.0.0.7:2380 but missing from "
         "--initial-advertise-peer-urls=http://me.example:2380 "
         "(http://10.0.0.7:2380 resolves to 10.0.0.7)"
     )
-    house.line(level="critical", text=text)
-    assert house.process.said == ["prepare", 1]
-    house.stop()
-    assert not house.disk.exists("/data/member/identity")
+    harness.line(level="critical", text=text)
+    assert harness.process.said == ["prepare", 1]
+    harness.stop()
+    assert not harness.disk.exists("/data/member/identity")
 
 
 OTHER = "other=http://10.0.0.9:2380"
 
 
-def test_member_falls_back_to_proxy_when_the_cluster_is_full(house, discovery):
+def test_member_falls_back_to_proxy_when_the_cluster_is_full(harness, discovery):
     discovery.put("1", OTHER)
     reported = []
-    house.start(DISCOVERED, become_proxy=reported.append)
-    house.run(0.1)
+    harness.start(DISCOVERED, become_proxy=reported.append)
+    harness.run(0.1)
     assert reported == [("http://10.0.0.9:2380",)]
-    house.line(level="warn", text="cluster is full; falling back to proxy")
-    assert house.process.said == ["prepare"]
-    house.stop()
-    assert all(port.closed for port in house.reactor.ports.values())
-    house.disk.lock("/data/lock").release()
-    assert not house.disk.exists("/data/member/identity")
+    harness.line(level="warn", text="cluster is full; falling back to proxy")
+    assert harness.process.said == ["prepare"]
+    harness.stop()
+    assert all(port.closed for port in harness.reactor.ports.values())
+    harness.disk.lock("/data/lock").release()
+    assert not harness.disk.exists("/data/member/identity")
 
 
 @pytest.mark.parametrize(
@@ -232,14 +236,14 @@ def test_member_falls_back_to_proxy_when_the_cluster_is_full(house, discovery):
     [(OTHER, "exit", True), ("nonsense", "proxy", True), (OTHER, "proxy", False)],
 )
 def test_member_exits_if_the_cluster_is_full_and_it_cannot_be_a_proxy(
-    house, discovery, value, fallback, proxies
+    harness, discovery, value, fallback, proxies
 ):
     discovery.put("1", value)
     reported = []
     config = attrs.evolve(DISCOVERED, discovery_fallback=fallback)
-    house.start(config, become_proxy=reported.append if proxies else None)
-    house.run(0.1)
+    harness.start(config, become_proxy=reported.append if proxies else None)
+    harness.run(0.1)
     assert reported == []
-    assert house.process.said == ["prepare", 1]
-    house.line(level="critical", text="(discovery: cluster is full)")
-    house.stop()
+    assert harness.process.said == ["prepare", 1]
+    harness.line(level="critical", text="(discovery: cluster is full)")
+    harness.stop()

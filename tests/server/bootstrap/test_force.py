@@ -69,7 +69,7 @@ RESTORED = attrs.evolve(CONFIG, data_dir="/backup", force_new_cluster=True)
 
 
 @pytest.fixture
-def house():
+def harness():
     instance = MemberHarness()
 
     def observe(event):
@@ -82,9 +82,9 @@ def house():
     globalLogPublisher.removeObserver(observe)
 
 
-def back_up_member(house, folder="/backup"):
+def back_up_member(harness, folder="/backup"):
     steps = back_up(
-        house.disk,
+        harness.disk,
         member=StorageSettings(data_dir="/data"),
         backup=StorageSettings(data_dir=folder),
         identity=BACKUP,
@@ -94,137 +94,137 @@ def back_up_member(house, folder="/backup"):
     return list(steps)
 
 
-def members(house):
-    return house.ask(b"GET /v2/members HTTP/1.1\r\nHost: x\r\n\r\n").split(b"\r\n\r\n")[
-        1
-    ]
+def members(harness):
+    return harness.ask(b"GET /v2/members HTTP/1.1\r\nHost: x\r\n\r\n").split(
+        b"\r\n\r\n"
+    )[1]
 
 
 # -- tests with a complete member service ----------------------------------------------
 
 
-def test_force_turns_a_lone_survivor_into_a_single_member_cluster(house, monkeypatch):
+def test_force_turns_a_lone_survivor_into_a_single_member_cluster(harness, monkeypatch):
     skip_bootstrap_agreement(monkeypatch)
-    house.start(THREE)
-    house.run(15.0)  # the peers are down, so there is no leader
-    assert house.ask(GET) == b""
-    house.stop()
+    harness.start(THREE)
+    harness.run(15.0)  # the peers are down, so there is no leader
+    assert harness.ask(GET) == b""
+    harness.stop()
     # The initial-* options are ignored. The member keeps its ID and peer URLs.
     forced = attrs.evolve(
         CONFIG,
         force_new_cluster=True,
         initial_advertise_peer_urls=("http://10.9.9.9:2380",),
     )
-    service = house.start(forced)
-    house.run()
+    service = harness.start(forced)
+    harness.run()
     for _, urls in THREE.initial_cluster[1:]:  # they never published their names
         gone = member_id_of(urls, THREE.initial_cluster_token)
-        house.line(level="warn", text=f"force-new-cluster: removed member {gone:x};")
-    house.line(level="warn", text="the only member is now default (ID ")
-    house.line(level="warn", text="omit force-new-cluster from future starts")
-    assert b"201 Created" in house.ask(PUT)
-    assert members(house).count(b'"id"') == 1
-    assert b'"peerURLs":["http://localhost:2380"]' in members(house)
-    house.stop()
+        harness.line(level="warn", text=f"force-new-cluster: removed member {gone:x};")
+    harness.line(level="warn", text="the only member is now default (ID ")
+    harness.line(level="warn", text="omit force-new-cluster from future starts")
+    assert b"201 Created" in harness.ask(PUT)
+    assert members(harness).count(b'"id"') == 1
+    assert b'"peerURLs":["http://localhost:2380"]' in members(harness)
+    harness.stop()
     entries = service._opened.recovered.entries
     # Restarting with or without the flag changes the membership no further.
     for config in (forced, CONFIG):
-        house.lines.clear()
-        service = house.start(config)
-        house.run()
-        assert not any("removed member" in text for _, text in house.lines)
-        assert b'"value":"1"' in house.ask(GET)
-        assert members(house).count(b'"id"') == 1
-        house.stop()
+        harness.lines.clear()
+        service = harness.start(config)
+        harness.run()
+        assert not any("removed member" in text for _, text in harness.lines)
+        assert b'"value":"1"' in harness.ask(GET)
+        assert members(harness).count(b'"id"') == 1
+        harness.stop()
         read = service._opened.recovered.entries
         assert read[: len(entries)] == entries
         assert [e.kind for e in read].count(EntryKind.CHANGE) == 5
 
 
-def test_leftover_force_option_does_not_remove_newly_added_members(house):
+def test_leftover_force_option_does_not_remove_newly_added_members(harness):
     forced = attrs.evolve(CONFIG, force_new_cluster=True)
-    house.start()
-    house.run()
-    house.stop()
-    house.start(forced)
-    house.run()
+    harness.start()
+    harness.run()
+    harness.stop()
+    harness.start(forced)
+    harness.run()
     body = b'{"peerURLs":["http://10.0.0.2:2380"]}'
     head = b"POST /v2/members HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
-    added = house.ask(head + b"Content-Length: %d\r\n\r\n" % len(body) + body)
+    added = harness.ask(head + b"Content-Length: %d\r\n\r\n" % len(body) + body)
     assert b"201 Created" in added
-    house.stop()
+    harness.stop()
     for config, is_ignored, is_removed in (
         (forced, True, False),
         (forced, True, False),
         (CONFIG, False, False),
         (forced, False, True),
     ):
-        house.lines.clear()
-        house.start(config)
-        house.run()
-        said = " ".join(text for _, text in house.lines)
+        harness.lines.clear()
+        harness.start(config)
+        harness.run()
+        said = " ".join(text for _, text in harness.lines)
         assert ("force-new-cluster is ignored" in said) == is_ignored
         assert ("removed member" in said) == is_removed
-        house.stop()
-    house.disk.remove("/data/member/discovery")  # as the warning suggests
-    house.lines.clear()
-    house.start(forced)
-    house.run()
-    assert not any("is ignored" in text for _, text in house.lines)
-    house.stop()
+        harness.stop()
+    harness.disk.remove("/data/member/discovery")  # as the warning suggests
+    harness.lines.clear()
+    harness.start(forced)
+    harness.run()
+    assert not any("is ignored" in text for _, text in harness.lines)
+    harness.stop()
 
 
-def test_removed_members_are_not_dialed_before_the_removal_is_applied(house):
+def test_removed_members_are_not_dialed_before_the_removal_is_applied(harness):
     machine = bootstrapped_storage(snapshot=True)  # the snapshot lists three members
     machine.close()
-    house.disk = machine.disk
+    harness.disk = machine.disk
     for config in (attrs.evolve(CONFIG, force_new_cluster=True), CONFIG):
-        service = house.start(config)
+        service = harness.start(config)
         applied = 0
         while applied < 9:
-            house.run_next_call()
+            harness.run_next_call()
             if service._components is not None:
                 assert service._components.transport._peers == {}
                 applied = service._components.node.applied_index
-        house.run()
-        assert house.reactor.tcpClients == []
-        house.stop()
+        harness.run()
+        assert harness.reactor.tcpClients == []
+        harness.stop()
 
 
-def test_force_recovers_a_survivor_with_uncommitted_removals(house):
+def test_force_recovers_a_survivor_with_uncommitted_removals(harness):
     machine = with_pending_removals(bootstrapped_storage())
     machine.close()
-    house.disk = machine.disk
-    house.start(attrs.evolve(CONFIG, force_new_cluster=True))
-    house.run()
-    assert b"201 Created" in house.ask(PUT)
-    assert members(house).count(b'"id"') == 1
-    house.stop()
+    harness.disk = machine.disk
+    harness.start(attrs.evolve(CONFIG, force_new_cluster=True))
+    harness.run()
+    assert b"201 Created" in harness.ask(PUT)
+    assert members(harness).count(b'"id"') == 1
+    harness.stop()
 
 
-def test_bootstrap_query_is_rejected_if_no_directory_id_is_on_record(house):
+def test_bootstrap_query_is_rejected_if_no_directory_id_is_on_record(harness):
     # The cluster was bootstrapped by an older release, which stored no directory IDs.
     machine = bootstrapped_storage()
     machine.close()
-    house.disk = machine.disk
-    service = house.start(CONFIG)
-    house.run()
+    harness.disk = machine.disk
+    service = harness.start(CONFIG)
+    harness.run()
     judge = service._components.transport._listener.check_hello
     hello = HelloFields(IDENTITY.cluster_id, 2, ME, ConnectionPurpose.FOUNDING, 0xF2)
     assert judge(hello).refusal is RejectionCode.BOOTSTRAPPED
     assert judge(attrs.evolve(hello, purpose=ConnectionPurpose.MESSAGES)) is None
-    house.stop()
+    harness.stop()
 
 
-def test_member_list_is_empty_until_known_commits_are_applied(house):
+def test_member_list_is_empty_until_known_commits_are_applied(harness):
     # An outdated list could readmit a member that has lost its data.
     machine = bootstrapped_storage(snapshot=True)
     machine.close()
-    house.disk = machine.disk
-    service = house.start(CONFIG)
+    harness.disk = machine.disk
+    service = harness.start(CONFIG)
     seen = set()
     while 5 not in seen:
-        house.run_next_call()
+        harness.run_next_call()
         if service._components is not None:
             applied = service._components.node.applied_index
             reported = decode_cluster_info(
@@ -233,119 +233,119 @@ def test_member_list_is_empty_until_known_commits_are_applied(house):
             assert len(reported) == (3 if applied == 5 else 0)
             seen.add(applied)
     assert seen == {3, 5}
-    house.stop()
+    harness.stop()
 
 
-def test_raft_messages_are_dropped_until_the_snapshot_is_restored(house):
+def test_raft_messages_are_dropped_until_the_snapshot_is_restored(harness):
     # The leader may connect before the snapshot is loaded, while no members are known.
     machine = storage_with_committed_snapshot()
     machine.close()
-    house.disk = machine.disk
-    service = house.start(CONFIG)
+    harness.disk = machine.disk
+    service = harness.start(CONFIG)
     while service._components is None:
-        house.run_next_call()
+        harness.run_next_call()
     node = service._components.node
     hello = HelloFields(IDENTITY.cluster_id, 2, ME, ConnectionPurpose.MESSAGES)
     assert service._components.transport._listener.check_hello(hello) is None
     news = AppendEntries(ME, 2, 3, 7, 2, (entry(8, 3),), 8)
     node.received(news)
-    house.run(0.5)
-    assert house.process.said == ["prepare"]
+    harness.run(0.5)
+    assert harness.process.said == ["prepare"]
     assert (node.applied_index, node.status().leader) == (7, 0)
     node.received(news)  # the leader retries
-    house.run(0.5)
+    harness.run(0.5)
     assert (node.applied_index, node.status().leader) == (8, 2)
-    house.stop()
+    harness.stop()
 
 
-def test_backup_starts_only_with_force_new_cluster(house):
-    house.start()
-    house.run()
-    house.ask(PUT)
-    before = house.ask(GET)
-    back_up_member(house)  # while the member is running
-    house.stop()
-    house.start(attrs.evolve(RESTORED, force_new_cluster=False))
-    house.run()
-    assert house.process.said == ["prepare", 1]
-    line = house.line(level="critical", text="cannot start")
+def test_backup_starts_only_with_force_new_cluster(harness):
+    harness.start()
+    harness.run()
+    harness.ask(PUT)
+    before = harness.ask(GET)
+    back_up_member(harness)  # while the member is running
+    harness.stop()
+    harness.start(attrs.evolve(RESTORED, force_new_cluster=False))
+    harness.run()
+    assert harness.process.said == ["prepare", 1]
+    line = harness.line(level="critical", text="cannot start")
     assert (
         "data-dir /backup: this is a backup of member 8e9e05c52164694d of cluster"
         in line
     )
     assert "start it once with --force-new-cluster (docs/backup.rst" in line
-    house.stop()
+    harness.stop()
     for config in (RESTORED, attrs.evolve(RESTORED, force_new_cluster=False)):
-        house.lines.clear()
-        house.start(attrs.evolve(config, name="restored"))
-        house.run()
-        house.line(
+        harness.lines.clear()
+        harness.start(attrs.evolve(config, name="restored"))
+        harness.run()
+        harness.line(
             level="info", text="starting member restored (ID 1234) of cluster 5678"
         )
-        after = house.ask(GET)
+        after = harness.ask(GET)
         assert after.split(b"\r\n\r\n")[1] == before.split(b"\r\n\r\n")[1]
-        assert b'"id":"1234","name":"restored"' in members(house)
-        house.stop()
+        assert b'"id":"1234","name":"restored"' in members(harness)
+        harness.stop()
 
 
 @pytest.mark.parametrize("snapshot", [False, True])
-def test_backup_resets_an_implausibly_high_term(house, snapshot):
+def test_backup_resets_an_implausibly_high_term(harness, snapshot):
     # A bogus message once stored the maximum term, after which no election is possible.
     machine = bootstrapped_storage(snapshot=snapshot)
     machine.save(HardState(term=(1 << 63) - 1, commit=5), [])
     machine.close()
-    house.disk = machine.disk
-    house.start(attrs.evolve(CONFIG, force_new_cluster=True))
-    house.run()
-    line = house.line(level="critical", text="cannot start: force-new-cluster: ")
+    harness.disk = machine.disk
+    harness.start(attrs.evolve(CONFIG, force_new_cluster=True))
+    harness.run()
+    line = harness.line(level="critical", text="cannot start: force-new-cluster: ")
     assert "back up its data directory with kvd backup" in line
-    house.stop()
-    back_up_member(house)
-    service = house.start(RESTORED)
-    house.run()
-    assert b"201 Created" in house.ask(PUT)
+    harness.stop()
+    back_up_member(harness)
+    service = harness.start(RESTORED)
+    harness.run()
+    assert b"201 Created" in harness.ask(PUT)
     assert service._components.node.status().raft.term < 10
-    house.stop()
+    harness.stop()
 
 
-def test_a_backup_restored_without_a_bump_keeps_every_index(house):
+def test_a_backup_restored_without_a_bump_keeps_every_index(harness):
     config = attrs.evolve(CONFIG, snapshot_count=3, snapshot_catchup_entries=1)
-    house.start(config)
-    house.run()
+    harness.start(config)
+    harness.run()
     for _ in range(8):
-        house.ask(PUT)
+        harness.ask(PUT)
     post = PUT.replace(b"PUT /v2/keys/a", b"POST /v2/keys/queue")
-    house.ask(post)
+    harness.ask(post)
     every = GET.replace(b"/a", b"/?recursive=true&sorted=true")
     watch = GET.replace(b"/a", b"/?recursive=true&wait=true&waitIndex=5")
-    before = [house.ask(item).split(b"\r\n\r\n")[1] for item in (every, watch)]
-    back_up_member(house)
-    house.stop()
-    house.start(attrs.evolve(RESTORED, bump_revision=0))
-    house.run()
-    house.line(level="warn", text="revisions are not raised")
-    house.line(level="info", text="recovered from disk in 0.0 s: snapshot at index")
-    after = [house.ask(item).split(b"\r\n\r\n")[1] for item in (every, watch)]
+    before = [harness.ask(item).split(b"\r\n\r\n")[1] for item in (every, watch)]
+    back_up_member(harness)
+    harness.stop()
+    harness.start(attrs.evolve(RESTORED, bump_revision=0))
+    harness.run()
+    harness.line(level="warn", text="revisions are not raised")
+    harness.line(level="info", text="recovered from disk in 0.0 s: snapshot at index")
+    after = [harness.ask(item).split(b"\r\n\r\n")[1] for item in (every, watch)]
     assert after == before
-    house.stop()
+    harness.stop()
 
 
-def test_force_new_cluster_fails_without_data(house):
+def test_force_new_cluster_fails_without_data(harness):
     for state in ("new", "existing"):
-        house.lines.clear()
-        house.start(
+        harness.lines.clear()
+        harness.start(
             attrs.evolve(CONFIG, force_new_cluster=True, initial_cluster_state=state)
         )
-        house.run()
-        assert house.process.said == ["prepare", 1]
-        line = house.line(level="critical", text="cannot start: force-new-cluster: ")
+        harness.run()
+        assert harness.process.said == ["prepare", 1]
+        line = harness.line(level="critical", text="cannot start: force-new-cluster: ")
         assert "contains no member data" in line
-        house.stop()
-    assert house.disk.list("/data/member") == ["snap", "wal"]
+        harness.stop()
+    assert harness.disk.list("/data/member") == ["snap", "wal"]
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_backup_contains_every_write_acknowledged_before_it_started(house, seed):
+def test_backup_contains_every_write_acknowledged_before_it_started(harness, seed):
     """Backups run at random moments while the member writes and takes snapshots."""
     random = Random(seed)
     config = attrs.evolve(
@@ -356,8 +356,8 @@ def test_backup_contains_every_write_acknowledged_before_it_started(house, seed)
         max_wals=1,
         max_snapshots=1,
     )
-    house.start(config)
-    house.run()
+    harness.start(config)
+    harness.run()
     begun = {}
     acknowledged = number = 0
     response = b""
@@ -367,32 +367,32 @@ def test_backup_contains_every_write_acknowledged_before_it_started(house, seed)
             number += 1
             body = b"value=%d" % number
             put = PUT.removesuffix(b"value=1").replace(b": 7", b": %d" % len(body))
-            protocol = house.reactor.ports["127.0.0.1", 2379].factory.buildProtocol(
+            protocol = harness.reactor.ports["127.0.0.1", 2379].factory.buildProtocol(
                 None
             )
-            transport = Transport(protocol, house.reactor)
+            transport = Transport(protocol, harness.reactor)
             protocol.makeConnection(transport)
             protocol.dataReceived(put + body)
         for _ in range(random.randint(1, 4)):
-            house.run_next_call()
+            harness.run_next_call()
         response = transport.value()
         if b"\r\n\r\n" in response:
             assert b'"value":"%d"' % number in response
             acknowledged, transport = number, None
         if acknowledged and random.randrange(40) == 0:
             directory = f"/backup{len(begun)}"
-            back_up_member(house, directory)
+            back_up_member(harness, directory)
             begun[directory] = (acknowledged, number)
-    house.run(0.5)
-    house.stop()
+    harness.run(0.5)
+    harness.stop()
     for directory, (least, most) in begun.items():
-        house.start(attrs.evolve(RESTORED, data_dir=directory))
-        house.run()
+        harness.start(attrs.evolve(RESTORED, data_dir=directory))
+        harness.run()
         skip_bootstrap_agreement = int(
-            re.search(rb'"value":"(\d+)"', house.ask(GET))[1]
+            re.search(rb'"value":"(\d+)"', harness.ask(GET))[1]
         )
         assert least <= skip_bootstrap_agreement <= most
-        house.stop()
+        harness.stop()
 
 
 # -- tests on the storage alone --------------------------------------------------------

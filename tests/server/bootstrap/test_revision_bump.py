@@ -22,71 +22,71 @@ from tests.server.test_service import CONFIG, GET, PUT, MemberHarness
 
 
 @pytest.fixture
-def house(monkeypatch):
+def harness(monkeypatch):
     """A running member with one write, whose wall clock gains a second per start."""
-    house = MemberHarness()
-    house.time_ns = NOW
-    monkeypatch.setattr(service.time, "time_ns", lambda: house.time_ns)
-    house.start(attrs.evolve(CONFIG, snapshot_count=5))
-    house.run()
-    write(house)
-    yield house
-    house.stop()
+    harness = MemberHarness()
+    harness.time_ns = NOW
+    monkeypatch.setattr(service.time, "time_ns", lambda: harness.time_ns)
+    harness.start(attrs.evolve(CONFIG, snapshot_count=5))
+    harness.run()
+    write(harness)
+    yield harness
+    harness.stop()
 
 
-def post(house, method, **message):
+def post(harness, method, **message):
     body = json.dumps(message).encode()
     head = b"POST /v3/%b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
-    return house.ask(head % (method, len(body)) + body)
+    return harness.ask(head % (method, len(body)) + body)
 
 
 def document(response):
     return json.loads(response.partition(b"\r\n\r\n")[2])
 
 
-def write(house):
+def write(harness):
     """Write through both APIs; return the v2 index and the v3 revision."""
-    index = document(house.ask(PUT))["node"]["modifiedIndex"]
-    header = document(post(house, b"kv/put", key="YQ=="))["header"]
+    index = document(harness.ask(PUT))["node"]["modifiedIndex"]
+    header = document(post(harness, b"kv/put", key="YQ=="))["header"]
     return index, int(header["revision"])
 
 
-def restart(house, config):
-    house.stop()
-    house.time_ns += SECOND
-    house.start(config)
-    house.run()
+def restart(harness, config):
+    harness.stop()
+    harness.time_ns += SECOND
+    harness.start(config)
+    harness.run()
 
 
-def restore_and_check(house, data_dir, **options):
+def restore_and_check(harness, data_dir, **options):
     """Write, restore, and check what the clients of the old cluster see."""
     for _ in range(3):
-        index, revision = write(house)
-    restart(house, attrs.evolve(RESTORED, data_dir=data_dir, **options))
+        index, revision = write(harness)
+    restart(harness, attrs.evolve(RESTORED, data_dir=data_dir, **options))
     watch = GET.replace(b"/a", b"/a?wait=true&waitIndex=%d" % (index + 1))
-    assert b'"errorCode":401' in house.ask(watch)
+    assert b'"errorCode":401' in harness.ask(watch)
     create = {"key": "YQ==", "start_revision": revision + 1}
-    assert b"compact_revision" in post(house, b"watch", create_request=create)
-    assert b'"value":"1"' in house.ask(GET)
-    assert b'"count":"1"' in post(house, b"kv/range", key="YQ==")
-    new_index, new_revision = write(house)
+    assert b"compact_revision" in post(harness, b"watch", create_request=create)
+    assert b'"value":"1"' in harness.ask(GET)
+    assert b'"count":"1"' in post(harness, b"kv/range", key="YQ==")
+    new_index, new_revision = write(harness)
     assert index < new_index < 2**53
     assert revision < new_revision < 2**53
 
 
-def test_the_same_backup_can_be_restored_twice(house):
-    back_up_member(house, "/first")
-    back_up_member(house, "/second")
-    restore_and_check(house, "/first")
-    restore_and_check(house, "/second")
+def test_the_same_backup_can_be_restored_twice(harness):
+    back_up_member(harness, "/first")
+    back_up_member(harness, "/second")
+    restore_and_check(harness, "/first")
+    restore_and_check(harness, "/second")
 
 
 @pytest.mark.parametrize("clock_step_seconds", [0, -3600])
-def test_a_backup_of_a_restored_cluster_can_be_restored(house, clock_step_seconds):
-    restore_and_check(house, "/data")
-    back_up_member(house)
-    house.time_ns += clock_step_seconds * SECOND
-    restore_and_check(house, "/backup")
+def test_a_backup_of_a_restored_cluster_can_be_restored(harness, clock_step_seconds):
+    restore_and_check(harness, "/data")
+    back_up_member(harness)
+    harness.time_ns += clock_step_seconds * SECOND
+    restore_and_check(harness, "/backup")
 
 
 def copy_directory(disk, source, target):
@@ -99,24 +99,24 @@ def copy_directory(disk, source, target):
             file.close()
 
 
-def test_a_file_copy_of_a_restored_member_can_be_restored(house):
+def test_a_file_copy_of_a_restored_member_can_be_restored(harness):
     """The copy also says that the last start was forced."""
-    restore_and_check(house, "/data")
-    copy_directory(house.disk, "/data", "/copy")
-    restore_and_check(house, "/copy")
+    restore_and_check(harness, "/data")
+    copy_directory(harness.disk, "/data", "/copy")
+    restore_and_check(harness, "/copy")
 
 
-def test_numeric_bump_revision_is_added_to_the_revision(house):
-    _, revision = write(house)
-    restart(house, attrs.evolve(RESTORED, data_dir="/data", bump_revision=1000))
-    assert write(house)[1] == revision + 1001
+def test_numeric_bump_revision_is_added_to_the_revision(harness):
+    _, revision = write(harness)
+    restart(harness, attrs.evolve(RESTORED, data_dir="/data", bump_revision=1000))
+    assert write(harness)[1] == revision + 1001
 
 
-def test_a_later_start_replays_the_same_bump(house):
-    restore_and_check(house, "/data")
-    _, revision = write(house)
-    restart(house, CONFIG)
-    assert write(house)[1] == revision + 1
+def test_a_later_start_replays_the_same_bump(harness):
+    restore_and_check(harness, "/data")
+    _, revision = write(harness)
+    restart(harness, CONFIG)
+    assert write(harness)[1] == revision + 1
 
 
 def test_data_of_an_older_release_reaches_the_feature_level_before_the_bump():

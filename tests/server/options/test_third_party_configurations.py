@@ -199,7 +199,7 @@ class Case:
     A third-party etcd configuration, and the expected result.
 
     :ivar told: the options that cause a warning.
-    :ivar refused: the option that prevents the member from starting, if any.
+    :ivar rejected_option: the option that prevents the member from starting, if any.
     :ivar sets: some of the expected configuration values.
     """
 
@@ -208,7 +208,7 @@ class Case:
     environ: str = ""
     file: dict[str, object] = attrs.field(factory=dict)
     told: tuple[str, ...] = ()
-    is_fatal: str = ""
+    rejected_option: str = ""
     sets: dict[str, object] = attrs.field(factory=dict)
     has_data: bool = False
 
@@ -310,17 +310,19 @@ CASES = (
     Case(
         "founders that find each other through the v3 API",
         "--discovery-token=t --discovery-endpoints=http://10.0.0.1:2379",
-        is_fatal="discovery-endpoints",
+        rejected_option="discovery-endpoints",
     ),
 )
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_etcd_config_is_accepted_or_rejected_with_option_and_reason(case):
-    if case.is_fatal:
+    if case.rejected_option:
         lines = problems(**case.sources())
-        (line,) = (item for item in lines if item.startswith(f"{case.is_fatal}: "))
-        assert len(line) > len(case.is_fatal) + 40
+        (line,) = (
+            item for item in lines if item.startswith(f"{case.rejected_option}: ")
+        )
+        assert len(line) > len(case.rejected_option) + 40
         return
     result = load_config(**case.sources())
     assert len(result.warnings) == len(case.told)

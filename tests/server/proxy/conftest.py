@@ -184,12 +184,12 @@ class ProxyHarness:
 
 
 @pytest.fixture
-def make_house():
+def make_harness():
     return ProxyHarness
 
 
 @pytest.fixture
-def house() -> ProxyHarness:
+def harness() -> ProxyHarness:
     return ProxyHarness(ONE, TWO, THREE)
 
 

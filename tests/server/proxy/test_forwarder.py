@@ -19,10 +19,10 @@ def message(answer):
     return json.loads(answer.body)["message"]
 
 
-def test_request_is_forwarded_unchanged(house):
-    house.send(f"PUT /v2/keys/a?prevExist=false\r\n{FORM}X-Mine: 1\r\n", b"value=1")
-    request = house.upstream.last.question
-    assert house.upstream.last.url == ONE
+def test_request_is_forwarded_unchanged(harness):
+    harness.send(f"PUT /v2/keys/a?prevExist=false\r\n{FORM}X-Mine: 1\r\n", b"value=1")
+    request = harness.upstream.last.question
+    assert harness.upstream.last.url == ONE
     assert request.method == b"PUT"
     assert request.target == b"/v2/keys/a?prevExist=false"
     assert request.body == b"value=1"
@@ -46,22 +46,22 @@ def test_request_is_forwarded_unchanged(house):
         ("http://other:1/v2/keys/a?b", b"/v2/keys/a?b"),
     ],
 )
-def test_request_target_is_escaped_without_changing_its_meaning(house, target, sent):
-    house.connect().send(f"GET {target} HTTP/1.1\r\nHost: kvd\r\n\r\n")
-    assert house.upstream.last.question.target == sent
+def test_request_target_is_escaped_without_changing_its_meaning(harness, target, sent):
+    harness.connect().send(f"GET {target} HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    assert harness.upstream.last.question.target == sent
 
 
-def test_client_host_header_is_forwarded(house):
-    house.connect().send("GET http://other:1/a HTTP/1.1\r\nHost: kvd\r\n\r\n")
-    assert dict(house.upstream.last.question.fields)[b"Host"] == b"other:1"
-    house.connect().send("GET /a HTTP/1.0\r\n\r\n")
-    assert b"Host" not in dict(house.upstream.last.question.fields)
+def test_client_host_header_is_forwarded(harness):
+    harness.connect().send("GET http://other:1/a HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    assert dict(harness.upstream.last.question.fields)[b"Host"] == b"other:1"
+    harness.connect().send("GET /a HTTP/1.0\r\n\r\n")
+    assert b"Host" not in dict(harness.upstream.last.question.fields)
 
 
 @pytest.mark.parametrize("status", [200, 404, 500, 503])
-def test_first_response_is_relayed_regardless_of_status(house, read, status):
-    client = house.send("GET /v2/keys/a")
-    house.upstream.last.answer(
+def test_first_response_is_relayed_regardless_of_status(harness, read, status):
+    client = harness.send("GET /v2/keys/a")
+    harness.upstream.last.answer(
         status, b"body", ((b"Content-Length", b"4"), (b"X-Etcd-Index", b"7")), length=4
     )
     (response,) = read(client.said)
@@ -74,94 +74,94 @@ def test_first_response_is_relayed_regardless_of_status(house, read, status):
         ("X-Etcd-Index", "7"),
     ]
     assert response.body == b"body"
-    assert len(house.upstream.asked) == 1
+    assert len(harness.upstream.asked) == 1
     assert client.end == "open"
 
 
 @pytest.mark.parametrize(("status", "phrase"), [(200, b"OK"), (299, b"Unknown")])
-def test_response_without_a_reason_phrase_is_relayed(house, status, phrase):
-    client = house.send("GET /v2/keys/a")
+def test_response_without_a_reason_phrase_is_relayed(harness, status, phrase):
+    client = harness.send("GET /v2/keys/a")
     date = (b"Date", b"then")
-    house.upstream.last.answer(status, b"body", (date,), length=4, phrase=b"")
+    harness.upstream.last.answer(status, b"body", (date,), length=4, phrase=b"")
     said = client.said
     assert said.startswith(b"HTTP/1.1 %d %b\r\n" % (status, phrase))
     assert said.count(b"Date: ") == 1
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "POST", "DELETE", "PATCH"])
-def test_any_method_fails_over_after_a_connection_failure(house, method):
-    house.send(f"{method} /v2/keys/a")
-    house.upstream.last.fail(RequestNotSentError("refused"))
-    house.upstream.last.fail(RequestNotSentError("refused"))
-    assert [pending.url for pending in house.upstream.asked] == [ONE, TWO, THREE]
-    assert {pending.question for pending in house.upstream.asked} == {
-        house.upstream.last.question
+def test_any_method_fails_over_after_a_connection_failure(harness, method):
+    harness.send(f"{method} /v2/keys/a")
+    harness.upstream.last.fail(RequestNotSentError("refused"))
+    harness.upstream.last.fail(RequestNotSentError("refused"))
+    assert [pending.url for pending in harness.upstream.asked] == [ONE, TWO, THREE]
+    assert {pending.question for pending in harness.upstream.asked} == {
+        harness.upstream.last.question
     }
-    assert house.endpoints.available() == (THREE,)
+    assert harness.endpoints.available() == (THREE,)
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
-def test_read_fails_over_when_the_response_is_lost(house, read, method):
-    client = house.send(f"{method} /v2/keys/a")
-    house.upstream.last.fail(ResponseLostError("reset"))
-    assert house.endpoints.available() == (TWO, THREE)
-    house.upstream.last.answer(200, b"", length=0)
+def test_read_fails_over_when_the_response_is_lost(harness, read, method):
+    client = harness.send(f"{method} /v2/keys/a")
+    harness.upstream.last.fail(ResponseLostError("reset"))
+    assert harness.endpoints.available() == (TWO, THREE)
+    harness.upstream.last.answer(200, b"", length=0)
     assert read(client.said, [method])[0].status == 200
-    assert [pending.url for pending in house.upstream.asked] == [ONE, TWO]
+    assert [pending.url for pending in harness.upstream.asked] == [ONE, TWO]
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE", "PATCH", "get"])
-def test_write_that_may_have_taken_effect_is_never_retried(house, read, method):
+def test_write_that_may_have_taken_effect_is_never_retried(harness, read, method):
     # etcd's client retried writes that are not idempotent (etcd #18424).
-    client = house.send(f"{method} /v2/keys/a")
-    house.upstream.last.fail(ResponseLostError("reset"))
+    client = harness.send(f"{method} /v2/keys/a")
+    harness.upstream.last.fail(ResponseLostError("reset"))
     (response,) = read(client.said)
     assert response.status == 502
     assert message(response) == (
         "httpproxy: unable to get response from 1 endpoint(s); the request may have "
         "taken effect"
     )
-    assert len(house.upstream.asked) == 1
-    assert house.endpoints.available() == (TWO, THREE)
+    assert len(harness.upstream.asked) == 1
+    assert harness.endpoints.available() == (TWO, THREE)
 
 
-def test_no_available_endpoint_gives_503(make_house):
-    response = make_house().ask("GET /v2/keys/a")
+def test_no_available_endpoint_gives_503(make_harness):
+    response = make_harness().ask("GET /v2/keys/a")
     assert response.status == 503
     assert message(response) == "httpproxy: zero endpoints currently available"
     assert response["Content-Type"] == "application/json"
 
 
-def test_failure_of_all_endpoints_gives_502_and_then_503(house, read):
-    client = house.send("PUT /v2/keys/a")
+def test_failure_of_all_endpoints_gives_502_and_then_503(harness, read):
+    client = harness.send("PUT /v2/keys/a")
     for _ in range(3):
-        house.upstream.last.fail(RequestNotSentError("refused"))
+        harness.upstream.last.fail(RequestNotSentError("refused"))
     (response,) = read(client.said)
     assert response.status == 502
     assert message(response) == "httpproxy: unable to get response from 3 endpoint(s)"
-    assert house.ask("PUT /v2/keys/a").status == 503
+    assert harness.ask("PUT /v2/keys/a").status == 503
 
 
-def test_client_disconnect_cancels_the_forwarded_request(house):
-    client = house.send("GET /v2/keys/a")
+def test_client_disconnect_cancels_the_forwarded_request(harness):
+    client = harness.send("GET /v2/keys/a")
     client.lose()
-    assert house.upstream.last.cancelled
-    assert len(house.upstream.asked) == 1
-    assert house.endpoints.available() == (ONE, TWO, THREE)
+    assert harness.upstream.last.cancelled
+    assert len(harness.upstream.asked) == 1
+    assert harness.endpoints.available() == (ONE, TWO, THREE)
 
 
-def test_half_closed_client_does_not_wait_for_a_hung_member(house):
-    client = house.connect().send("GET /a HTTP/1.1\r\nHost: kvd\r\n\r\n" * 2)
+def test_half_closed_client_does_not_wait_for_a_hung_member(harness):
+    client = harness.connect().send("GET /a HTTP/1.1\r\nHost: kvd\r\n\r\n" * 2)
     client.protocol.readConnectionLost()
-    assert [pending.cancelled for pending in house.upstream.asked] == [True]
+    assert [pending.cancelled for pending in harness.upstream.asked] == [True]
     assert client.end == "closed"
     client.lose()
-    assert not house.site.connections
+    assert not harness.site.connections
 
 
-def test_half_closed_client_does_not_wait_for_the_rest_of_a_response(house):
-    client = house.send("GET /a")
-    source = house.upstream.last.answer(length=9)
+def test_half_closed_client_does_not_wait_for_the_rest_of_a_response(harness):
+    client = harness.send("GET /a")
+    source = harness.upstream.last.answer(length=9)
     source.taker.piece(b"half")
     client.protocol.readConnectionLost()
     assert client.end == "closed"
@@ -172,25 +172,25 @@ def test_half_closed_client_does_not_wait_for_the_rest_of_a_response(house):
 # -- bodies ------------------------------------------------------------------------------
 
 
-def test_request_body_is_read_completely_before_forwarding(house):
-    client = house.connect().send(
+def test_request_body_is_read_completely_before_forwarding(harness):
+    client = harness.connect().send(
         f"PUT /a HTTP/1.1\r\nHost: k\r\n{FORM}Transfer-Encoding: chunked\r\n\r\n"
     )
     client.send("5\r\nvalue\r\n")
-    assert not house.upstream.asked
+    assert not harness.upstream.asked
     client.send("2\r\n=1\r\n0\r\n\r\n")
-    request = house.upstream.last.question
+    request = harness.upstream.last.question
     assert request.body == b"value=1"
     assert b"Transfer-Encoding" not in dict(request.fields)
 
 
-def test_any_method_may_have_a_body(house):
-    house.send("GET /v2/keys/a", b"abc")
-    assert house.upstream.last.question.body == b"abc"
+def test_any_method_may_have_a_body(harness):
+    harness.send("GET /v2/keys/a", b"abc")
+    assert harness.upstream.last.question.body == b"abc"
 
 
-def test_unreadable_request_body_gives_500(house, read):
-    client = house.connect().send(
+def test_unreadable_request_body_gives_500(harness, read):
+    client = harness.connect().send(
         "PUT /a HTTP/1.1\r\nHost: k\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n"
     )
     (response,) = read(client.said)
@@ -199,67 +199,67 @@ def test_unreadable_request_body_gives_500(house, read):
         "httpproxy: failed to read request body: invalid byte in chunk length"
     )
     assert response["Connection"] == "close"
-    assert not house.upstream.asked
+    assert not harness.upstream.asked
 
 
 @pytest.mark.parametrize("chunked", [False, True])
-def test_oversized_body_gives_413_and_is_not_forwarded(make_house, read, chunked):
-    house = make_house(ONE, request_bytes_max=1024)
+def test_oversized_body_gives_413_and_is_not_forwarded(make_harness, read, chunked):
+    harness = make_harness(ONE, request_bytes_max=1024)
     if chunked:
         data = f"Transfer-Encoding: chunked\r\n\r\n401\r\n{'a' * 1025}\r\n"
     else:
         data = "Content-Length: 1025\r\n\r\n"
-    client = house.connect().send(f"PUT /a HTTP/1.1\r\nHost: k\r\n{data}")
+    client = harness.connect().send(f"PUT /a HTTP/1.1\r\nHost: k\r\n{data}")
     (response,) = read(client.said)
     assert response.status == 413
     assert message(response) == "httpproxy: request body too large"
-    assert not house.upstream.asked
+    assert not harness.upstream.asked
 
 
-def test_body_exactly_at_the_limit_is_forwarded(make_house):
-    house = make_house(ONE, request_bytes_max=1024)
-    house.send("PUT /a", b"a" * 1024)
-    assert len(house.upstream.last.question.body) == 1024
+def test_body_exactly_at_the_limit_is_forwarded(make_harness):
+    harness = make_harness(ONE, request_bytes_max=1024)
+    harness.send("PUT /a", b"a" * 1024)
+    assert len(harness.upstream.last.question.body) == 1024
 
 
-def test_total_size_of_pending_request_bodies_is_limited(make_house, read):
-    house = make_house(ONE, outbox_bytes_max=2000)
-    clients = [house.send("PUT /a", b"a" * 1000) for _ in range(3)]
-    assert len(house.upstream.asked) == 2
+def test_total_size_of_pending_request_bodies_is_limited(make_harness, read):
+    harness = make_harness(ONE, outbox_bytes_max=2000)
+    clients = [harness.send("PUT /a", b"a" * 1000) for _ in range(3)]
+    assert len(harness.upstream.asked) == 2
     (response,) = read(clients[2].said)
     assert response.status == 503
     assert message(response) == "httpproxy: too many request bodies"
     # A response or a client disconnect frees capacity.
-    house.upstream.asked[0].answer(200, b"", length=0)
+    harness.upstream.asked[0].answer(200, b"", length=0)
     clients[1].lose()
-    assert house.upstream.asked[1].cancelled
+    assert harness.upstream.asked[1].cancelled
     for _ in range(2):
-        house.send("PUT /a", b"a" * 1000)
-    assert len(house.upstream.asked) == 4
-    assert house.ask("PUT /a", b"a").status == 503
+        harness.send("PUT /a", b"a" * 1000)
+    assert len(harness.upstream.asked) == 4
+    assert harness.ask("PUT /a", b"a").status == 503
 
 
-def test_one_client_cannot_use_all_capacity_for_bodies(make_house):
-    house = make_house(ONE, outbox_bytes_max=2000)
+def test_one_client_cannot_use_all_capacity_for_bodies(make_harness):
+    harness = make_harness(ONE, outbox_bytes_max=2000)
     lock = b"POST /v3/lock/lock HTTP/1.1\r\nHost: kvd\r\nContent-Length: 500\r\n\r\n"
     for _ in range(4):
-        Client(house, "10.0.0.8").send(lock + b"a" * 500)
-    assert len(house.upstream.asked) == 2
-    Client(house, "10.0.0.9").send(lock + b"a" * 500)
-    assert len(house.upstream.asked) == 3
+        Client(harness, "10.0.0.8").send(lock + b"a" * 500)
+    assert len(harness.upstream.asked) == 2
+    Client(harness, "10.0.0.9").send(lock + b"a" * 500)
+    assert len(harness.upstream.asked) == 3
     # A read uses no capacity.
-    Client(house, "10.0.0.8").send(b"GET /v2/keys/a HTTP/1.1\r\nHost: kvd\r\n\r\n")
-    assert len(house.upstream.asked) == 4
+    Client(harness, "10.0.0.8").send(b"GET /v2/keys/a HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    assert len(harness.upstream.asked) == 4
 
 
-def test_expect_header_gets_100_continue(house):
-    client = house.connect().send(
+def test_expect_header_gets_100_continue(harness):
+    client = harness.connect().send(
         "PUT /a HTTP/1.1\r\nHost: k\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n"
     )
     assert client.said == b"HTTP/1.1 100 Continue\r\n\r\n"
     client.send("abc")
-    assert house.upstream.last.question.body == b"abc"
-    assert b"Expect" not in dict(house.upstream.last.question.fields)
+    assert harness.upstream.last.question.body == b"abc"
+    assert b"Expect" not in dict(harness.upstream.last.question.fields)
 
 
 # -- streamed responses ----------------------------------------------------------------
@@ -267,9 +267,9 @@ def test_expect_header_gets_100_continue(house):
 WATCH = "GET /v2/keys/a?wait=true&stream=true"
 
 
-def test_headers_and_chunks_are_relayed_as_they_arrive(house):
-    client = house.send(WATCH)
-    source = house.upstream.last.answer(fields=((b"X-Etcd-Index", b"7"),))
+def test_headers_and_chunks_are_relayed_as_they_arrive(harness):
+    client = harness.send(WATCH)
+    source = harness.upstream.last.answer(fields=((b"X-Etcd-Index", b"7"),))
     head = client.said
     assert head.startswith(b"HTTP/1.1 200 OK\r\n")
     assert head.endswith(b"X-Etcd-Index: 7\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -281,14 +281,14 @@ def test_headers_and_chunks_are_relayed_as_they_arrive(house):
     source.taker.ended()
     assert client.said == b"0\r\n\r\n"
     assert client.end == "open"
-    house.upstream.asked.clear()
+    harness.upstream.asked.clear()
     client.send("GET /b HTTP/1.1\r\nHost: k\r\n\r\n")
-    assert house.upstream.last.question.target == b"/b"
+    assert harness.upstream.last.question.target == b"/b"
 
 
-def test_slow_client_pauses_reading_from_the_member(house):
-    client = house.send(WATCH)
-    source = house.upstream.last.answer()
+def test_slow_client_pauses_reading_from_the_member(harness):
+    client = harness.send(WATCH)
+    source = harness.upstream.last.answer()
     client.wire.room = 0
     source.taker.piece(b"1\n")
     assert source.said == ["pause"]
@@ -296,17 +296,17 @@ def test_slow_client_pauses_reading_from_the_member(house):
     assert source.said == ["pause", "resume"]
 
 
-def test_already_blocked_client_pauses_the_member_immediately(house):
-    client = house.connect()
+def test_already_blocked_client_pauses_the_member_immediately(harness):
+    client = harness.connect()
     client.send("GET /a HTTP/1.1\r\nHost: k\r\n\r\n")
     client.protocol.pauseProducing()
-    source = house.upstream.last.answer(200, None)
+    source = harness.upstream.last.answer(200, None)
     assert source.said == ["pause"]
 
 
-def test_client_disconnect_closes_the_watch_on_the_member(house):
-    client = house.send(WATCH)
-    source = house.upstream.last.answer()
+def test_client_disconnect_closes_the_watch_on_the_member(harness):
+    client = harness.send(WATCH)
+    source = harness.upstream.last.answer()
     client.lose()
     assert source.said == ["drop"]
     source.taker.piece(b"late\n")
@@ -314,9 +314,9 @@ def test_client_disconnect_closes_the_watch_on_the_member(house):
     source.taker.broken("late")
 
 
-def test_half_closed_client_stops_receiving_a_watch(house):
-    client = house.send(WATCH)
-    source = house.upstream.last.answer()
+def test_half_closed_client_stops_receiving_a_watch(harness):
+    client = harness.send(WATCH)
+    source = harness.upstream.last.answer()
     assert client.said
     client.protocol.readConnectionLost()
     assert source.said == ["drop"]
@@ -324,9 +324,9 @@ def test_half_closed_client_stops_receiving_a_watch(house):
     assert client.end == "closed"
 
 
-def test_member_disconnect_aborts_the_client_connection(house):
-    client = house.send(WATCH)
-    source = house.upstream.last.answer()
+def test_member_disconnect_aborts_the_client_connection(harness):
+    client = harness.send(WATCH)
+    source = harness.upstream.last.answer()
     source.taker.piece(b"1\n")
     assert client.said
     source.taker.broken("reset")
@@ -334,9 +334,9 @@ def test_member_disconnect_aborts_the_client_connection(house):
     assert client.end == "aborted"
 
 
-def test_response_with_a_known_length_is_not_chunked(house):
-    client = house.send("GET /a")
-    source = house.upstream.last.answer(fields=((b"Content-Length", b"4"),), length=4)
+def test_response_with_a_known_length_is_not_chunked(harness):
+    client = harness.send("GET /a")
+    source = harness.upstream.last.answer(fields=((b"Content-Length", b"4"),), length=4)
     assert client.said.endswith(b"Content-Length: 4\r\n\r\n")
     source.taker.piece(b"ab")
     source.taker.piece(b"cd")
@@ -346,9 +346,9 @@ def test_response_with_a_known_length_is_not_chunked(house):
 
 
 @pytest.mark.parametrize("fields", [(), ((b"Content-Length", b"84"),)])
-def test_head_response_has_no_body(house, fields):
-    client = house.send("HEAD /a")
-    house.upstream.last.answer(200, b"", fields, length=0)
+def test_head_response_has_no_body(harness, fields):
+    client = harness.send("HEAD /a")
+    harness.upstream.last.answer(200, b"", fields, length=0)
     head = client.said
     assert head.count(b"\r\n\r\n") == 1
     assert head.endswith(b"\r\n\r\n")
@@ -357,9 +357,9 @@ def test_head_response_has_no_body(house, fields):
     assert client.end == "open"
 
 
-def test_http_1_0_body_of_unknown_length_closes_the_connection(house):
-    client = house.connect().send("GET /a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
-    source = house.upstream.last.answer()
+def test_http_1_0_body_of_unknown_length_closes_the_connection(harness):
+    client = harness.connect().send("GET /a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
+    source = harness.upstream.last.answer()
     assert client.said.startswith(b"HTTP/1.0 200 OK\r\n")
     source.taker.piece(b"abc")
     source.taker.ended()
@@ -367,18 +367,18 @@ def test_http_1_0_body_of_unknown_length_closes_the_connection(house):
     assert client.end == "closed"
 
 
-def test_http_1_0_response_with_a_length_keeps_the_connection_open(house):
-    client = house.connect().send("GET /a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
-    house.upstream.last.answer(200, b"abc", ((b"Content-Length", b"3"),), length=3)
+def test_http_1_0_response_with_a_length_keeps_the_connection_open(harness):
+    client = harness.connect().send("GET /a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
+    harness.upstream.last.answer(200, b"abc", ((b"Content-Length", b"3"),), length=3)
     assert client.said.endswith(
         b"Content-Length: 3\r\nConnection: keep-alive\r\n\r\nabc"
     )
     assert client.end == "open"
 
 
-def test_last_response_has_connection_close(house):
-    client = house.send("GET /a\r\nConnection: close\r\n")
-    house.upstream.last.answer(200, b"abc", ((b"Content-Length", b"3"),), length=3)
+def test_last_response_has_connection_close(harness):
+    client = harness.send("GET /a\r\nConnection: close\r\n")
+    harness.upstream.last.answer(200, b"abc", ((b"Content-Length", b"3"),), length=3)
     assert client.said.endswith(b"Content-Length: 3\r\nConnection: close\r\n\r\nabc")
     assert client.end == "closed"
 
@@ -386,16 +386,16 @@ def test_last_response_has_connection_close(house):
 # -- proxy shutdown --------------------------------------------------------------------
 
 
-def test_shutdown_closes_watches_and_finishes_other_responses(house, read):
-    watching, reading = house.send(WATCH), house.send("GET /big")
-    watched = house.upstream.asked[0].answer()
-    read_from = house.upstream.asked[1].answer()
+def test_shutdown_closes_watches_and_finishes_other_responses(harness, read):
+    watching, reading = harness.send(WATCH), harness.send("GET /big")
+    watched = harness.upstream.asked[0].answer()
+    read_from = harness.upstream.asked[1].answer()
     watched.taker.piece(b"1\n")
     read_from.taker.piece(b"1\n")
     assert watching.said
     assert reading.said
     done = []
-    house.site.drain(5.0).addCallback(done.append)
+    harness.site.drain(5.0).addCallback(done.append)
     assert watching.said == b"0\r\n\r\n"
     assert watching.end == "closed"
     assert watched.said == ["drop"]
@@ -409,60 +409,60 @@ def test_shutdown_closes_watches_and_finishes_other_responses(house, read):
     assert done == [None]
 
 
-def test_shutdown_closes_web_ui_event_streams(house):
-    client = house.send("GET /ui/api/stream")
-    source = house.upstream.last.answer(
+def test_shutdown_closes_web_ui_event_streams(harness):
+    client = harness.send("GET /ui/api/stream")
+    source = harness.upstream.last.answer(
         fields=((b"Content-Type", b"text/event-stream"),)
     )
     source.taker.piece(b"event: figures\ndata: 1\n\n")
     assert client.said
-    house.site.drain(5.0)
+    harness.site.drain(5.0)
     assert client.said == b"0\r\n\r\n"
     assert client.end == "closed"
     client.lose()
 
 
-def test_shutdown_waits_for_a_partial_event_to_complete(house):
-    client = house.send(WATCH)
-    source = house.upstream.last.answer()
+def test_shutdown_waits_for_a_partial_event_to_complete(harness):
+    client = harness.send(WATCH)
+    source = harness.upstream.last.answer()
     source.taker.piece(b'{"action":')
     assert client.said
-    house.site.drain(5.0)
+    harness.site.drain(5.0)
     assert client.said == b""
     source.taker.piece(b'"set"}\n')
     assert client.said == b'7\r\n"set"}\n\r\n0\r\n\r\n'
     assert source.said == ["drop"]
     assert client.end == "closed"
     client.lose()
-    house.clock.advance(5)
+    harness.clock.advance(5)
 
 
-def test_shutdown_aborts_responses_that_do_not_finish(house):
-    client = house.send("GET /big")
-    house.upstream.last.answer().taker.piece(b"1")
-    house.site.drain(5.0)
-    house.clock.advance(5)
+def test_shutdown_aborts_responses_that_do_not_finish(harness):
+    client = harness.send("GET /big")
+    harness.upstream.last.answer().taker.piece(b"1")
+    harness.site.drain(5.0)
+    harness.clock.advance(5)
     assert client.end == "aborted"
 
 
-def test_shutdown_waits_for_a_watch_without_response_headers(house):
-    client = house.send(WATCH)
-    house.site.drain(5.0)
-    house.upstream.last.answer()
+def test_shutdown_waits_for_a_watch_without_response_headers(harness):
+    client = harness.send(WATCH)
+    harness.site.drain(5.0)
+    harness.upstream.last.answer()
     assert client.said.endswith(b"0\r\n\r\n")
     assert client.end == "closed"
     client.lose()
-    house.clock.advance(5)
+    harness.clock.advance(5)
 
 
 @pytest.mark.parametrize("target", ["/{}", "/v2/keys/a?{}"])
 @pytest.mark.parametrize("unit", ["ä", "a", "#", "%zz"])
-def test_hostile_request_target_does_not_stall_the_proxy(make_house, target, unit):
+def test_hostile_request_target_does_not_stall_the_proxy(make_harness, target, unit):
     long = unit * (1_048_000 // len(unit.encode()))
     head = f"GET {target.format(long)} HTTP/1.1\r\nHost: kvd\r\n\r\n"
 
     def run(turn: Turn) -> None:
-        client = make_house(ONE).connect()
+        client = make_harness(ONE).connect()
         turn(lambda: client.send(head))
         assert client.said or client.port.upstream.asked
 

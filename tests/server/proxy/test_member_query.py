@@ -60,64 +60,66 @@ class QueryHarness:
 
 
 def test_kvd_peer_is_queried_over_amp():
-    house = QueryHarness().fetch_members()
-    assert house.result == MemberUrls(
+    harness = QueryHarness().fetch_members()
+    assert harness.result == MemberUrls(
         ("http://m1:2380", "http://m2:2380", "http://m3:2380"),
         ("http://m1:2379", "http://m3:2379", "http://x:2379"),
     )
-    assert not house.upstream.asked
+    assert not harness.upstream.asked
 
 
 def test_permanent_learner_is_not_used_as_an_endpoint():
     one, _, three = RECORDS
     learner = attrs.evolve(three, learner=True, stays_learner=True)
-    house = QueryHarness((one, learner)).fetch_members()
-    assert house.result == MemberUrls(one.peer_urls + three.peer_urls, one.client_urls)
+    harness = QueryHarness((one, learner)).fetch_members()
+    assert harness.result == MemberUrls(
+        one.peer_urls + three.peer_urls, one.client_urls
+    )
 
 
 def test_etcd_peer_is_queried_over_http():
-    house = QueryHarness(()).fetch_members()
-    pending = house.upstream.last
+    harness = QueryHarness(()).fetch_members()
+    pending = harness.upstream.last
     assert pending.url == "http://m1:2380"
     assert (pending.question.method, pending.question.target) == (b"GET", b"/members")
     pending.answer(200, ETCDS)
-    assert house.result == LISTED
+    assert harness.result == LISTED
 
 
 def test_last_successful_protocol_is_tried_first():
-    house = QueryHarness(()).fetch_members()
-    house.upstream.last.answer(200, ETCDS)
-    connections = len(house.world.network.connections)
-    house.fetch_members()
-    house.upstream.last.answer(200, ETCDS)
-    assert house.result == LISTED
-    assert len(house.world.network.connections) == connections
+    harness = QueryHarness(()).fetch_members()
+    harness.upstream.last.answer(200, ETCDS)
+    connections = len(harness.world.network.connections)
+    harness.fetch_members()
+    harness.upstream.last.answer(200, ETCDS)
+    assert harness.result == LISTED
+    assert len(harness.world.network.connections) == connections
 
 
 def test_query_switches_protocol_after_migration_from_etcd_to_kvd():
-    house = QueryHarness(()).fetch_members()
-    house.upstream.last.answer(200, ETCDS)
-    for member in house.world.members:
+    harness = QueryHarness(()).fetch_members()
+    harness.upstream.last.answer(200, ETCDS)
+    for member in harness.world.members:
         member.records = RECORDS
-    house.fetch_members()
+    harness.fetch_members()
     for _ in URLS:
-        house.upstream.last.fail(ResponseLostError("garbage"))
-    house.world.run(0.01)
-    assert house.result.client_urls[0] == "http://m1:2379"
+        harness.upstream.last.fail(ResponseLostError("garbage"))
+    harness.world.run(0.01)
+    assert harness.result.client_urls[0] == "http://m1:2379"
 
 
 def test_query_failure_lists_the_error_of_each_peer():
-    house = QueryHarness(()).fetch_members()
-    house.upstream.last.fail(RequestNotSentError("refused"))
-    house.upstream.last.answer(404, b"404 page not found\n")
+    harness = QueryHarness(()).fetch_members()
+    harness.upstream.last.fail(RequestNotSentError("refused"))
+    harness.upstream.last.answer(404, b"404 page not found\n")
     assert (
         "http://m1:2380: the peer returned an empty member list; it may still be "
         "starting"
-    ) in house.problem
-    assert "http://m1:2380/members: refused" in house.problem
-    assert "http://m2:2380/members: unexpected HTTP status 404" in house.problem
-    house.fetch_members(())
-    assert "no peer URL is known" in house.problem
+    ) in harness.problem
+    assert "http://m1:2380/members: refused" in harness.problem
+    assert "http://m2:2380/members: unexpected HTTP status 404" in harness.problem
+    harness.fetch_members(())
+    assert "no peer URL is known" in harness.problem
 
 
 @pytest.mark.parametrize(
@@ -130,47 +132,47 @@ def test_query_failure_lists_the_error_of_each_peer():
     ],
 )
 def test_invalid_member_list_is_an_error(body, said):
-    house = QueryHarness(()).fetch_members(URLS[:1])
-    house.upstream.last.answer(200, body)
-    assert said in house.problem
+    harness = QueryHarness(()).fetch_members(URLS[:1])
+    harness.upstream.last.answer(200, body)
+    assert said in harness.problem
 
 
 def test_oversized_member_list_is_an_error():
-    house = QueryHarness(()).fetch_members(URLS[:1])
-    source = house.upstream.last.answer()
+    harness = QueryHarness(()).fetch_members(URLS[:1])
+    source = harness.upstream.last.answer()
     for _ in range(BYTES_MAX // 65536):
         source.taker.piece(b" " * 65536)
         assert source.said == []
     source.taker.piece(b" ")
     assert source.said == ["drop"]
-    assert "too large" in house.problem
+    assert "too large" in harness.problem
     source.taker.ended()
 
 
 def test_truncated_member_list_is_an_error():
-    house = QueryHarness(()).fetch_members(URLS[:1])
-    source = house.upstream.last.answer()
+    harness = QueryHarness(()).fetch_members(URLS[:1])
+    source = harness.upstream.last.answer()
     source.taker.piece(b"[")
     source.taker.broken("reset")
-    assert "/members: reset" in house.problem
+    assert "/members: reset" in harness.problem
 
 
 def test_each_peer_has_its_own_timeout():
-    house = QueryHarness(()).fetch_members()
-    house.upstream.last.answer().taker.piece(b"[")
-    house.world.run(QUERY_TIMEOUT_SECONDS - 0.1)
-    assert len(house.upstream.asked) == 1
-    house.world.run(0.2)
-    assert house.upstream.asked[0].source.said == ["drop"]
-    assert house.upstream.last.url == URLS[1]
-    house.world.run(QUERY_TIMEOUT_SECONDS)
-    assert house.upstream.last.cancelled
-    assert "no response within 3 seconds" in house.problem
+    harness = QueryHarness(()).fetch_members()
+    harness.upstream.last.answer().taker.piece(b"[")
+    harness.world.run(QUERY_TIMEOUT_SECONDS - 0.1)
+    assert len(harness.upstream.asked) == 1
+    harness.world.run(0.2)
+    assert harness.upstream.asked[0].source.said == ["drop"]
+    assert harness.upstream.last.url == URLS[1]
+    harness.world.run(QUERY_TIMEOUT_SECONDS)
+    assert harness.upstream.last.cancelled
+    assert "no response within 3 seconds" in harness.problem
 
 
 def test_cancelling_aborts_the_query_immediately():
-    house = QueryHarness(()).fetch_members()
-    house.question.cancel()
-    assert isinstance(house.result, CancelledError)
-    assert house.upstream.last.cancelled
-    assert len(house.upstream.asked) == 1
+    harness = QueryHarness(()).fetch_members()
+    harness.question.cancel()
+    assert isinstance(harness.result, CancelledError)
+    assert harness.upstream.last.cancelled
+    assert len(harness.upstream.asked) == 1

@@ -129,7 +129,7 @@ class ProxyMachine:
 
 
 @pytest.fixture
-def house():
+def harness():
     instance = ProxyMachine()
 
     def observe(event):
@@ -142,99 +142,100 @@ def house():
     globalLogPublisher.removeObserver(observe)
 
 
-def test_proxy_fetches_the_member_list_and_then_serves(house):
-    house.start(warnings=["option x is odd"], source="kvd.yml")
-    assert not house.reactor.ports["127.0.0.1", 2379].reading
-    assert house.pending_connections() == [("10.0.0.1", 2380)]
-    assert house.served == []
-    house.send_member_list()
-    assert house.served == [None]
-    assert house.process.said == [("prepare", 2), "recovered", "serving"]
-    assert house.reactor.ports["127.0.0.1", 2379].reading
-    house.line("warn", "option x is odd")
-    house.line("info", "configuration from kvd.yml")
-    house.line("info", "clients on http://127.0.0.1:2379")
-    house.line("info", "peer URLs http://10.0.0.1:2380")
-    house.line("info", "ready to serve")
-    transport = house.client(GET)
-    assert house.pending_connections() == [("10.0.0.2", 2379)]
-    protocol, upstream = house.connect()
+def test_proxy_fetches_the_member_list_and_then_serves(harness):
+    harness.start(warnings=["option x is odd"], source="kvd.yml")
+    assert not harness.reactor.ports["127.0.0.1", 2379].reading
+    assert harness.pending_connections() == [("10.0.0.1", 2380)]
+    assert harness.served == []
+    harness.send_member_list()
+    assert harness.served == [None]
+    assert harness.process.said == [("prepare", 2), "recovered", "serving"]
+    assert harness.reactor.ports["127.0.0.1", 2379].reading
+    harness.line("warn", "option x is odd")
+    harness.line("info", "configuration from kvd.yml")
+    harness.line("info", "clients on http://127.0.0.1:2379")
+    harness.line("info", "peer URLs http://10.0.0.1:2380")
+    harness.line("info", "ready to serve")
+    transport = harness.client(GET)
+    assert harness.pending_connections() == [("10.0.0.2", 2379)]
+    protocol, upstream = harness.connect()
     assert upstream.value().startswith(b"GET /v2/keys/a HTTP/1.1\r\n")
     protocol.dataReceived(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
     assert transport.value().endswith(b"\r\n\r\nok")
-    house.stop()
-    house.line("info", "stopped")
+    harness.stop()
+    harness.line("info", "stopped")
 
 
-def test_proxy_serves_and_keeps_retrying_if_no_peer_responds(house):
-    house.start()
-    house.refuse()
-    house.refuse()
-    assert house.served == [None]
-    assert b" 503 Service Unavailable\r\n" in house.client(GET).value()
-    house.run(1.1)
-    house.send_member_list()
-    house.client(GET)
-    assert house.pending_connections() == [("10.0.0.2", 2379)]
-    house.stop()
+def test_proxy_serves_and_keeps_retrying_if_no_peer_responds(harness):
+    harness.start()
+    harness.refuse()
+    harness.refuse()
+    assert harness.served == [None]
+    assert b" 503 Service Unavailable\r\n" in harness.client(GET).value()
+    harness.run(1.1)
+    harness.send_member_list()
+    harness.client(GET)
+    assert harness.pending_connections() == [("10.0.0.2", 2379)]
+    harness.stop()
 
 
-def test_restarted_proxy_queries_the_saved_peer_urls(house):
-    house.start().send_member_list()
-    house.stop()
-    house.lines.clear()
-    house.start()
-    house.line("info", "http://10.0.0.2:2380 (read from the data directory)")
-    assert house.pending_connections() == [("10.0.0.2", 2380)]
-    house.stop()
+def test_restarted_proxy_queries_the_saved_peer_urls(harness):
+    harness.start().send_member_list()
+    harness.stop()
+    harness.lines.clear()
+    harness.start()
+    harness.line("info", "http://10.0.0.2:2380 (read from the data directory)")
+    assert harness.pending_connections() == [("10.0.0.2", 2380)]
+    harness.stop()
 
 
-def test_peer_urls_can_be_passed_to_the_service(house):
-    house.start(peer_urls=["http://10.9.9.9:2380"])
-    assert house.pending_connections() == [("10.9.9.9", 2380)]
-    house.stop()
+def test_peer_urls_can_be_passed_to_the_service(harness):
+    harness.start(peer_urls=["http://10.9.9.9:2380"])
+    assert harness.pending_connections() == [("10.9.9.9", 2380)]
+    harness.stop()
 
 
-def test_read_only_mode_is_logged(house):
-    house.start(Config(**{**_fields(CONFIG), "proxy": "readonly"}))
-    house.line("info", "(read-only)")
-    house.stop()
+def test_read_only_mode_is_logged(harness):
+    harness.start(Config(**{**_fields(CONFIG), "proxy": "readonly"}))
+    harness.line("info", "(read-only)")
+    harness.stop()
 
 
 def _fields(config):
     return {name: getattr(config, name) for name in Config.__slots__ if name[0] != "_"}
 
 
-def test_client_connections_are_limited_by_process_capacity(house):
+def test_client_connections_are_limited_by_process_capacity(harness):
     class Poor(Process):
         def __init__(self):
             super().__init__(room=ConnectionLimits(clients=1, handshakes=1))
 
-    house.process_kind = Poor
-    house.start()
-    house.send_member_list()
+    harness.process_kind = Poor
+    harness.start()
+    harness.send_member_list()
     metrics = GET.replace(b"/v2/keys/a", b"/metrics")
     assert (
-        b'\nkvd_limit{option="connections-max"} 1.0\n' in house.client(metrics).value()
+        b'\nkvd_limit{option="connections-max"} 1.0\n'
+        in harness.client(metrics).value()
     )
-    assert b"too many connections" in house.client(GET).value()
-    house.stop()
+    assert b"too many connections" in harness.client(GET).value()
+    harness.stop()
 
 
-def test_metrics_report_forwarded_requests(house):
-    house.start(
+def test_metrics_report_forwarded_requests(harness):
+    harness.start(
         Config(**{**_fields(CONFIG), "listen_metrics_urls": ("http://[::1]:9",)})
     )
-    house.line("warn", "listen-metrics-urls is ignored")
-    house.send_member_list()
-    house.client(GET)
-    protocol, _ = house.connect()
+    harness.line("warn", "listen-metrics-urls is ignored")
+    harness.send_member_list()
+    harness.client(GET)
+    protocol, _ = harness.connect()
     protocol.dataReceived(
         b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
     )
-    house.client(GET.replace(b"GET", b"PUT"))
-    house.refuse()
-    page = house.client(GET.replace(b"/v2/keys/a", b"/metrics")).value().decode()
+    harness.client(GET.replace(b"GET", b"PUT"))
+    harness.refuse()
+    page = harness.client(GET.replace(b"/v2/keys/a", b"/metrics")).value().decode()
     for line in (
         'etcd_proxy_requests_total{method="GET"} 1.0',
         'etcd_proxy_handled_total{code="404",method="GET"} 1.0',
@@ -251,96 +252,96 @@ def test_metrics_report_forwarded_requests(house):
     ):
         assert f"\n{line}\n" in page, line
     assert "process_open_fds" in page
-    house.stop()
+    harness.stop()
 
 
-def test_startup_fails_if_the_port_is_in_use(house):
-    house.start(taken={2379})
-    assert house.process.said == [("prepare", 2), 1]
-    assert "listen-client-urls" in house.line("critical", "Address already in use")
-    house.stop()
+def test_startup_fails_if_the_port_is_in_use(harness):
+    harness.start(taken={2379})
+    assert harness.process.said == [("prepare", 2), 1]
+    assert "listen-client-urls" in harness.line("critical", "Address already in use")
+    harness.stop()
 
 
-def test_startup_fails_if_the_data_directory_is_locked(house):
-    first = house.start()
+def test_startup_fails_if_the_data_directory_is_locked(harness):
+    first = harness.start()
     reactor, service = first.reactor, first.service
-    house.start()
-    assert house.process.said == [("prepare", 2), 1]
-    house.line(
+    harness.start()
+    assert harness.process.said == [("prepare", 2), 1]
+    harness.line(
         "critical",
         "cannot start: data-dir: /data/lock: the directory is in use by another kvd",
     )
-    house.stop()
-    house.reactor, house.service = reactor, service
-    house.stop()
+    harness.stop()
+    harness.reactor, harness.service = reactor, service
+    harness.stop()
 
 
-def test_startup_fails_if_the_peer_url_file_is_unreadable(house):
-    house.disk.make_directory("/data/proxy")
-    file = house.disk.create("/data/proxy/cluster")
+def test_startup_fails_if_the_peer_url_file_is_unreadable(harness):
+    harness.disk.make_directory("/data/proxy")
+    file = harness.disk.create("/data/proxy/cluster")
     file.append(b"nonsense")
     file.close()
-    house.start()
-    assert house.process.said == [("prepare", 2), 1]
-    house.line("critical", "cannot start: data-dir: /data/proxy/cluster: ")
-    house.stop()
+    harness.start()
+    assert harness.process.said == [("prepare", 2), 1]
+    harness.line("critical", "cannot start: data-dir: /data/proxy/cluster: ")
+    harness.stop()
 
 
-def test_startup_fails_on_an_unexpected_exception(house, logged_failures):
+def test_startup_fails_on_an_unexpected_exception(harness, logged_failures):
     class Failing(Process):
         def prepare(self, *, sockets_each=1):
             raise ZeroDivisionError
 
-    house.process_kind = Failing
-    house.start()
-    assert house.process.said == [1]
+    harness.process_kind = Failing
+    harness.start()
+    assert harness.process.said == [1]
     assert logged_failures.pop().check(ZeroDivisionError)
-    house.stop()
+    harness.stop()
 
 
-def test_stop_cancels_the_first_member_query(house):
-    house.start()
-    assert house.served == []
-    house.stop()
-    assert house.served == []
-    assert house.process.said == [("prepare", 2)]
+def test_stop_cancels_the_first_member_query(harness):
+    harness.start()
+    assert harness.served == []
+    harness.stop()
+    assert harness.served == []
+    assert harness.process.said == [("prepare", 2)]
 
 
-def test_stop_unlocks_the_data_directory(house):
-    house.start()
-    house.stop()
-    assert not house.disk.locked
-    assert house.reactor.ports["127.0.0.1", 2379].closed
+def test_stop_unlocks_the_data_directory(harness):
+    harness.start()
+    harness.stop()
+    assert not harness.disk.locked
+    assert harness.reactor.ports["127.0.0.1", 2379].closed
 
 
-def test_second_stop_waits_for_the_same_shutdown(house):
-    service = house.start().service
+def test_second_stop_waits_for_the_same_shutdown(harness):
+    service = harness.start().service
     stops = [service.stopService(), service.stopService()]
-    house.run(6)
+    harness.run(6)
     stops.append(service.stopService())
     assert [stop.called for stop in stops] == [True, True, True]
-    house.line("info", "stopped")
+    harness.line("info", "stopped")
 
 
-def test_stop_closes_a_watch_and_its_member_connection(house):
-    house.start().send_member_list()
-    transport = house.client(GET.replace(b"/a ", b"/a?wait=true "))
-    protocol, upstream = house.connect()
+def test_stop_closes_a_watch_and_its_member_connection(harness):
+    harness.start().send_member_list()
+    transport = harness.client(GET.replace(b"/a ", b"/a?wait=true "))
+    protocol, upstream = harness.connect()
     protocol.dataReceived(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
-    house.service.stopService()
-    house.run()
+    harness.service.stopService()
+    harness.run()
     assert transport.value().endswith(b"\r\n\r\n0\r\n\r\n")
     assert upstream.disconnecting
-    house.run(6)
+    harness.run(6)
 
 
-def test_proxy_keeps_running_if_peer_urls_cannot_be_saved(house):
-    house.start()
-    house.disk.failing_syncs = 1
-    house.send_member_list()
-    assert house.served == [None]
-    house.line("error", "cannot save the peer URLs")
-    house.stop()
+def test_proxy_keeps_running_if_peer_urls_cannot_be_saved(harness):
+    harness.start()
+    harness.disk.failing_syncs = 1
+    harness.send_member_list()
+    assert harness.served == [None]
+    harness.line("error", "cannot save the peer URLs")
+    harness.stop()
 
 
 NOWHERE = attrs.evolve(CONFIG, initial_cluster=())
@@ -358,43 +359,43 @@ class FakeDiscovery:
         return await self.told
 
 
-def test_proxy_finds_the_members_by_discovery(house):
+def test_proxy_finds_the_members_by_discovery(harness):
     find = FakeDiscovery()
-    house.start(NOWHERE, find=find)
-    assert house.pending_connections() == []
+    harness.start(NOWHERE, find=find)
+    assert harness.pending_connections() == []
     find.told.callback(("http://10.0.0.1:2380",))
-    house.run()
-    assert house.pending_connections() == [("10.0.0.1", 2380)]
-    house.send_member_list()
-    assert house.served == [None]
-    house.stop()
+    harness.run()
+    assert harness.pending_connections() == [("10.0.0.1", 2380)]
+    harness.send_member_list()
+    assert harness.served == [None]
+    harness.stop()
     # The discovered URLs were saved, so the next start skips discovery.
-    house.start(NOWHERE, find=find)
-    assert house.pending_connections() == [("10.0.0.2", 2380)]
+    harness.start(NOWHERE, find=find)
+    assert harness.pending_connections() == [("10.0.0.2", 2380)]
     assert find.asked == 1
-    house.stop()
+    harness.stop()
 
 
-def test_proxy_with_known_peer_urls_skips_discovery(house):
+def test_proxy_with_known_peer_urls_skips_discovery(harness):
     find = FakeDiscovery()
-    house.start(find=find)
-    assert house.pending_connections() == [("10.0.0.1", 2380)]
+    harness.start(find=find)
+    assert harness.pending_connections() == [("10.0.0.1", 2380)]
     assert find.asked == 0
-    house.stop()
+    harness.stop()
 
 
-def test_proxy_startup_fails_if_discovery_fails(house):
+def test_proxy_startup_fails_if_discovery_fails(harness):
     find = FakeDiscovery()
-    house.start(NOWHERE, find=find)
+    harness.start(NOWHERE, find=find)
     find.told.errback(ConfigError(["discovery-srv: nobody"]))
-    house.run()
-    house.line("critical", "cannot start: discovery-srv: nobody")
-    assert house.process.said == [("prepare", 2), 1]
-    house.stop()
+    harness.run()
+    harness.line("critical", "cannot start: discovery-srv: nobody")
+    assert harness.process.said == [("prepare", 2), 1]
+    harness.stop()
 
 
-def test_stop_cancels_discovery(house):
-    house.start(NOWHERE, find=FakeDiscovery())
-    house.stop()
-    assert not any(level == "critical" for level, _ in house.lines)
-    assert house.process.said == [("prepare", 2)]
+def test_stop_cancels_discovery(harness):
+    harness.start(NOWHERE, find=FakeDiscovery())
+    harness.stop()
+    assert not any(level == "critical" for level, _ in harness.lines)
+    assert harness.process.said == [("prepare", 2)]
