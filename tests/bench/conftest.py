@@ -1,4 +1,4 @@
-"""The bench is a folder of scripts, not a package: put it on the path."""
+"""Adds ``bench`` to ``sys.path``, since it holds scripts and is not a package."""
 
 from __future__ import annotations
 

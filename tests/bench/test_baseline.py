@@ -1,4 +1,4 @@
-"""Counts of instructions beside a baseline; nothing is counted here."""
+"""Tests for comparing instruction counts with the baseline."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ BEFORE = {"GET": 100_000, "PUT": 300_000}
         ({"event": 900_000}, []),
     ],
 )
-def test_more_than_three_percent_is_dearer(now, dearer) -> None:
+def test_increase_above_three_percent_is_a_regression(now, dearer) -> None:
     assert Comparison(BEFORE, now).dearer == dearer
 
 
@@ -39,7 +39,7 @@ def test_a_baseline_keeps_the_counts_of_other_builds(tmp_path) -> None:
     assert Baseline.load(file).builds == {"source": BEFORE, "compiled": {"GET": 1}}
 
 
-def test_a_build_without_a_baseline_is_told_which_there_are() -> None:
+def test_missing_baseline_error_lists_the_available_builds() -> None:
     said = Baseline({"source, 3.11": BEFORE}).refusal("source, 3.12")
     assert said.startswith("cannot compare source, 3.12; there is a baseline for:\n")
     assert "\n  source, 3.11\n" in said

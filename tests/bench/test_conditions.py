@@ -1,4 +1,4 @@
-"""The lines above the table: the machine, and the kvd that was measured."""
+"""Tests for the benchmark's description of the machine and the kvd build."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ BEFORE = "cpu  1000 0 500 8000 500 0 0 0 0 0\n"
 AFTER = "cpu  1600 100 700 8800 600 50 50 100 77 0\n"
 
 
-def test_others_took_what_was_busy_and_not_the_benchs_own() -> None:
+def test_cpu_share_of_other_processes_excludes_the_benchmark() -> None:
     before = ProcessorTime.read(BEFORE, own=1.0, ticks=100)
     after = ProcessorTime.read(AFTER, own=6.0, ticks=100)
     assert after.passed - before.passed == pytest.approx(20.0)
@@ -33,19 +33,19 @@ def test_others_took_what_was_busy_and_not_the_benchs_own() -> None:
     assert after.others_share(before) == pytest.approx(0.3)
 
 
-def test_own_time_that_is_counted_late_is_no_time_of_others() -> None:
+def test_cpu_share_of_other_processes_is_never_negative() -> None:
     before = ProcessorTime.read(BEFORE, own=1.0, ticks=100)
     assert ProcessorTime.read(AFTER, own=90.0, ticks=100).others_share(before) == 0
 
 
 @pytest.mark.parametrize(("others", "verdict"), [(0.04, "quiet"), (0.4, "NOT QUIET")])
-def test_a_machine_is_quiet_while_others_take_little(others, verdict) -> None:
+def test_machine_is_quiet_if_other_processes_use_little_cpu(others, verdict) -> None:
     said = str(Machine(processors=2, load=1.5, others=others))
     assert said.startswith(verdict)
     assert f"used {others:.0%} of 2 cores; load average before the run: 1.5" in said
 
 
-def test_a_build_is_told_with_its_interpreter() -> None:
+def test_build_description_includes_the_interpreter() -> None:
     build = Build("CPython 3.11.2", optimised=False, twisted="26.10.0", compiled=False)
     assert str(build) == (
         "pure-Python build, CPython 3.11.2 (not optimized), Twisted 26.10.0"
@@ -53,11 +53,11 @@ def test_a_build_is_told_with_its_interpreter() -> None:
 
 
 @pytest.mark.parametrize("suffix", [".py", ".so"])
-def test_a_build_in_a_folder_goes_before_the_source_beside_the_bench(
+def test_build_directory_takes_precedence_over_the_source_tree(
     suffix, tmp_path, monkeypatch
 ) -> None:
     for name in ("PYTHONPATH", "PYTHONDONTWRITEBYTECODE"):
-        monkeypatch.setenv(name, "1")  # and back, after the test
+        monkeypatch.setenv(name, "1")  # restored after the test
     package = tmp_path / "kvd" / "base"
     package.mkdir(parents=True)
     (package.parent / "__init__.py").touch()
@@ -75,11 +75,11 @@ def test_a_build_in_a_folder_goes_before_the_source_beside_the_bench(
         ((7, 10, 10), 0),
     ],
 )
-def test_the_longest_turn_is_that_since_the_counts_before(now, longest) -> None:
+def test_longest_iteration_is_computed_from_histogram_deltas(now, longest) -> None:
     before = turn_counts((TURNS % (7, 10, 10)).encode())
     assert longest_turn(before) == 0.1
     assert longest_turn(turn_counts((TURNS % now).encode()) - before) == longest
 
 
-def test_etcd_has_no_counts_of_turns() -> None:
+def test_longest_iteration_is_zero_for_etcd() -> None:
     assert longest_turn(turn_counts(b"etcd_server_has_leader 1\n")) == 0

@@ -1,4 +1,4 @@
-"""The judge of the soak detects each broken promise, and allows what may happen."""
+"""Tests that the soak checker detects violations and accepts legal histories."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_a_lost_write_is_detected(key, found):
         key.found(found)
 
 
-def test_a_write_without_an_answer_may_have_happened_or_not(key):
+def test_unacknowledged_write_may_or_may_not_take_effect(key):
     key.ask(b"b")
     key.found(Record(5, b"a"))
     key.found(Record(7, b"b"))
@@ -73,14 +73,14 @@ def test_a_write_without_an_answer_may_have_happened_or_not(key):
         key.found(Record(5, b"a"))
 
 
-def test_a_guarded_write_takes_no_effect_once_its_key_has_changed(key):
+def test_conditional_write_must_not_apply_after_its_key_changed(key):
     key.ask(b"b")
     key.wrote(key.ask(b"c"), 6)
     with pytest.raises(Violation):
         key.found(Record(7, b"b"))
 
 
-def test_a_creation_without_an_answer_may_come_at_a_later_absence():
+def test_unacknowledged_create_may_apply_after_a_later_delete():
     key = GuardedKey(KEY)
     key.ask(b"late")
     key.wrote(key.ask(b"a"), 5)
@@ -89,7 +89,7 @@ def test_a_creation_without_an_answer_may_come_at_a_later_absence():
     assert key.known == Record(7, b"late")
 
 
-def test_a_guard_that_holds_off_without_a_reason_is_detected(key):
+def test_wrongly_failed_compare_is_detected(key):
     with pytest.raises(Violation, match="held off"):
         key.held_off(key.ask(b"b"), Record(5, b"a"))
 
@@ -109,7 +109,7 @@ def listing(**values: bytes):
     [listing(a=b"1"), listing(a=b"1", b=b"old"), listing(a=b"1", b=b"2") * 2],
     ids=["missing", "another value", "twice"],
 )
-def test_a_wrong_list_is_detected(listed):
+def test_wrong_range_result_is_detected(listed):
     keys = {
         name: GuardedKey(name, Record(5, value))
         for name, value in ((b"a", b"1"), (b"b", b"2"))
@@ -121,7 +121,7 @@ def test_a_wrong_list_is_detected(listed):
 
 
 @pytest.mark.parametrize("answered", [False, True])
-def test_a_key_that_is_changed_during_a_list_may_be_listed_either_way(key, answered):
+def test_key_changed_during_a_range_may_appear_in_either_state(key, answered):
     before = {KEY: key.known}
     deletion = key.ask(b"")
     if answered:
@@ -133,7 +133,7 @@ def test_a_key_that_is_changed_during_a_list_may_be_listed_either_way(key, answe
 # -- watchers --------------------------------------------------------------------------
 
 
-def test_every_event_once_and_in_order_is_right():
+def test_complete_ordered_event_stream_is_accepted():
     heard = hear(*ALL)
     heard.settle(ACKNOWLEDGED)
     assert heard.next_revision == 10
@@ -141,7 +141,7 @@ def test_every_event_once_and_in_order_is_right():
 
 
 @pytest.mark.parametrize("again", [CREATED, UPDATED, DELETED])
-def test_a_doubled_event_is_detected(again):
+def test_duplicate_event_is_detected(again):
     with pytest.raises(Violation, match="after it has heard"):
         hear(*ALL[: ALL.index(again) + 1], again)
 
@@ -159,19 +159,19 @@ def test_a_gap_is_detected_by_the_acknowledged_writes(missing):
         heard.settle(ACKNOWLEDGED)
 
 
-def test_an_event_of_another_value_is_detected():
+def test_event_with_the_wrong_value_is_detected():
     with pytest.raises(Violation):
         hear(put(5, b"x")).settle({5: (KEY, b"a")})
 
 
-def test_an_event_that_a_progress_response_has_denied_is_detected():
+def test_event_older_than_a_progress_notification_is_detected():
     heard = hear(CREATED)
     heard.promised(7)
     with pytest.raises(Violation, match="everything before 8"):
         heard.hear(UPDATED)
 
 
-def test_a_watcher_without_a_stream_may_miss_what_was_compacted_meanwhile():
+def test_disconnected_watcher_may_miss_compacted_events():
     heard = hear(CREATED)
     heard.compacted(7)
     assert heard.next_revision == 8
@@ -180,7 +180,7 @@ def test_a_watcher_without_a_stream_may_miss_what_was_compacted_meanwhile():
     heard.settle(ACKNOWLEDGED)
 
 
-def test_a_compaction_may_have_taken_what_a_key_was_before():
+def test_prev_kv_may_be_missing_after_a_compaction():
     heard = hear(CREATED)
     late = put(7, b"b", version=2)
     with pytest.raises(Violation, match="absent before"):
@@ -188,6 +188,6 @@ def test_a_compaction_may_have_taken_what_a_key_was_before():
     heard.hear(late, compacted=7)
 
 
-def test_a_key_that_is_not_there_is_absent():
+def test_empty_range_result_maps_to_absent():
     assert record_of([]) == ABSENT
     assert record_of([CREATED.kv]) == Record(5, b"a")

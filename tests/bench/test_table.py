@@ -1,4 +1,4 @@
-"""The output of wrk and the table of ratios; nothing is measured here."""
+"""Tests for parsing wrk's output and for the benchmark's table of ratios."""
 
 from __future__ import annotations
 
@@ -33,7 +33,9 @@ restart (lower is better)    3.00  3.00 .. 3.00               etcd    0.88  0.75
     ("slowest", "milliseconds"),
     [("17.52ms", 17.52), ("830.00us", 0.83), ("1.20s ", 1200.0)],
 )
-def test_rate_and_times_of_answers_are_read(slowest, milliseconds) -> None:
+def test_throughput_and_latency_are_parsed_from_wrk_output(
+    slowest, milliseconds
+) -> None:
     load = read_wrk(WRK.format(slowest=slowest, more=""), busy=0.5)
     assert load == Load(8931.48, 6.62, pytest.approx(milliseconds), 0.5)
 
@@ -46,17 +48,17 @@ def test_rate_and_times_of_answers_are_read(slowest, milliseconds) -> None:
         "  Socket errors: connect 0, read 0, write 0, timeout 9\n",
     ],
 )
-def test_a_run_with_refusals_or_broken_connections_counts_for_nothing(more) -> None:
+def test_wrk_run_with_failed_requests_is_rejected(more) -> None:
     with pytest.raises(BenchFailed, match="some requests failed"):
         read_wrk(WRK.format(slowest="1.00ms", more=more))
 
 
-def test_a_run_without_figures_counts_for_nothing() -> None:
+def test_wrk_run_without_results_is_rejected() -> None:
     with pytest.raises(BenchFailed, match="no results"):
         read_wrk("unable to connect to 127.0.0.1:1 Connection refused\n")
 
 
-def test_a_server_that_answers_nothing_fails_the_bench() -> None:
+def test_wrk_run_with_zero_throughput_is_rejected() -> None:
     silent = WRK.format(slowest="0.00us", more="").replace("8931.48", "0.00")
     with pytest.raises(BenchFailed, match="no request completed"):
         read_wrk(silent)
@@ -78,11 +80,11 @@ def test_a_ratio_is_the_median_of_the_rounds() -> None:
 @pytest.mark.parametrize(
     ("kvd", "wide"), [((0.9, 1.0, 1.09), False), ((0.9, 1.0, 1.11), True)]
 )
-def test_rounds_further_apart_than_a_fifth_are_wide(kvd, wide) -> None:
+def test_spread_above_20_percent_is_flagged_as_wide(kvd, wide) -> None:
     assert Figure("x", "s", loads(1.0, 1.0, 1.0), loads(*kvd)).is_wide is wide
 
 
-def test_times_of_answers_have_ratios_where_they_were_measured() -> None:
+def test_latency_ratios_exist_only_where_latency_was_measured() -> None:
     etcd = loads(1.0, 1.0, median_ms=2.0, slowest_ms=10.0)
     kvd = loads(1.0, 1.0, median_ms=1.0, slowest_ms=20.0)
     figure = Figure("GET", "requests/s", etcd, kvd)
@@ -90,7 +92,7 @@ def test_times_of_answers_have_ratios_where_they_were_measured() -> None:
     assert Figure("x", "s", etcd, loads(1.0, 1.0)).median_time_ratio is None
 
 
-def test_a_load_that_took_its_whole_processor_is_told_as_the_limit() -> None:
+def test_saturated_load_generator_is_reported_as_the_bottleneck() -> None:
     busy, idle = loads(1.0, 1.0, 1.0, busy=0.97), loads(1.0, 1.0, 1.0, busy=0.7)
     assert Figure("GET", "requests/s", idle, idle).limited == []
     figure = Figure("GET", "requests/s", idle, busy)
@@ -117,7 +119,7 @@ def test_a_server_is_ahead_if_it_is_better_in_every_round(
     assert text.splitlines()[-1].split()[-1] == ahead
 
 
-def test_the_table_has_ratios_and_spreads_and_no_absolute_figures() -> None:
+def test_table_shows_ratios_and_spreads_but_no_absolute_values() -> None:
     times = {"median_ms": 2.0, "slowest_ms": 4.0}
     slower = loads(500.0, 1500.0, median_ms=3.0, slowest_ms=4.0)
     put = ("PUT, 64 connections", "requests/s")

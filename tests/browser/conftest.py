@@ -1,9 +1,9 @@
 """
-The web page in Debian's chromium, served by real members.
+Fixtures that open the web UI of real members in Debian's Chromium.
 
-Members are started once for a module, the browser once for a process; each test has a
-profile of its own. What happened on every page is judged at the end of its test: see
-:class:`tests.browser.visit.Visit`.
+Members start once per module and the browser once per process. Each test has its own
+browser profile. After each test, every page is checked for unexpected requests and
+console errors; see :class:`tests.browser.visit.Visit`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _HAS_FAILED = pytest.StashKey[bool]()
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item, call):
-    """Remember a failure, for the picture of it."""
+    """Record a test failure, so that teardown takes a screenshot."""
     report = yield
     if report.failed:
         item.stash[_HAS_FAILED] = True
@@ -35,7 +35,7 @@ def browser() -> Iterator[Browser]:
     path = shutil.which("chromium")
     require(path is not None, "chromium")
     with sync_playwright() as playwright:
-        # As root a browser runs without its sandbox only; Playwright says so by itself.
+        # As root, Chromium needs --no-sandbox, which Playwright passes by default.
         browser = playwright.chromium.launch(executable_path=path)
         yield browser
         browser.close()
@@ -43,7 +43,9 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture
 def visit(request, browser, tmp_path) -> Iterator[Callable[..., Visit]]:
-    """Open the page of a member; options are those of Playwright's contexts."""
+    """
+    Return a function that opens a member's web UI, with Playwright context options.
+    """
     visits: list[Visit] = []
 
     def open_page(url: str, hash: str = "", **options: object) -> Visit:
@@ -63,7 +65,7 @@ def visit(request, browser, tmp_path) -> Iterator[Callable[..., Visit]]:
 
 @pytest.fixture(scope="module")
 def make_members(tmp_path_factory) -> Iterator[Callable[..., list[Server]]]:
-    """Make clusters, started; all end with the module."""
+    """Return a function that starts clusters, which are killed after the module."""
     made: list[Server] = []
 
     def make(size: int, **options: object) -> list[Server]:

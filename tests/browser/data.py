@@ -1,4 +1,4 @@
-"""Data for the pages under test."""
+"""Helpers that write test data to real members."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def write(
 
 
 def start_without_health(server: Server) -> None:
-    """Start a member that is not going to be well, and wait for its page."""
+    """Start a member that will not become healthy, and wait until it serves the UI."""
     server.start()
     until(lambda: server.ask("/ui/")[0] == 200, server.log_tail)
 
@@ -46,7 +46,7 @@ def put(server: Server, path: str, value: str, **options: object) -> None:
 
 
 def put_v3(server: Server, pairs: Mapping[str, str]) -> None:
-    """Set keys of v3, all at once."""
+    """Set v3 keys in one transaction."""
     puts = [
         {"request_put": {"key": _base64(key), "value": _base64(value)}}
         for key, value in pairs.items()

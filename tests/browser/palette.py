@@ -1,4 +1,4 @@
-"""Pictures of the page that are small enough for a repository."""
+"""Shrinks screenshots to a small palette, so that they can be committed."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from playwright.sync_api import Page
 
 COLOURS = 64
 
-# The pixels of a picture as numbers of colours, each line after a zero, which is how PNG
-# says that the line is not filtered; and the colours. Rare ones become the nearest others.
+# Returns a picture's palette and its pixels as palette indexes. Each row starts with a
+# zero, PNG's marker for an unfiltered row. Rare colors map to the nearest one.
 PIXELS = """async ([picture, most]) => {
     const bytes = Uint8Array.from(atob(picture), (letter) => letter.charCodeAt(0));
     const bitmap = await createImageBitmap(new Blob([bytes]));
@@ -44,9 +44,9 @@ PIXELS = """async ([picture, most]) => {
 
 def with_palette(page: Page, picture: bytes) -> bytes:
     """
-    Make a PNG of few colours, which takes a third of the space.
+    Convert a PNG to 64 colors, which takes a third of the space.
 
-    :param page: any page, to read the pixels with.
+    :param page: any browser page, used to decode the pixels.
     """
     asked = [b64encode(picture).decode(), COLOURS]
     width, height, colours, lines = page.evaluate(PIXELS, asked)

@@ -1,4 +1,4 @@
-"""A reverse proxy that has a member below a path of its own, as many have one."""
+"""A test reverse proxy that serves a member under a path prefix."""
 
 from __future__ import annotations
 
@@ -13,10 +13,9 @@ _HEAD_END = b"\r\n\r\n"
 
 class PrefixProxy:
     """
-    Passes ``/PREFIX/...`` on as ``/...``, one request a connection, and buffers nothing.
+    Forwards ``/PREFIX/...`` as ``/...``, unbuffered, with one request per connection.
 
-    :param host: that the member is told, as proxies do that know no better; None: the
-        client's own.
+    :param host: replaces the ``Host`` header, as some proxies do. None keeps it.
     """
 
     def __init__(self, port: int, prefix: str, *, host: str | None = None) -> None:
@@ -65,7 +64,7 @@ class PrefixProxy:
 
 
 def _copy(source: socket.socket, sink: socket.socket) -> None:
-    """Pass all on; the end, too."""
+    """Copy all data from one socket to another, then half-close the destination."""
     with suppress(OSError):
         while data := source.recv(65536):
             sink.sendall(data)

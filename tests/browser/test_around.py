@@ -1,4 +1,4 @@
-"""The page below another path, and through a proxy before kvd and before a real etcd."""
+"""Browser tests for the web UI behind a path prefix, and through kvd's proxy mode."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def member(make_members):
 
 @pytest.fixture
 def behind(member):
-    """Make a proxy that has the member below a path."""
+    """Return a function that starts a reverse proxy with a path prefix."""
     made = []
 
     def behind(**options):
@@ -41,7 +41,7 @@ def behind(member):
         each.close()
 
 
-def test_below_another_path_all_screens_work(visit, behind):
+def test_all_screens_work_under_a_path_prefix(visit, behind):
     page = visit(behind(), f"#/keys{CONFIG}").page
     expect(page.locator("main#keys")).to_contain_text('"workers": 4')
     expect(page.locator("#keys .aside")).to_contain_text(
@@ -52,15 +52,15 @@ def test_below_another_path_all_screens_work(visit, behind):
         expect(page.locator(f"main#{screen.lower()}")).to_contain_text(word)
 
 
-def test_the_entry_leads_to_the_page_below_the_path(visit, behind):
+def test_root_url_redirects_to_the_ui_under_the_path_prefix(visit, behind):
     url = behind()
     page = visit(url).page
     page.goto(f"{url}/")
     assert page.url.startswith(f"{url}/ui/")
 
 
-def test_the_page_may_write_although_the_proxy_hides_its_address(visit, behind):
-    """The browser says that the page is of the site that it asks."""
+def test_editing_works_when_a_proxy_rewrites_the_host_header(visit, behind):
+    """The browser marks the request as same-origin."""
     opened = visit(behind(host="upstream"), f"#/keys{CONFIG}")
     opened.may_write = True
     page = opened.page
@@ -74,7 +74,7 @@ def test_the_page_may_write_although_the_proxy_hides_its_address(visit, behind):
 
 
 @pytest.mark.parametrize("make", [Make.KVD, Make.ETCD], ids=["kvd", "etcd"])
-def test_a_proxy_shows_the_page(visit, tmp_path, make):
+def test_kvd_proxy_serves_the_web_ui_for_kvd_and_etcd(visit, tmp_path, make):
     require(make is Make.KVD or not missing_tools("etcd"), "etcd 3.4")
     servers = cluster(make, tmp_path, 1)
     peer_url = f"http://127.0.0.1:{servers[0].location.peer_port}"

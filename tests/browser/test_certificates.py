@@ -1,4 +1,4 @@
-"""The page over TLS, where browsers speak HTTP/2 and may have certificates."""
+"""Browser tests for the web UI over TLS, with HTTP/2 and client certificates."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def files(tmp_path_factory):
 
 @pytest.fixture
 def start(files, tmp_path):
-    """Start a member with TLS; its browsers may have to show a certificate."""
+    """Return a function that starts a TLS member, optionally requiring client certs."""
     started = []
 
     def start(*, asks: bool) -> tuple:
@@ -38,7 +38,7 @@ def start(files, tmp_path):
     kill_all(started)
 
 
-def test_the_page_is_live_over_http2(visit, start):
+def test_live_updates_work_over_http2(visit, start):
     member, url = start(asks=False)
     page = visit(url, "#/keys/web/title", ignore_https_errors=True).page
     expect(page.locator("#keys .lines")).to_have_text("Orders")
@@ -50,7 +50,7 @@ def test_the_page_is_live_over_http2(visit, start):
     )
 
 
-def test_a_certificate_says_who_one_is(visit, start, files):
+def test_client_certificate_identifies_the_user(visit, start, files):
     member, url = start(asks=True)
     for user in ("root", "anna"):
         body = json.dumps({"user": user, "password": "x"})

@@ -1,4 +1,4 @@
-"""The Cluster screen: a verdict, and how it came to that."""
+"""Browser tests for the Cluster screen."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ def members(make_members):
 
 
 def lane(page: Page, member: Server):
-    """The states of a member, over the time."""
+    """Locate a member's timeline on the page."""
     return page.get_by_role("img", name=re.compile(f"^{member.name} "))
 
 
-def test_the_cluster_is_told_in_a_sentence_lanes_charts_and_a_table(visit, members):
+def test_cluster_screen_shows_summary_timelines_charts_and_member_table(visit, members):
     put(members[0], "/written", "1")
     leader = members[0].leader_name()
     opened = visit(members[0].url, "#/cluster")
@@ -43,7 +43,7 @@ def test_the_cluster_is_told_in_a_sentence_lanes_charts_and_a_table(visit, membe
     assert not opened.accessibility()
 
 
-def test_the_time_is_chosen_by_link_key_and_drag(visit, members):
+def test_time_range_is_selected_by_link_shortcut_or_drag(visit, members):
     page = visit(members[0].url, "#/cluster").page
     times = page.get_by_role("navigation", name="Time range")
     times.get_by_role("link", name="6 hours").click()
@@ -63,13 +63,13 @@ def test_the_time_is_chosen_by_link_key_and_drag(visit, members):
     expect(times.locator("[aria-current]")).to_have_text("10 min")
 
 
-def test_a_member_that_was_restarted_has_a_past(visit, members):
-    """The others remember it."""
+def test_restarted_member_shows_its_earlier_timeline(visit, members):
+    """The history comes from the other members."""
     member = members[2]
     page = visit(members[0].url, "#/cluster").page
     member.kill()
     expect(page.locator(".health")).to_have_text("2 of 3 healthy")
-    # A leader that is back before the others have missed it has led all the time.
+    # Wait for the outage to be noticed, or the timeline would not show it.
     silence = re.compile("unreachable")
     expect(lane(page, member)).to_have_attribute("aria-label", silence)
     member.start()
@@ -83,7 +83,7 @@ def test_a_member_that_was_restarted_has_a_past(visit, members):
     expect(story).to_contain_text(f"{member.name} became unreachable")
 
 
-def test_one_of_three_that_is_started_alone_says_who_is_missing(visit, members):
+def test_member_started_without_a_quorum_shows_the_cluster_status(visit, members):
     kill_all(members)
     start_without_health(members[0])
     opened = visit(members[0].url, "#/cluster")

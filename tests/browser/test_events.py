@@ -1,4 +1,4 @@
-"""The Events screen: what changes, as it happens, and what the member remembers of it."""
+"""Browser tests for the Events screen, with live and recorded changes."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from playwright.sync_api import Page, expect
 from tests.browser.data import delete, put, put_v3
 from tests.servers import HOST
 
-MEMORY_BYTES = 1 << 16  # the least that is allowed
-UNSEEN = 130  # it forgets after each 64
+MEMORY_BYTES = 1 << 16  # the smallest allowed value
+UNSEEN = 130  # enough to overflow the history, which evicts every 64 changes
 TURN_TAB = """(hidden) => {
     Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
     document.dispatchEvent(new Event("visibilitychange"));
@@ -26,11 +26,11 @@ def member(make_members):
 
 
 def rows(page: Page):
-    """The lines of the log, newest first, without their details."""
+    """Locate the event rows, newest first, without their detail panels."""
     return page.locator("#events [role=rowgroup] [role=row][aria-expanded]")
 
 
-def test_a_change_is_shown_with_both_values_and_opens(visit, member):
+def test_event_shows_old_and_new_values_and_expands_to_a_diff(visit, member):
     put(member, "/shop/config", '{"workers": 4, "log": "info"}')
     opened = visit(member.url, "#/events?below=/shop")
     page = opened.page
@@ -47,7 +47,7 @@ def test_a_change_is_shown_with_both_values_and_opens(visit, member):
     expect(page).to_have_url(re.compile("#/keys/shop/config$"))
 
 
-def test_an_events_link_opens_it_again(visit, member):
+def test_event_permalink_reopens_the_event(visit, member):
     for value in ("one", "two", "three"):
         put(member, "/linked", value)
     page = visit(member.url, "#/events?below=/linked").page
@@ -57,7 +57,7 @@ def test_an_events_link_opens_it_again(visit, member):
     expect(again.locator("#events ins")).to_have_text("two")
 
 
-def test_path_and_kind_narrow_the_log(visit, member):
+def test_events_are_filtered_by_path_and_kind(visit, member):
     put(member, "/narrow/a", "1")
     put(member, "/narrow/b/c", "2")
     delete(member, "/narrow/a")
@@ -73,7 +73,7 @@ def test_path_and_kind_narrow_the_log(visit, member):
     expect(rows(page)).to_contain_text("/narrow/b/c")
 
 
-def test_a_pause_keeps_the_log_still_and_loses_nothing(visit, member):
+def test_pause_freezes_the_event_log_without_losing_events(visit, member):
     put(member, "/paused", "before")
     page = visit(member.url, "#/events?below=/paused").page
     expect(rows(page)).to_have_count(1)
@@ -87,7 +87,7 @@ def test_a_pause_keeps_the_log_still_and_loses_nothing(visit, member):
     expect(rows(page).first).to_contain_text("meanwhile")
 
 
-def test_the_keyboard_goes_through_the_log(visit, member):
+def test_event_log_supports_keyboard_navigation(visit, member):
     for value in ("one", "two", "three"):
         put(member, "/typed", value)
     page = visit(member.url, "#/events?below=/typed").page
@@ -99,7 +99,7 @@ def test_the_keyboard_goes_through_the_log(visit, member):
     expect(page.locator("#events ins")).to_have_count(0)
 
 
-def test_many_alike_are_one_line_which_opens(visit, member):
+def test_similar_events_fold_into_one_expandable_row(visit, member):
     put_v3(member, {f"jobs/{number:02}": "waiting" for number in range(40)})
     page = visit(member.url, "#/events?root=v3&below=jobs/").page
     expect(rows(page)).to_have_count(1)
@@ -108,8 +108,8 @@ def test_many_alike_are_one_line_which_opens(visit, member):
     expect(page.locator("#events")).to_contain_text("jobs/39")
 
 
-def test_what_was_missed_is_said(visit, make_members):
-    """A tab that was hidden finds the member's memory overtaken."""
+def test_missed_events_are_reported_in_the_log(visit, make_members):
+    """The change history overflows while the tab is hidden."""
     (forgetful,) = make_members(1, **{"ui-changes-bytes-max": MEMORY_BYTES})
     put(forgetful, "/seen", "1")
     page = visit(forgetful.url, "#/events").page
@@ -125,9 +125,10 @@ def test_what_was_missed_is_said(visit, make_members):
     expect(page.locator("#events")).to_contain_text("changes were missed here")
 
 
-def test_one_page_too_many_asks_now_and_then(visit, make_members):
+def test_tab_beyond_the_stream_limit_falls_back_to_polling(visit, make_members):
     (busy,) = make_members(1, **{"ui-streams-max": 1})
-    # No page: one that has just opened leaves its place for a moment, to ask for more.
+    # Use a plain connection, because a new tab briefly releases its stream to
+    # reconnect.
     other = HTTPConnection(HOST, busy.port)
     other.request("GET", "/ui/api/stream")
     assert other.getresponse().status == 200

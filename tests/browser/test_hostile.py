@@ -1,4 +1,4 @@
-"""Names and values that somebody wrote run no code in root's browser, and hide nothing from it."""
+"""Browser tests that hostile key names and values can neither run code nor hide."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def link(name: str) -> str:
 
 
 def links(root: str) -> list[str]:
-    """To every key of a store, as anybody may write them."""
+    """Return a hand-written link to every test key of a store."""
     if root == "v2":
         return [f"#/keys/names/{link(name)}" for name in NAMES.values()]
     return [
@@ -71,7 +71,7 @@ def test_every_name_opens_by_its_link(visit, member, root):
     assert page.evaluate("typeof hacked") == "undefined"
 
 
-def test_a_long_name_leaves_room_for_what_stands_beside_it(visit, member):
+def test_long_name_does_not_push_adjacent_cells_out_of_view(visit, member):
     put(member, f"/a long name {'n' * 200}/key", "1")
     page = visit(member.url).page
     count = page.get_by_role("treeitem", name="a long name").locator(".end")
@@ -82,8 +82,8 @@ def test_a_long_name_leaves_room_for_what_stands_beside_it(visit, member):
 
 
 @pytest.mark.parametrize("root", ["v2", "v3"])
-def test_every_name_is_listed_and_leads_to_its_value(visit, member, root):
-    """But for hidden ones of v2, which begin with an underscore."""
+def test_every_hostile_name_is_listed_and_links_to_its_value(visit, member, root):
+    """Hidden v2 keys, which start with an underscore, are not listed."""
     top = "#/keys/names" if root == "v2" else "#/v3/"
     page = visit(member.url, top).page
     found = page.get_by_role("table", name="Entries").get_by_role("link")
@@ -129,7 +129,7 @@ def test_json_of_thousands_of_levels_is_shown_and_compared(visit, member):
 
 
 def last_argument(command: str) -> bytes:
-    """The last argument that a program gets of a command, which has no other effect."""
+    """Run a shell command against a stub program, and return its last argument."""
     program = """see() { while [ $# -gt 0 ]; do [ "$1" = -- ] && ended=1
         [ "${1#-}" = "$1" ] || [ -n "$ended" ] || [ $# -gt 1 ] || exit 1
         last=$1; shift; done; printf %s "$last"; }; """
@@ -141,8 +141,8 @@ def last_argument(command: str) -> bytes:
 
 
 @pytest.mark.parametrize("root", ["v2", "v3"])
-def test_a_command_is_about_the_key_whatever_its_name(visit, member, root):
-    """A command that is pasted into a terminal does not end there and begin another."""
+def test_copyable_shell_command_quotes_any_key_name_safely(visit, member, root):
+    """A key name must not inject a second command when pasted into a terminal."""
     page = visit(member.url).page
     names = (*NAMES.values(), *V3_ONLY.values())
     names = [f"/names/{name}" for name in NAMES.values()] if root == "v2" else names
@@ -153,7 +153,7 @@ def test_a_command_is_about_the_key_whatever_its_name(visit, member, root):
             "code => [...code.childNodes].map(node => node.data ?? '').join('')"
         )
         assert all(part.isprintable() for part in command), command
-        if "\0" not in name:  # no argument can have it
+        if "\0" not in name:  # arguments cannot contain NUL
             assert last_argument(command) == name.encode("utf-8", "surrogateescape")
 
 
@@ -164,8 +164,8 @@ def test_markup_stays_text_on_every_screen(visit, member):
     assert page.evaluate("typeof hacked") == "undefined"
 
 
-def test_a_value_is_no_page_of_the_members_site(visit, member):
-    """Else its scripts could do what the operator may do."""
+def test_raw_value_is_served_as_a_sandboxed_attachment(visit, member):
+    """Otherwise, scripts in a value could act with the operator's permissions."""
     status, headers, _ = member.ask("/ui/api/value?path=/values/markup")
     assert status == 200
     assert headers["Content-Type"] == "application/octet-stream"

@@ -1,4 +1,4 @@
-"""The Keys screen: what a member has, live, and changed only where that is allowed."""
+"""Browser tests for viewing and editing keys on the Keys screen."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def member(make_members):
 
 @pytest.fixture
 def open_key(visit, member):
-    """Open a key's link; the page's own part of the document comes first."""
+    """Return a function that opens a key, and returns the visit and the key's panel."""
 
     def open_key(path: str, **options: object):
         opened = visit(member.url, f"#/keys{path}", **options)
@@ -61,7 +61,7 @@ def test_a_key_is_found_in_the_tree_and_shown(visit, member):
     expect(shown).to_contain_text("8 min")
 
 
-def test_the_keyboard_goes_through_the_tree(visit, member):
+def test_key_tree_supports_keyboard_navigation(visit, member):
     put(member, "/typed/deep/key", "by hand")
     may = ["clipboard-read", "clipboard-write"]
     page = visit(member.url, "#/keys/typed", permissions=may).page
@@ -85,7 +85,7 @@ def test_the_keyboard_goes_through_the_tree(visit, member):
     expect(page).to_have_url(re.compile("#/events.below=%2Ftyped%2Fdeep$"))
 
 
-def test_a_majority_is_asked_when_one_wants_it(member, open_key):
+def test_read_with_quorum_button_makes_reads_linearizable(member, open_key):
     put(member, "/agreed", "1")
     opened, shown = open_key("/agreed")
     page = opened.page
@@ -97,7 +97,7 @@ def test_a_majority_is_asked_when_one_wants_it(member, open_key):
     expect(page.locator("#keys .aside")).to_contain_text("Confirmed by a quorum")
 
 
-def test_a_key_that_changes_is_live(member, open_key):
+def test_open_key_updates_live(member, open_key):
     put(member, "/live", '{"a":1,"b":2}')
     _, shown = open_key("/live")
     expect(shown).to_contain_text('"b": 2')
@@ -107,7 +107,7 @@ def test_a_key_that_changes_is_live(member, open_key):
     expect(shown.locator(".changes li").first).to_contain_text('"b": 2')
 
 
-def test_a_key_that_is_deleted_says_so_and_keeps_its_past(member, open_key):
+def test_deleted_key_shows_not_found_and_keeps_its_history(member, open_key):
     put(member, "/gone/key", "last words")
     opened, shown = open_key("/gone/key")
     opened.expected.append("404")
@@ -120,7 +120,7 @@ def test_a_key_that_is_deleted_says_so_and_keeps_its_past(member, open_key):
     expect(shown).to_contain_text("This directory is empty")
 
 
-def test_a_value_that_is_no_text_is_saved_as_a_file(member, open_key, tmp_path):
+def test_binary_value_can_be_downloaded(member, open_key, tmp_path):
     put(member, "/bytes", BYTES.decode("utf-8", "surrogateescape"))
     opened, shown = open_key("/bytes")
     expect(shown).to_contain_text("Binary, 768 bytes")
@@ -129,7 +129,7 @@ def test_a_value_that_is_no_text_is_saved_as_a_file(member, open_key, tmp_path):
     assert Path(download.value.path()).read_bytes() == BYTES
 
 
-def test_of_a_large_value_the_beginning_is_shown(member, open_key):
+def test_large_value_shows_a_preview_and_downloads_in_full(member, open_key):
     put(member, "/large", "0123456789" * 110_000)
     opened, shown = open_key("/large")
     expect(shown).to_contain_text("1.1 MB (preview)")
@@ -138,13 +138,13 @@ def test_of_a_large_value_the_beginning_is_shown(member, open_key):
     assert Path(download.value.path()).stat().st_size == 1_100_000
 
 
-def test_what_takes_long_has_grey_rows_in_its_place(visit, member):
+def test_slow_request_shows_a_loading_placeholder(visit, member):
     put(member, "/slow", "at last")
     page = visit(member.url).page
     page.route("**/api/key*", lambda _: None)
     page.goto(f"{member.url}/ui/#/keys/slow")
     expect(page.locator("#keys article .waiting")).to_be_visible()
-    page.unroute("**/api/key*")  # which lets it go on
+    page.unroute("**/api/key*")  # releases the request
     expect(page.locator("#keys .lines")).to_have_text("at last")
 
 
@@ -170,16 +170,14 @@ def test_part_of_a_name_finds_a_key(member, open_key):
 
 
 class TestChanges:
-    def test_nothing_can_be_changed_before_it_is_allowed(self, member, open_key):
+    def test_edit_buttons_are_hidden_until_editing_is_enabled(self, member, open_key):
         put(member, "/calm", "1")
         opened, shown = open_key("/calm")
         expect(shown).to_contain_text("1")
         for name in ("Edit", "Delete", "New key"):
             expect(opened.page.get_by_role("button", name=name)).to_have_count(0)
 
-    def test_an_edit_is_reviewed_keeps_the_time_to_live_and_can_be_taken_back(
-        self, member, open_key
-    ):
+    def test_edit_is_reviewed_keeps_the_ttl_and_can_be_reverted(self, member, open_key):
         put(member, "/edited", "one\ntwo\n", ttl=500)
         opened, shown = open_key("/edited")
         opened.may_write = True
@@ -204,7 +202,9 @@ class TestChanges:
         shown.get_by_role("button", name="Save").click()
         expect(shown.locator(".lines")).to_contain_text("two")
 
-    def test_nobody_elses_change_is_overwritten(self, member, open_key):
+    def test_concurrent_modification_is_not_overwritten_silently(
+        self, member, open_key
+    ):
         put(member, "/contended", "old")
         opened, shown = open_key("/contended")
         opened.may_write = True
@@ -221,7 +221,7 @@ class TestChanges:
         shown.get_by_role("button", name="Save").click()
         expect(shown.locator(".lines")).to_contain_text("mine")
 
-    def test_a_key_is_created_and_a_directory_deleted_by_its_name(
+    def test_key_can_be_created_and_directory_deletion_needs_confirmation(
         self, member, open_key
     ):
         put(member, "/yard/old", "1")
@@ -266,7 +266,7 @@ def guarded(make_members):
     return guarded
 
 
-def test_one_signs_in_and_sees_what_one_may_read(visit, guarded):
+def test_signed_in_user_sees_only_readable_keys(visit, guarded):
     opened = visit(guarded.url)
     opened.expected.append("40[13]")
     page = opened.page
@@ -285,8 +285,8 @@ def test_one_signs_in_and_sees_what_one_may_read(visit, guarded):
     expect(page.locator("main#keys")).to_contain_text("Permission denied")
 
 
-def test_a_user_of_v3_signs_in_and_puts_an_older_value_back(visit, guarded):
-    """This is the last one here: from now on v3 has users, too."""
+def test_v3_user_signs_in_and_restores_an_older_value(visit, guarded):
+    """This test must run last in the module, because it enables v3 authentication."""
     root = {"Authorization": "Basic " + b64encode(b"root:rpw").decode()}
     perm = {"permType": "READWRITE", "key": "c2hvcC8=", "range_end": "c2hvcDA="}
     for path, body in (

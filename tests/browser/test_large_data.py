@@ -1,4 +1,4 @@
-"""Much of everything: keys in a directory, and events in a second."""
+"""Browser tests with a huge directory and a high event rate."""
 
 from __future__ import annotations
 
@@ -20,8 +20,7 @@ ROWS_MAX = 60
 HEAD = "HTTP/1.1\r\nHost: k\r\nContent-Type: application/x-www-form-urlencoded\r\n"
 
 
-# Scrolls through the log, as a busy member makes more lines than a window has; counts its events,
-# single ones and folded ones together.
+# Scrolls through the whole event log and counts its events, including folded ones.
 COUNT = """async () => {
     const log = document.querySelector("#events .log");
     const counts = new Map();
@@ -38,7 +37,7 @@ COUNT = """async () => {
 
 
 def write_evenly(port: int, paths: list[str], seconds: float) -> int:
-    """Set keys of v2 by one connection, evenly over so much time; returns the last's index."""
+    """Write v2 keys at an even rate over one connection. Return the last index."""
     began = time.monotonic()
     with (
         socket.create_connection((HOST, port)) as connection,
@@ -64,7 +63,7 @@ def _read_answers(connection: socket.socket, count: int) -> int:
 
 @pytest.fixture(scope="module")
 def member(make_members):
-    """With many keys of v3, which takes them by the thousand."""
+    """A member with 100,000 v3 keys, written in large transactions."""
     (member,) = make_members(1, **{"max-txn-ops": KEYS_AT_ONCE})
     for first in range(0, KEYS, KEYS_AT_ONCE):
         numbers = range(first, first + KEYS_AT_ONCE)
@@ -72,7 +71,7 @@ def member(make_members):
     return member
 
 
-def test_a_hundred_thousand_keys_are_a_short_document(visit, member):
+def test_directory_of_100000_keys_renders_few_dom_rows(visit, member):
     page = visit(member.url).page
     page.get_by_role("treeitem", name="v3").click()
     page.get_by_role("treeitem", name="much").click()

@@ -1,4 +1,4 @@
-"""The page while members are gone, stand still, or have no room."""
+"""Browser tests for the web UI while members are down, frozen or out of disk space."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from playwright.sync_api import expect
 from tests.browser.data import put, start_without_health, write
 from tests.servers import HOST, free_ports
 
-# The page has asked for the other members' addresses, as it does once it has time.
+# True once the page has fetched the other members' addresses.
 KNOWS_OTHERS = """() => performance.getEntriesByType("resource")
     .some(({ name, responseEnd }) => name.includes("api/cluster") && responseEnd)"""
 
@@ -20,9 +20,9 @@ KNOWS_OTHERS = """() => performance.getEntriesByType("resource")
 @pytest.fixture(scope="module")
 def members(make_members):
     """
-    Three members with short elections, so that a test need not wait for long.
+    Three members with a short election timeout, to keep the tests fast.
 
-    Each test leaves them well.
+    Each test must leave them healthy.
     """
     return make_members(3, **{"heartbeat-interval": 50, "election-timeout": 500})
 
@@ -32,7 +32,7 @@ def leader_first(members):
     return sorted(members, key=lambda member: member.name != leader)
 
 
-def test_the_loss_of_one_and_of_the_majority_and_their_return(visit, members):
+def test_ui_shows_member_loss_quorum_loss_and_recovery(visit, members):
     leader, stays, other = leader_first(members)
     put(leader, "/config", "kept")
     opened = visit(stays.url, "#/cluster")
@@ -61,8 +61,8 @@ def test_the_loss_of_one_and_of_the_majority_and_their_return(visit, members):
     expect(page.locator(".health")).to_have_text("3 of 3 healthy")
 
 
-def test_a_member_that_stands_still_and_one_that_is_gone(visit, members):
-    """The page stays as it was, and says who else can be asked."""
+def test_ui_reports_a_frozen_peer_and_the_loss_of_its_own_member(visit, members):
+    """The page keeps its content and links to the other members."""
     shown, second, third = members
     opened = visit(shown.url, "#/keys/")
     opened.expected.append("ERR_|Failed to fetch|503")
@@ -88,7 +88,7 @@ def test_a_member_that_stands_still_and_one_that_is_gone(visit, members):
     expect(strip).to_have_count(0)
 
 
-def test_a_member_that_was_added_has_never_been_started(visit, make_members):
+def test_added_member_is_shown_as_never_started(visit, make_members):
     (first,) = make_members(1)
     page = visit(first.url, "#/cluster").page
     expect(page.get_by_role("heading", level=1)).to_contain_text("The only member")
@@ -100,8 +100,8 @@ def test_a_member_that_was_added_has_never_been_started(visit, make_members):
     expect(page.get_by_role("region", name="Members")).to_contain_text(HOST)
 
 
-def test_a_full_disk_is_told_with_its_figures(visit, make_members):
-    """No disk has as much free as the member is told to leave."""
+def test_ui_reports_a_full_disk(visit, make_members):
+    """The test simulates a full disk with an impossibly large reserve."""
     (member,) = make_members(1)
     member.stop()
     member.options["disk-reserve-bytes"] = 10**15

@@ -1,8 +1,8 @@
 """
-The picture of the page in the README and in ``docs/web.rst``.
+Takes the web UI screenshot for the README and ``docs/web.rst``.
 
-``make picture`` takes it anew, of three members with some minutes behind them, in which
-the leader failed. Without it the test shows only that a picture can be taken.
+``make picture`` regenerates it from a three-member cluster that runs for some minutes
+and loses its leader. Otherwise, the test only checks that a screenshot can be taken.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ def use(members: list[Server]) -> None:
         if second == LEADER_IS_BACK_AT:
             leading.start()
         for number in range(mood.randrange(9, 14)):
-            # Without a leader there is no answer, or a refusal.
+            # Writes may time out or fail while there is no leader.
             writing.ask(f"/v2/keys/orders/{number}/state", "PUT", f"value={second}")
         time.sleep(max(0.0, began + second + 1 - time.monotonic()))
 
 
-def test_the_page_has_its_picture_taken(visit, make_members, tmp_path):
+def test_cluster_screenshot_is_within_the_size_limit(visit, make_members, tmp_path):
     members = make_members(3, **{"ui-title": "orders, production"})
     use(members)
     page = visit(

@@ -1,4 +1,4 @@
-"""The parts that all screens share: the way there, the bar, keyboard, colours, width."""
+"""Browser tests for navigation, shortcuts, accessibility and narrow screens."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 from tests.browser.data import put, put_v3
 
 SCREENS = {"k": "keys", "c": "cluster", "e": "events"}
-# Links and what is there once all has come.
+# Maps each link to text that appears once its screen has loaded.
 LINKS = {
     "#/keys/web/title": "Our orders",
     "#/keys/web": "title",
@@ -27,7 +27,7 @@ def members(make_members):
     return members
 
 
-def test_a_person_who_types_the_address_finds_the_page(visit, members):
+def test_root_url_redirects_the_browser_to_the_web_ui(visit, members):
     page = visit(members[0].url).page
     page.goto(f"{members[0].url}/")
     assert page.url.startswith(f"{members[0].url}/ui/")
@@ -36,7 +36,7 @@ def test_a_person_who_types_the_address_finds_the_page(visit, members):
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 @pytest.mark.parametrize("link", LINKS)
-def test_axe_finds_nothing(visit, members, link, scheme):
+def test_screens_have_no_axe_accessibility_violations(visit, members, link, scheme):
     opened = visit(members[0].url, link, color_scheme=scheme)
     expect(opened.page.locator("main")).to_contain_text(LINKS[link])
     expect(opened.page.locator(".health")).to_be_visible()
@@ -44,13 +44,13 @@ def test_axe_finds_nothing(visit, members, link, scheme):
 
 
 @pytest.mark.parametrize("link", LINKS)
-def test_a_phone_has_no_need_to_scroll_aside(visit, members, link):
+def test_screens_need_no_horizontal_scrolling_on_a_phone(visit, members, link):
     page = visit(members[0].url, link, viewport={"width": 360, "height": 740}).page
     expect(page.locator("main")).to_contain_text(LINKS[link])
     assert page.evaluate("document.documentElement.scrollWidth") <= 360
 
 
-def test_a_page_that_may_only_be_viewed_offers_no_changes(visit, members):
+def test_read_only_ui_has_no_edit_buttons(visit, members):
     page = visit(members[0].url, "#/keys/web/title").page
     expect(page.locator("#keys .lines")).to_contain_text("Our orders")
     expect(page.get_by_text("Read-only")).to_be_visible()
@@ -58,7 +58,7 @@ def test_a_page_that_may_only_be_viewed_offers_no_changes(visit, members):
         expect(page.get_by_role("button", name=name)).to_have_count(0)
 
 
-def test_the_keyboard_turns_to_each_screen_and_can_be_switched_off(visit, members):
+def test_keyboard_shortcuts_switch_screens_and_can_be_disabled(visit, members):
     opened = visit(members[0].url)
     page = opened.page
     expect(page.locator("main#keys")).to_be_visible()

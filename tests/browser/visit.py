@@ -1,4 +1,4 @@
-"""One page in a browser, with everything that no test may overlook."""
+"""A browser page that records the requests and errors that every test must check."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ expect.set_options(timeout=WAIT_MS)
 
 class Visit:
     """
-    A page, and what happened on it: its requests, and whatever the browser complained of.
+    A browser page with a record of its requests and console errors.
 
-    :ivar page: of Playwright.
-    :ivar may_write: the test allows changes; others see GET only.
-    :ivar expected: patterns of complaints that belong to the test, such as ``404``, which
-        the browser logs for every answer with that status.
+    :ivar page: the Playwright page.
+    :ivar may_write: whether the test allows requests other than GET.
+    :ivar expected: patterns of console errors that the test expects, such as ``404``,
+        which the browser logs for every response with that status.
     """
 
     def __init__(self, context: BrowserContext, url: str) -> None:
@@ -45,13 +45,13 @@ class Visit:
             self.complaints.append(f"{message.text} ({at})")
 
     def go(self, hash: str = "") -> Page:
-        """Open the page at a link of its own, as from a bookmark."""
+        """Load the web UI afresh at a URL fragment, as if from a bookmark."""
         self.page.goto("about:blank")
         self.page.goto(f"{self.url}/ui/{hash}")
         return self.page
 
     def foreign(self) -> list[str]:
-        """Requests to anywhere else."""
+        """Return the URLs of requests to other hosts."""
         own = urlsplit(self.url).netloc
         return [
             request.url
@@ -61,7 +61,7 @@ class Visit:
         ]
 
     def writes(self) -> list[str]:
-        """Requests that are more than a look."""
+        """Return the requests with a method other than GET."""
         return [
             f"{request.method} {request.url}"
             for request in self.requests
@@ -69,7 +69,7 @@ class Visit:
         ]
 
     def unexpected(self) -> list[str]:
-        """Complaints that no test has announced."""
+        """Return the console errors that the test did not declare as expected."""
         return [
             each
             for each in self.complaints
@@ -77,7 +77,7 @@ class Visit:
         ]
 
     def problem(self) -> str:
-        """Events that must never happen, in words; else empty."""
+        """Describe any external requests, unexpected writes and console errors."""
         found = {
             "asked elsewhere": self.foreign(),
             "changes without leave": [] if self.may_write else self.writes(),
@@ -88,12 +88,12 @@ class Visit:
         )
 
     def accessibility(self) -> str:
-        """The findings of axe, in words; empty if there are none."""
+        """Return axe's accessibility report, or an empty string without violations."""
         found = Axe().run(self.page)
         return found.generate_report() if found.violations_count else ""
 
     def close(self, picture: Path | None) -> None:
-        """Close the page, after a picture of it if one is wanted."""
+        """Close the page, first saving a screenshot if a path is given."""
         if picture is not None:
             self.page.screenshot(path=picture)
             print(f"picture of the page: {picture}")

@@ -1,4 +1,4 @@
-"""The file of the audit log, on disks that are full, slow and renamed."""
+"""Tests for writing the audit log, including full disks, slow disks and rotation."""
 
 import errno
 import json
@@ -45,7 +45,7 @@ def written(lines):
     return [each["what"] for each in lines.take()]
 
 
-def test_no_request_makes_a_line_longer_than_it_may_be(lines):
+def test_audit_line_stays_within_the_maximum_size(lines):
     worst = "\x00" * 10_000
     assert json.loads(json_string(worst)) == worst[:TEXT_MAX] + "..."
     assert (
@@ -62,14 +62,14 @@ def test_no_request_makes_a_line_longer_than_it_may_be(lines):
     assert len(json.loads(line)["put"]) == 2
 
 
-def test_names_say_that_there_are_more():
+def test_truncated_key_list_sets_the_more_flag():
     shown = json.loads(f"{{{key_list_field('put', [b'key'] * 10_000)[1:]}}}")
     assert 1000 < len(shown["put"]) < 10_000
     assert shown["more"] is True
     assert not key_list_field("put", [])
 
 
-def test_bytes_that_are_no_text_are_shown_as_such(lines):
+def test_invalid_utf8_is_escaped_in_audit_lines(lines):
     write(lines, "/a\udcff")
     assert lines.text.endswith(
         '"what":"/a\\udcff","user":"ann","address":"::1","result":"ok"}\n'
@@ -77,7 +77,7 @@ def test_bytes_that_are_no_text_are_shown_as_such(lines):
 
 
 @pytest.mark.parametrize("sign", "\n\x85\u2028\x9b\u202e")
-def test_no_key_ends_a_line_or_commands_the_readers_terminal(lines, sign):
+def test_line_breaks_and_terminal_controls_in_keys_are_escaped(lines, sign):
     key = f"é{sign}forged"
     write(lines, key)
     assert sign not in lines.text[:-1]
@@ -85,7 +85,7 @@ def test_no_key_ends_a_line_or_commands_the_readers_terminal(lines, sign):
     assert written(lines) == [key]
 
 
-def test_a_hanging_disk_costs_lines_and_no_request(lines, log_lines):
+def test_hanging_disk_drops_audit_lines_without_blocking_requests(lines, log_lines):
     lines.worker.hangs = True
     write(lines, "0")
     lines.take()
@@ -100,7 +100,9 @@ def test_a_hanging_disk_costs_lines_and_no_request(lines, log_lines):
     assert written(lines) == ["later"]
 
 
-def test_a_full_disk_gets_whole_lines_once_it_has_room(lines, log_lines, monkeypatch):
+def test_whole_lines_are_written_once_a_full_disk_has_space_again(
+    lines, log_lines, monkeypatch
+):
     write(lines, "0")
     assert written(lines) == ["0"]
     write(lines, "1")
@@ -121,7 +123,7 @@ def test_a_full_disk_gets_whole_lines_once_it_has_room(lines, log_lines, monkeyp
     assert "No space left on device" in log_lines[0]
 
 
-def test_a_stream_that_takes_a_part_gets_the_rest_later(monkeypatch, log_lines):
+def test_partial_write_to_a_stream_is_completed_later(monkeypatch, log_lines):
     log, taken = audit_log("stdout"), []
 
     def slow(_descriptor, data):
@@ -140,7 +142,7 @@ def test_a_stream_that_takes_a_part_gets_the_rest_later(monkeypatch, log_lines):
     assert "temporarily unavailable" in log_lines[0]
 
 
-def test_logrotate_may_rename_the_file(lines, log_lines):
+def test_audit_log_is_reopened_after_rotation(lines, log_lines):
     write(lines, "1")
     assert written(lines) == ["1"]
     os.rename(lines.path, f"{lines.path}.1")
@@ -153,12 +155,12 @@ def test_logrotate_may_rename_the_file(lines, log_lines):
     assert "cannot reopen" in log_lines[0]
 
 
-def test_a_file_that_cannot_be_written_is_a_bad_option(tmp_path):
+def test_unwritable_audit_file_is_a_config_error(tmp_path):
     with pytest.raises(ConfigError, match=r"^audit-log: cannot write to .*: Is a dir"):
         audit_log(str(tmp_path)).open()
 
 
-def test_a_stream_of_the_process_is_an_output_too(capfd):
+def test_audit_log_can_be_written_to_stderr(capfd):
     log = audit_log("stderr")
     log.open()
     log.reopen()
@@ -167,7 +169,7 @@ def test_a_stream_of_the_process_is_an_output_too(capfd):
     assert json.loads(capfd.readouterr().err)["what"] == "1"
 
 
-def test_a_member_that_stops_writes_the_last_lines_unless_the_disk_hangs(lines):
+def test_close_flushes_lines_but_gives_up_on_a_hanging_disk(lines):
     write(lines, "1")
     lines.worker.hangs = True
     lines.clock.advance(WRITE_SECONDS)
@@ -182,7 +184,7 @@ def test_a_member_that_stops_writes_the_last_lines_unless_the_disk_hangs(lines):
     assert not lines.clock.getDelayedCalls()
 
 
-def test_the_clients_behind_the_last_revisions_are_remembered(lines):
+def test_writers_of_recent_revisions_are_remembered(lines):
     log = lines.log
     for revision in range(1, 2 * CLIENTS_MIN + 2):
         log.record_client(revision, "ann", "::1")

@@ -1,4 +1,4 @@
-"""Password checks: few at a time, and a flood of them delays no other client."""
+"""Tests that password checks are limited in concurrency and queued fairly."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvd.frontend.admin.password_checks import PasswordChecks, QueueKey
 
 
 class Bench:
-    """PasswordChecks whose threads are told when to be done; ``order`` is what they ran."""
+    """``PasswordChecks`` with fake threads. ``order`` lists the checks that ran."""
 
     def __init__(self, running_max: int = 1, waiting_max: int = 10) -> None:
         self.order: list[str] = []
@@ -45,7 +45,7 @@ class Bench:
             done.callback(call())
 
 
-def test_so_many_run_at_a_time_and_the_rest_waits():
+def test_checks_beyond_the_concurrency_limit_wait():
     bench = Bench(running_max=2)
     answers = [bench.ask(str(number), "a", "u") for number in range(5)]
     assert len(bench.running) == 2
@@ -58,7 +58,7 @@ def test_so_many_run_at_a_time_and_the_rest_waits():
     assert len(bench.checks) == 0
 
 
-def test_lanes_take_turns():
+def test_client_queues_are_served_round_robin():
     bench = Bench()
     bench.ask("first", "z", "z")
     for number in range(3):
@@ -77,8 +77,8 @@ def test_lanes_take_turns():
 
 
 @pytest.mark.parametrize("lane", [QueueKey("a", "bob"), QueueKey("b", "ann")])
-def test_clients_with_a_wrong_password_come_behind_all_others(lane):
-    """The address and the user, each by itself."""
+def test_clients_with_a_failed_login_are_served_last(lane):
+    """A failure affects the address and the user independently."""
     bench = Bench()
     bench.checks.record_result(QueueKey("a", "ann"), right=False)
     bench.ask("running", "z", "z")
@@ -91,7 +91,7 @@ def test_clients_with_a_wrong_password_come_behind_all_others(lane):
     assert bench.order[3:] == ["suspect0", "suspect1", "suspect2"]
 
 
-def test_a_right_password_clears_its_address_and_user():
+def test_successful_login_restores_normal_priority():
     bench = Bench()
     bench.checks.record_result(QueueKey("a", "ann"), right=False)
     bench.checks.record_result(QueueKey("a", "ann"), right=True)
@@ -102,7 +102,7 @@ def test_a_right_password_clears_its_address_and_user():
     assert bench.order == ["running", "ann", "other"]
 
 
-def test_suspects_are_forgotten_when_there_are_too_many():
+def test_number_of_tracked_failed_logins_is_limited():
     bench = Bench()
     for number in range(5000):
         bench.checks.record_result(QueueKey(f"a{number}", f"u{number}"), right=False)
@@ -111,21 +111,21 @@ def test_suspects_are_forgotten_when_there_are_too_many():
     assert bench.checks._had_recent_failure(QueueKey("a4999", "u4999"))
 
 
-def test_when_there_is_no_room_a_suspects_newest_makes_way():
+def test_full_queue_evicts_a_check_of_a_client_with_a_failed_login():
     bench = Bench(waiting_max=3)
     bench.checks.record_result(QueueKey("bad", "x"), right=False)
     bench.ask("running", "z", "z")
     for number in range(4):
         bench.ask(f"guess{number}", "bad", f"u{number}")
-    assert bench.refused == ["guess3"]  # no better than those who wait
+    assert bench.refused == ["guess3"]  # ranks no better than the waiting checks
     bench.ask("good", "b", "bob")
     assert len(bench.refused) == 2
     bench.finish()
     assert bench.order[:2] == ["running", "good"]
 
 
-def test_when_there_is_no_room_the_address_with_most_makes_way():
-    """A client that makes up names has many lanes, but one address."""
+def test_full_queue_evicts_a_check_of_the_busiest_address():
+    """A client that invents user names has many queues but only one address."""
     bench = Bench(waiting_max=3)
     bench.ask("running", "z", "z")
     for number in range(3):
@@ -137,14 +137,14 @@ def test_when_there_is_no_room_the_address_with_most_makes_way():
     assert "flood3" in bench.refused
 
 
-def test_without_room_equals_are_refused():
+def test_full_queue_rejects_a_new_check_of_equal_rank():
     bench = Bench(waiting_max=1)
     for name in ("running", "first", "second"):
         bench.ask(name, name, name)
     assert bench.refused == ["second"]
 
 
-def test_a_cancelled_check_that_waits_is_taken_back_and_one_that_runs_is_not():
+def test_cancel_removes_a_waiting_check_but_not_a_running_one():
     bench = Bench()
     running = bench.ask("running", "a", "u")
     waiting = [bench.ask(f"waiting{number}", "a", "u") for number in range(2)]
@@ -156,7 +156,7 @@ def test_a_cancelled_check_that_waits_is_taken_back_and_one_that_runs_is_not():
     assert sorted(bench.refused) == ["running", "waiting1"]
 
 
-def test_a_call_that_fails_fails_its_own_request_only():
+def test_exception_in_a_check_fails_only_its_own_request():
     bench = Bench()
     failed = []
     checks = bench.checks
@@ -170,7 +170,7 @@ def test_a_call_that_fails_fails_its_own_request_only():
 
 
 class Looks(OrderedDict):
-    """Counts how often it was asked whether it holds something."""
+    """An ``OrderedDict`` that counts membership tests."""
 
     asked = 0
 
@@ -179,7 +179,7 @@ class Looks(OrderedDict):
         return super().__contains__(key)
 
 
-def test_a_flood_of_suspects_is_refused_without_a_search_through_the_queue():
+def test_failed_login_flood_is_rejected_without_scanning_the_queue():
     bench = Bench(waiting_max=100)
     bench.checks.record_result(QueueKey("bad", "x"), right=False)
     bench.ask("running", "z", "z")
@@ -191,7 +191,7 @@ def test_a_flood_of_suspects_is_refused_without_a_search_through_the_queue():
     assert looks.asked <= 2
 
 
-def test_a_refused_check_that_is_repeated_at_once_finds_no_extra_room():
+def test_immediate_retry_of_an_evicted_check_cannot_exceed_the_limit():
     bench = Bench(waiting_max=3)
     waiting = []
 
@@ -209,7 +209,7 @@ def test_a_refused_check_that_is_repeated_at_once_finds_no_extra_room():
     assert bench.refused == ["flood0 again"]
 
 
-def test_nothing_is_kept_of_finished_checks():
+def test_finished_checks_leave_no_state_behind():
     bench = Bench()
     for number in range(5):
         bench.ask(str(number), f"a{number}", "u")

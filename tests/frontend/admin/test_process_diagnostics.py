@@ -1,4 +1,4 @@
-"""Figures of a member's process."""
+"""Tests for a member's process diagnostics."""
 
 import gc
 import resource
@@ -36,7 +36,7 @@ def test_a_disk_is_stuck_when_one_job_takes_too_long():
     assert told.disk_problem() == ""
 
 
-def test_what_python_can_say_of_its_memory():
+def test_memory_stats_use_the_field_names_of_go_memstats():
     memory = host().memory()
     assert memory["Sys"] > 1 << 20
     assert memory["HeapObjects"] > 1000
@@ -49,7 +49,7 @@ def test_what_python_can_say_of_its_memory():
     assert host(pauses=pauses).memory()["PauseTotalNs"] == 500_000_000
 
 
-def test_where_there_is_no_proc_the_peak_stands_in(monkeypatch):
+def test_resident_memory_falls_back_to_peak_usage_without_procfs(monkeypatch):
     def missing(*_args, **_options):
         raise FileNotFoundError
 
@@ -57,7 +57,7 @@ def test_where_there_is_no_proc_the_peak_stands_in(monkeypatch):
     assert resident_bytes() > 1 << 20
 
 
-def test_the_command_line_and_the_descriptors_are_the_processs():
+def test_diagnostics_report_the_command_line_and_descriptor_limit():
     assert tuple(host().command_line) == tuple(sys.argv)
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     assert host().descriptors_max() == soft

@@ -1,4 +1,6 @@
-"""Metrics, probes, variables and the level of the log, and the port that has some."""
+"""
+Tests for the metrics, health, debug and log level endpoints, and the metrics port.
+"""
 
 from __future__ import annotations
 
@@ -28,11 +30,11 @@ def test_metrics_are_text_for_any_method(port, method):
     assert answer.body == b"# TYPE a gauge\na 1.0\n"
 
 
-# -- what is counted of keys requests ---------------------------------------------------
+# -- Key request counters --------------------------------------------------------------
 
 
 def counted(port):
-    """Received, failed, and how many succeeded, without zeros."""
+    """Return the nonzero counts of received, failed and successful requests."""
     counts = port.site.counts
     succeeded = {
         method: sum(each.counts) for method, each in counts.taken_seconds.items()
@@ -72,7 +74,7 @@ def test_a_keys_request_is_counted_as_etcd_does(
     assert counted(port) == (received, failed, succeeded)
 
 
-def test_a_watch_is_counted_only_when_it_is_refused(make_port):
+def test_watch_is_counted_only_when_it_is_rejected(make_port):
     port = make_port(event_history=1)
     for _ in range(3):
         port.request("PUT", "/v2/keys/a", "value=1")
@@ -88,7 +90,7 @@ def test_a_watch_is_counted_only_when_it_is_refused(make_port):
     assert port.site.counts.failed == {("GET", 400): 1}
 
 
-def test_a_request_is_timed_from_its_head_to_its_answer(port):
+def test_request_latency_is_measured_from_headers_to_response(port):
     client = port.connect().send(
         "PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\nContent-Length: 7\r\n"
         "Content-Type: application/x-www-form-urlencoded\r\n\r\nvalue=1"
@@ -99,19 +101,19 @@ def test_a_request_is_timed_from_its_head_to_its_answer(port):
     assert port.site.counts.taken_seconds["PUT"].total == 0.75
 
 
-def test_a_request_without_an_answer_has_failed(port):
+def test_timed_out_request_is_counted_as_failed(port):
     port.connect().send("DELETE /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n")
     port.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
     assert counted(port) == ({"DELETE": 1}, {("DELETE", 500): 1}, {})
 
 
-def test_a_client_that_leaves_is_neither_success_nor_failure(port):
+def test_client_disconnect_counts_as_neither_success_nor_failure(port):
     client = port.connect().send("DELETE /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n")
     client.lose()
     assert counted(port) == ({"DELETE": 1}, {}, {})
 
 
-def test_answers_about_the_health_are_counted(port):
+def test_health_check_results_are_counted(port):
     port.request("GET", "/health")
     port.member.leader = 0
     port.request("GET", "/health")
@@ -122,7 +124,7 @@ def test_answers_about_the_health_are_counted(port):
     "query",
     ["exclude=x&exclude=NOSPACE", "exclude=NOSPACE&exclude=", "a;b&exclude=NOSPACE"],
 )
-def test_health_excludes_whatever_is_named_among_others(port, query):
+def test_health_accepts_several_exclude_parameters(port, query):
     port.member.out_of_space = True
     assert port.request("GET", f"/health?{query}").status == 200
     assert port.request("GET", "/health?exclude=nospace").status == 503
@@ -138,7 +140,7 @@ READY = (
 )
 
 
-def test_a_probe_says_ok_and_more_when_it_is_asked_for_it(port):
+def test_probe_returns_ok_and_lists_its_checks_when_verbose(port):
     for name, all_ in (("livez", ALIVE), ("readyz", READY)):
         answer = port.request("GET", f"/{name}")
         assert (answer.status, answer.body) == (200, b"ok\n")
@@ -150,7 +152,7 @@ def test_a_probe_says_ok_and_more_when_it_is_asked_for_it(port):
         assert (answer.status, answer["Allow"]) == (405, "GET,HEAD")
 
 
-def test_a_stuck_disk_is_not_alive(port):
+def test_stuck_disk_fails_livez(port):
     port.diagnostics.problem = "busy for 9 s"
     answer = port.request("GET", "/livez")
     assert answer.status == 503
@@ -164,7 +166,7 @@ def test_a_stuck_disk_is_not_alive(port):
     assert port.request("GET", "/readyz").status == 200
 
 
-def test_without_a_leader_it_is_alive_but_not_ready(port):
+def test_member_without_a_leader_passes_livez_but_fails_readyz(port):
     port.member.leader = 0
     answer = port.request("GET", "/readyz")
     assert answer.status == 503
@@ -177,7 +179,7 @@ def test_without_a_leader_it_is_alive_but_not_ready(port):
     assert port.request("GET", f"/readyz?{excluded}").body == b"ok\n"
 
 
-def test_each_check_has_a_path_of_its_own(port):
+def test_each_probe_check_has_its_own_url(port):
     port.member.leader = 0
     assert port.request("GET", "/livez/serializable_read").body == b"ok\n"
     assert port.request("GET", "/readyz/non_learner").status == 200
@@ -217,7 +219,7 @@ def test_a_learner_is_not_ready(port):
         ),
     ],
 )
-def test_each_check_of_readiness_counts(port, name, value, line):
+def test_readyz_fails_if_unpublished_or_out_of_disk_space(port, name, value, line):
     setattr(port.member, name, value)
     answer = port.request("GET", "/readyz")
     assert answer.status == 503
@@ -246,10 +248,10 @@ def test_readiness_says_why_a_read_failed(port, read, logged_failures):
     logged_failures.clear()
 
 
-# -- variables --------------------------------------------------------------------------
+# -- /debug/vars -----------------------------------------------------------------------
 
 
-def test_variables_are_an_object_a_line_each(port):
+def test_debug_vars_is_a_json_object_with_one_variable_per_line(port):
     answer = port.request("GET", "/debug/vars")
     assert answer["Content-Type"] == "application/json; charset=utf-8"
     assert answer.body.decode().split("\n")[:4] == [
@@ -282,13 +284,13 @@ def test_variables_are_an_object_a_line_each(port):
         (Role.CANDIDATE, "StateCandidate"),
     ],
 )
-def test_variables_of_a_follower(port, role, shown):
+def test_debug_vars_shows_the_raft_state_of_a_non_leader(port, role, shown):
     port.member.raft = attrs.evolve(port.member.raft, role=role, progress=())
     status = json.loads(port.request("GET", "/debug/vars").body)["raft.status"]
     assert (status["raftState"], status["progress"]) == (shown, {})
 
 
-# -- the level of the log -----------------------------------------------------------------
+# -- Log level -------------------------------------------------------------------------
 
 LEVELS = [
     ('{"Level":"CRITICAL"}', "fatal"),
@@ -323,7 +325,7 @@ def put(port, body: str):
 
 
 @pytest.mark.parametrize(("body", "level"), LEVELS)
-def test_the_level_of_the_log_is_changed(port, body, level):
+def test_put_changes_the_log_level(port, body, level):
     said, end = put(port, body)
     assert said.startswith(b"HTTP/1.1 204 No Content\r\n")
     assert b"Content-" not in said
@@ -332,19 +334,19 @@ def test_the_level_of_the_log_is_changed(port, body, level):
 
 
 @pytest.mark.parametrize(("body", "message"), REFUSED)
-def test_what_is_no_level_is_told(port, read, body, message):
+def test_invalid_log_level_returns_400(port, read, body, message):
     (answer,) = read(put(port, body)[0])
     assert (answer.status, answer["Content-Type"]) == (400, "application/json")
     assert json.loads(answer.body) == {"message": message}
     assert port.diagnostics.levels == []
 
 
-def test_a_body_that_is_too_long_for_a_level_is_none(port, read):
+def test_oversized_log_level_body_is_rejected(port, read):
     (answer,) = read(put(port, " " * 5000 + '{"Level":"DEBUG"}')[0])
     assert json.loads(answer.body) == {"message": "Invalid json body"}
 
 
-def test_the_log_of_an_embedding_program_is_left_alone(port, read):
+def test_log_level_of_an_embedding_application_cannot_be_changed(port, read):
     port.diagnostics.owns_log = False
     (answer,) = read(put(port, '{"Level":"DEBUG"}')[0])
     assert answer.status == 501
@@ -358,18 +360,20 @@ def test_the_log_of_an_embedding_program_is_left_alone(port, read):
         ("/debug/vars", "GET", ["HEAD", "PUT", "POST"]),
     ],
 )
-def test_other_methods_are_refused(port, target, allow, methods):
+def test_unsupported_methods_on_admin_endpoints_return_405(
+    port, target, allow, methods
+):
     for method in methods:
         answer = port.request(method, target)
         assert (answer.status, answer["Allow"]) == (405, allow)
 
 
-# -- the port of its own ------------------------------------------------------------------
+# -- The metrics port ------------------------------------------------------------------
 
 
 @pytest.fixture
 def metrics_port(make_port):
-    port = make_port(is_open=False)  # clients wait
+    port = make_port(is_open=False)  # the client port is not serving yet
     port.site = MetricsPort(
         config=Config(cors=(), host_whitelist=(), connections_max=2),
         handler=port.site.render,
@@ -380,7 +384,7 @@ def metrics_port(make_port):
     return port
 
 
-def test_the_port_of_its_own_has_few_connections_and_asks_for_no_host():
+def test_metrics_port_limits_connections_and_skips_host_and_cors_checks():
     settings = metrics_settings(Config(host_whitelist=("a",), cors=("b",)))
     assert (settings.connections_max, settings.host_whitelist, settings.cors) == (
         100,
@@ -391,7 +395,7 @@ def test_the_port_of_its_own_has_few_connections_and_asks_for_no_host():
 
 
 @pytest.mark.parametrize("path", ["/metrics", "/health", "/livez", "/readyz"])
-def test_the_port_of_its_own_answers_before_clients_are(metrics_port, path):
+def test_metrics_port_serves_before_the_client_port_opens(metrics_port, path):
     answer = metrics_port.request("GET", path)
     assert answer.status == 200
     assert answer["Access-Control-Allow-Origin"] is None
@@ -400,19 +404,19 @@ def test_the_port_of_its_own_answers_before_clients_are(metrics_port, path):
 @pytest.mark.parametrize(
     "path", ["/", "/version", "/v2/keys", "/v2/members", "/debug/vars", LOG]
 )
-def test_the_port_of_its_own_has_nothing_else(metrics_port, path):
+def test_metrics_port_returns_404_for_other_paths(metrics_port, path):
     for method in ("GET", "PUT"):
         answer = metrics_port.request(method, path)
         assert (answer.status, answer.body) == (404, b"404 page not found\n")
 
 
-def test_the_port_of_its_own_cleans_paths_and_knows_no_options(metrics_port):
+def test_metrics_port_redirects_unclean_paths_and_rejects_options(metrics_port):
     answer = metrics_port.request("GET", "//metrics?a=b")
     assert (answer.status, answer["Location"]) == (301, "/metrics?a=b")
     assert metrics_port.request("OPTIONS", "/health").status == 405
 
 
-def test_the_port_of_its_own_has_connections_of_its_own(metrics_port):
+def test_metrics_port_has_its_own_connection_limit(metrics_port):
     for _ in range(2):
         metrics_port.connect()
     client = metrics_port.connect()
@@ -420,7 +424,7 @@ def test_the_port_of_its_own_has_connections_of_its_own(metrics_port):
     assert isinstance(metrics_port.clock, Clock)
 
 
-def test_disk_space_check_is_still_known_as_room(port):
+def test_disk_space_check_accepts_its_deprecated_name(port):
     single = port.request("GET", "/readyz/room?verbose")
     assert single.body == b"[+]disk_space ok\ndisk_space check passed\n"
     excluded = port.request("GET", "/readyz?verbose&exclude=room")

@@ -1,4 +1,4 @@
-"""Differences of clocks by the ``Date`` header, and their precision."""
+"""Tests for estimating clock skew from ``Date`` headers."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvd.frontend.checks.findings import Level
 
 
 def samples(offset, times=(100.0, 100.3, 100.6, 100.9), trip=0.01):
-    """Of a clock that is ahead by so much; it is looked at in the middle of a trip."""
+    """Build samples of a clock that is ``offset`` ahead, read mid round trip."""
     return [
         DateSample(now, now + trip, float(int(now + trip / 2 + offset)))
         for now in times
@@ -45,7 +45,7 @@ def test_contradictory_samples_give_no_offset():
     assert clock_offset([]) is None
 
 
-def test_two_clocks_are_compared_by_what_is_certain():
+def test_offset_ranges_subtract_and_give_a_minimum_skew():
     assert OffsetRange(1, 2).minus(OffsetRange(-1, 0.5)) == OffsetRange(0.5, 3)
     assert OffsetRange(-1, 2).minimum_skew == 0
     assert OffsetRange(-4, -3).minimum_skew == 3
@@ -59,13 +59,13 @@ def told(**members):
     return " | ".join(each.seen for each in check_clocks(members))
 
 
-def test_clocks_in_step_are_said_to_be_so_and_how_exactly():
+def test_synchronized_clocks_are_reported_with_the_measurement_precision():
     found = told(m1=samples(0.0), m2=samples(0.1))
     assert levels(m1=samples(0.0), m2=samples(0.1)) == [Level.OK, Level.OK]
     assert "no clock skew between members (measured to within 0.2 s)" in found
 
 
-def test_members_apart_are_told_by_name_even_if_both_differ_from_us():
+def test_skew_is_reported_between_members_and_against_the_local_clock():
     found = told(m1=samples(10.0), m2=samples(8.0), m3=samples(9.0))
     assert "m2 and m1 are at least 1.9 s apart" in found
     assert "m1 and this machine are at least 10.0 s apart" in found
@@ -76,15 +76,15 @@ def test_one_member_is_compared_with_this_machine():
     assert levels(m1=samples(0.0)) == [Level.OK]
 
 
-def test_a_member_that_said_nothing_is_not_judged():
+def test_member_without_samples_produces_no_finding():
     assert levels(m1=[]) == []
 
 
-def test_a_clock_that_was_set_meanwhile_is_told():
+def test_clock_jump_during_the_check_is_a_warning():
     assert levels(m1=[DateSample(0, 0, 0), DateSample(1, 1, 60)]) == [Level.WARNING]
 
 
-def test_the_date_is_found_in_the_headers():
+def test_date_header_is_parsed_to_a_timestamp():
     assert parse_date_header({"date": "Tue, 24 Nov 2026 16:06:32 GMT"}) == 1795536392.0
     assert parse_date_header({"date": "yesterday"}) is None
     assert parse_date_header({}) is None

@@ -1,4 +1,4 @@
-"""Limits for a slow disk, and file systems that are not on a disk."""
+"""Tests for the fsync latency and file system checks."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ tmpfs /srv/twice tmpfs rw 0 0
 
 
 class Ticks:
-    """A clock on which every look takes as long as the test says."""
+    """A fake clock that advances by a fixed amount on every call."""
 
     def __init__(self, seconds):
         self.seconds = seconds
@@ -41,17 +41,17 @@ class Ticks:
         return self.now
 
 
-def test_the_probe_writes_so_often_and_leaves_nothing(tmp_path):
+def test_fsync_probe_makes_100_writes_and_removes_its_file(tmp_path):
     probed = measure_fsync_latency(str(tmp_path), Ticks(0.001))
     assert len(probed) == PROBE_WRITES
     assert os.listdir(tmp_path) == []
 
 
-def test_the_probe_ends_when_its_time_is_over(tmp_path):
+def test_fsync_probe_stops_at_its_deadline(tmp_path):
     assert len(measure_fsync_latency(str(tmp_path), Ticks(1.0))) < 5
 
 
-def test_the_probe_leaves_nothing_when_it_fails(tmp_path, monkeypatch):
+def test_fsync_probe_removes_its_file_after_an_error(tmp_path, monkeypatch):
     def full(*_):
         raise OSError(28, "No space left on device")
 
@@ -61,14 +61,14 @@ def test_the_probe_leaves_nothing_when_it_fails(tmp_path, monkeypatch):
     assert os.listdir(tmp_path) == []
 
 
-def test_what_the_probe_calls_its_file_a_member_leaves_alone(tmp_path, monkeypatch):
+def test_fsync_probe_file_has_a_tmp_suffix(tmp_path, monkeypatch):
     names = []
     monkeypatch.setattr(os, "fdatasync", lambda _: names.extend(os.listdir(tmp_path)))
     measure_fsync_latency(str(tmp_path), Ticks(0.001))
     assert all(name.endswith(".tmp") for name in names)
 
 
-def test_a_folder_that_is_not_there_is_an_error(tmp_path):
+def test_fsync_probe_of_a_missing_directory_raises(tmp_path):
     with pytest.raises(FileNotFoundError):
         measure_fsync_latency(str(tmp_path / "none"), Ticks(0.001))
 
@@ -77,13 +77,13 @@ def test_a_folder_that_is_not_there_is_an_error(tmp_path):
     ("slowest", "level"),
     [(0.002, Level.OK), (0.016, Level.OK), (0.05, Level.WARNING), (0.2, Level.PROBLEM)],
 )
-def test_the_slowest_of_a_hundred_decides(slowest, level):
+def test_fsync_latency_is_rated_by_its_p99(slowest, level):
     probed = [0.001] * 98 + [slowest] * 2
     assert check_fsync_latency("/srv", probed).level is level
     assert check_fsync_latency("/srv", [0.001] * 99 + [slowest]).level is Level.OK
 
 
-def test_few_tries_are_judged_by_the_slowest():
+def test_few_fsync_samples_are_rated_by_the_slowest():
     assert check_fsync_latency("/srv", [0.3]).level is Level.PROBLEM
     assert check_fsync_latency("/srv", [0.3, 0.1]).level is Level.PROBLEM
 
@@ -99,7 +99,7 @@ def test_few_tries_are_judged_by_the_slowest():
         ("/srv/twice/x", "ext4"),
     ],
 )
-def test_the_file_system_of_a_folder_is_found(folder, kind):
+def test_file_system_type_is_found_from_the_mount_table(folder, kind):
     assert file_system_type(folder, MOUNTS) == kind
     assert file_system_type(folder, "") == ""
 
@@ -113,7 +113,7 @@ def test_the_file_system_of_a_folder_is_found(folder, kind):
         ("/var/lib/kvd", 1 << 20, [Level.WARNING]),
     ],
 )
-def test_memory_is_no_disk_and_a_network_a_slow_one(folder, free, levels):
+def test_tmpfs_is_a_problem_and_nfs_or_low_space_is_a_warning(folder, free, levels):
     assert [each.level for each in check_data_dir(folder, MOUNTS, free)] == levels
 
 
@@ -132,7 +132,7 @@ def fsyncs(*counts):
         ((0, 0, 0, 100), Level.PROBLEM, "more than 8 s"),
     ],
 )
-def test_what_members_measured_is_judged_by_its_bucket(counts, level, words):
+def test_member_fsync_latency_is_rated_by_its_histogram_bucket(counts, level, words):
     (finding,) = check_members_disks(
         [healthy_observation("m1", metrics=fsyncs(*counts))]
     )
@@ -140,8 +140,8 @@ def test_what_members_measured_is_judged_by_its_bucket(counts, level, words):
     assert words in finding.seen
 
 
-def test_few_syncs_are_no_alarm():
-    """One slow sync of ten is what every cluster begins with."""
+def test_too_few_fsync_samples_raise_no_warning():
+    """A slow fsync among the first ten is normal in a new cluster."""
     (finding,) = check_members_disks(
         [healthy_observation("m1", metrics=fsyncs(0, 9, 10, 10))]
     )
@@ -149,7 +149,7 @@ def test_few_syncs_are_no_alarm():
     assert "too few WAL fsyncs" in finding.seen
 
 
-def test_a_member_that_has_not_synced_yet_is_not_judged():
+def test_member_without_fsyncs_produces_no_finding():
     assert list(check_members_disks([healthy_observation("m1")])) == []
     assert (
         list(

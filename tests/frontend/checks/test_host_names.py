@@ -33,7 +33,7 @@ def bad(*hosts):
     return [each.seen for each in findings(*hosts) if each.level is Level.PROBLEM]
 
 
-def test_names_that_can_be_looked_up_are_well():
+def test_resolvable_host_names_pass_the_check():
     (finding,) = findings("a.example", "b.example")
     assert finding.level is Level.OK
     assert finding.seen == "resolved 2 advertised hosts from this machine"
@@ -45,21 +45,21 @@ def test_an_unknown_host_name_is_reported_once():
     ]
 
 
-def test_an_address_to_listen_on_leads_nowhere():
+def test_advertised_wildcard_address_is_a_problem():
     assert len(bad("0.0.0.0")) == 2
     assert "m1 advertises http://0.0.0.0:2" in bad("0.0.0.0")[0]
 
 
-def test_loopback_is_right_for_one_member():
+def test_loopback_address_is_fine_for_a_single_member():
     assert [each.level for each in findings("localhost")] == [Level.OK]
 
 
-def test_loopback_for_all_is_one_machine():
+def test_loopback_addresses_on_all_members_are_a_warning():
     levels = {each.level for each in findings("localhost", "127.0.0.1")}
     assert levels == {Level.OK, Level.WARNING}
 
 
-def test_loopback_for_some_is_a_mistake():
+def test_loopback_address_on_only_some_members_is_a_problem():
     (told,) = bad("localhost", "a.example")
     assert told.startswith("m1: the advertised peer URL is a loopback address")
 
@@ -74,7 +74,7 @@ def test_loopback_for_some_is_a_mistake():
         ("nothing", ""),
     ],
 )
-def test_the_host_of_a_url(url, host):
+def test_host_is_extracted_only_from_valid_http_urls(url, host):
     assert host_of(url) == host
 
 

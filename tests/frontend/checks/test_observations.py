@@ -1,4 +1,4 @@
-"""Figures of a member from its answers, of kvd and of etcd."""
+"""Tests for building a member observation from kvd's or etcd's responses."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def observed(changes=None, without=()):
     return seen
 
 
-def test_a_member_that_tells_all_is_seen_whole():
+def test_observation_includes_everything_that_a_member_reports():
     seen = observed()
     assert (seen.healthy, seen.state, seen.leader) == (True, "leader", "a1")
     assert (seen.term, seen.commit, seen.applied) == (2, 12, 11)
@@ -79,7 +79,7 @@ def test_metrics_are_found_by_name_and_labels():
     assert seen.int_metric("kvd_store_index") is None
 
 
-def test_without_metrics_there_are_no_sums():
+def test_metric_total_is_none_if_metrics_are_unavailable():
     seen = observed({"/metrics": json_response(b"", 404)})
     assert seen.total("etcd_http_received_total", method=("GET",)) is None
     assert seen.trouble == "http://m1/metrics returned HTTP status 404"
@@ -87,7 +87,7 @@ def test_without_metrics_there_are_no_sums():
     assert seen.version == "3.4.23"
 
 
-def test_a_member_without_any_answer_does_not_answer():
+def test_member_that_refuses_all_connections_is_unreachable():
     seen = observed(without=[target for _, target in ANSWERS])
     assert not seen.is_reachable
     assert seen.trouble == "http://m1/health: connection refused"
@@ -104,12 +104,12 @@ def test_a_member_without_any_answer_does_not_answer():
         (json_response([]), False),
     ],
 )
-def test_health_is_what_any_version_of_etcd_calls_so(answer, healthy):
+def test_health_responses_of_all_etcd_versions_are_understood(answer, healthy):
     assert observed({"/health": answer}).healthy is healthy
 
 
 @pytest.mark.parametrize("otherwise", [True, False])
-def test_a_full_v3_store_does_not_hide_the_rest_of_the_health(otherwise):
+def test_nospace_alarm_is_reported_separately_from_health(otherwise):
     full = {"health": "false", "reason": "ALARM NOSPACE"}
     rest = json_response({"health": str(otherwise).lower()}, 200 if otherwise else 503)
     seen = observed(
@@ -119,7 +119,7 @@ def test_a_full_v3_store_does_not_hide_the_rest_of_the_health(otherwise):
     assert not observed().store_is_full
 
 
-def test_what_a_member_does_not_tell_is_none():
+def test_unreported_fields_are_none():
     seen = observed(
         {"/debug/vars": json_response({}), "/health": json_response(b"", 404)}
     )
@@ -127,22 +127,22 @@ def test_what_a_member_does_not_tell_is_none():
     assert seen.lags == {}
 
 
-def test_no_leader_is_told_from_an_unknown_leader():
+def test_no_leader_is_distinguished_from_unknown_leader():
     status = {"raft.status": {"lead": "0", "raftState": "StateCandidate", "term": "x"}}
     seen = observed({"/debug/vars": json_response(status)})
     assert (seen.leader, seen.state, seen.term) == ("", "candidate", None)
 
 
 @pytest.mark.parametrize("body", [b"{", b"[]", b"1"])
-def test_an_answer_of_something_else_is_trouble(body):
+def test_non_json_object_response_is_reported_as_an_error(body):
     assert "JSON" in observed({"/version": json_response(body)}).trouble
 
 
-def test_text_that_is_no_metrics_is_none():
+def test_invalid_metrics_text_parses_as_empty():
     assert parse_metrics("<html>{") == {}
 
 
-def test_an_endpoint_says_which_member_it_is():
+def test_member_id_is_fetched_from_debug_vars():
     assert make_survey(ANSWERS)._fetch_member_id(URL) == "a1"
     for other in (
         json_response({}),
@@ -165,7 +165,7 @@ def test_an_endpoint_says_which_member_it_is():
         ),
     ],
 )
-def test_why_a_member_cannot_be_asked_is_told(who, trouble):
+def test_unreachable_observation_states_the_reason(who, trouble):
     seen = unreachable_observation(who, ["refused", "timed out"], at_seconds=1.0)
     assert (seen.trouble, seen.is_reachable) == (trouble, False)
     assert (

@@ -1,4 +1,4 @@
-"""Findings about the cluster, from figures of its members."""
+"""Tests for the quorum, leader and member checks."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def bad(*looks):
     return {each.about for each in check_quorum(looks) if each.level is Level.PROBLEM}
 
 
-def test_three_members_that_are_well_have_nothing_to_be_done():
+def test_three_healthy_members_pass_all_checks():
     findings = list(
         check_quorum([LEADER, healthy_observation("m2"), healthy_observation("m3")])
     )
@@ -43,7 +43,7 @@ def test_three_members_that_are_well_have_nothing_to_be_done():
     }
 
 
-def test_a_missing_member_is_a_warning_that_counts_what_is_left():
+def test_unreachable_member_warns_with_the_remaining_fault_tolerance():
     found = told(
         LEADER, healthy_observation("m2"), unreachable_observation("m3", "refused")
     )
@@ -60,7 +60,7 @@ def test_a_missing_member_is_a_warning_that_counts_what_is_left():
     assert not bad(LEADER, healthy_observation("m2"), unreachable_observation("m3"))
 
 
-def test_a_lost_majority_is_a_problem_with_its_numbers():
+def test_lost_quorum_is_a_problem_that_states_the_member_counts():
     found = told(LEADER, unreachable_observation("m2"), unreachable_observation("m3"))
     assert found["quorum"] == ("1 of 3 voting members are healthy; a quorum needs 2")
     assert "quorum" in bad(
@@ -68,7 +68,7 @@ def test_a_lost_majority_is_a_problem_with_its_numbers():
     )
 
 
-def test_a_member_that_is_not_healthy_does_not_count():
+def test_unhealthy_member_is_reported_as_a_problem():
     sick = healthy_observation("m3", healthy=False, leader="")
     assert told(LEADER, healthy_observation("m2"), sick)["members"] == (
         "m3 reports that it is unhealthy and has no leader"
@@ -76,7 +76,7 @@ def test_a_member_that_is_not_healthy_does_not_count():
     assert bad(LEADER, healthy_observation("m2"), sick) == {"members"}
 
 
-def test_a_v3_store_without_room_is_told_once_and_costs_no_votes():
+def test_quota_alarm_is_reported_once_and_does_not_affect_quorum():
     looks = [
         LEADER,
         *(healthy_observation(name, store_is_full=True) for name in ("m2", "m3")),
@@ -111,7 +111,7 @@ def test_a_v3_store_without_room_is_told_once_and_costs_no_votes():
         ),
     ],
 )
-def test_an_api_without_users_beside_one_with_users_is_told_once(v2, v3, said):
+def test_authentication_on_only_one_api_is_reported_once(v2, v3, said):
     metrics = {
         f"kvd_authentication{{api={api}}}": on
         for api, on in (("v2", v2), ("v3", v3))
@@ -122,14 +122,14 @@ def test_an_api_without_users_beside_one_with_users_is_told_once(v2, v3, said):
     assert found == ([said] if said else [])
 
 
-def test_one_that_was_never_started_counts_for_the_quorum():
+def test_unstarted_voter_counts_toward_the_quorum_size():
     unstarted = unreachable_observation(member=make_member("", member_id="beef"))
     found = told(LEADER, unstarted)
     assert "beef was added and has never been started" in found["members"]
     assert "quorum" in bad(LEADER, unstarted)
 
 
-def test_a_learner_has_no_vote():
+def test_learner_does_not_count_toward_the_quorum():
     learner = healthy_observation("m4", metrics={"etcd_server_is_learner": 1})
     assert (
         told(LEADER, healthy_observation("m2"), healthy_observation("m3"), learner)
@@ -137,7 +137,7 @@ def test_a_learner_has_no_vote():
     )
 
 
-def test_a_learner_that_is_down_has_no_vote_either():
+def test_unreachable_learner_does_not_count_toward_the_quorum():
     three = (LEADER, healthy_observation("m2"), healthy_observation("m3"))
     down = unreachable_observation(member=make_member("m4", learner=True))
     assert told(*three, down) == {"members": "m4 is unreachable: connection refused"}
@@ -149,7 +149,7 @@ def test_a_learner_that_is_down_has_no_vote_either():
     }
 
 
-def test_of_a_member_that_may_be_a_learner_nothing_false_is_told():
+def test_quorum_warning_is_qualified_if_a_member_might_be_a_learner():
     three = (LEADER, healthy_observation("m2"), healthy_observation("m3"))
     unstarted = unreachable_observation(
         member=make_member("", member_id="beef", learner=None)
@@ -166,7 +166,7 @@ def test_of_a_member_that_may_be_a_learner_nothing_false_is_told():
 @pytest.mark.parametrize(
     ("size", "about"), [(1, "the cluster has 1 voting"), (2, "2 voting"), (4, "4")]
 )
-def test_sizes_that_survive_less_than_they_might_are_told(size, about):
+def test_single_member_and_even_cluster_sizes_are_warnings(size, about):
     looks = [
         LEADER,
         *(healthy_observation(f"m{number}") for number in range(2, size + 1)),
@@ -175,7 +175,7 @@ def test_sizes_that_survive_less_than_they_might_are_told(size, about):
     assert not bad(*looks)
 
 
-def test_without_a_leader_there_is_a_problem():
+def test_missing_leader_is_a_problem():
     lost = [
         healthy_observation(f"m{number}", leader="", healthy=True)
         for number in (1, 2, 3)
@@ -183,7 +183,7 @@ def test_without_a_leader_there_is_a_problem():
     assert bad(*lost) == {"leader"}
 
 
-def test_different_leaders_are_told_by_name():
+def test_disagreement_about_the_leader_is_a_warning():
     found = told(
         LEADER, healthy_observation("m2"), healthy_observation("m3", leader="")
     )
@@ -195,7 +195,7 @@ def test_different_leaders_are_told_by_name():
     )
 
 
-def test_a_leader_that_is_not_in_the_list_is_told_by_its_id():
+def test_unlisted_leader_is_shown_by_its_id():
     found = list(
         check_quorum(
             [
@@ -213,7 +213,7 @@ def test_endpoints_of_two_clusters_are_a_problem():
     )
 
 
-def test_different_versions_are_told():
+def test_mixed_versions_are_reported():
     mixed = told(
         LEADER, healthy_observation("m2", version="3.3.0"), healthy_observation("m3")
     )
@@ -226,7 +226,7 @@ def test_different_versions_are_told():
     assert own["version"] == "members run different versions: kvd 0.1 and 0.2"
 
 
-def test_a_follower_far_behind_is_told():
+def test_lagging_follower_is_reported():
     leader = healthy_observation(
         "m1", state="leader", lags={"am2": LAG_ENTRIES_MAX + 1, "am3": 5}
     )
@@ -235,7 +235,7 @@ def test_a_follower_far_behind_is_told():
     ] == (f"m2 is {LAG_ENTRIES_MAX + 1} log entries behind")
 
 
-def test_a_full_disk_is_a_problem_and_a_fuller_one_a_warning():
+def test_full_disk_is_a_problem_and_low_space_is_a_warning():
     full = healthy_observation("m2", metrics={"kvd_out_of_space": 1})
     assert bad(LEADER, full, healthy_observation("m3")) == {"space"}
     behind = healthy_observation("m2", metrics={"kvd_snapshot_lacks_room": 1})
@@ -253,7 +253,7 @@ def test_a_full_disk_is_a_problem_and_a_fuller_one_a_warning():
     assert not bad(LEADER, fuller, healthy_observation("m3"))
 
 
-def test_what_a_member_does_not_tell_is_said():
+def test_incomplete_member_status_is_reported():
     partly = healthy_observation("m2", trouble="http://m2/metrics: status 404")
     assert (
         "incomplete status"
@@ -261,7 +261,7 @@ def test_what_a_member_does_not_tell_is_said():
     )
 
 
-def test_without_any_member_it_still_reports_what_is_known():
+def test_all_members_unreachable_is_reported_as_lost_quorum():
     assert "quorum" in bad(
         unreachable_observation("m1"),
         unreachable_observation("m2"),
@@ -274,8 +274,8 @@ def differs(*others):
     return {f"kvd_state_differs{{To=a{name}}}": 1 for name in others}
 
 
-def test_a_member_with_another_state_than_the_majority_is_named():
-    """Also after it has stopped, and while it says that all others are wrong."""
+def test_member_whose_data_diverges_from_the_majority_is_named():
+    """This holds even if the member is down, or claims that the others diverged."""
     accusers = [
         healthy_observation("m1", metrics=differs("m3")),
         healthy_observation("m2", metrics=differs("m3")),
@@ -290,7 +290,7 @@ def test_a_member_with_another_state_than_the_majority_is_named():
         assert "state" in bad(*accusers, odd)
 
 
-def test_without_a_majority_the_members_that_differ_are_named():
+def test_divergence_without_a_majority_names_all_differing_members():
     one, two = (
         healthy_observation("m1", metrics=differs("m2")),
         healthy_observation("m2", metrics=differs("m1")),

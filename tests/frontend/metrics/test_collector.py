@@ -1,4 +1,4 @@
-"""A member's metrics: its surroundings, calls, limits, and the v3 store."""
+"""Tests for a member's runtime, gRPC, limit and v3 store metrics."""
 
 import base64
 import json
@@ -22,7 +22,7 @@ from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort
 from tests.server.test_service import MemberHarness
 
 
-def test_certificates_and_pauses_are_told_where_there_are_any():
+def test_certificate_and_gc_metrics_are_exported_only_if_available():
     house = MemberHarness()
     service = house.start()
     house.run()
@@ -66,7 +66,7 @@ def test_certificates_and_pauses_are_told_where_there_are_any():
     assert '\nkvd_gc_pause_seconds_sum{generation="0"} 0.5\n' in pages[1]
 
 
-# What one request or one client runs into, and is told in its answer; or nothing is lost.
+# Limits that apply per request or client and appear in its response, or lose nothing.
 OF_EACH_CLIENT = {
     "max-request-bytes",
     "max-concurrent-streams",
@@ -88,7 +88,8 @@ OF_EACH_CLIENT = {
     "ui-changes-bytes-max",
     "ui-streams-max",
 }
-# By names of their own: kvd_history_first_index, kvd_event_loop_longest_stall_seconds.
+# These have dedicated metrics: kvd_history_first_index and
+# kvd_event_loop_longest_stall_seconds.
 OTHERWISE = {"event-history", "hang-timeout"}
 
 
@@ -113,7 +114,7 @@ def call(house, method, **fields):
     assert answer.startswith(b"HTTP/1.1 200 "), answer
 
 
-def test_each_limit_that_all_clients_share_is_told_with_how_much_is_taken():
+def test_every_shared_limit_is_exported_with_its_usage():
     house = MemberHarness()
     house.start()
     house.run()
@@ -130,7 +131,7 @@ def test_each_limit_that_all_clients_share_is_told_with_how_much_is_taken():
     assert found["kvd_limit", "connections-max"] == Config().connections_max
 
 
-def test_the_v3_store_and_its_quota_have_etcds_names():
+def test_v3_store_size_and_quota_use_etcd_metric_names():
     def told():
         found = metrics_of(house)
         return [

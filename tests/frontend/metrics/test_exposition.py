@@ -1,4 +1,4 @@
-"""Samples to the text of Prometheus."""
+"""Tests for rendering samples in the Prometheus text format."""
 
 import re
 
@@ -44,7 +44,7 @@ def page(*samples):
     return exposition.page().decode()
 
 
-def test_families_come_in_the_order_of_the_table_and_without_samples_not_at_all():
+def test_metrics_follow_the_table_order_and_empty_ones_are_omitted():
     assert page(
         Sample("b_total", True),
         Sample("a_total", 2, ('p"', "q\n")),
@@ -60,7 +60,7 @@ def test_families_come_in_the_order_of_the_table_and_without_samples_not_at_all(
     )
 
 
-def test_a_histogram_is_told_in_sums_from_below():
+def test_histogram_buckets_are_cumulative():
     histogram = Histogram((0.0005, 1.0))
     for value in (0.0001, 0.5, 0.75, 3.0):
         histogram.observe(value)
@@ -82,7 +82,7 @@ def test_an_undescribed_metric_is_a_bug():
         page(Sample("a_total", 1, ("x",)))
 
 
-def test_two_members_of_one_process_share_nothing():
+def test_members_in_one_process_have_separate_registries():
     one, other = MetricsPage(Clock()), MetricsPage(Clock())
     one.add(Collected(Sample("b_total", 1)))
     other.add(Collected(Sample("b_total", 2)))
@@ -90,7 +90,7 @@ def test_two_members_of_one_process_share_nothing():
     assert b"b_total 2.0" in other.page()
 
 
-def test_requests_of_one_turn_get_the_same_page_and_later_ones_a_new_one():
+def test_metrics_page_is_cached_for_one_reactor_iteration():
     clock, collected = Clock(), Collected(Sample("b_total", 1))
     exposition = MetricsPage(clock)
     exposition.add(collected)
@@ -101,7 +101,7 @@ def test_requests_of_one_turn_get_the_same_page_and_later_ones_a_new_one():
     assert b"b_total 2.0" in exposition.page()
 
 
-def test_the_figures_of_the_process_have_etcds_names_too():
+def test_process_metrics_are_also_exported_under_etcd_names():
     exposition = MetricsPage(Clock())
     exposition.add(ProcessMetricsCollector())
     found = {
@@ -113,20 +113,20 @@ def test_the_figures_of_the_process_have_etcds_names_too():
     assert found["os_fd_limit"] == found["process_max_fds"] > 0
 
 
-def test_the_table_is_sound():
+def test_metric_table_has_unique_and_well_formed_names():
     every = (*ETCD, *OWN, *PROCESS)
     names = [each.name for each in every]
     assert len(set(names)) == len(names)
     for each in every:
         assert re.fullmatch("[a-z_]+", each.name)
-        # The library would write another name than the table has.
+        # Otherwise prometheus_client would append the suffix itself.
         assert each.kind != "counter" or each.name.endswith("_total")
         assert not each.meaning.endswith(".")
     assert all(each.name.startswith(("etcd_", "grpc_server_")) for each in ETCD)
     assert all(each.name.startswith("kvd_") for each in OWN)
 
 
-def test_some_values_by_name_and_labels():
+def test_values_returns_selected_metrics_by_name_and_labels():
     exposition = MetricsPage(Clock())
     exposition.add(Collected(Sample("a_total", 2, ("p", "q")), Sample("b_total", 1)))
     assert exposition.values({"a_total"}) == {("a_total", (("x", "p"), ("y", "q"))): 2}

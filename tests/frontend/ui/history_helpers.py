@@ -1,4 +1,4 @@
-"""Both stores with a memory of their changes, and a clock that is moved by hand."""
+"""Test helper: v2 and v3 stores that feed a change history, with a fake clock."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NOW_MS = 1_700_000_000_000
 
 
 class Stores:
-    """The machines; each write takes a millisecond of the log's time."""
+    """The v2 and v3 state machines. Each write advances the log time by 1 ms."""
 
     def __init__(self, bytes_max: int = 1 << 20) -> None:
         self.clock = Clock()
@@ -57,7 +57,7 @@ class Stores:
         return self._apply(self.v3, pb.Request(**request).SerializeToString())
 
     def restore_from(self, other: Stores) -> None:
-        """Take the other one's snapshot, as a member that was away does."""
+        """Restore another instance's snapshot, as a lagging follower would."""
         for into, of in ((self.v2, other.v2), (self.v3, other.v3)):
             section = of.snapshot()
             run_to_completion(

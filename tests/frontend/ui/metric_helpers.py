@@ -1,4 +1,4 @@
-"""Members with figures and pages, on one clock, without sockets and disks."""
+"""Test helper: an in-memory cluster whose members run the web UI's metric sampling."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ START_SECONDS = 1_700_000_000
 
 class Pages:
     """
-    A cluster whose members share their figures, unless they are of an older release.
+    A cluster whose members exchange status reports, except those in ``older``.
 
-    :ivar pages: what each member shows, by its id.
-    :ivar ahead_seconds: of each member's clock.
-    :ivar more_metrics: of each member, beside those of its node.
+    :ivar pages: each member's ``ClusterPage``, by member ID.
+    :ivar ahead_seconds: each member's clock offset.
+    :ivar more_metrics: extra metrics that each member reports.
     """
 
     def __init__(self, count=3, *, older=(), ahead_seconds=None, **settings):
@@ -37,7 +37,7 @@ class Pages:
         self.world.run(3)
 
     def open(self, member_id):
-        """Give a member that has started its figures."""
+        """Start the web UI on a running member."""
         one = self.world[member_id]
         self.syncs[member_id], self.lags[member_id] = Peak(), Peak()
         member = ServedMember(
@@ -83,7 +83,7 @@ class Pages:
             leader.propose("v2", encode_command(command)).addErrback(lambda _: None)
 
     def ask(self, member_id, **params):
-        """The answer of the endpoint ``cluster``."""
+        """Call a member's ``cluster`` endpoint and return the result."""
         texts = {name.rstrip("_"): str(value) for name, value in params.items()}
         page = self.pages[member_id]
         asked = page.cluster(Query("v2", texts, None, None))
@@ -91,7 +91,7 @@ class Pages:
 
 
 def metrics(node):
-    """The metrics that tests need, out of a node."""
+    """Derive the metrics that the tests need from a node's status."""
     status = node.status()
     found = {
         ("kvd_out_of_space", ()): float(status.out_of_space),

@@ -1,4 +1,4 @@
-"""The web page of a member, on a client port without sockets."""
+"""Test helper: a member's web UI on an in-memory client port."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.client_port import NOW_NS, Port, Said
 
 
 def messages(body: bytes) -> list[tuple[str, object]]:
-    """Events of a stream with their values."""
+    """Parse a server-sent event stream into (event type, JSON value) pairs."""
     told = []
     for message in body.decode().split("\n\n")[:-1]:
         fields = dict(line.split(": ", 1) for line in message.split("\n"))
@@ -29,7 +29,7 @@ def messages(body: bytes) -> list[tuple[str, object]]:
 
 
 def add_page(port: Port) -> ChangeHistory:
-    """Have a port serve the page; for the cluster's no figures are sampled."""
+    """Attach a web UI to a port, without starting metric sampling."""
     member = port.member
     member.driver = SimpleNamespace(is_restoring=False)
     member.disk_space = SimpleNamespace(free_bytes=1 << 30)
@@ -48,19 +48,19 @@ def add_page(port: Port) -> ChangeHistory:
 
 
 class Page(Port):
-    """A client port with its page; every option of Config may be given."""
+    """An in-memory client port with a web UI. Accepts any ``Config`` option."""
 
     def __init__(self, *, is_open: bool = True, **options: object) -> None:
         super().__init__(is_open=is_open, **options)
-        self.lease = succeed(30)  # the seconds that each lease has left
-        self.clients = {}  # the client behind each revision of v3
+        self.lease = succeed(30)  # the remaining TTL of every lease
+        self.clients = {}  # the writer of each v3 revision
         self.changes = add_page(self)
 
     def get(self, target: str, headers: str = "") -> Said:
         return self.request("GET", target, headers=headers)
 
     def put(self, path: str, value: str | bytes, ttl: int | None = None) -> None:
-        """Write a key as a client does."""
+        """Write a v2 key through the HTTP API."""
         fields = {"value": value} | ({} if ttl is None else {"ttl": ttl})
         said = self.request(
             "PUT", f"/v2/keys{quote(path, errors='surrogateescape')}", urlencode(fields)
@@ -80,7 +80,7 @@ class Page(Port):
         )
 
     def put_now(self, path: str, value: str) -> None:
-        """Write a key past all requests: there may be thousands."""
+        """Write a v2 key directly to the store, which is faster than HTTP."""
         self._apply(Command(Op.SET, path, value.encode()))
 
     def delete_now(self, path: str) -> None:
@@ -92,7 +92,7 @@ class Page(Port):
         assert isinstance(event, Event)
 
     def ask_api(self, name: str, *, headers: str = "", **params: object) -> Said:
-        """Ask an endpoint; a parameter ``for_`` stands for ``for``."""
+        """Request an API endpoint. Pass the ``for`` parameter as ``for_``."""
         query = urlencode(
             {key.rstrip("_"): value for key, value in params.items()},
             errors="surrogateescape",
@@ -101,7 +101,7 @@ class Page(Port):
         return self.get(f"/ui/api/{name}?{query}", headers)
 
     def api(self, name: str, *, headers: str = "", **params: object) -> object:
-        """The value that an endpoint answers."""
+        """Request an API endpoint, assert status 200, and return the parsed JSON."""
         said = self.ask_api(name, headers=headers, **params)
         assert said.status == 200, said
         return json.loads(said.body)

@@ -12,9 +12,9 @@ def ago(seconds):
 
 def report(*spans, began=3600, **other):
     """
-    The report of a member that follows member 1, unless more is given.
+    Build a member report, by default that of a follower of member 1.
 
-    :param spans: view, member, term, and how many seconds ago it began and ended.
+    :param spans: (state, member ID, term, start, end), with times in seconds ago.
     """
     known = {
         "now": NOW,

@@ -1,4 +1,4 @@
-"""Changes that a member remembers, and those that it forgets."""
+"""Tests for recording and evicting key changes in the web UI's history."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def stores():
 
 
 def seen(memory, root="v2", **asked):
-    """Indexes and paths of changes, newest first."""
+    """Return the (index, path) of each recorded change, newest first."""
     asked.setdefault("below", "/" if root == "v2" else "")
     return [
         (change[0], change[3])
@@ -30,7 +30,7 @@ def seen(memory, root="v2", **asked):
     ]
 
 
-def test_a_key_has_its_changes_with_what_was_there_before(stores):
+def test_key_history_includes_old_and_new_values(stores):
     stores.set("/config/a", "1", expiration_ns=(NOW_MS + 30_001) * 1_000_000)
     stores.set("/config/b", "x")
     stores.set("/config/a", "2")
@@ -54,7 +54,7 @@ def test_a_key_has_its_changes_with_what_was_there_before(stores):
     assert "new" not in deleted
 
 
-def test_a_key_remembers_that_a_directory_above_it_was_removed(stores):
+def test_key_history_includes_deletion_of_a_parent_directory(stores):
     stores.set("/a/b/c", "1")
     stores.set("/a/b/d", "1")
     stores.delete("/a/b", recursive=True)
@@ -68,14 +68,14 @@ def test_a_key_remembers_that_a_directory_above_it_was_removed(stores):
     assert created["index"] == 1
 
 
-def test_the_newest_changes_of_a_busy_key_are_enough(stores):
+def test_key_history_is_limited_to_the_newest_changes(stores):
     for value in range(300):
         stores.set("/a/b", str(value))
     changes = stores.memory.recent_changes("v2", "/a/b", limit=3)
     assert [change["new"] for change in changes] == ["299", "298", "297"]
 
 
-def test_v3_has_its_own_changes(stores):
+def test_v3_history_is_separate_from_v2_history(stores):
     stores.put(b"a/b", b"1")
     stores.put(b"a/b", b"2")
     stores.ask(delete_range=pb.DeleteRangeRequest(key=b"a/b"))
@@ -91,7 +91,7 @@ def test_v3_has_its_own_changes(stores):
     assert stores.memory.recent_changes("v2", "/a/b") == []
 
 
-def test_values_that_are_no_text_or_long_have_a_size(stores):
+def test_binary_and_large_values_are_reported_by_size_only(stores):
     stores.set("/a", b"\xff\xfe")
     stores.set("/a", b"\0")
     stores.set("/a", "x" * LONG_BYTES)
@@ -103,7 +103,7 @@ def test_values_that_are_no_text_or_long_have_a_size(stores):
     assert stores.memory.recent_changes("v3", "a")[0]["new_size"] == LONG_BYTES
 
 
-def test_a_refresh_is_no_change(stores):
+def test_ttl_refresh_is_not_recorded_as_a_change(stores):
     stores.set("/a", "1")
     stores.do(Op.UPDATE, "/a", refresh=True)
     assert [each["index"] for each in stores.memory.recent_changes("v2", "/a")] == [1]
@@ -114,21 +114,21 @@ def test_a_refresh_is_no_change(stores):
     assert stores.memory.store_history("v2").index == 3
 
 
-def test_changes_are_counted_by_directories_two_names_deep(stores):
+def test_changes_are_counted_per_directory_up_to_two_levels_deep(stores):
     for path in ("/queue/1", "/a/b/c/d", "/a/b/e", "/a/x", "/top", f"/{'x' * 5000}/a"):
         stores.set(path)
     counted = stores.memory.store_history("v2").rates.busiest(NOW_MS // 1000)
     assert dict(counted) == {"/queue": 1, "/a/b": 2, "/a": 1, "/": 2}
 
 
-def test_directories_that_are_counted_are_limited(stores):
+def test_number_of_counted_directories_is_limited(stores):
     for number in range(DIRECTORIES_MAX + 10):
         stores.set(f"/{number}/a")
     rates = stores.memory.store_history("v2").rates
     assert len(rates.busiest(NOW_MS // 1000)) == DIRECTORIES_MAX
 
 
-def test_changes_below_a_path_newest_first(stores):
+def test_changes_below_a_path_are_listed_newest_first(stores):
     for path in ("/a/1", "/b/1", "/top", "/a/b/2", "/ab/3", "/b/1"):
         stores.set(path)
     stores.do(Op.SET, "/dir", dir=True)
@@ -142,7 +142,7 @@ def test_changes_below_a_path_newest_first(stores):
     assert [index for index, _ in seen(memory, before=5, after=2)] == [4, 3]
 
 
-def test_prefixes_of_v3_end_with_a_slash(stores):
+def test_v3_path_is_a_prefix_only_if_it_ends_with_a_slash(stores):
     for key in (b"a", b"a/b", b"a/b/c", b"/r/s", b"\xff/x"):
         stores.put(key)
     memory = stores.memory
@@ -154,7 +154,7 @@ def test_prefixes_of_v3_end_with_a_slash(stores):
     assert seen(memory, "v3", below="\udcff/") == [(6, "\udcff/x")]
 
 
-def test_changes_of_many_directories_are_one_row(stores):
+def test_changes_in_different_directories_are_merged_in_index_order(stores):
     for number in range(1000):
         stores.set(f"/{'abcdefg'[number * number % 7]}/{number}")
     assert [index for index, _ in seen(stores.memory)] == list(range(1000, 0, -1))
@@ -166,7 +166,7 @@ def paths_of(random):
 
 
 def brute(changes, root, below, before, after):
-    """The same question, asked of a plain list."""
+    """Run a history query against a plain list, as a reference model."""
     prefix = below if root == "v3" else f"{below.rstrip('/')}/"
     is_key = root == "v3" and below and not below.endswith("/")
     return [
@@ -178,7 +178,7 @@ def brute(changes, root, below, before, after):
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_any_question_has_the_answer_of_a_plain_list(seed):
+def test_random_history_queries_match_a_reference_model(seed):
     random = Random(seed)
     stores = Stores()
     v2, v3 = [], []
@@ -200,7 +200,7 @@ def test_any_question_has_the_answer_of_a_plain_list(seed):
             assert found == brute(changes, root, path, before, after), path
 
 
-def test_a_busy_directory_loses_its_past_and_others_do_not():
+def test_busy_directory_does_not_evict_the_history_of_quiet_ones():
     stores = Stores(bytes_max=100_000)
     stores.set("/config/a", "1")
     for number in range(5000):
@@ -218,7 +218,7 @@ def test_a_busy_directory_loses_its_past_and_others_do_not():
     assert memory.since("v2", "/queue/1") > NOW_MS + 4500
 
 
-def test_many_directories_are_limited_too():
+def test_history_of_many_small_directories_stays_within_the_byte_limit():
     stores = Stores(bytes_max=100_000)
     for number in range(1000):
         stores.set(f"/{number}/a")
@@ -226,11 +226,11 @@ def test_many_directories_are_limited_too():
     found = seen(memory)
     assert 30 < len(found) < 130
     assert found[0][1] == "/999/a"
-    assert memory.bytes <= 200_000  # what came last may be too much for a moment
+    assert memory.bytes <= 200_000  # the limit can be exceeded briefly
     assert memory.since("v2", "/1/a") is not None
 
 
-def test_reading_the_log_again_remembers_the_same():
+def test_history_does_not_depend_on_when_the_feed_is_drained():
     def run(take):
         stores = Stores(bytes_max=50_000)
         for number in range(500):
@@ -246,7 +246,7 @@ def test_reading_the_log_again_remembers_the_same():
     assert run(0) == run(5)
 
 
-def test_the_time_of_any_index(stores):
+def test_history_maps_any_index_to_an_approximate_time(stores):
     stores.set("/a")
     stores.time_ms += 3_600_000
     stores.set("/a")
@@ -258,7 +258,7 @@ def test_the_time_of_any_index(stores):
     assert stores.memory.store_history("v3").times.time_of(3) is None
 
 
-def test_the_past_of_a_key(stores):
+def test_key_history_reports_when_the_key_last_changed(stores):
     for path in ("/a/b", "/a/c"):
         stores.set(path)
     memory = stores.memory
@@ -266,7 +266,7 @@ def test_the_past_of_a_key(stores):
     assert past["changed"] == {"time": NOW_MS + 1, "action": "set"}
     assert [change["index"] for change in past["changes"]] == [1]
     assert past["changes_since"] is None
-    # Refreshed, or forgotten: about when that was.
+    # After a refresh or an eviction, only the approximate time is known.
     assert memory.describe_key_history("v2", "/a/b", 2)["changed"] == {
         "time": NOW_MS + 1
     }
@@ -274,7 +274,7 @@ def test_the_past_of_a_key(stores):
     assert memory.describe_key_history("v3", "a", 7)["changed"] == {"before": None}
 
 
-def test_a_snapshot_of_the_leader_leaves_a_gap():
+def test_restoring_a_leader_snapshot_leaves_a_gap_in_the_history():
     stores, leader = Stores(), Stores()
     for each in (stores, leader):
         each.set("/a/1")
@@ -290,7 +290,7 @@ def test_a_snapshot_of_the_leader_leaves_a_gap():
     assert memory.recent_changes("v3", "b/1099")[0]["time"] is None
 
 
-def test_what_was_before_the_start_is_unknown():
+def test_history_starts_at_the_oldest_event_in_the_snapshot():
     stores, before = Stores(), Stores()
     for number in range(1100):
         before.set(f"/a/{number}")
@@ -298,7 +298,9 @@ def test_what_was_before_the_start_is_unknown():
     assert stores.memory.since("v2", "/b") == before.time_ms - 999
 
 
-def test_of_a_huge_revision_a_part_is_remembered(stores, monkeypatch):
+def test_huge_revision_is_recorded_partly_and_the_rest_counted_as_missed(
+    stores, monkeypatch
+):
     for key in (b"a", b"b", b"c"):
         stores.put(key)
     monkeypatch.setattr("kvd.store.mvcc.transaction.OBSERVED_CHANGES_MAX", 2)
@@ -307,7 +309,7 @@ def test_of_a_huge_revision_a_part_is_remembered(stores, monkeypatch):
     assert (past.index, past.missed) == (5, 1)
 
 
-def test_many_changes_of_few_revisions_take_several_turns(stores):
+def test_large_revisions_are_drained_over_several_reactor_iterations(stores):
     for directory in b"abcde":
         for number in range(900):
             stores.put(b"%c/%d" % (directory, number))
@@ -322,7 +324,7 @@ def test_many_changes_of_few_revisions_take_several_turns(stores):
     assert len(memory.feed) == 2
 
 
-def test_changes_are_told_ten_times_a_second(stores, monkeypatch):
+def test_listener_receives_changes_ten_times_a_second(stores, monkeypatch):
     told = []
     memory = stores.memory
     memory.start()
@@ -342,9 +344,7 @@ def test_changes_are_told_ten_times_a_second(stores, monkeypatch):
     assert not stores.clock.getDelayedCalls()
 
 
-def test_a_fault_of_a_listener_is_logged_and_the_feed_is_still_taken(
-    stores, logged_failures
-):
+def test_listener_error_is_logged_and_draining_continues(stores, logged_failures):
     memory = stores.memory
     memory.start()
     memory.set_listener(lambda *_: 1 / 0)

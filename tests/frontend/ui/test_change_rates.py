@@ -1,4 +1,4 @@
-"""Counts of changes by the second and by directory."""
+"""Tests for counting key changes per second and per directory."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def add(rates, second, *directories):
         counts[name] = counts.get(name, 0) + 1
 
 
-def test_seconds_are_exact_for_five_minutes():
+def test_per_second_change_counts_are_kept_for_five_minutes():
     rates = ChangeRates()
     for second in range(NOW, NOW + 400):
         add(rates, second, *["/a"] * (second % 50 + 1))
@@ -27,7 +27,7 @@ def test_seconds_are_exact_for_five_minutes():
     assert ChangeRates().changes_last_second(now) == 0
 
 
-def test_changes_of_several_seconds_at_once():
+def test_changes_without_a_timestamp_are_not_counted():
     rates = ChangeRates()
     add(rates, NOW, "/a")
     add(rates, NOW + 1, "/a", "/a")
@@ -35,7 +35,7 @@ def test_changes_of_several_seconds_at_once():
     assert rates.by_second(NOW) == [(NOW, 1), (NOW + 1, 2)]
 
 
-def test_the_busiest_directories_are_those_of_a_minute():
+def test_busiest_directories_cover_only_the_last_minute():
     rates = ChangeRates()
     add(rates, NOW, "/old")
     add(rates, NOW + 50, "/queue", "/a/b", "/a/b", "/a", "/")

@@ -1,4 +1,4 @@
-"""Happenings of the cluster, in sentences."""
+"""Tests for the descriptions of cluster events in the web UI."""
 
 from math import nan
 
@@ -25,23 +25,21 @@ def texts(*reports, notes=()):
     return [each.text for each in found]
 
 
-def test_elections():
+def test_election_events_name_the_leader_term_and_leaderless_gap():
     seen = report(
         (LEADS, 1, 6, 900, 60), (LEADS, 2, 7, 58.6, 30), (LEADS, 9, 8, 30, None)
     )
     assert texts(seen) == [
         "etcd-1 became leader in term 6.",
         "etcd-2 became leader in term 7, after 1.4 s without a leader.",
-        "9 became leader in term 8.",  # removed since
+        "9 became leader in term 8.",  # a removed member
     ]
 
 
-def test_a_removed_member_keeps_its_name():
+def test_events_keep_the_name_of_a_removed_member():
     seen = report((LEADS, 8, 6, 900, 60), (LEADS, 1, 7, 60, None))
     notes = [IncidentRecord(ago(at), Incident.REMOVED, 8) for at in (58, 60, 59)]
-    notes.append(
-        IncidentRecord(ago(50), Incident.REMOVED, 9)
-    )  # before this process began
+    notes.append(IncidentRecord(ago(50), Incident.REMOVED, 9))  # name unknown
     assert texts(seen, notes=notes) == [
         "etcd-8 became leader in term 6.",
         "etcd-1 became leader in term 7.",
@@ -50,14 +48,14 @@ def test_a_removed_member_keeps_its_name():
     ]
 
 
-def test_a_member_is_lost_and_comes_back():
+def test_outage_and_recovery_of_a_member_produce_events():
     seen = report(
         (HEARD, 3, 0, 900, 60), (MISSED, 3, 0, 60, 48), (HEARD, 3, 0, 48, None)
     )
     notes = [
         IncidentRecord(ago(47), Incident.BACK, 3, 412),
         IncidentRecord(ago(40), Incident.CAUGHT_UP, 3),
-        IncidentRecord(ago(40), Incident.CAUGHT_UP, 9),  # removed since
+        IncidentRecord(ago(40), Incident.CAUGHT_UP, 9),  # a removed member
     ]
     assert texts(seen, notes=notes) == [
         "etcd-3 became unreachable.",
@@ -66,7 +64,7 @@ def test_a_member_is_lost_and_comes_back():
     ]
 
 
-def test_snapshots_written_together_are_one_happening():
+def test_concurrent_snapshots_are_merged_into_one_event():
     def wrote(*members, at):
         return [
             IncidentRecord(ago(at - each), Incident.SNAPSHOT, each, 14_000_000)
@@ -81,7 +79,7 @@ def test_snapshots_written_together_are_one_happening():
     ]
 
 
-def test_notes_of_a_member():
+def test_disk_space_and_failed_election_incidents_produce_events():
     notes = [
         IncidentRecord(ago(30), Incident.NO_ROOM, 1, 61_000_000),
         IncidentRecord(ago(20), Incident.ROOM, 1, 900_000_000),
@@ -94,7 +92,7 @@ def test_notes_of_a_member():
     ]
 
 
-def test_why_a_member_lost_the_lead():
+def test_lost_leadership_is_attributed_to_slow_fsync_or_loop_stall():
     led = merge_leaderships([report((LEADS, 1, 6, 900, 60), (LEADS, 2, 7, 60, None))])
 
     def texts_with(*, sync_ms=3.0, loop_ms=1.0, at=60, names=NAMES):

@@ -1,4 +1,4 @@
-"""The cluster as its page shows it, in each state that it may be in."""
+"""Tests for the web UI's ``cluster`` endpoint in healthy and degraded clusters."""
 
 import json
 from types import SimpleNamespace
@@ -37,7 +37,7 @@ def texts(shown):
     return [each["text"] for each in shown["happened"]]
 
 
-def test_a_cluster_that_is_well():
+def test_healthy_cluster_is_reported_by_every_member():
     pages = Pages()
     leader = pages.world.leader.member_id
     pages.syncs[2].observe(0.0034)
@@ -61,7 +61,7 @@ def test_a_cluster_that_is_well():
         assert whats(shown, f"m{leader}")[-1] == "leads"
 
 
-def test_one_member_is_gone_and_comes_back():
+def test_member_outage_and_recovery_appear_in_timeline_and_events():
     pages = Pages()
     gone, one = (each.member_id for each in pages.world.followers)
     pages.stop(gone)
@@ -83,7 +83,7 @@ def test_one_member_is_gone_and_comes_back():
     assert any(each.startswith(f"m{gone} is reachable again") for each in texts(shown))
 
 
-def test_the_majority_is_lost():
+def test_lost_quorum_is_reported_with_recovery_advice():
     pages = Pages()
     leader = pages.world.leader.member_id
     other, one = (each.member_id for each in pages.world.followers)
@@ -110,7 +110,7 @@ def test_the_majority_is_lost():
     assert pages.pages[one].status_summary()["verdict"]["state"] == "broken"
 
 
-def test_a_member_alone():
+def test_single_member_cluster_is_healthy_with_a_size_warning():
     shown = Pages(1).ask(1)
     assert verdict(shown) == "well: The only member is healthy."
     assert titles(shown) == [
@@ -119,7 +119,7 @@ def test_a_member_alone():
     assert whats(shown, "m1")[-1] == "leads"
 
 
-def test_a_member_of_an_older_release_is_hatched():
+def test_member_of_an_older_release_has_an_unknown_timeline():
     pages = Pages(older={3})
     shown = pages.ask(1)
     assert shown["verdict"]["state"] == "well"
@@ -130,7 +130,7 @@ def test_a_member_of_an_older_release_is_hatched():
     ]
 
 
-def test_a_member_that_hangs_holds_nobody_up():
+def test_hanging_member_delays_the_cluster_page_by_two_seconds_at_most():
     pages = Pages()
     hanging, one = (each.member_id for each in pages.world.followers)
     pages.world[hanging].node.register_peer_rpc("page-report", lambda _: Deferred())
@@ -143,7 +143,7 @@ def test_a_member_that_hangs_holds_nobody_up():
     assert pages.world.clock.seconds() - began < 0.1
 
 
-def test_a_full_disk():
+def test_full_disk_appears_in_health_summary_and_events():
     pages = Pages(1, disk_floor_bytes=64_000_000, disk_check_seconds=1)
     pages.world[1].disk.free = 61_000_000
     pages.world.run(5)
@@ -154,7 +154,7 @@ def test_a_full_disk():
     assert "m1 is rejecting writes: only 61 MB of disk space is free." in texts(shown)
 
 
-def test_a_clock_that_is_ahead_is_set_right():
+def test_peer_timestamps_are_corrected_for_clock_skew():
     pages = Pages(ahead_seconds={2: 7200})
     pages.syncs[2].observe(0.5)
     pages.world.run(2)
@@ -168,7 +168,7 @@ def test_a_clock_that_is_ahead_is_set_right():
 @pytest.mark.parametrize(
     ("minutes", "step"), [(10, 1), (60, 10), (360, 60), (1440, 60), (14400, 60)]
 )
-def test_wider_windows_have_samples_further_apart(minutes, step):
+def test_wider_time_ranges_use_coarser_samples(minutes, step):
     pages = Pages(1)
     end = pages.now_ns() // 1_000_000
     shown = pages.ask(1, from_=end - minutes * 60_000, to=end)
@@ -178,7 +178,7 @@ def test_wider_windows_have_samples_further_apart(minutes, step):
     assert shown["from"] == end - minutes * 60_000
 
 
-def test_the_brief_once_a_second_asks_members_now_and_then():
+def test_status_summary_polls_peers_only_every_five_seconds():
     pages = Pages()
     leader = pages.world.leader
     one = pages.world.followers[0].member_id
@@ -189,7 +189,7 @@ def test_the_brief_once_a_second_asks_members_now_and_then():
     for _ in range(12):
         brief = page.status_summary()
         pages.world.run(1)
-    assert len(asked) == 2 * 2  # both others, after five seconds again
+    assert len(asked) == 2 * 2  # two peers, polled twice
     assert brief["leader"] == f"m{leader.member_id}"
     assert (brief["members"], brief["well"]) == (3, 3)
     assert brief["verdict"] == {
@@ -199,7 +199,7 @@ def test_the_brief_once_a_second_asks_members_now_and_then():
     }
 
 
-def test_what_happened_is_told_once():
+def test_events_after_returns_only_newer_cluster_events():
     pages = Pages()
     leader = pages.world.leader
     one = pages.world.followers[0].member_id
@@ -215,7 +215,7 @@ def test_what_happened_is_told_once():
     assert any(" became leader in term " in each for each in new)
 
 
-def test_a_learner_learns_and_does_not_count():
+def test_unstarted_learner_does_not_count_toward_fault_tolerance():
     pages = Pages(2)
     world = pages.world
     change = ConfigChange(
@@ -235,7 +235,7 @@ def test_a_learner_learns_and_does_not_count():
 
 
 def overview(*rows, leader=1, **known):
-    """The page's rows of members that have sent these reports, seen by the first."""
+    """Build a cluster overview from member reports, as seen by the first member."""
     reports = dict(enumerate(rows, 1))
     status = SimpleNamespace(
         leader=leader,
@@ -256,7 +256,7 @@ def overview(*rows, leader=1, **known):
     )
 
 
-def test_members_that_start_learn_or_lack_much():
+def test_member_table_shows_restoring_learner_and_lagging_states():
     lag = {("kvd_follower_lag_entries", (("To", "2"),)): 3.0}
     seen = overview(
         report(applied=900_000, metrics=lag),
@@ -270,13 +270,13 @@ def test_members_that_start_learn_or_lack_much():
         "learns",
     ]
     assert (first["address"], first["behind"]) == ("10.0.0.1", 0)
-    assert second["behind"] == 3  # its report is older
+    assert second["behind"] == 3  # the leader's lag metric is preferred
     assert third["catching_up"] == {"done": 412_000, "of": 900_000}
     title = summarize_health(seen.cluster_state(0)).title
     assert title == "m3 is catching up: 412,000 of 900,000 entries."
 
 
-def test_a_problem_that_only_the_checks_find_is_the_verdict():
+def test_failed_check_degrades_an_otherwise_healthy_summary():
     pages = Pages()
     full = ("kvd_snapshot_lacks_room", ())
     pages.more_metrics[2] = {full: 1.0}
@@ -292,7 +292,7 @@ def test_a_problem_that_only_the_checks_find_is_the_verdict():
     assert brief["verdict"]["state"] == "well"
 
 
-def test_addresses_and_names_of_members():
+def test_unstarted_member_is_named_by_its_peer_address_or_id():
     new = MemberRecord(0x1F, "", ("http://10.0.0.3:2380",), ())
     assert (name_of(new), address_of(new)) == ("10.0.0.3:2380", "10.0.0.3")
     bare = MemberRecord(0x1F, "", (), ())

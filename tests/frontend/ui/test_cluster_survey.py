@@ -1,4 +1,4 @@
-"""Questions of one member to another: pieces, limits, and what makes no sense."""
+"""Tests for polling peers for their status reports and metric samples."""
 
 import json
 from types import SimpleNamespace
@@ -15,7 +15,7 @@ from tests.replica.node.fakes import World
 
 
 class Surveys:
-    """Three members that answer each other; each has written its id once a second."""
+    """Three members that poll each other. Every sample holds the member's ID."""
 
     def __init__(self, imports=None):
         self.world = World(3).start()
@@ -40,14 +40,14 @@ class Surveys:
         return self.world.result(looking)
 
 
-def test_long_windows_come_in_pieces():
+def test_long_sample_windows_are_fetched_in_chunks():
     told = Surveys().poll_members(SampleWindow(1, 0, CHUNK_SAMPLES_MAX + 50))
     for member_id in (1, 2, 3):
         syncs = told[member_id].samples.column(SampledMetric.SYNC_MS)
         assert list(syncs) == [member_id] * (CHUNK_SAMPLES_MAX + 50)
 
 
-def test_a_member_reports_once_the_modules_of_its_metrics_are_imported():
+def test_peer_report_waits_for_the_deferred_metrics_imports():
     imports = FakeImports()
     surveys = Surveys(imports)
     looking = Deferred.fromCoroutine(surveys.surveys[1].poll_members(SampleWindow()))
@@ -57,7 +57,7 @@ def test_a_member_reports_once_the_modules_of_its_metrics_are_imported():
     assert all(each.report for each in surveys.world.result(looking).values())
 
 
-def test_pages_that_look_at_the_same_time_share_one_survey():
+def test_concurrent_polls_share_one_survey():
     surveys = Surveys()
     window = SampleWindow(1, 0, 10)
     first, second = (
@@ -66,13 +66,13 @@ def test_pages_that_look_at_the_same_time_share_one_survey():
     )
     told = surveys.world.result(first)
     assert surveys.world.result(second) is told
-    assert surveys.poll_members(SampleWindow()) is told  # for who needs no samples
+    assert surveys.poll_members(SampleWindow()) is told  # needs no samples
     assert surveys.poll_members(SampleWindow(1, 5, 10)) is not told
     surveys.world.run(2)
     assert surveys.poll_members(SampleWindow(1, 5, 10)) is not told
 
 
-def test_a_viewer_that_goes_away_leaves_its_turn_to_the_next():
+def test_canceled_poll_releases_the_survey_lock():
     surveys = Surveys()
     going = Deferred.fromCoroutine(
         surveys.surveys[1].poll_members(SampleWindow(1, 0, 10))
@@ -91,14 +91,14 @@ def test_a_viewer_that_goes_away_leaves_its_turn_to_the_next():
         {"step_seconds": 1, "first": 0, "count": CHUNK_SAMPLES_MAX + 1},
     ],
 )
-def test_questions_that_make_no_sense_are_declined(question):
+def test_invalid_sample_request_fails_with_peer_error(question):
     surveys = Surveys()
     body = question if isinstance(question, bytes) else json.dumps(question).encode()
     answer = surveys.world[1].node.call_peer(2, SAMPLES, body)
     assert isinstance(surveys.world.result(answer), PeerError)
 
 
-def test_an_answer_that_makes_no_sense_is_as_none():
+def test_malformed_peer_report_is_treated_as_declined():
     surveys = Surveys()
     surveys.world[2].node.register_peer_rpc(REPORT, lambda _: succeed(b"?"))
     told = surveys.poll_members(SampleWindow())

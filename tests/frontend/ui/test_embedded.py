@@ -1,4 +1,4 @@
-"""The page below a path of another site: every address is relative to where it is."""
+"""Tests for the web UI when it is mounted under a path prefix of another site."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ def get(outer, target, head=""):
 
 
 @pytest.mark.parametrize("target", ["", "/", "/ui"])
-def test_a_browser_is_sent_to_the_page_below_the_same_path(outer, target):
+def test_browser_redirect_keeps_the_path_prefix(outer, target):
     answer = get(outer, f"/some/prefix{target}", "Accept: text/html\r\n")
     assert (answer.status, answer["Location"]) == (302, "/some/prefix/ui/")
 
 
-def test_the_page_and_its_api_come_along(outer):
+def test_ui_files_and_api_work_under_a_path_prefix(outer):
     outer.put("a", b"1")
     page = get(outer, "/some/prefix/ui/")
     assert page.status == 200
-    assert b'="/' not in page.body  # no address that begins at the top
+    assert b'="/' not in page.body  # no absolute URLs
     assert page["Access-Control-Allow-Origin"] is None
     assert b'"name":"a"' in get(outer, "/some/prefix/ui/api/children").body
     found = get(outer, "/some/prefix/ui/api/search?for=a")

@@ -1,4 +1,4 @@
-"""Endpoint ``events``."""
+"""Tests for the web UI's ``events`` endpoint."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def seen(answer):
     ]
 
 
-def test_a_member_without_a_past(page):
+def test_events_are_empty_on_a_new_member(page):
     assert page.api("events", below="/") == {
         "index": 0,
         "changes": [],
@@ -30,7 +30,7 @@ def test_a_member_without_a_past(page):
     }
 
 
-def test_changes_newest_first_with_their_values(page):
+def test_events_are_listed_newest_first_with_old_and_new_values(page):
     page.put("/a/b", "1")
     page.put("/a/b", "2")
     page.delete_now("/a/b")
@@ -45,7 +45,7 @@ def test_changes_newest_first_with_their_values(page):
     assert answer["back"] == [{"path": "/a", "since": NOW_MS}]
 
 
-def test_kinds_and_paths(page):
+def test_events_can_be_filtered_by_kind_and_path(page):
     for path in ("/a/1", "/b/1", "/a/1", "/a/2"):
         page.put_now(path, "x")
     page.delete_now("/a/1")
@@ -55,7 +55,7 @@ def test_kinds_and_paths(page):
     assert page.api("events", below="/b")["busiest"] == [{"path": "/b", "count": 1}]
 
 
-def test_much_of_one_second_is_folded_and_opened_by_its_indexes(page):
+def test_burst_of_events_is_folded_and_can_be_expanded_by_index_range(page):
     page.put_now("/config/a", "x")
     for number in range(300):
         page.put_now(f"/queue/{number}", "x")
@@ -70,7 +70,7 @@ def test_much_of_one_second_is_folded_and_opened_by_its_indexes(page):
     assert (len(rest["changes"]), rest["more"]) == (200, False)
 
 
-def test_a_long_past_comes_in_pieces_that_end_with_a_second(page):
+def test_event_pages_end_on_a_second_boundary(page):
     for number in range(30):
         for key in range(4):
             page.put_now(f"/a/{number}-{key}", "x")
@@ -86,7 +86,7 @@ def test_a_long_past_comes_in_pieces_that_end_with_a_second(page):
     assert [change["index"] for change in found] == list(range(120, 0, -1))
 
 
-def test_the_busiest_directories_are_a_few(page):
+def test_at_most_eight_busiest_directories_are_listed(page):
     for number in range(20):
         for key in range(number):
             page.put_now(f"/{number}/{key}", "x")
@@ -95,14 +95,14 @@ def test_the_busiest_directories_are_a_few(page):
     assert len(answer["busiest"]) == len(answer["back"]) == 8
 
 
-def test_all_values_of_an_answer_are_limited(page):
+def test_events_include_large_values_that_fit_the_response_limit(page):
     for number in range(10):
         page.put_now(f"/a/{number}", "x" * (LONG_BYTES - 100))
     sizes = {len(each["new"]) for each in page.api("events")["changes"]}
     assert sizes == {LONG_BYTES - 100}
 
 
-def test_v3(page):
+def test_v3_events_are_filtered_by_prefix(page):
     for key in ("a", "a/b", "a/b/c", "/r/s/t"):
         page.put_v3(key, "x")
     answer = page.api("events", root="v3", below="a/")
@@ -116,7 +116,7 @@ def test_v3(page):
     assert {each["path"] for each in answer["back"]} == {"", "a/", "/r/"}
 
 
-def test_a_viewer_hears_what_it_may_read(page):
+def test_events_include_only_keys_that_the_user_may_read(page):
     change(page, PutUser("root", HASH))
     change(page, PutRole("web", Permissions(("/web/*", "/one"), None)))
     change(page, PutUser("ann", HASH, roles=("web",)))

@@ -7,7 +7,7 @@ from kvd.store.membership.members import MemberRecord
 from tests.frontend.ui.reports import report
 
 
-def test_certificates_are_checked_where_there_are_any():
+def test_expiring_certificate_in_a_member_report_produces_a_finding():
     expiring = {("kvd_certificate_days_left", (("file", "peer.pem"),)): 12.0}
     cluster = SimpleNamespace(
         records=[MemberRecord(each, f"m{each}", (), ()) for each in (1, 2, 3)],

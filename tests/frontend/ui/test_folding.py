@@ -1,4 +1,4 @@
-"""Folding of changes that are much and alike."""
+"""Tests for folding many similar key changes into summary lines."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvd.frontend.ui.folding import (
 
 
 def changes(*paths):
-    """Newest first, as they are listed; every second one is deleted."""
+    """Build changes for the paths, newest first. Every other one is a deletion."""
     return [
         (
             index,
@@ -39,12 +39,12 @@ def seen(lines):
     ]
 
 
-def test_few_changes_stay_as_they_are():
+def test_changes_within_the_line_limit_are_not_folded():
     few = changes("/a", "/b")
     assert fold_changes("v2", few, lines_max=2) == few
 
 
-def test_where_most_is_changed_is_folded_and_the_rest_is_not():
+def test_only_the_busiest_directory_is_folded():
     many = changes("/config/a", *[f"/queue/{n}" for n in range(50)], "/b/1", "/b/2")
     lines = fold_changes("v2", many, lines_max=4)
     assert seen(lines) == ["/b/2", "/b/1", ("/queue", 50), "/config/a"]
@@ -60,21 +60,21 @@ def test_where_most_is_changed_is_folded_and_the_rest_is_not():
     }
 
 
-def test_many_directories_are_folded_by_those_above():
+def test_many_directories_are_folded_into_their_parent():
     many = changes("/c/a", *[f"/a/{n % 20}/{n}" for n in range(100)], "/x")
     assert seen(fold_changes("v2", many, lines_max=3)) == ["/x", ("/a", 100), "/c/a"]
     assert seen(fold_changes("v2", many, lines_max=1)) == [("/", 102)]
 
 
 @pytest.mark.parametrize("root", ["v2", "v3"])
-def test_however_deep_they_are_lines_are_limited(root):
+def test_line_limit_holds_for_deeply_nested_paths(root):
     many = changes(*[f"/{n}/{'a/' * n}b" for n in range(99)])
     lines = fold_changes(root, many, lines_max=2)
     assert len(lines) <= 2
     assert sum(map(count_of, lines)) == 99
 
 
-def test_directories_of_v3_are_prefixes():
+def test_v3_parent_directory_keeps_its_trailing_slash():
     paths = {"a": "", "a/b": "a/", "a/b/": "a/", "/": "", "/a": "/", "a//b": "a//"}
     assert {path: parent_directory("v3", path) for path in paths} == paths
     assert parent_directory("v2", "/a") == parent_directory("v2", "/") == "/"

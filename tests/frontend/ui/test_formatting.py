@@ -9,14 +9,14 @@ from kvd.frontend.ui.formatting import (
 )
 
 
-def test_numbers():
+def test_counts_and_durations_are_formatted_for_messages():
     assert pluralize(1, "entry") == "1 entry"
     assert pluralize(1300, "entry") == "1,300 entries"
     assert pluralize(2, "member") == "2 members"
     assert [format_seconds(1.44), format_seconds(61)] == ["1.4 s", "61 s"]
 
 
-def test_sizes():
+def test_sizes_are_formatted_in_decimal_units():
     assert [format_size(0), format_size(999), format_size(999.6e3)] == [
         "0 bytes",
         "999 bytes",
@@ -30,7 +30,7 @@ def test_sizes():
     assert format_size(2e15) == "2000 TB"
 
 
-def test_lists_and_sentences():
+def test_names_are_joined_and_sentences_are_capitalized():
     assert [join_names(["a"]), join_names(["a", "b", "c"])] == ["a", "a, b and c"]
     assert capitalize_sentence("one member", ["etcd-1"]) == "One member"
     assert capitalize_sentence("etcd-1 leads", ["etcd-1"]) == "etcd-1 leads"

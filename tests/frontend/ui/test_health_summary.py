@@ -1,4 +1,4 @@
-"""The verdict on a cluster, in each of its states."""
+"""Tests for the one-sentence summary of a cluster's health."""
 
 import pytest
 
@@ -84,7 +84,7 @@ def cluster(size=3, *, silent=0, **last):
         ),
     ],
 )
-def test_verdicts(members, other, verdict):
+def test_health_summary_describes_each_cluster_state(members, other, verdict):
     judged = summarize_health(ClusterState(members=members, **other))
     assert f"{judged.health.value}: {judged.title}" == verdict
 
@@ -119,7 +119,7 @@ def test_verdicts(members, other, verdict):
         ),
     ],
 )
-def test_how_many_more_may_fail(members, spare, advice):
+def test_advice_states_how_many_more_failures_are_tolerated(members, spare, advice):
     judged = summarize_health(ClusterState(members=members))
     assert (judged.spare, judged.advice) == (spare, advice)
 

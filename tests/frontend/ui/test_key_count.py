@@ -1,4 +1,4 @@
-"""The number of keys, counted beside the work."""
+"""Tests for counting the keys of the stores without blocking the reactor."""
 
 from types import SimpleNamespace
 
@@ -16,7 +16,7 @@ def write(v2, *paths, **more):
         v2.apply(index=v2.index + 5, time_ns=10**18, body=encode_command(command))
 
 
-def test_a_few_keys_are_counted_at_each_look():
+def test_small_store_is_recounted_on_every_call():
     v2 = V2()
     keys = KeyCounter(SimpleNamespace(v2=v2, v3=V3(), clock=Clock()))
     assert keys.count() == 0
@@ -24,7 +24,7 @@ def test_a_few_keys_are_counted_at_each_look():
     assert keys.count() == 2
 
 
-def test_many_keys_are_counted_once_a_minute_in_slices():
+def test_large_store_is_counted_in_slices_once_a_minute():
     clock, v2 = Clock(), V2()
     keys = KeyCounter(SimpleNamespace(v2=v2, v3=V3(), clock=clock))
     write(v2, *(f"/many/{number}" for number in range(SLICE_NAMES)), "/a", "/b/c/d/e")

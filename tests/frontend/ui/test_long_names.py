@@ -1,11 +1,11 @@
-"""Names so long that a list of them would be tens of megabytes."""
+"""Tests that very long key names do not produce huge web UI responses."""
 
 import pytest
 
 from tests.frontend.ui.page import messages
 from tests.turns import TURN_MAX_MS, turn_ms
 
-ANSWER_MAX = 5 << 20  # six characters of JSON for one of a name
+ANSWER_MAX = 5 << 20  # JSON takes up to six bytes per character
 LONG = "\x01" * 60_000
 DEEP = "a/" * 500_000
 
@@ -17,7 +17,7 @@ def rows_of(page, name, **params):
 
 
 def walk(page, **params):
-    """All pages of a directory; returns the names, and the number of pages."""
+    """Fetch every page of a listing. Return the names and the page count."""
     names, pages, after, more = [], 0, "", True
     while more:
         told = rows_of(page, "children", after=after, **params)
@@ -28,7 +28,7 @@ def walk(page, **params):
     return names, pages
 
 
-def test_a_page_of_a_directory_is_shorter(page):
+def test_long_names_shorten_directory_listing_pages(page):
     names = [f"{number:03}{LONG}" for number in range(50)]
     for name in names:
         page.put_now(f"/d/{name}", "v")
@@ -37,7 +37,7 @@ def test_a_page_of_a_directory_is_shorter(page):
     assert walk(page, root="v3", of="d/") == (names, 10)
 
 
-def test_fewer_changes_are_told(page):
+def test_long_names_shorten_event_pages(page):
     for number in range(50):
         page.clock.advance(1)
         page.put_now(f"/{number:03}{LONG}", "v")
@@ -50,13 +50,13 @@ def test_fewer_changes_are_told(page):
     assert seen == list(range(50, 0, -1))
 
 
-def test_fewer_changes_of_one_key_are_told(page):
+def test_long_name_shortens_the_history_of_its_key(page):
     for _ in range(50):
         page.put_v3(LONG, "v")
     assert len(rows_of(page, "key", root="v3", path=LONG)["changes"]) == 5
 
 
-def test_a_file_has_a_name_that_browsers_take(page):
+def test_download_file_name_is_truncated_and_keeps_its_extension(page):
     page.put_v3(f"{LONG}.pem", "v")
     said = page.ask_api("value", root="v3", path=f"{LONG}.pem")
     assert (
@@ -64,7 +64,7 @@ def test_a_file_has_a_name_that_browsers_take(page):
     )
 
 
-def test_a_search_finds_less(page):
+def test_long_names_reduce_the_number_of_search_results(page):
     for number in range(50):
         page.put_v3(f"{number:03}{LONG}", "v")
     said = page.ask_api("search", root="v3", for_="0")
@@ -78,8 +78,8 @@ def test_a_search_finds_less(page):
     [f"key?path=b{DEEP}", f"children?of=b{DEEP}", "search?for=a", "events?below="],
     ids=lambda query: query.replace(DEEP, "~"),
 )
-def test_a_key_of_half_a_million_directories(page, query):
+def test_key_with_half_a_million_levels_does_not_block_the_reactor(page, query):
     page.put_v3(DEEP[2:], "v")
-    page.api("events")  # takes what was noted
+    page.api("events")  # drains the feed
     target = f"/ui/api/{query}&root=v3"
     assert turn_ms(lambda: page.get(target)) < TURN_MAX_MS

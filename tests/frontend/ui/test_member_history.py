@@ -1,4 +1,4 @@
-"""The memory of who led and who was heard."""
+"""Tests for a member's record of leaders and peer connectivity."""
 
 from kvd.frontend.ui.member_history import (
     NOTES_MAX,
@@ -17,7 +17,7 @@ def observe(history, now, *, leader=0, term=1, heard=()):
     )
 
 
-def test_spans_end_when_a_view_changes():
+def test_span_ends_when_the_observed_peer_state_changes():
     history = MemberHistory(100)
     observe(history, 100, leader=2, term=7, heard={2, 3})
     observe(history, 200, leader=2, term=7, heard={2, 3})
@@ -30,7 +30,7 @@ def test_spans_end_when_a_view_changes():
     }
 
 
-def test_what_is_remembered_is_limited():
+def test_spans_and_incidents_are_limited_in_number():
     history = MemberHistory(0)
     for now in range(SPANS_MAX + 10):
         observe(history, now, leader=2, term=now, heard={2, 3})

@@ -1,4 +1,4 @@
-"""Reports on their way from one member to another."""
+"""Tests for encoding and decoding the status reports that members exchange."""
 
 import json
 
@@ -22,11 +22,11 @@ def known():
     )
 
 
-def test_a_report_arrives_as_it_was_sent():
+def test_member_report_round_trips_through_json():
     assert decode_report(encode_report(known())) == known()
 
 
-def test_views_and_incidents_of_a_later_release_are_left_out():
+def test_unknown_states_and_incidents_in_a_report_are_ignored():
     document = json.loads(encode_report(known()))
     document["spans"].append(["dreams", 1, 0, 0, None])
     document["notes"].append([0, "fell-asleep", 1, 0])
@@ -37,27 +37,27 @@ def test_views_and_incidents_of_a_later_release_are_left_out():
 @pytest.mark.parametrize(
     "wrong", [b"{", b"[]", b"{}", json.dumps({"now": None}).encode()]
 )
-def test_what_is_no_report_is_refused(wrong):
+def test_malformed_report_is_rejected(wrong):
     with pytest.raises(PeerError):
         decode_report(wrong)
 
 
 @pytest.mark.parametrize("number", ["1e999", "1" + "0" * 300, "[" * 99_999])
-def test_a_number_that_is_none_is_refused(number):
+def test_report_with_an_oversized_or_invalid_number_is_rejected(number):
     document = encode_report(known()).replace(b'"term":7', b'"term":' + number.encode())
     assert document != encode_report(known())
     with pytest.raises(PeerError):
         decode_report(document)
 
 
-def test_figures_without_an_end_are_left_out():
+def test_non_finite_metric_values_in_a_report_are_dropped():
     document = encode_report(known()).replace(b"1.5", b"NaN")
     document = document.replace(b'"sync_ms":null', b'"sync_ms":-Infinity')
     told = decode_report(document)
     assert (told.metrics, told.sync_ms) == ({}, None)
 
 
-def test_another_clock():
+def test_report_times_are_shifted_by_the_clock_offset():
     moved = known().adjust_for_clock_offset(2000)
     assert (moved.now, moved.began) == (NOW - 2000, ago(3602))
     assert moved.spans == [

@@ -1,4 +1,4 @@
-"""Rings of figures: what they keep, join, and send to another member."""
+"""Tests for storing, aggregating and encoding metric samples in ring buffers."""
 
 from math import inf, isnan, nan
 
@@ -27,7 +27,7 @@ def values(rings, figure, *, step=1, first, count):
     return [None if isnan(each) else round(each, 3) for each in found]
 
 
-def test_each_second_has_its_sample_and_others_none():
+def test_seconds_without_a_sample_read_as_unknown():
     rings = MetricRings()
     for second in (0, 1, 3):
         rings.add(NOON + second, sample(writes=second + 0.5))
@@ -35,17 +35,17 @@ def test_each_second_has_its_sample_and_others_none():
     assert found == [None, 0.5, 1.5, None, 3.5, None]
 
 
-def test_a_coarser_ring_has_the_average_of_writes_and_the_worst_of_all_else():
+def test_coarse_ring_averages_writes_and_keeps_the_maximum_of_other_metrics():
     rings = MetricRings()
     for second in range(15):
         rings.add(NOON + second, sample(writes=second, sync_ms=15 - second))
     writes = values(rings, SampledMetric.WRITES, step=10, first=NOON // 10, count=2)
-    assert writes == [4.5, 12.0]  # the second is not full yet
+    assert writes == [4.5, 12.0]  # the second interval is incomplete
     syncs = values(rings, SampledMetric.SYNC_MS, step=10, first=NOON // 10, count=2)
     assert syncs == [15, 5]
 
 
-def test_the_last_follower_keeps_its_name():
+def test_coarse_ring_keeps_the_id_of_the_slowest_follower():
     rings = MetricRings()
     for behind, member in ((5, 1), (9, 2), (3, 3)):
         rings.add(NOON + behind, sample(behind=behind, behind_member=member))
@@ -56,7 +56,7 @@ def test_the_last_follower_keeps_its_name():
     ) == (9, 2)
 
 
-def test_the_oldest_sample_goes_first():
+def test_full_ring_overwrites_the_oldest_sample():
     rings, length = MetricRings(), RINGS[1]
     for second in range(length + 2):
         rings.add(NOON + second, sample(writes=second))
@@ -68,7 +68,7 @@ def test_the_oldest_sample_goes_first():
     ]
 
 
-def test_after_a_long_gap_nothing_old_is_left():
+def test_long_gap_clears_all_old_samples():
     rings = MetricRings()
     for second in range(RINGS[1]):
         rings.add(NOON + second, sample(writes=1))
@@ -80,7 +80,7 @@ def test_after_a_long_gap_nothing_old_is_left():
     assert found == [None] * (RINGS[1] - 1) + [2]
 
 
-def test_a_clock_that_is_set_back_voids_what_is_ahead():
+def test_clock_going_backward_clears_later_samples():
     rings = MetricRings()
     for second in range(10):
         rings.add(NOON + second, sample(writes=second))
@@ -94,7 +94,7 @@ def test_a_clock_that_is_set_back_voids_what_is_ahead():
     ]
 
 
-def test_pieces_are_joined_as_they_were_sent():
+def test_decoded_sample_chunks_concatenate_in_order():
     rings = MetricRings()
     for second in range(6):
         rings.add(NOON + second, sample(writes=second, loop_ms=0.5))
@@ -110,7 +110,7 @@ def test_pieces_are_joined_as_they_were_sent():
 
 
 @pytest.mark.parametrize("figures", [2, len(SampledMetric) + 2])
-def test_releases_with_other_figures_understand_each_other(figures):
+def test_samples_with_more_or_fewer_metrics_can_be_decoded(figures):
     data = Samples(1, NOON, ((1.0, 2.0),) * figures).encode()
     read = decode_samples(data, SampleWindow(1, NOON, 2))
     assert len(read.columns) == len(SampledMetric)
@@ -119,12 +119,12 @@ def test_releases_with_other_figures_understand_each_other(figures):
 
 
 @pytest.mark.parametrize(("data", "count"), [(b"123", 1), (b"", 0)])
-def test_samples_of_another_length_are_refused(data, count):
+def test_sample_data_of_the_wrong_length_is_rejected(data, count):
     with pytest.raises(PeerError):
         decode_samples(data, SampleWindow(1, NOON, count))
 
 
-def test_figures_without_an_end_are_unknown():
+def test_infinite_samples_decode_as_unknown():
     data = Samples(1, NOON, ((inf, 2.0),)).encode()
     read = decode_samples(data, SampleWindow(1, NOON, 2))
     assert isnan(read.columns[0][0])

@@ -1,4 +1,4 @@
-"""Samples of a member, once a second, and notes of what happens to it."""
+"""Tests for a member's once-a-second metric sampling and incident recording."""
 
 from math import isnan
 from types import SimpleNamespace
@@ -15,7 +15,7 @@ NOON = 1_766_188_800
 
 
 class Sampled:
-    """A leader of two followers, whose state is set by hand."""
+    """A fake leader with two followers, whose state the test sets directly."""
 
     member_id = 1
 
@@ -72,7 +72,7 @@ class Sampled:
             self.clock.advance(1)
 
     def sample(self, figure):
-        """The newest value of a figure."""
+        """Return the newest sampled value of a metric."""
         second = NOON + int(self.clock.seconds())
         read = self.sampler.rings.read(SampleWindow(1, second, 1))
         return read.column(figure)[0]
@@ -89,9 +89,9 @@ def sampled():
     return Sampled()
 
 
-def test_what_a_sample_has(sampled):
+def test_sample_contains_writes_fsync_loop_lag_and_follower_lag(sampled):
     sampled.run()
-    assert isnan(sampled.sample(SampledMetric.WRITES))  # nothing to compare with
+    assert isnan(sampled.sample(SampledMetric.WRITES))  # no baseline yet
     assert isnan(sampled.sample(SampledMetric.SYNC_MS))
     sampled.written, sampled.lags[3] = 34, 5
     sampled.sync.observe(0.25)
@@ -100,7 +100,7 @@ def test_what_a_sample_has(sampled):
     assert [sampled.sample(each) for each in SampledMetric] == [34, 250, 500, 5, 3, 1]
 
 
-def test_a_store_that_a_snapshot_set_back_has_no_writes(sampled):
+def test_write_rate_is_unknown_after_a_snapshot_lowers_the_index(sampled):
     sampled.written = 100
     sampled.run()
     sampled.written = 50
@@ -108,7 +108,7 @@ def test_a_store_that_a_snapshot_set_back_has_no_writes(sampled):
     assert isnan(sampled.sample(SampledMetric.WRITES))
 
 
-def test_a_timer_that_is_not_exact_leaves_no_gap(sampled):
+def test_timer_jitter_leaves_no_gap_between_samples(sampled):
     sampled.clock.advance(1.999)
     sampled.run(3)  # at 2.999, 3.999, 4.999 by the clock
     sampled.clock.advance(0.002)
@@ -117,7 +117,7 @@ def test_a_timer_that_is_not_exact_leaves_no_gap(sampled):
     assert list(read.column(SampledMetric.LEADS)) == [1] * 4
 
 
-def test_a_follower_that_comes_back_behind_and_catches_up(sampled):
+def test_lagging_follower_is_recorded_on_reconnect_and_on_catching_up(sampled):
     sampled.run()
     sampled.connected = frozenset({2})
     sampled.lags[3] = 412
@@ -130,32 +130,32 @@ def test_a_follower_that_comes_back_behind_and_catches_up(sampled):
     assert sampled.notes()[1:] == [("caught-up", 3, 0)]
 
 
-def test_what_a_new_leader_does_not_know_is_no_lag(sampled):
+def test_follower_with_unknown_match_index_is_not_counted_as_lagging(sampled):
     sampled.lags = {2: 3, 3: 1000}
     sampled.run()
     assert sampled.sample(SampledMetric.BEHIND) == 3
 
 
-def test_a_silent_follower_is_not_the_last_one(sampled):
+def test_disconnected_follower_is_not_counted_as_the_slowest(sampled):
     sampled.lags = {2: 3, 3: 500}
     sampled.connected = frozenset({2})
     sampled.run()
     assert sampled.sample(SampledMetric.BEHIND) == 3
 
 
-def test_a_removal_is_noted_but_not_one_of_long_ago(sampled):
+def test_member_removal_is_recorded_unless_it_is_replayed(sampled):
     sampled.run()
     sampled.learners = frozenset()
     sampled.run(2)
     assert sampled.notes() == [("removed", 3, 0)]
     sampled.learners = frozenset({4})
     sampled.run()
-    sampled.leader, sampled.learners = 0, frozenset()  # a log that is read again
+    sampled.leader, sampled.learners = 0, frozenset()  # log replay
     sampled.run()
     assert len(sampled.notes()) == 1
 
 
-def test_snapshots_are_noted_once(sampled):
+def test_each_snapshot_is_recorded_once(sampled):
     sampled.run()
     for index in (10, 10, 20):
         sampled.snapshots.newest = SimpleNamespace(index=index)
@@ -163,7 +163,7 @@ def test_snapshots_are_noted_once(sampled):
     assert sampled.notes() == [("snapshot", 1, 14)] * 2
 
 
-def test_a_change_of_the_leader_is_seen_at_once(sampled):
+def test_leader_change_is_recorded_immediately(sampled):
     sampled.run()
     sampled.clock.advance(0.4)
     sampled.role, sampled.leader = Role.FOLLOWER, 2
@@ -176,7 +176,7 @@ def test_a_change_of_the_leader_is_seen_at_once(sampled):
     assert span.begin == NOON * 1000 + 1400
 
 
-def test_a_member_that_was_stopped_samples_no_more(sampled):
+def test_stopped_sampler_leaves_no_timers(sampled):
     sampled.sampler.stop()
     sampled.sampler.stop()
     assert not sampled.clock.getDelayedCalls()

@@ -1,4 +1,4 @@
-"""Rights on the page: it tells a viewer as much as ``/v2/keys``."""
+"""Tests that the web UI reveals no more than the v2 and v3 APIs would."""
 
 import json
 
@@ -59,7 +59,7 @@ def names(listing):
     return [child["name"] for child in listing["children"]]
 
 
-def test_the_tree_shows_what_may_be_read_and_the_way_there(guarded):
+def test_listing_shows_readable_keys_and_their_ancestors(guarded):
     ann = as_user("ann")
     top = guarded.api("children", **ann)
     assert names(top) == ["beginning", "deep", "one", "sl", "web"]
@@ -72,7 +72,7 @@ def test_the_tree_shows_what_may_be_read_and_the_way_there(guarded):
     assert names(guarded.api("children", **as_user("root")))[:2] == ["beg", "beginning"]
 
 
-def test_a_file_on_the_way_to_nothing_is_not_told(guarded):
+def test_value_of_a_key_above_a_readable_path_is_not_revealed(guarded):
     change(guarded, PutRole("reader", grant=Permissions(("/no/below",), None)))
     ann = as_user("ann")
     top = guarded.api("children", **ann)
@@ -81,7 +81,7 @@ def test_a_file_on_the_way_to_nothing_is_not_told(guarded):
         assert guarded.ask_api(name, path="/no", **ann).status == 403
 
 
-def test_a_directory_on_the_way_does_not_tell_what_it_was_as_a_key(guarded):
+def test_ancestor_directory_does_not_reveal_its_history_as_a_key(guarded):
     change(guarded, SetAuthEnabled(False))
     guarded.put_now("/was", "secret")
     guarded.delete_now("/was")
@@ -92,7 +92,7 @@ def test_a_directory_on_the_way_does_not_tell_what_it_was_as_a_key(guarded):
     assert guarded.api("key", path="/was", **as_user("root"))["changes"] != []
 
 
-def test_changes_are_counted_where_all_of_them_may_be_read(guarded):
+def test_busiest_directories_include_only_fully_readable_ones(guarded):
     def busiest(user):
         told = guarded.api("events", **as_user(user))["busiest"]
         return {each["path"] for each in told}
@@ -101,7 +101,7 @@ def test_changes_are_counted_where_all_of_them_may_be_read(guarded):
     assert busiest("ann") == {"/web", "/web/b"}
 
 
-def test_what_is_outside_is_refused_with_what_may_be_read(guarded):
+def test_forbidden_path_error_lists_the_readable_patterns(guarded):
     for name, parameter in (("children", "of"), ("key", "path"), ("value", "path")):
         said = guarded.ask_api(name, **{parameter: "/beg"}, **as_user("ann"))
         assert said.status == 403
@@ -121,13 +121,13 @@ def test_a_guest_is_asked_to_sign_in(guarded):
     assert said["WWW-Authenticate"] is None
 
 
-def test_a_wrong_password(guarded):
+def test_wrong_password_returns_401(guarded):
     said = guarded.ask_api("me", headers=f"{basic('ann', 'wrong')}\r\n")
     assert said.status == 401
     assert json.loads(said.body)["code"] == "sign-in"
 
 
-def test_a_password_that_is_guessed_on_the_page_is_in_the_audit_log(tmp_path):
+def test_wrong_password_in_the_web_ui_is_audited(tmp_path):
     lines = AuditLines(tmp_path)
     page = Page(audit=Audit(lines.log))
     guard(page)
@@ -138,13 +138,13 @@ def test_a_password_that_is_guessed_on_the_page_is_in_the_audit_log(tmp_path):
     assert told == ["GET /ui/api/me", "ann", "", "refused"]
 
 
-def test_without_authentication_no_password_is_wrong(guarded):
+def test_password_is_ignored_when_authentication_is_disabled(guarded):
     change(guarded, SetAuthEnabled(False))
     who = guarded.api("me", headers=f"{basic('a-proxy-knows-me')}\r\n")
     assert (who["user"], who["root"], who["authentication"]) == ("", True, False)
 
 
-def test_the_page_is_told_who_looks(guarded):
+def test_me_endpoint_reports_the_user_and_permissions(guarded):
     ann = guarded.api("me", **as_user("ann"))
     assert (ann["user"], ann["by"], ann["root"]) == ("ann", "password", False)
     assert ann["authentication"] is True
@@ -155,14 +155,14 @@ def test_the_page_is_told_who_looks(guarded):
     assert (root["root"], root["read"], root["roots"]) == (True, ["/*"], ["v2", "v3"])
 
 
-def test_the_keys_of_v3_are_for_root(guarded):
+def test_only_v2_root_sees_v3_keys_while_v3_auth_is_disabled(guarded):
     assert guarded.api("key", root="v3", path="k", **as_user("root"))["value"] == "v"
     for name in ("children", "key", "value", "search"):
         said = guarded.ask_api(name, root="v3", for_="k", **as_user("ann"))
         assert said.status == 403
 
 
-def test_a_search_finds_what_may_be_read(guarded):
+def test_search_returns_only_readable_keys(guarded):
     said = guarded.ask_api("search", for_="e", **as_user("ann"))
     paths = [value["path"] for event, value in messages(said.body) if event == "hit"]
     assert sorted(paths) == [
@@ -175,7 +175,7 @@ def test_a_search_finds_what_may_be_read(guarded):
     ]
 
 
-def test_a_search_does_not_count_what_may_not_be_read(guarded):
+def test_search_count_excludes_unreadable_keys(guarded):
     said = guarded.ask_api("search", for_="x", below="/deep", **as_user("ann"))
     assert messages(said.body) == [("end", {"searched": 2, "found": 0, "more": False})]
     said = guarded.ask_api("search", for_="x", below="/no", **as_user("ann"))
@@ -184,7 +184,7 @@ def test_a_search_does_not_count_what_may_not_be_read(guarded):
 
 @pytest.fixture
 def users(page):
-    """Users of v3: bob reads some keys, cat all, and dan may do nothing."""
+    """Create v3 users: bob reads some keys, cat is root, and dan has no access."""
 
     def do(**request):
         body = Request(**request).SerializeToString()
@@ -215,7 +215,7 @@ def users(page):
     return page
 
 
-def test_a_user_of_v3_sees_the_keys_that_its_roles_may_read(users):
+def test_v3_user_sees_only_keys_that_its_roles_may_read(users):
     bob = as_user("bob") | {"root": "v3"}
     top = users.api("children", **bob)
     assert top["children"][1:] == [{"name": "b", "dir": True, "count": 2}]
@@ -241,7 +241,7 @@ def test_a_user_of_v3_sees_the_keys_that_its_roles_may_read(users):
     )
 
 
-def test_the_clients_behind_changes_are_for_those_who_may_do_everything(users):
+def test_only_root_sees_which_client_made_a_change(users):
     users.clients[2] = "ann from ::1"
 
     def told(**more):
@@ -255,7 +255,7 @@ def test_the_clients_behind_changes_are_for_those_who_may_do_everything(users):
     assert told() == "ann from ::1"
 
 
-def test_a_guests_open_page_ends_when_v3_turns_authentication_on(users):
+def test_guest_stream_closes_when_v3_authentication_is_enabled(users):
     def do(**request):
         root = Principal("root", users.v3.accounts.revision).entry_field()
         body = Request(**request).SerializeToString() + root
@@ -276,7 +276,7 @@ def test_a_guests_open_page_ends_when_v3_turns_authentication_on(users):
     assert guest.said == b"0\r\n\r\n"
 
 
-def test_a_page_says_that_there_are_keys_of_v3_and_why_it_does_not_show_them(users):
+def test_me_endpoint_explains_why_v3_keys_are_hidden(users):
     def told(**more):
         me = users.api("me", **more)
         return me["user"], me["roots"], me["writes"], me["hidden"].partition(": ")[2]
@@ -292,10 +292,10 @@ def test_a_page_says_that_there_are_keys_of_v3_and_why_it_does_not_show_them(use
     assert told(**as_user("cat")) == ("cat", ["v2", "v3"], True, "")
     assert users.ask_api("me", **as_user("bob:wrong")).status == 401
     assert users.ask_api("key", root="v3", path="a").status == 401
-    assert users.api("key", path="/v2")["value"] == "1"  # as /v2/keys answers anybody
+    assert users.api("key", path="/v2")["value"] == "1"  # v2 auth is disabled
 
 
-def test_one_sign_in_is_for_the_users_of_both_apis(users):
+def test_one_login_authenticates_against_both_v2_and_v3_users(users):
     change(users, PutUser("root", HASH))
     change(users, PutRole("reader", Permissions(("/v2",), None)))
     change(users, PutRole("guest", Permissions(("/one",), None)))
@@ -308,14 +308,14 @@ def test_one_sign_in_is_for_the_users_of_both_apis(users):
     assert users.ask_api("key", path="/v2", **as_user("bob")).status == 403
 
 
-def test_while_only_v2_has_users_the_page_says_who_sees_the_keys_of_v3(guarded):
+def test_hidden_v3_keys_notice_names_v2_root_if_only_v2_auth_is_enabled(guarded):
     hidden = guarded.api("me", **as_user("ann"))["hidden"]
     assert hidden.endswith(
         "only the v2 root user can see them until v3 authentication is enabled."
     )
 
 
-def test_rights_are_those_of_the_moment_at_which_a_majority_agreed(guarded):
+def test_quorum_read_checks_permissions_after_the_read_index(guarded):
     client = guarded.connect()
     client.send(
         "GET /ui/api/key?path=/web/a&quorum=1 HTTP/1.1\r\nHost: k\r\n"
@@ -328,14 +328,14 @@ def test_rights_are_those_of_the_moment_at_which_a_majority_agreed(guarded):
     assert said.status == 403
 
 
-def test_counters_of_etcd_are_left_alone(guarded):
+def test_web_ui_requests_do_not_change_v2_store_stats(guarded):
     before = guarded.v2.stats.values()
     guarded.api("children", **as_user("ann"))
     guarded.api("key", path="/one", **as_user("ann"))
     assert guarded.v2.stats.values() == before
 
 
-def test_the_names_in_a_directory_are_those_that_are_seen():
+def test_visible_names_agree_with_per_path_visibility():
     sight = ReadableTree(
         Permissions((*PATTERNS, "/web/b*", "/web/b", "/web*x", "/x/*/y"), None)
     )
@@ -352,7 +352,7 @@ paths = st.text("/a*", max_size=6)
 
 
 @given(st.lists(paths, max_size=4), paths)
-def test_a_path_is_read_if_its_get_is_answered(patterns, path):
+def test_ui_read_check_matches_v2_get_permissions(patterns, path):
     permissions = Permissions(tuple(patterns), None)
     asked = {path, f"{path}/"} if path != "/" else {"", "/", "//"}
     allowed = any(
@@ -361,20 +361,20 @@ def test_a_path_is_read_if_its_get_is_answered(patterns, path):
     assert ReadableTree(permissions).can_read(path) == allowed
 
 
-def test_rights_of_many_patterns_are_looked_up_quickly():
+def test_filtering_by_many_permission_patterns_is_fast():
     sight = ReadableTree(Permissions(tuple(f"/team/{n}/*" for n in range(300)), None))
     changes = [(1, 0, "set", f"/queue/{n}", None, None, 0, 0) for n in range(4096)]
     scope = Scope("v2", "/", sight)
     assert turn_ms(lambda: scope.filter_readable(changes)) < TURN_MAX_MS
 
 
-def test_a_certificate_signs_in(guarded):
+def test_client_certificate_authenticates_the_viewer(guarded):
     guarded.site._names_of = lambda _transport: ("nobody", "ann")
     told = guarded.api("me")
     assert (told["user"], told["by"]) == ("ann", "certificate")
 
 
-def test_rights_end_with_the_password_that_proved_them(guarded):
+def test_password_change_revokes_an_authenticated_viewer(guarded):
     seen = []
 
     def answer(query):

@@ -1,4 +1,4 @@
-"""Turns of the reactor while somebody looks at a directory of 100,000 names."""
+"""Tests that browsing 100,000 keys does not block the reactor for long."""
 
 import pytest
 from twisted.internet.task import Clock
@@ -20,7 +20,7 @@ from tests.frontend.ui.page import Page
 from tests.turns import longest_turn_ms
 
 NAMES = [f"key-{number * 7919 % 100_000:05}" for number in range(100_000)]
-# Five, and the noise of a busy machine; what breaks the rule takes many times it.
+# The 5 ms budget plus noise from a busy machine. Real regressions take far longer.
 TURN_MAX_MS = 15
 
 
@@ -63,21 +63,21 @@ def searched(found):
 
 
 @pytest.mark.parametrize("options", [{}, {"after": "key-5"}, {"match": "77"}])
-def test_a_page(v2, v3, options):
+def test_listing_a_large_directory_does_not_block_the_reactor(v2, v3, options):
     query = ListingQuery("/big", **options)
     assert longest(lambda: V2Tree(v2, int).children(query, WHOLE_TREE)) < TURN_MAX_MS
     query = ListingQuery("big/", **options)
     assert longest(lambda: V3Tree(v3).children(query)) < TURN_MAX_MS
 
 
-def test_a_page_of_what_may_be_read(v2):
+def test_listing_filtered_by_permissions_does_not_block_the_reactor(v2):
     sight = ReadableTree(Permissions(("/big/key-1*", "/big/key-20000"), None))
     query = ListingQuery("/big")
     assert longest(lambda: V2Tree(v2, int).children(query, sight)) < TURN_MAX_MS
 
 
 @pytest.mark.parametrize("wanted", ["nothing", "big"])
-def test_a_search(v2, v3, wanted):
+def test_searching_a_large_store_does_not_block_the_reactor(v2, v3, wanted):
     def in_v2():
         yield from searched(search_v2(v2, wanted, "/", WHOLE_TREE))
 
@@ -88,7 +88,7 @@ def test_a_search(v2, v3, wanted):
     assert longest(in_v3) < TURN_MAX_MS
 
 
-def test_the_changes_of_one_second():
+def test_folding_a_burst_of_changes_does_not_block_the_reactor():
     page = Page()
     for number in range(20_000):
         page.put_now(f"/{number % 300}/{number}/x", "v")

@@ -9,7 +9,7 @@ from tests.frontend.ui.page import messages
 
 
 def search(page, **params):
-    """Hits, and the last message."""
+    """Run a search, and return the matching paths and the ``end`` event."""
     said = page.ask_api("search", **params)
     assert said["Content-Type"] == "text/event-stream"
     told = messages(said.body)
@@ -26,7 +26,7 @@ def tree(page):
     return page
 
 
-def test_names_are_found_near_the_top_first(tree):
+def test_search_returns_shallow_matches_first(tree):
     paths, end = search(tree, for_="web")
     assert paths == ["/web/", "/api/web", "/web/a/b/WEB-1"]
     assert end == {"searched": 10, "found": 3, "more": False}
@@ -42,17 +42,17 @@ def test_names_are_found_near_the_top_first(tree):
         ("_web", []),
     ],
 )
-def test_what_is_before_a_slash_has_to_be_above(tree, wanted, found):
+def test_search_text_before_a_slash_must_match_the_parent_path(tree, wanted, found):
     assert search(tree, for_=wanted)[0] == found
 
 
-def test_below_a_path(tree):
+def test_search_can_be_restricted_to_a_subtree(tree):
     assert search(tree, for_="web", below="/web")[0] == ["/web/a/b/WEB-1"]
     assert search(tree, for_="web", below="/none")[0] == []
     assert search(tree, for_="web", below="/x/y")[0] == []
 
 
-def test_a_search_that_is_not_read_counts_as_the_tree_that_it_keeps(page):
+def test_unread_search_response_is_charged_for_its_frozen_tree(page):
     for number in range(3000):
         page.put_now(f"/{number}", "v")
     client = page.connect()
@@ -61,12 +61,12 @@ def test_a_search_that_is_not_read_counts_as_the_tree_that_it_keeps(page):
     assert client.protocol.held_bytes > FROZEN_BYTES
 
 
-def test_nothing_to_search_for(tree):
+def test_empty_search_text_is_rejected(tree):
     assert tree.ask_api("search").status == 400
     assert tree.ask_api("search", for_="/").status == 400
 
 
-def test_two_hundred_hits_at_most(page):
+def test_search_returns_at_most_200_results(page):
     for number in range(201):
         page.put_now(f"/d/{number}-x", "v")
     paths, end = search(page, for_="-x")
@@ -76,7 +76,7 @@ def test_two_hundred_hits_at_most(page):
     assert (len(paths), end["more"]) == (200, False)
 
 
-def test_progress_is_told(page):
+def test_long_search_reports_progress(page):
     for number in range(60_000):
         page.put_now(f"/d/{number}", "v")
     told = messages(page.ask_api("search", for_="none").body)
@@ -84,7 +84,7 @@ def test_progress_is_told(page):
     assert 50_000 <= progress["searched"] < 60_000
 
 
-def test_many_directories_are_searched_in_depth(page, monkeypatch):
+def test_depth_first_fallback_finds_every_match_once(page, monkeypatch):
     monkeypatch.setattr("kvd.frontend.ui.search._BREADTH_MAX", 3)
     for first in range(5):
         for second in range(5):
@@ -94,7 +94,7 @@ def test_many_directories_are_searched_in_depth(page, monkeypatch):
     assert end["searched"] == 5 + 25 + 25
 
 
-def test_keys_of_v3(page):
+def test_v3_search_matches_keys_and_directories(page):
     for key in ("/reg/pods/pod-1", "/reg/pods/pod-2", "/reg/x", "podium", "POD/"):
         page.put_v3(key, "v")
     paths, end = search(page, root="v3", for_="pod")
@@ -110,7 +110,7 @@ def test_keys_of_v3(page):
     assert search(page, root="v3", for_="reg/x")[0] == ["/reg/x"]
 
 
-def test_a_search_ends_with_its_client(page):
+def test_search_stops_when_the_client_disconnects(page):
     for number in range(20_000):
         page.put_now(f"/d/{number}", "v")
     client = page.connect()

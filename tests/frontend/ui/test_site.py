@@ -1,4 +1,4 @@
-"""Routes, headers and files of the web page."""
+"""Tests for the web UI's routes, headers and static files."""
 
 import gzip
 import json
@@ -30,18 +30,18 @@ def with_endpoint(page, answer):
     return page
 
 
-def test_a_browser_is_sent_to_the_page(page):
+def test_browser_is_redirected_to_the_web_ui(page):
     answer = page.get("/", BROWSER)
     assert (answer.status, answer["Location"]) == (302, "ui/")
     assert page.get("/ui").status == 302
 
 
-def test_other_clients_get_etcd_s_answer_at_the_root(page):
+def test_non_browser_clients_get_404_at_the_root(page):
     assert page.get("/").status == 404
     assert page.get("/", "Accept: */*\r\n").status == 404
 
 
-def test_without_the_page_there_is_nothing():
+def test_disabled_web_ui_returns_404():
     page = Page()
     page.ui = None
     assert page.get("/ui/").status == 404
@@ -49,7 +49,7 @@ def test_without_the_page_there_is_nothing():
 
 
 @pytest.mark.parametrize("target", ["/ui/", "/ui/index.html", "/ui/api/me"])
-def test_everything_has_the_policy_and_no_cors(page, target):
+def test_ui_responses_have_security_headers_and_no_cors(page, target):
     answer = page.get(target, "Origin: http://elsewhere\r\n")
     assert answer.status == 200
     assert answer["Content-Security-Policy"] == POLICY
@@ -60,7 +60,7 @@ def test_everything_has_the_policy_and_no_cors(page, target):
     assert not [name for name, _ in answer.headers if name.startswith("Access-")]
 
 
-def test_files_are_compressed_and_read_once(page):
+def test_static_files_support_gzip_and_etags(page):
     plain = page.get("/ui/")
     packed = page.get("/ui/", "Accept-Encoding: gzip, br\r\n")
     assert plain["Content-Type"] == "text/html; charset=utf-8"
@@ -72,30 +72,30 @@ def test_files_are_compressed_and_read_once(page):
 
 
 @pytest.mark.parametrize("name", ["none.js", "../site.py", "vendor", "api/none"])
-def test_there_is_nothing_else(page, name):
+def test_unknown_ui_paths_are_not_served(page, name):
     assert page.get(f"/ui/{name}").status in {301, 404}
 
 
-def test_nothing_but_reading(page):
+def test_post_to_the_web_ui_returns_405(page):
     for target in ("/ui/", "/ui/api/me"):
         answer = page.request("POST", target, form="a=b")
         assert (answer.status, answer["Allow"]) == (405, "GET")
 
 
-def test_lone_bytes_of_a_query_come_back_as_lone_surrogates(page):
+def test_invalid_utf8_in_a_query_is_returned_as_lone_surrogates(page):
     with_endpoint(page, lambda query: query.params["path"])
     answer = page.get("/ui/api/events?path=/%ff%C3%A9")
     assert answer.body == b'"/\\udcff\\u00e9"'
 
 
-def test_a_query_that_cannot_be_read_is_refused(page):
+def test_invalid_query_string_returns_400(page):
     for query in ("path=%zz", "root=v4"):
         answer = page.get(f"/ui/api/me?{query}")
         assert answer.status == 400
         assert json.loads(answer.body)["code"] == "bad-request"
 
 
-def test_numbers_of_a_query(page):
+def test_numeric_query_parameters_are_validated_and_capped(page):
     with_endpoint(page, lambda query: query.number("n", 7, maximum=200))
     assert page.api("events") == 7
     assert page.api("events", n=12) == 12
@@ -104,7 +104,7 @@ def test_numbers_of_a_query(page):
         assert page.ask_api("events", n=text).status == 400
 
 
-def test_errors_are_told_with_their_details(page):
+def test_query_error_response_includes_its_details(page):
     def answer(_query):
         raise QueryError(404, "not-found", "It does not exist.", nearest="/a")
 
@@ -117,7 +117,7 @@ def test_errors_are_told_with_their_details(page):
     }
 
 
-def test_later_answers_and_errors(page):
+def test_deferred_results_and_errors_are_rendered_as_json(page):
     waiting = Deferred()
     client = with_endpoint(page, lambda _: waiting).connect()
     client.send("GET /ui/api/events HTTP/1.1\r\nHost: kvd\r\n\r\n")
@@ -130,7 +130,7 @@ def test_later_answers_and_errors(page):
     assert json.loads(said.body) == {"code": "unavailable", "error": "no leader"}
 
 
-def test_requests_that_come_together_are_answered_in_several_turns(page):
+def test_pipelined_requests_are_spread_over_reactor_iterations(page):
     client = page.connect()
     client.send("GET /ui/api/me HTTP/1.1\r\nHost: kvd\r\n\r\n" * 20)
     first = page.read(client.said)
@@ -140,8 +140,8 @@ def test_requests_that_come_together_are_answered_in_several_turns(page):
 
 
 @pytest.mark.parametrize("query", ["path=/big", f"path=/{'a' * 500_000}"])
-def test_a_long_answer_that_is_not_taken_counts_with_its_size(page, query):
-    """So that there are not thousands of them in memory at a time."""
+def test_unread_large_response_is_charged_to_its_client(page, query):
+    """This keeps thousands of large responses from piling up in memory."""
     page.put("/big", "x" * 500_000)
     client = page.connect()
     client.wire.room = 0
@@ -155,7 +155,7 @@ def test_a_long_answer_that_is_not_taken_counts_with_its_size(page, query):
     assert json.loads(said.body)
 
 
-def test_files_of_the_store_are_saved_and_never_shown(page):
+def test_values_are_served_as_sandboxed_attachments(page):
     with_endpoint(page, lambda _: Attachment('a"\r\n\udcff', b"<script>"))
     answer = page.ask_api("events")
     assert answer.body == b"<script>"
@@ -165,7 +165,7 @@ def test_files_of_the_store_are_saved_and_never_shown(page):
 
 
 class Quiet:
-    """A stream that says one thing, and notes what it is told."""
+    """A fake stream that sends one event and records the calls that it receives."""
 
     is_idle = True
     held_bytes = 5
@@ -186,7 +186,7 @@ class Quiet:
         self.outlet.end(b":\n\n")
 
 
-def test_events(page):
+def test_event_stream_has_server_sent_event_format_and_headers(page):
     answer = with_endpoint(page, lambda _: EventStream(Quiet)).ask_api("events")
     assert answer.body == b'id: 7\nevent: figures\ndata: {"text":"a\\nb"}\n\n'
     assert answer["Content-Type"] == "text/event-stream"
@@ -195,7 +195,7 @@ def test_events(page):
     assert answer["Access-Control-Allow-Origin"] is None
 
 
-def test_a_bug_is_logged_and_answered(page, logged_failures):
+def test_unexpected_exception_is_logged_and_returns_500(page, logged_failures):
     with_endpoint(page, lambda _: 1 / 0)
     said = page.ask_api("events")
     assert said.status == 500
@@ -203,7 +203,7 @@ def test_a_bug_is_logged_and_answered(page, logged_failures):
     assert logged_failures.pop().check(ZeroDivisionError)
 
 
-def test_the_page_is_told_of_a_proxy_before_the_member(page):
+def test_me_endpoint_reports_the_address_of_a_reverse_proxy(page):
     assert page.api("me")["through"] is None
     client = page.connect("192.0.2.7")
     client.send(
@@ -213,7 +213,7 @@ def test_the_page_is_told_of_a_proxy_before_the_member(page):
     assert json.loads(said.body)["through"] == "192.0.2.7"
 
 
-def test_without_a_leader_the_page_tells_of_the_cluster_and_of_no_keys():
+def test_ui_serves_cluster_status_but_no_keys_before_a_leader_is_elected():
     page = Page(is_open=False)
     page.site.early = EARLY_REQUEST_PREFIXES
     assert page.get("/ui/").status == 200

@@ -1,4 +1,4 @@
-"""Endpoint ``stream``: pages that are kept current."""
+"""Tests for the web UI's ``stream`` endpoint, which sends live updates."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class FakeOverview:
 
 
 class Tab:
-    """A page in a browser, which reads its stream."""
+    """A fake browser tab that reads a live update stream."""
 
     def __init__(self, page, query, user=""):
         self.page = page
@@ -46,7 +46,7 @@ class Tab:
         self.began = False
 
     def read(self):
-        """Messages since the last look: type, value and id."""
+        """Return the (type, value, ID) of each event received since the last call."""
         said = self.client.said
         self.bytes += len(said)
         if not self.began and said:
@@ -72,7 +72,7 @@ class Tab:
 
 @pytest.fixture
 def live(page):
-    """The page of a member whose memory has begun."""
+    """A web UI whose change history is running, with a fake cluster status."""
     page.overview = FakeOverview()
     page.streams = LiveUpdateStreams(
         page.site.member, page.site.slices, page.changes, page.overview
@@ -89,7 +89,7 @@ def lines(value):
     ]
 
 
-def test_figures_come_at_once_and_each_second(live):
+def test_stream_sends_metrics_immediately_and_every_second(live):
     tab = Tab(live, "")
     assert tab.read() == [("figures", {"members": 3, "rate": 0}, None)]
     live.put_now("/a", "x")
@@ -98,13 +98,13 @@ def test_figures_come_at_once_and_each_second(live):
     assert tab.read() == [("figures", {"members": 3, "rate": 2}, None)]
 
 
-def test_a_member_tells_how_its_cluster_is(page):
+def test_stream_metrics_include_the_cluster_status(page):
     ((kind, value, _),) = Tab(page, "").read()
     assert kind == "figures"
     assert {"time", "index", "revision", "members", "verdict", "rate"} <= set(value)
 
 
-def test_notices_are_told_once(live):
+def test_stream_sends_each_cluster_event_once(live):
     live.overview.notices = [{"time": NOW_MS - 1, "text": "long ago"}]
     tab = Tab(live, "")
     tab.read()
@@ -116,7 +116,7 @@ def test_notices_are_told_once(live):
     ]
 
 
-def test_changes_below_a_path_within_a_tenth_of_a_second(live):
+def test_stream_delivers_changes_below_its_path_within_100_ms(live):
     tab, other, v3 = Tab(live, "below=/a"), Tab(live, "below=/b"), None
     v3 = Tab(live, "below=a/&root=v3")
     for each in (tab, other, v3):
@@ -136,7 +136,7 @@ def test_changes_below_a_path_within_a_tenth_of_a_second(live):
     assert [each["new"] for each in v3.changes()[0]["changes"]] == ["z"]
 
 
-def test_a_thousand_changes_a_second_are_a_few_messages(live):
+def test_high_change_rate_is_folded_into_few_messages(live):
     tab = Tab(live, "below=/")
     tab.read()
     tab.bytes = count = 0
@@ -151,7 +151,7 @@ def test_a_thousand_changes_a_second_are_a_few_messages(live):
     count = sum(message["count"] for message in messages)
     assert (len(messages), count) == (50, 5005)
     assert tab.bytes < BYTES_PER_SECOND
-    # A fold takes the place of the one that began where it does.
+    # A summary replaces the earlier one that has the same first index.
     last = {
         (line["path"], line.get("from", line.get("index"))): line
         for message in messages
@@ -163,7 +163,7 @@ def test_a_thousand_changes_a_second_are_a_few_messages(live):
     assert len(last) - len(folds) == 5
 
 
-def test_changes_all_over_the_tree_become_one_line_that_grows(live):
+def test_scattered_changes_fold_into_one_growing_summary(live):
     tab = Tab(live, "below=/")
     tab.read()
     for tick in range(3):
@@ -175,7 +175,7 @@ def test_changes_all_over_the_tree_become_one_line_that_grows(live):
     assert sum(fold["count"] for fold in folds[-1:]) >= 140
 
 
-def test_long_values_and_names_do_not_make_more_bytes(live):
+def test_long_names_and_values_stay_within_the_bandwidth_limit(live):
     tab = Tab(live, "below=/")
     tab.read()
     tab.bytes = 0
@@ -194,7 +194,7 @@ def open_page(page, address=""):
     return client, client.said.split()[1]
 
 
-def test_there_are_as_many_pages_as_there_is_room_for():
+def test_streams_beyond_the_limit_are_rejected_with_429():
     page = Page(ui_streams_max=2)
     client, _ = open_page(page)
     assert open_page(page)[1] == b"200"
@@ -203,7 +203,7 @@ def test_there_are_as_many_pages_as_there_is_room_for():
     assert open_page(page)[1] == b"200"
 
 
-def test_one_address_does_not_keep_others_out():
+def test_one_address_cannot_occupy_all_stream_slots():
     page = Page(ui_streams_max=3)
     greedy = [open_page(page, "10.0.0.1")[0] for _ in range(3)]
     assert open_page(page, "10.0.0.1")[1] == b"429"
@@ -214,7 +214,7 @@ def test_one_address_does_not_keep_others_out():
     assert open_page(page, "10.0.0.4")[1] == b"429"
 
 
-def test_pages_that_look_elsewhere_cost_nearly_nothing():
+def test_streams_on_unchanged_paths_cost_little_cpu():
     page = Page(ui_streams_max=1000)
     for number in range(1000):
         Tab(page, f"below=/elsewhere/{number}")
@@ -229,7 +229,7 @@ def test_pages_that_look_elsewhere_cost_nearly_nothing():
     assert turn_ms(tick) < TURN_MAX_MS
 
 
-def test_changes_are_folded_once_for_all_who_look_there(live):
+def test_streams_with_the_same_scope_share_one_message(live):
     tabs = [Tab(live, "below=/a") for _ in range(5)]
     ((_, pages),) = live.streams._groups.values()
     assert len(pages) == 5
@@ -239,7 +239,7 @@ def test_changes_are_folded_once_for_all_who_look_there(live):
     assert len(said) == 1
 
 
-def test_a_slow_reader_is_told_what_it_has_missed(live):
+def test_slow_reader_receives_the_number_of_missed_changes(live):
     tab = Tab(live, "below=/")
     tab.read()
     tab.client.wire.room = 10
@@ -253,7 +253,7 @@ def test_a_slow_reader_is_told_what_it_has_missed(live):
     assert value == {"index": 5, "changes": [], "count": 0, "missed": 4}
 
 
-def test_each_change_of_an_open_key(live):
+def test_key_stream_reports_updates_and_deletion_of_a_parent(live):
     tab = Tab(live, "key=/a/b")
     tab.read()
     live.put_now("/a/b", "1")
@@ -270,7 +270,7 @@ def test_each_change_of_an_open_key(live):
     assert (value["path"], value["kind"]) == ("/a", "deleted")
 
 
-def test_an_open_key_is_told_when_it_lives_longer(live):
+def test_key_stream_reports_ttl_refreshes(live):
     tab, v3, other = (
         Tab(live, "key=/a"),
         Tab(live, "key=a&root=v3"),
@@ -289,7 +289,7 @@ def test_an_open_key_is_told_when_it_lives_longer(live):
     assert (value["refresh"], value["ttl"]) == (True, 9)
 
 
-def test_a_page_may_leave_before_it_has_caught_up(live):
+def test_disconnect_during_catch_up_leaves_no_subscription(live):
     for number in range(5000):
         live.put_now(f"/a/{number}", "x")
     client = live.connect()
@@ -299,7 +299,7 @@ def test_a_page_may_leave_before_it_has_caught_up(live):
     assert not live.streams._groups
 
 
-def test_a_page_that_comes_back_goes_on_behind_its_last_index(live):
+def test_reconnecting_stream_resumes_after_its_last_index(live):
     for number in range(30):
         live.put_now(f"/a/{number}", "x")
         live.clock.advance(0.5)
@@ -313,7 +313,7 @@ def test_a_page_that_comes_back_goes_on_behind_its_last_index(live):
     assert Tab(live, "below=/a&after=31").changes() == []
 
 
-def test_a_page_that_was_away_for_long_hears_how_much_it_has_missed(live):
+def test_catch_up_is_limited_and_reports_the_missed_count(live):
     for number in range(300):
         live.put_now(f"/a/{number}", "x")
         live.clock.advance(1)
@@ -322,7 +322,7 @@ def test_a_page_that_was_away_for_long_hears_how_much_it_has_missed(live):
     assert value["missed"] == 99
 
 
-def test_a_page_that_was_away_hears_less_where_names_are_long(live):
+def test_long_names_reduce_the_number_of_catch_up_lines(live):
     for _ in range(50):
         live.put_now("/" + "\x01" * 60_000, "x")
         live.clock.advance(1)
@@ -331,7 +331,7 @@ def test_a_page_that_was_away_hears_less_where_names_are_long(live):
     assert value["missed"] == 44
 
 
-def test_a_stream_tells_what_a_get_would(live):
+def test_stream_enforces_read_permissions_and_closes_when_they_change(live):
     change(live, PutUser("root", HASH))
     change(live, PutRole("web", Permissions(("/web/*",), None)))
     change(live, PutUser("ann", HASH, roles=("web",)))
@@ -345,7 +345,7 @@ def test_a_stream_tells_what_a_get_would(live):
     live.clock.advance(0.1)
     assert [lines(value) for value in ann.changes()] == [["/web/a"]]
     assert [kind for kind, _, _ in root.read()] == ["changes", "key"]
-    # The right is taken away: the stream ends, and its page has to ask again.
+    # Revoking the permission closes the stream, so the tab must reconnect.
     change(live, PutRole("web", revoke=Permissions(("/web/*",), None)))
     live.put_now("/web/a", "y")
     live.clock.advance(0.1)
@@ -353,7 +353,7 @@ def test_a_stream_tells_what_a_get_would(live):
     assert not live.streams._tabs
 
 
-def test_nothing_is_told_or_asked_without_an_open_page(live):
+def test_closing_the_last_stream_stops_all_live_update_work(live):
     tab = Tab(live, "below=/&key=/a")
     tab.client.lose()
     assert not live.streams._groups
@@ -364,7 +364,7 @@ def test_nothing_is_told_or_asked_without_an_open_page(live):
     assert len(live.clock.getDelayedCalls()) == 1
 
 
-def test_a_bug_ends_the_streams_and_is_logged(live, logged_failures):
+def test_unexpected_exception_closes_all_streams_and_is_logged(live, logged_failures):
     tab = Tab(live, "below=/")
     tab.read()
     live.overview.events_after = None

@@ -1,4 +1,4 @@
-"""Lanes of members: leading, following, silent, unknown."""
+"""Tests for merging member histories into timelines."""
 
 from kvd.frontend.ui.timelines import (
     TimelineSpan,
@@ -11,7 +11,7 @@ from tests.frontend.ui.reports import HEARD, LEADS, MISSED, NOW, ago, report
 
 
 def shown(members, reports):
-    """The lanes, as state and seconds ago."""
+    """Return each timeline as (state, start, end), with times in seconds ago."""
     found = build_timelines(members, reports, merge_leaderships(reports.values()))
     return {
         member_id: [
@@ -22,7 +22,7 @@ def shown(members, reports):
     }
 
 
-def test_others_remember_who_led_while_a_member_was_down():
+def test_restarted_member_gets_its_earlier_timeline_from_peers():
     reports = {
         1: report((LEADS, 1, 7, 60, None), began=60),
         2: report(
@@ -35,7 +35,7 @@ def test_others_remember_who_led_while_a_member_was_down():
     }
 
 
-def test_a_term_ends_when_the_next_has_a_leader():
+def test_leadership_ends_when_the_next_term_has_a_leader():
     slow = report((LEADS, 1, 6, 100, 40), (LEADS, 2, 7, 40, None))
     quick = report((LEADS, 1, 6, 100, 52), (LEADS, 2, 7, 50, None))
     first, second = merge_leaderships([slow, quick])
@@ -43,7 +43,7 @@ def test_a_term_ends_when_the_next_has_a_leader():
     assert (second.member_id, second.begin, second.end) == (2, ago(50), NOW)
 
 
-def test_a_member_is_silent_while_nobody_hears_it():
+def test_member_is_unreachable_only_while_no_peer_is_connected_to_it():
     reports = {
         1: report(
             (HEARD, 3, 0, 3600, 50), (MISSED, 3, 0, 50, 20), (HEARD, 3, 0, 20, None)
@@ -54,18 +54,18 @@ def test_a_member_is_silent_while_nobody_hears_it():
     assert lane == [("follows", 3600, 45), ("silent", 45, 20), ("follows", 20, 0)]
 
 
-def test_a_member_that_has_just_started_has_missed_nobody():
+def test_peers_are_not_marked_unreachable_right_after_startup():
     starting = report((MISSED, 2, 0, 3600, 3599), (HEARD, 2, 0, 3599, None))
     assert shown({2: False}, {1: starting})[2] == [("follows", 3599, 0)]
 
 
-def test_a_member_of_an_older_release_is_unknown_but_where_it_leads():
+def test_member_of_an_older_release_is_unknown_unless_it_is_leader():
     seen = report((HEARD, 2, 0, 3600, None), (LEADS, 2, 7, 600, 60))
     lane = shown({2: True}, {1: seen})[2]
     assert lane == [("unknown", 3600, 600), ("leads", 600, 60), ("unknown", 60, 0)]
 
 
-def test_a_window_cuts_lanes():
+def test_timeline_is_clipped_to_a_time_range():
     lane = [
         TimelineSpan(10, 20, TimelineState.FOLLOWS),
         TimelineSpan(20, 30, TimelineState.SILENT),

@@ -24,7 +24,7 @@ def names(listing):
     return [child["name"] for child in listing["children"]]
 
 
-def test_children_are_sorted_with_kind_size_and_beginning(tree):
+def test_listing_is_sorted_and_has_type_size_and_value_preview(tree):
     assert tree.api("children", of="/a") == {
         "path": "/a",
         "count": 3,
@@ -38,7 +38,7 @@ def test_children_are_sorted_with_kind_size_and_beginning(tree):
     }
 
 
-def test_the_top_is_the_default(tree):
+def test_listing_defaults_to_the_root_directory(tree):
     assert names(tree.api("children")) == ["a", "b"]
     assert names(tree.api("children", of="/")) == ["a", "b"]
 
@@ -50,7 +50,7 @@ def test_hidden_names_are_not_listed_but_can_be_opened(tree):
     assert tree.api("key", path="/a/_hidden")["value"] == "h"
 
 
-def test_pages(page):
+def test_listing_is_paginated_by_after_and_limit(page):
     for number in range(25):
         page.put(f"/d/{number:02}", "v")
     first = page.api("children", of="/d", limit=10)
@@ -60,7 +60,7 @@ def test_pages(page):
     assert (last["more"], last["count"]) == (False, 25)
 
 
-def test_names_with_a_part_whatever_its_case(page):
+def test_v2_listing_filter_is_case_insensitive(page):
     for name in ("Alpha", "beta", "gamma-BET", "_beta"):
         page.put(f"/d/{name}", "v")
     found = page.api("children", of="/d", match="Bet")
@@ -69,14 +69,14 @@ def test_names_with_a_part_whatever_its_case(page):
 
 
 @pytest.mark.parametrize("options", [{}, {"after": "key-02999"}, {"match": "99"}])
-def test_a_large_directory_is_that_of_one_moment(page, options):
+def test_large_listing_is_consistent_despite_concurrent_writes(page, options):
     everything = [f"key-{number:05}" for number in range(6000)]
     for name in everything:
         page.put_now(f"/d/{name}", "v")
     query = "&".join(f"{name}={value}" for name, value in options.items())
     client = page.connect()
     client.send(f"GET /ui/api/children?of=/d&{query} HTTP/1.1\r\nHost: k\r\n\r\n")
-    assert client.said == b""  # it takes several turns
+    assert client.said == b""  # still running
     page.put_now("/d/key-0", "new")
     page.delete_now("/d/key-00000")
     page.settle()
@@ -89,12 +89,12 @@ def test_a_large_directory_is_that_of_one_moment(page, options):
     assert listing["more"] == (len(behind) > 200)
 
 
-def test_a_name_that_goes_while_others_are_looked_at_is_listed(page):
+def test_key_deleted_during_a_listing_is_still_listed(page):
     for number in range(1500):
         page.put_now(f"/d/{number:04}-x", "v")
     client = page.connect()
     client.send("GET /ui/api/children?of=/d&match=x HTTP/1.1\r\nHost: k\r\n\r\n")
-    assert client.said == b""  # it takes several turns
+    assert client.said == b""  # still running
     page.delete_now("/d/0000-x")
     page.settle()
     (said,) = page.read(client.said)
@@ -102,7 +102,7 @@ def test_a_name_that_goes_while_others_are_looked_at_is_listed(page):
 
 
 @pytest.mark.parametrize("limit", ["201", "1000000"])
-def test_a_page_has_two_hundred_names_at_most(page, limit):
+def test_listing_page_has_at_most_200_names(page, limit):
     for number in range(300):
         page.put_now(f"/d/{number}", "v")
     assert len(page.api("children", of="/d", limit=limit)["children"]) == 200
@@ -112,7 +112,7 @@ def test_a_page_has_two_hundred_names_at_most(page, limit):
     ("path", "nearest"),
     [("/a/none", "/a"), ("/a/none/deeper", "/a"), ("/none", "/"), ("/b/below", "/")],
 )
-def test_what_is_not_there_has_a_nearest_directory(tree, path, nearest):
+def test_missing_v2_path_reports_the_nearest_existing_directory(tree, path, nearest):
     for name, parameter in (("children", "of"), ("key", "path"), ("value", "path")):
         said = tree.ask_api(name, **{parameter: path})
         assert said.status == 404
@@ -120,13 +120,13 @@ def test_what_is_not_there_has_a_nearest_directory(tree, path, nearest):
         assert (told["code"], told["nearest"]) == ("not-found", nearest)
 
 
-def test_a_key_has_no_children(tree):
+def test_listing_a_key_fails_with_not_a_directory(tree):
     said = tree.ask_api("children", of="/b")
     assert said.status == 400
     assert json.loads(said.body)["code"] == "not-a-directory"
 
 
-def test_a_key(tree):
+def test_key_endpoint_describes_a_v2_key(tree):
     told = tree.api("key", path="/a/two")
     assert [change["index"] for change in told.pop("changes")] == [2]
     assert told == {
@@ -145,13 +145,13 @@ def test_a_key(tree):
     }
 
 
-def test_a_directory(tree):
+def test_key_endpoint_describes_a_v2_directory(tree):
     told = tree.api("key", path="/a/")
     assert (told["path"], told["dir"], told["count"]) == ("/a", True, 4)
     assert "value" not in told
 
 
-def test_a_majority_is_asked_if_it_is_wished(tree):
+def test_quorum_parameter_makes_the_key_read_linearizable(tree):
     client = tree.connect()
     client.send("GET /ui/api/key?path=/b&quorum=true HTTP/1.1\r\nHost: k\r\n\r\n")
     assert client.said == b""
@@ -160,7 +160,7 @@ def test_a_majority_is_asked_if_it_is_wished(tree):
     assert json.loads(said.body)["asked_majority"] is True
 
 
-def test_a_value_is_saved_whole(tree):
+def test_value_endpoint_downloads_the_full_value(tree):
     value = bytes(range(256)) * 1000
     tree.put("/a/bytes", value)
     said = tree.ask_api("value", path="/a/bytes")
@@ -186,7 +186,7 @@ def test_a_value_is_saved_whole(tree):
     ],
     ids=["empty", "bytes", "latin-1", "controls", "text", "largest", "larger"],
 )
-def test_values_are_text_or_their_first_bytes(page, value, shown):
+def test_values_are_shown_as_text_or_as_a_hex_prefix(page, value, shown):
     page.put("/k", value)
     told = page.api("key", path="/k")
     assert shown.items() <= told.items()
@@ -197,7 +197,7 @@ def test_values_are_text_or_their_first_bytes(page, value, shown):
 
 
 @pytest.mark.parametrize("offset", range(4))
-def test_a_beginning_ends_between_two_characters(page, offset):
+def test_value_preview_is_cut_at_a_character_boundary(page, offset):
     text = "a" * offset + "\U0001f600" * 100
     page.put("/k", text)
     (row,) = page.api("children")["children"]
@@ -220,14 +220,14 @@ HOSTILE = [
 
 
 @pytest.mark.parametrize("name", HOSTILE, ids=ascii)
-def test_every_name_comes_back_as_it_is(page, name):
+def test_unusual_v2_key_names_round_trip(page, name):
     page.put(f"/d/{name}/k", "v")
     (row,) = page.api("children", of="/d")["children"]
     assert row == {"name": name, "dir": True, "count": 1}
     assert page.api("key", path=f"/d/{name}/k")["path"] == f"/d/{name}/k"
 
 
-def test_deep_paths(page):
+def test_deeply_nested_v2_keys_can_be_browsed(page):
     path = "/d" * 2000
     page.put(path, "v")
     assert page.api("key", path=path)["value"] == "v"
@@ -236,7 +236,7 @@ def test_deep_paths(page):
     ]
 
 
-def test_a_title_and_the_mode_are_told():
+def test_me_endpoint_reports_the_title_and_ui_mode():
     page = Page(ui_title="orders, <production>", ui="edit")
     told = page.api("me")
     assert (told["title"], told["ui"]) == ("orders, <production>", "edit")

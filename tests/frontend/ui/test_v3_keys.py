@@ -46,7 +46,7 @@ def ask(page, name, **params):
     return page.api(name, root="v3", **params)
 
 
-def test_what_keys_have_in_common_up_to_a_slash_is_a_directory(tree):
+def test_common_prefix_up_to_a_slash_is_listed_as_a_directory(tree):
     listing = ask(tree, "children")
     assert rows(listing) == ["/", "a", "a-b", "a/", "b/"]
     assert listing["count"] == 5
@@ -58,26 +58,26 @@ def test_what_keys_have_in_common_up_to_a_slash_is_a_directory(tree):
     assert rows(ask(tree, "children", of="/")) == ["registry/"]
 
 
-def test_a_page_goes_on_behind_a_key_or_a_directory(tree):
+def test_listing_resumes_after_a_key_or_a_directory(tree):
     assert rows(ask(tree, "children", after="a", limit=1)) == ["a-b"]
     assert rows(ask(tree, "children", after="a/")) == ["b/"]
     first = ask(tree, "children", limit=2)
     assert (rows(first), first["more"], first["count"]) == (["/", "a"], True, 5)
 
 
-def test_names_with_a_part_whatever_its_case(tree):
+def test_v3_listing_filter_is_case_insensitive(tree):
     found = ask(tree, "children", match="B")
     assert (rows(found), found["count"]) == (["a-b", "b/"], 2)
 
 
-def test_a_key_that_ends_with_a_slash(tree):
+def test_key_ending_in_a_slash_is_a_key_until_it_has_children(tree):
     assert ask(tree, "key", path="b/")["value"] == "value of b/"
     assert rows(ask(tree, "children", of="b/")) == [""]
     tree.put_v3("b/c", "1")
     assert ask(tree, "key", path="b/")["dir"] is True
 
 
-def test_a_key(tree):
+def test_key_endpoint_describes_a_v3_key(tree):
     tree.put_v3("a", "new")
     told = ask(tree, "key", path="a")
     assert [change["index"] for change in told.pop("changes")] == [10, 2]
@@ -104,8 +104,8 @@ def past(told):
     ]
 
 
-def test_the_past_of_a_key_reaches_back_to_the_compaction(page):
-    """Also where the page remembers nothing of it any more."""
+def test_key_history_reaches_back_to_the_last_compaction(page):
+    """This includes revisions that the UI's own history has evicted."""
     for value in ("1", "2", "3"):
         page.put_v3("a", value)
     page.changes.store_history("v3").queues.clear()
@@ -118,7 +118,7 @@ def test_the_past_of_a_key_reaches_back_to_the_compaction(page):
     assert past(told) == [*shown[:2], (3, 2, None, "2")]
 
 
-def test_a_deleted_key_has_a_past_from_which_it_can_be_put_back(page):
+def test_not_found_error_includes_the_history_of_a_deleted_key(page):
     page.put_v3("a", "1")
     deletion = Request(delete_range=DeleteRangeRequest(key=b"a")).SerializeToString()
     page.v3.apply(index=1, time_ns=NOW_NS, body=deletion)
@@ -131,7 +131,7 @@ def test_a_deleted_key_has_a_past_from_which_it_can_be_put_back(page):
     assert [change["action"] for change in told["changes"]] == ["delete", "set"]
 
 
-def test_a_key_with_a_lease(page):
+def test_leased_key_shows_its_lease_id_and_ttl(page):
     page.v3.apply(
         index=1,
         time_ns=1,
@@ -145,7 +145,7 @@ def test_a_key_with_a_lease(page):
     assert "ttl" not in ask(page, "key", path="k")
 
 
-def test_without_a_leader_the_time_of_a_lease_is_not_told(page):
+def test_lease_ttl_is_omitted_without_a_leader(page):
     grant = LeaseGrantRequest(TTL=60, ID=255)
     page.v3.apply(
         index=1, time_ns=1, body=Request(lease_grant=grant).SerializeToString()
@@ -161,7 +161,7 @@ def test_without_a_leader_the_time_of_a_lease_is_not_told(page):
     assert b'"lease":"ff"' in client.said
 
 
-def test_a_directory_has_the_number_of_all_keys_in_it(tree):
+def test_directory_count_includes_all_nested_keys(tree):
     assert ask(tree, "key", path="a/")["count"] == 3
     assert ask(tree, "key")["count"] == 8
 
@@ -170,7 +170,7 @@ def test_a_directory_has_the_number_of_all_keys_in_it(tree):
     ("path", "nearest"),
     [("a/none", "a/"), ("a/y/none/x/", "a/y/"), ("none", ""), ("/none/x", "/")],
 )
-def test_what_is_not_there_has_a_nearest_directory(tree, path, nearest):
+def test_missing_v3_path_reports_the_nearest_existing_directory(tree, path, nearest):
     said = tree.ask_api("key", root="v3", path=path)
     assert said.status == 404
     assert json.loads(said.body)["nearest"] == nearest
@@ -180,7 +180,7 @@ def test_what_is_not_there_has_a_nearest_directory(tree, path, nearest):
     st.lists(st.text("a/", max_size=8), max_size=3),
     st.text("a/", min_size=1, max_size=10),
 )
-def test_the_nearest_directory_is_the_longest_one_there(keys, path):
+def test_nearest_directory_is_the_longest_existing_prefix(keys, path):
     page = Page()
     for key in filter(None, keys):
         page.put_v3(key, "v")
@@ -191,11 +191,11 @@ def test_the_nearest_directory_is_the_longest_one_there(keys, path):
         assert json.loads(said.body)["nearest"] == max(there, key=len, default="")
 
 
-def test_a_directory_that_is_not_there(tree):
+def test_listing_a_missing_directory_returns_404(tree):
     assert tree.ask_api("children", root="v3", of="none/").status == 404
 
 
-def test_a_large_directory_in_several_turns(page):
+def test_large_v3_directory_is_listed_correctly_across_batches(page):
     for number in range(9000):
         page.put_v3(f"d/{number:05}", "v")
     page.put_v3("d/04000/below", "v")
@@ -205,7 +205,7 @@ def test_a_large_directory_in_several_turns(page):
     assert listing["more"]
 
 
-def test_a_value_is_saved(page):
+def test_value_endpoint_downloads_a_binary_v3_value(page):
     page.put_v3("x/\udcff", b"\0\xff")
     said = page.ask_api("value", root="v3", path="x/\udcff")
     assert said.body == b"\0\xff"
@@ -213,13 +213,13 @@ def test_a_value_is_saved(page):
     assert page.ask_api("value", root="v3", path="x").status == 404
 
 
-def test_every_key_comes_back_as_it_is(page):
+def test_unusual_v3_keys_round_trip(page):
     for key in ("\udcff/\udc80", "//", "\0", "<b>", "a//b"):
         page.put_v3(key, "v")
         assert ask(page, "key", path=key)["path"] == key
     assert rows(ask(page, "children", of="/")) == ["/"]
 
 
-def test_an_empty_store(page):
+def test_empty_v3_store_has_an_empty_listing(page):
     assert ask(page, "children")["children"] == []
     assert ask(page, "key")["count"] == 0

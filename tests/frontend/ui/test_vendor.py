@@ -1,4 +1,4 @@
-"""The libraries of the web page: unchanged since they were published."""
+"""Tests for the web UI's vendored libraries, size budget and self-containment."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ COMPRESSED_MAX = 60 << 10
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_a_vendored_file_is_what_was_published(name):
+def test_vendored_file_matches_its_published_checksum(name):
     body = (VENDOR / name).read_text()
     if "replaced" in FILES[name]:
         published, ours = FILES[name]["replaced"]
@@ -35,7 +35,7 @@ def test_nothing_else_is_vendored():
     assert {path.name for path in VENDOR.iterdir()} == {"versions.json", *FILES}
 
 
-def test_the_page_is_small():
+def test_web_ui_files_fit_the_compressed_size_budget():
     served = [
         path
         for path in PAGE.rglob("*")
@@ -46,7 +46,7 @@ def test_the_page_is_small():
     )
 
 
-def test_the_page_asks_no_other_host():
+def test_web_ui_files_reference_no_external_hosts():
     own = [path for path in PAGE.iterdir() if path.is_file()]
     addresses = ("http://", "https://", "//cdn")
     for path in own:
