@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import kvd
-from tests.turns import TURN_MAX_MS, turn_ms
+from tests.reactor_timing import TURN_MAX_MS, turn_ms
 
 ROOT = Path(kvd.__file__).parent
 # These packages never run inside a member's process.

@@ -22,7 +22,7 @@ from kvd.base import twisted_compat as compat
 from kvd.errors import ConfigError
 from kvd.net.http_client import connection_pool
 from kvd.net.tls.settings import TlsSettings
-from tests.net.tls.world import Certificates
+from tests.net.tls.helpers import Certificates
 
 ROOT = Path(__file__).parents[2]
 LIBRARIES = {"twisted", "OpenSSL", "klein", "treq"}

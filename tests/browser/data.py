@@ -9,7 +9,7 @@ from http.client import HTTPConnection
 from urllib.parse import quote, urlencode
 
 from kvd.testing.servers import FORM
-from tests.patience import until
+from tests.polling import until
 from tests.servers import HOST, Server
 
 ANSWER_SECONDS = 30

@@ -9,7 +9,7 @@ from kvd.client import TLS, Client
 from kvd.client.tls import ClientTlsPolicy
 from tests.certificates import make_certificates
 from tests.client.cluster import FakeCluster
-from tests.net.tls.world import ADDRESS, Certificates, Echo, Wire
+from tests.net.tls.helpers import ADDRESS, Certificates, Echo, Wire
 
 
 @pytest.fixture(scope="module")

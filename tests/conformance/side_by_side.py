@@ -38,7 +38,7 @@ from tests.conformance.wire import (
     ResponseTimeout,
     WireResponse,
 )
-from tests.patience import PATIENCE_SECONDS
+from tests.polling import PATIENCE_SECONDS
 
 QUIET_SECONDS = 0.15
 LISTEN_SECONDS = 0.01

@@ -12,7 +12,7 @@ import pytest
 from tests.conformance.conftest import SUBJECT
 from tests.conformance.normal_answers import mask_error_messages
 from tests.conformance.wire import Connection, ResponseTimeout
-from tests.patience import until
+from tests.polling import until
 from tests.servers import Make
 
 pytestmark = pytest.mark.oracle

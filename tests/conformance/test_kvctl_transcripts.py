@@ -12,7 +12,7 @@ from tests.conformance.fourfold import CliMatrix, CommandCase
 from tests.conformance.oddserver import misbehaving_server
 from tests.conformance.programs import PROGRAMS, require_etcdctl
 from tests.integration.secure import Folder, secured
-from tests.patience import PATIENCE_SECONDS
+from tests.polling import PATIENCE_SECONDS
 from tests.servers import Make, Server
 
 pytestmark = pytest.mark.oracle

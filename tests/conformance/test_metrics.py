@@ -15,7 +15,7 @@ from tests.conformance.conftest import STEADY, SUBJECT
 from tests.conformance.rows import names, row
 from tests.conformance.side_by_side import ComparedServer, ServerPair
 from tests.conformance.test_beside import COUNTED
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import HOST, Make, free_ports, kill_all, lone_member, start_all
 
 pytestmark = pytest.mark.oracle

@@ -12,7 +12,7 @@ import pytest
 from tests.conformance.conftest import STEADY, SUBJECT
 from tests.conformance.rows import JsonStep, Step
 from tests.conformance.side_by_side import ComparedServer
-from tests.patience import until
+from tests.polling import until
 from tests.servers import Make, Server
 
 pytestmark = pytest.mark.oracle

@@ -19,7 +19,7 @@ from kvd.cli.tap import Options
 from kvd.server.options.load import current_option_name
 from kvd.server.options.table import BY_NAME
 from kvd.server.options.unsupported_options import UNSUPPORTED_BY_NAME
-from tests.patience import PATIENCE_SECONDS
+from tests.polling import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.oracle
 

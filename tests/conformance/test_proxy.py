@@ -12,7 +12,7 @@ from tests.conformance.conftest import SUBJECT, check
 from tests.conformance.rows import RawStep, names, row
 from tests.conformance.side_by_side import ComparedServer, ServerPair
 from tests.conformance.wire import WireResponse
-from tests.patience import until
+from tests.polling import until
 from tests.servers import Make, Server, kill_all, lone_member, proxy_before, start_all
 
 pytestmark = pytest.mark.oracle

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from tests.conformance.calls import CallPair, CallSide
 from tests.conformance.test_metrics import scrape_metrics
-from tests.patience import until
+from tests.polling import until
 
 pytestmark = pytest.mark.oracle
 EXAMPLES = int(os.environ.get("KVD_CONFORMANCE_EXAMPLES", "30"))

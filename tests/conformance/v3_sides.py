@@ -16,7 +16,7 @@ import attrs
 import grpc
 
 from kvd.store.mvcc import messages as pb
-from tests.patience import PATIENCE_SECONDS
+from tests.polling import PATIENCE_SECONDS
 
 ANSWER_SECONDS: Final = 10.0
 QUIET_SECONDS: Final = 0.15

@@ -12,7 +12,7 @@ import subprocess
 from pathlib import Path
 
 from tests.integration.lan import HOSTS, Lan
-from tests.patience import until
+from tests.polling import until
 
 # The arguments are the root, the machine's directory and its name. systemd needs its
 # own cgroup and a minimal set of devices.

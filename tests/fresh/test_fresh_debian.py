@@ -19,13 +19,13 @@ from pathlib import Path
 
 import pytest
 
-from tests import patience
+from tests import polling
 from tests.fresh.machines import Machines
 from tests.integration.pages import ROOT, Commands, Line, steps
 from tests.integration.reader import PORTS, Reader
 from tests.integration.terminals import Running, Terminal
 from tests.integration.writers import Writer, fill, held
-from tests.patience import until
+from tests.polling import until
 from tests.servers import Make, Server, ServerLocation, missing_tools
 
 # The README's prerequisites, etcdctl for its examples, and systemd for the machines.
@@ -121,7 +121,7 @@ def root(request, tmp_path_factory) -> Iterator[Path]:
 
 @pytest.fixture
 def newcomer(root, tmp_path, monkeypatch):
-    monkeypatch.setattr(patience, "PATIENCE_SECONDS", INSTALL_SECONDS)
+    monkeypatch.setattr(polling, "PATIENCE_SECONDS", INSTALL_SECONDS)
     instance: list[FreshInstallReader] = []
 
     def make(user: str, machine: Sequence[str] = ()) -> FreshInstallReader:

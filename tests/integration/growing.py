@@ -12,7 +12,7 @@ from pathlib import Path
 
 import attrs
 
-from tests.patience import until
+from tests.polling import until
 from tests.servers import (
     HOST,
     Make,

@@ -9,7 +9,7 @@ from typing import TypeVar
 from twisted.internet import reactor, threads
 from twisted.internet.defer import Deferred
 
-from tests.patience import PATIENCE_SECONDS
+from tests.polling import PATIENCE_SECONDS
 
 T = TypeVar("T")
 _started = threading.Lock()

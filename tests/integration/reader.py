@@ -18,7 +18,7 @@ import pytest
 from tests.forked_member import ForkedMember
 from tests.integration.pages import ROOT, Commands, File, Line, Step, Told, steps
 from tests.integration.terminals import Running, Terminal, kill, trimmed
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import HOST, free_ports, missing_tools
 
 CLIENTS = ("2379", "12379", "22379", "32379", "42379")

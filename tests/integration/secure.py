@@ -11,7 +11,7 @@ from pathlib import Path
 
 from kvd.testing.servers import FORM
 from tests.certificates import make_certificates
-from tests.patience import PATIENCE_SECONDS
+from tests.polling import PATIENCE_SECONDS
 from tests.servers import HOST, Make, Server, cluster, free_ports
 
 

@@ -14,7 +14,7 @@ import attrs
 
 from tests.forked_member import ForkedMember
 from tests.integration.pages import Line
-from tests.patience import until
+from tests.polling import until
 
 
 @attrs.define

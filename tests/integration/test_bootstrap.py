@@ -17,7 +17,7 @@ import pytest
 from kvd.store.membership.members import member_id_of
 from tests.integration.conftest import require
 from tests.integration.nameserver import name_server
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import (
     HOST,
     Make,

@@ -8,7 +8,7 @@ from urllib.request import urlopen
 
 from tests.integration.reader import Chapter, Reader, needs_clients
 from tests.integration.terminals import Running
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import HOST
 
 

@@ -24,7 +24,7 @@ from tests.integration.contention.judges import (
 )
 from tests.integration.contention.roles import ATTEMPTS_MAX, MEETING, POISON, TTL
 from tests.integration.contention.storm import FAULTS, Storm
-from tests.patience import until
+from tests.polling import until
 from tests.servers import Make, cluster, kill_all, start_all
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,7 @@ import pytest
 
 from tests.integration.conftest import SUBJECT, run
 from tests.integration.test_lost_data import start_that_ends
-from tests.patience import until
+from tests.polling import until
 from tests.servers import Make
 
 pytestmark = pytest.mark.skipif(SUBJECT is not Make.KVD, reason="needs kvd's files")

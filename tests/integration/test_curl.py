@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from tests.integration.conftest import run
-from tests.patience import PATIENCE_SECONDS
+from tests.polling import PATIENCE_SECONDS
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ import pytest
 
 from tests.integration.conftest import SUBJECT, run
 from tests.integration.pages import ROOT
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import cluster, kill_all, start_all
 
 # The first holder stays inside until the test has seen every contender try the lock.

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from tests.integration.conftest import watchers
-from tests.patience import until
+from tests.polling import until
 
 
 @pytest.fixture

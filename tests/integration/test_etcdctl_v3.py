@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.integration.conftest import COMMAND_SECONDS
-from tests.patience import until
+from tests.polling import until
 
 pytestmark = pytest.mark.usefixtures("etcdctl_installed")
 

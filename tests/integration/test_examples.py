@@ -16,7 +16,7 @@ from http.client import HTTPConnection
 import pytest
 
 from tests.integration.pages import ROOT
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import HOST, Make, free_ports, kill_all, lone_member, start_all
 
 EXAMPLES = ROOT / "docs" / "examples"

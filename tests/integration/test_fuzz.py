@@ -16,7 +16,7 @@ import pytest
 
 from tests.integration.hostile import CLIENT, GET, PEER, SECURE, Attacker
 from tests.integration.secure import Busy, Client, Folder, secure_port, secured
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import HOST, kill_all, start_all
 
 pytestmark = pytest.mark.slow

@@ -21,7 +21,7 @@ from kvd.store.mvcc import messages as pb
 from tests.integration.conftest import require, run
 from tests.integration.secure import Folder, secure_port, secured
 from tests.net.http2.wire import headers
-from tests.patience import PATIENCE_SECONDS
+from tests.polling import PATIENCE_SECONDS
 from tests.servers import HOST, Make, free_ports, kill_all, missing_tools, start_all
 
 PUT = "/etcdserverpb.KV/Put"

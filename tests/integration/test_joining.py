@@ -11,7 +11,7 @@ import pytest
 
 from tests.integration.conftest import SUBJECT
 from tests.integration.test_lost_data import start_that_ends
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import HOST, Server, ServerLocation, free_ports, lone_member
 
 

@@ -14,7 +14,7 @@ import pytest
 from tests.conformance.oddserver import misbehaving_server
 from tests.conformance.programs import COMMAND_SECONDS, LONG_TIMEOUTS
 from tests.integration.conftest import require, watchers
-from tests.patience import until
+from tests.polling import until
 from tests.servers import Make, kill_all, lone_member, missing_tools, start_all
 
 PROGRAMS = {

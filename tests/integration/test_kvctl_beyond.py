@@ -18,7 +18,7 @@ import pytest
 
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.integration.secure import Folder, secure_port, secured
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import HOST, Make, cluster, kill_all, lone_member, start_all
 
 KVCTL = [sys.executable, "-m", "kvd.cli.kvctl"]

@@ -17,7 +17,7 @@ from tests.integration import nameserver
 from tests.integration.conftest import require
 from tests.integration.lan import ip
 from tests.integration.test_namespaces import namespaces_possible
-from tests.patience import until
+from tests.polling import until
 from tests.servers import Make, Server, kill_all, lone_member, missing_tools
 
 pytestmark = pytest.mark.netns

@@ -7,7 +7,7 @@ import pytest
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.integration.conftest import SUBJECT
 from tests.integration.growing import Growing, ask_v3, votes
-from tests.patience import until
+from tests.polling import until
 from tests.servers import start_all
 
 KEY = "a2V5"  # "key"

@@ -13,7 +13,7 @@ import pytest
 from kvd.testing.servers import FORM
 from tests.integration.conftest import require
 from tests.integration.pages import File, Line, steps
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import HOST, missing_tools
 
 PAGE = "docs/load-balancers.rst"

@@ -6,7 +6,7 @@ import signal
 import time
 
 from tests.integration.conftest import SUBJECT
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import Make, Server
 
 BOOTSTRAPPED = "has already been bootstrapped"

@@ -18,7 +18,7 @@ from tests.integration.growing import (
     votes,
     writing,
 )
-from tests.patience import until
+from tests.polling import until
 from tests.servers import HOST, Server, free_ports
 
 pytestmark = pytest.mark.slow

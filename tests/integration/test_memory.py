@@ -10,7 +10,7 @@ from http.client import HTTPConnection
 import pytest
 
 from kvd.testing.servers import FORM
-from tests.patience import until
+from tests.polling import until
 from tests.servers import HOST, Server, start_all
 
 MIB = 1 << 20

@@ -16,7 +16,7 @@ from kvd.cli.kvctl.move.migrator import SMALL_STORE_KEYS
 from tests.integration.conftest import run
 from tests.integration.secure import Folder
 from tests.integration.writers import Writer, fill, held, revisions
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import HOST, Make, cluster, free_ports, kill_all, start_all
 
 pytestmark = pytest.mark.slow

@@ -14,7 +14,7 @@ import pytest
 
 from tests.integration.conftest import require
 from tests.integration.lan import HOSTS, Lan
-from tests.patience import until
+from tests.polling import until
 from tests.servers import missing_tools
 
 # As in the guide, but for the data folder: it must not be in the host's root. And on a busy

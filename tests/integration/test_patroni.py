@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.patience import until
+from tests.polling import until
 
 SCRIPT = Path(__file__).parent / "patroni_nodes.py"
 

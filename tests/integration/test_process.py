@@ -19,7 +19,7 @@ import pytest
 from kvd import __version__
 from kvd.base.process.logs import is_compiled
 from tests.integration.conftest import require
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import Make, cluster, free_ports, kill_all, lone_member, start_all
 
 KVD = [sys.executable, "-c", "from kvd.cli.command import main; main()"]

@@ -12,7 +12,7 @@ import pytest
 from tests.certificates import make_certificates
 from tests.conformance.wire import Connection, ConnectionClosed
 from tests.integration.conftest import require, run, watchers
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import (
     Make,
     Server,

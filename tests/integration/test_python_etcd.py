@@ -7,7 +7,7 @@ import etcd
 import pytest
 
 from tests.integration.conftest import ends, watchers
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from kvd.cli.kvctl.streams import Streams
 from kvd.testing.servers import FORM
 from tests.integration.pages import steps
 from tests.integration.reader import Chapter, Reader, needs_clients
-from tests.patience import PATIENCE_SECONDS
+from tests.polling import PATIENCE_SECONDS
 from tests.servers import HOST
 
 FORCE = "force-new-cluster: "

@@ -15,7 +15,7 @@ from kvd.replica.transport.commands import Hello, Members
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PROTOCOL_VERSION
 from kvd.store.membership.cluster_info import decode_cluster_info
-from tests.patience import until
+from tests.polling import until
 from tests.servers import HOST, Server, kill_all, start_all
 
 LAST_TERM = (1 << 63) - 1

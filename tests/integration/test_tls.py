@@ -20,7 +20,7 @@ from tests.integration.secure import (
     secure_port,
     secured,
 )
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import (
     HOST,
     Make,

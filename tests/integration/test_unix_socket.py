@@ -13,7 +13,7 @@ import pytest
 
 from kvd.store.mvcc import messages as pb
 from kvd.testing import ServerFailed
-from tests.patience import PATIENCE_SECONDS
+from tests.polling import PATIENCE_SECONDS
 from tests.servers import Make, kill_all, lone_member, start_all
 
 

@@ -16,7 +16,7 @@ import grpc
 import pytest
 
 from kvd.store.mvcc import messages as pb
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import HOST
 
 pytestmark = pytest.mark.slow

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.integration.conftest import require, run
-from tests.patience import until
+from tests.polling import until
 
 pytestmark = pytest.mark.slow
 TTL = 8  # several starts of etcdctl on a busy machine

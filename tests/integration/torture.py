@@ -22,7 +22,7 @@ from urllib.parse import quote
 import attrs
 
 from kvd.testing.servers import FORM
-from tests.patience import PATIENCE_SECONDS
+from tests.polling import PATIENCE_SECONDS
 from tests.servers import HOST, Server
 
 ANSWER_SECONDS = 4.0

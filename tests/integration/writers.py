@@ -8,7 +8,7 @@ import time
 from base64 import b64decode, b64encode
 from itertools import count, cycle
 
-from tests.patience import PATIENCE_SECONDS, until
+from tests.polling import PATIENCE_SECONDS, until
 
 ALL = {"key": "AA==", "range_end": "AA=="}
 _OPERATIONS_MAX = 128

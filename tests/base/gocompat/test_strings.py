@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from kvd.base.gocompat import strings
 from kvd.net.http.chunked_body import TOO_LARGE, ChunkedBody
 from kvd.net.http.headers import HeaderBlockCache, RequestRejected
-from tests.turns import TURN_MAX_MS, turn_ms
+from tests.reactor_timing import TURN_MAX_MS, turn_ms
 
 MS = 10**6
 MIB = 2**20

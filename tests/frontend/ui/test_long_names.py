@@ -3,7 +3,7 @@
 import pytest
 
 from tests.frontend.ui.page import messages
-from tests.turns import TURN_MAX_MS, turn_ms
+from tests.reactor_timing import TURN_MAX_MS, turn_ms
 
 ANSWER_MAX = 5 << 20  # JSON takes up to six bytes per character
 LONG = "\x01" * 60_000

@@ -31,7 +31,7 @@ from tests.client_port import NOW_NS
 from tests.frontend.ui.page import Page, messages
 from tests.frontend.ui.test_site import with_endpoint
 from tests.frontend.v2.accounts import HASH, basic, change, guard
-from tests.turns import TURN_MAX_MS, turn_ms
+from tests.reactor_timing import TURN_MAX_MS, turn_ms
 
 PATTERNS = ("/web/*", "/one", "/deep/er/key", "/begin*", "/sl/")
 

@@ -17,7 +17,7 @@ from kvd.store.v2.machine import V2
 from kvd.store.v2.permissions import Permissions
 from kvd.store.v2.tree import Directory, make_file
 from tests.frontend.ui.page import Page
-from tests.turns import longest_turn_ms
+from tests.reactor_timing import longest_turn_ms
 
 NAMES = [f"key-{number * 7919 % 100_000:05}" for number in range(100_000)]
 # The 5 ms budget plus noise from a busy machine. Real regressions take far longer.

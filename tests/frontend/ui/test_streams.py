@@ -15,7 +15,7 @@ from kvd.store.v2.permissions import Permissions
 from tests.client_port import NOW_NS
 from tests.frontend.ui.page import Page
 from tests.frontend.v2.accounts import HASH, basic, change
-from tests.turns import TURN_MAX_MS, turn_ms
+from tests.reactor_timing import TURN_MAX_MS, turn_ms
 
 NOW_MS = NOW_NS // 10**6
 

@@ -29,8 +29,8 @@ from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.audit_lines import AuditLines
 from tests.client_port import Port
 from tests.frontend.grpc.calls import GrpcClient
+from tests.reactor_timing import TURN_MAX_LINES, lines_of
 from tests.service_context import service_context
-from tests.turns import TURN_MAX_LINES, lines_of
 
 SIZE = 256 << 10
 """Approximate size of each request in bytes, enough to reach every count limit."""

@@ -8,7 +8,7 @@ import pytest
 from kvd.frontend.v3.calls import BadBodyError
 from kvd.frontend.v3.json_body import LONG_BYTES, JsonBody, extract_long_strings
 from kvd.store.mvcc import messages as pb
-from tests.turns import lines_of
+from tests.reactor_timing import lines_of
 
 
 def read(text, kind=pb.RangeRequest):

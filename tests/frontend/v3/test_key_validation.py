@@ -17,7 +17,7 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import contains, interval
 from kvd.store.mvcc.rpc_errors import RequestRejected
-from tests.turns import TURN_MAX_LINES, lines_of
+from tests.reactor_timing import TURN_MAX_LINES, lines_of
 
 
 def refusal(check, request, **more):

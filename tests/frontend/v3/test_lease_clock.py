@@ -23,8 +23,8 @@ from kvd.frontend.v3.lease_deadlines import (
 from kvd.frontend.v3.lease_transfer import RETAIN_SECONDS
 from kvd.store.mvcc.messages import Request
 from tests.frontend.v3.lease_fakes import FakeMember
+from tests.reactor_timing import TURN_MAX_MS, longest_turn_ms
 from tests.service_context import service_context
-from tests.turns import TURN_MAX_MS, longest_turn_ms
 
 
 def counting(member=None, *, leads=True, checkpoints=False, **options):

@@ -11,7 +11,7 @@ from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
 from kvd.store.state_machine import IncrementalApply, run_to_completion
 from tests.frontend.v3.asked import Asked
-from tests.turns import lines_of
+from tests.reactor_timing import lines_of
 
 STEP_LINES_MAX = 100_000
 OLD_REVISION = 2

@@ -8,7 +8,7 @@ from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.accounts import PutRole, PutUser
 from kvd.store.v2.permissions import Permissions
 from tests.frontend.v2.accounts import HASH, change
-from tests.turns import TURN_MAX_MS, Turn, longest_turn_ms
+from tests.reactor_timing import TURN_MAX_MS, Turn, longest_turn_ms
 
 KIB = 1 << 10
 MIB = 1 << 20

@@ -14,7 +14,7 @@ from typing import Self
 import pytest
 
 from tests.frontend.v2.accounts import guard
-from tests.turns import TURN_MAX_MS, Turn, longest_turn_ms, turn_ms
+from tests.reactor_timing import TURN_MAX_MS, Turn, longest_turn_ms, turn_ms
 
 READ = 64 << 10  # the size of one transport read
 MIB = 1 << 20

@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.protocol import Factory, Protocol
 
 from kvd.net.tls.settings import TlsSettings
-from tests.net.tls.world import ADDRESS, Certificates, Plain, Wire
+from tests.net.tls.helpers import ADDRESS, Certificates, Plain, Wire
 
 
 class Browser(Protocol):

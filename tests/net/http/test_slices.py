@@ -20,7 +20,7 @@ from kvd.net.http.slices import (
 )
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
-from tests.turns import TURN_MAX_MS, Turn, longest_turn_ms
+from tests.reactor_timing import TURN_MAX_MS, Turn, longest_turn_ms
 
 VALUE_BYTES = (10 << 20) - 4096
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"

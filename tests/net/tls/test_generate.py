@@ -16,7 +16,7 @@ from kvd.net.certificate_names import certificate_hosts
 from kvd.net.tls.port import TlsPort
 from kvd.net.tls.settings import TlsSettings
 from tests.certificates import make_certificates
-from tests.net.tls.world import Meeting
+from tests.net.tls.helpers import Meeting
 
 
 def port(folder, name, **others):

@@ -13,7 +13,7 @@ from kvd.net.certificate_names import display_name, name_key
 from kvd.net.tls.contexts import _verifier
 from kvd.net.tls.rejections import SELF_SIGNED_ERROR
 from tests.net.tls.test_same_name_issuer import NOW
-from tests.turns import TURN_MAX_MS, turn_ms
+from tests.reactor_timing import TURN_MAX_MS, turn_ms
 
 NAMES = 3000  # OpenSSL accepts up to 100 KiB of certificates before verifying them
 

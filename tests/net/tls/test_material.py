@@ -15,7 +15,7 @@ from kvd.net.tls.certificates import CLIENT, revoke
 from kvd.net.tls.contexts import inbound_context, outbound_context
 from kvd.net.tls.material import FILE_BYTES_MAX, read_material
 from kvd.net.tls.settings import TlsSettings
-from tests.net.tls.world import NOW, Certificates
+from tests.net.tls.helpers import NOW, Certificates
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,7 @@ from twisted.logger import globalLogPublisher
 
 from kvd.net.tls.certificates import BOTH, CLIENT, SERVER, issue, make_ca, revoke
 from kvd.net.tls.settings import TlsSettings
-from tests.net.tls.world import NOW, Certificates, Meeting
+from tests.net.tls.helpers import NOW, Certificates, Meeting
 
 
 @pytest.fixture(scope="module")

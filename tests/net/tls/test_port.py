@@ -22,8 +22,8 @@ from kvd.net.tls.contexts import outbound_context
 from kvd.net.tls.material import read_material
 from kvd.net.tls.port import REJECTION_LOG_SECONDS, REJECTIONS_LOGGED_MAX
 from kvd.net.tls.settings import TlsSettings
-from tests.net.tls.world import ADDRESS, NOW, Certificates, Echo, Meeting, Plain, Wire
-from tests.turns import lines_of
+from tests.net.tls.helpers import ADDRESS, NOW, Certificates, Echo, Meeting, Plain, Wire
+from tests.reactor_timing import lines_of
 
 CA_ONLY = TlsSettings(trusted_ca_file="ca.pem")
 

@@ -11,7 +11,7 @@ from twisted.logger import globalLogPublisher
 from kvd.net.tls.certificates import revoke
 from kvd.net.tls.rotation import CertificateReloader
 from kvd.net.tls.settings import TlsSettings
-from tests.net.tls.world import NOW, Certificates
+from tests.net.tls.helpers import NOW, Certificates
 
 DAY = 86_400
 

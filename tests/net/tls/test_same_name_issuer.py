@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 
 from kvd.net.tls.certificates import CertificateWithKey, revoke
 from kvd.net.tls.same_name_issuer import is_signed_by_trusted_ca
-from tests.net.tls.world import NOW, Certificates, Meeting
+from tests.net.tls.helpers import NOW, Certificates, Meeting
 
 NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "home")])
 AUTHORITY = x509.BasicConstraints(ca=True, path_length=0)

@@ -7,7 +7,7 @@ from twisted.internet.protocol import Factory
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransportWithDisconnection
 
-from tests.net.tls.world import ADDRESS, Certificates, Echo, Meeting
+from tests.net.tls.helpers import ADDRESS, Certificates, Echo, Meeting
 
 
 class Transport(StringTransportWithDisconnection):

@@ -25,7 +25,7 @@ from kvd.net.tls.records import (
 )
 from kvd.net.tls.settings import TlsSettings
 from kvd.net.tls.transports import RECORDS_MAX, RecordBoundary
-from tests.net.tls.world import Certificates, Meeting
+from tests.net.tls.helpers import Certificates, Meeting
 
 
 @pytest.fixture(scope="module")

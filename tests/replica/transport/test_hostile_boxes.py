@@ -22,9 +22,9 @@ from kvd.replica.node.proposals import BATCH_BYTES_MAX
 from kvd.replica.transport.commands import PIECE_BYTES_MAX
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PROTOCOL_VERSION
+from tests.reactor_timing import TURN_MAX_MS, Turn, longest_turn_ms
 from tests.replica.transport.network import Stream, World
 from tests.replica.transport.test_hello import RawPeerClient
-from tests.turns import TURN_MAX_MS, Turn, longest_turn_ms
 
 READ = 64 << 10  # what a transport reads at one time
 ONE = struct.pack(">Q", 1)

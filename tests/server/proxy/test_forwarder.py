@@ -8,8 +8,8 @@ import pytest
 
 from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from tests.client_port import Client
+from tests.reactor_timing import TURN_MAX_MS, Turn, longest_turn_ms
 from tests.server.proxy.conftest import ONE, THREE, TWO
-from tests.turns import TURN_MAX_MS, Turn, longest_turn_ms
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 PUT = f"PUT /v2/keys/a\r\n{FORM}"

@@ -15,7 +15,7 @@ from kvd.frontend.v3.key_responses import delete_response
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
 from kvd.store.state_machine import run_to_completion
-from tests.turns import TURN_MAX_MS, longest_turn_ms
+from tests.reactor_timing import TURN_MAX_MS, longest_turn_ms
 
 from .conftest import Subject, finished
 

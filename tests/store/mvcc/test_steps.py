@@ -17,7 +17,7 @@ from kvd.store.mvcc import (
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.results import ReadView
-from tests.turns import TURN_MAX_MS, longest_turn_ms
+from tests.reactor_timing import TURN_MAX_MS, longest_turn_ms
 
 from .conftest import Subject, finished
 

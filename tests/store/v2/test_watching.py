@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.turns import lines_of
+from tests.reactor_timing import lines_of
 
 NOW = 1_700_000_000_000_000_000
 
