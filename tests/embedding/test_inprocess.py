@@ -33,7 +33,7 @@ from kvd.store.v2.accounts import PutUser
 from kvd.store.v2.auth_codec import SetAuthEnabled
 from tests.client.cluster import is_pending, result
 from tests.client_port import Port
-from tests.frontend.v2.accounts import HASH, change
+from tests.frontend.v2.accounts import HASH, apply_auth_change
 
 
 class EmbeddedMember:
@@ -66,8 +66,8 @@ class EmbeddedMember:
         The named users have no permissions.
         """
         for name in ("root", *names):
-            change(self.port, PutUser(name, HASH))
-        change(self.port, SetAuthEnabled(on=True))
+            apply_auth_change(self.port, PutUser(name, HASH))
+        apply_auth_change(self.port, SetAuthEnabled(on=True))
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ def framed(message: bytes) -> bytes:
     return b"\0" + len(message).to_bytes(4) + message
 
 
-class Watch:
+class FakeWatchStream:
     """
     A fake request stream for a Watch call, which records everything that it receives.
     """
@@ -58,7 +58,7 @@ class GrpcPort(Port):
         self.requests: list[Any] = []
         self.put_answer: Any = pb.PutResponse().SerializeToString()
         self.range_answer: Any = pb.RangeResponse(count=5).SerializeToString()
-        self.watches: list[Watch] = []
+        self.watches: list[FakeWatchStream] = []
         self.opening: Any = None  # called when a stream opens
         super().__init__(
             rpcs={
@@ -83,11 +83,11 @@ class GrpcPort(Port):
     def _range(self, caller: Caller, request: pb.RangeRequest) -> Any:
         return self._answer(caller, request, self.range_answer)
 
-    def _watch(self, caller: Caller, outlet: ResponseOutlet) -> Watch:
+    def _watch(self, caller: Caller, outlet: ResponseOutlet) -> FakeWatchStream:
         self.callers.append(caller)
         if self.opening is not None:
             self.opening(outlet)
-        self.watches.append(Watch(outlet))
+        self.watches.append(FakeWatchStream(outlet))
         return self.watches[-1]
 
     def client(self, **options: Any) -> GrpcClient:
@@ -119,11 +119,11 @@ class GrpcClient(Http2Client):
         return self.answers[stream_id]
 
 
-def refusal(answer: Answer) -> tuple[int, str]:
+def grpc_status(answer: Answer) -> tuple[int, str]:
     """Return the gRPC status and message of a finished call."""
     assert answer.ended
-    said = answer.trailers or answer.head
-    return int(said["grpc-status"]), said.get("grpc-message", "")
+    output = answer.trailers or answer.head
+    return int(output["grpc-status"]), output.get("grpc-message", "")
 
 
 def messages(answer: Answer) -> list[bytes]:

@@ -19,7 +19,7 @@ class Call:
         self.expired_at = self._clock.seconds()
 
 
-def move(clock: Clock, seconds: float) -> None:
+def advance_clock(clock: Clock, seconds: float) -> None:
     """Advance the clock, stopping at each timer."""
     end = clock.seconds() + seconds
     while clock.calls and clock.calls[0].getTime() <= end:
@@ -36,7 +36,7 @@ def test_each_call_expires_at_its_deadline_unless_removed(calls):
     deadlines = Deadlines(clock)
     made = []
     for pause, seconds, is_removed in calls:
-        move(clock, pause)
+        advance_clock(clock, pause)
         call = Call(clock)
         deadlines.add(call, seconds)
         if is_removed:
@@ -44,7 +44,7 @@ def test_each_call_expires_at_its_deadline_unless_removed(calls):
         else:
             made.append((call, clock.seconds() + seconds))
         assert len(clock.getDelayedCalls()) <= 1
-    move(clock, 9001)
+    advance_clock(clock, 9001)
     assert not clock.calls
     for call, deadline in made:
         assert deadline <= call.expired_at <= deadline + TICK_SECONDS + 0.001
@@ -57,7 +57,7 @@ def test_completed_calls_do_not_keep_waking_the_process():
         deadlines.add(answered := Call(clock), seconds)
         deadlines.remove(answered)
     deadlines.add(Call(clock), 20)
-    move(clock, 1.5)
+    advance_clock(clock, 1.5)
     assert [call.getTime() >= 20 for call in clock.calls] == [True]
 
 
@@ -71,13 +71,13 @@ def test_many_overdue_calls_expire_in_batches(monkeypatch):
     call_later = clock.callLater
 
     def count(*arguments):
-        ended.append(sum(each.expired_at is not None for each in calls))
+        ended.append(sum(item.expired_at is not None for item in calls))
         return call_later(*arguments)
 
     monkeypatch.setattr(clock, "callLater", count)
     clock.advance(2)
     assert ended == [EXPIRE_BATCH_MAX, 2 * EXPIRE_BATCH_MAX]
-    assert all(each.expired_at is not None for each in calls)
+    assert all(item.expired_at is not None for item in calls)
 
 
 def test_a_call_may_be_removed_by_another_that_expires():

@@ -25,7 +25,7 @@ def call(stream_id: int, path: str, *, last: bool = True) -> bytes:
     return headers(stream_id, fields, flags=END_HEADERS) + body
 
 
-def wide(port: GrpcPort) -> RawClient:
+def client_with_large_windows(port: GrpcPort) -> RawClient:
     """Return a client whose flow-control windows are effectively unlimited."""
     client = RawClient(port)
     client.client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}))
@@ -36,7 +36,7 @@ def wide(port: GrpcPort) -> RawClient:
 def test_watch_event_waits_for_at_most_one_write_of_a_large_response():
     port = GrpcPort()
     port.range_answer = ChunkedMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
-    client = wide(port)
+    client = client_with_large_windows(port)
     client.client.send(call(1, WATCH, last=False) + call(3, RANGE))
     (watch,) = port.watches
     total = 0
@@ -44,13 +44,13 @@ def test_watch_event_waits_for_at_most_one_write_of_a_large_response():
         event = b"event %d" % number
         watch.outlet.send(event)
         port.next_turn()
-        said = client.said
-        total += sum(len(each.content) for each in said)
+        output = client.said
+        total += sum(len(item.content) for item in output)
         before = 0
-        for each in said:
-            if each.stream_id == 1 and event in each.content:
+        for item in output:
+            if item.stream_id == 1 and event in item.content:
                 break
-            before += len(each.content)
+            before += len(item.content)
         else:
             raise AssertionError("the event did not leave in this turn")
         assert before <= BATCH_BYTES + 1000
@@ -60,20 +60,20 @@ def test_watch_event_waits_for_at_most_one_write_of_a_large_response():
 def test_streams_send_frames_round_robin():
     port = GrpcPort()
     port.put_answer = b"y" * 200_000
-    client = wide(port)
+    client = client_with_large_windows(port)
     writes = client.client.wire.writes
     client.client.send(b"".join([call(stream_id, PUT) for stream_id in (1, 3, 5)]))
     assert client.client.wire.writes == writes + 1
     port.settle()
-    data = [each for each in client.said if each.kind == frames.DATA]
-    assert [each.stream_id for each in data[:9]] == [1, 3, 5] * 3
-    assert {len(each.content) for each in data[:9]} == {16_384}
+    data = [item for item in client.said if item.kind == frames.DATA]
+    assert [item.stream_id for item in data[:9]] == [1, 3, 5] * 3
+    assert {len(item.content) for item in data[:9]} == {16_384}
 
 
 def test_a_blocked_transport_gets_nothing_more():
     port = GrpcPort()
     port.range_answer = ChunkedMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
-    client = wide(port)
+    client = client_with_large_windows(port)
     wire = client.client.wire
     wire.room = 100_000
     client.client.send(call(1, RANGE))
@@ -93,21 +93,21 @@ def test_error_in_a_chunked_response_resets_its_stream(logged_failures):
 
     port = GrpcPort()
     port.range_answer = ChunkedMessage(LONG, pieces())
-    client = wide(port)
-    said = client.send(call(1, RANGE))
-    assert said[-1].kind == frames.RST_STREAM
+    client = client_with_large_windows(port)
+    output = client.send(call(1, RANGE))
+    assert output[-1].kind == frames.RST_STREAM
     port.range_answer = ChunkedMessage(
         LONG, iter([b"x" * 1000])
     )  # shorter than its declared size
     assert client.send(call(3, RANGE))[-1].kind == frames.RST_STREAM
     assert client.end == "open"
-    assert [each.type for each in logged_failures] == [RuntimeError, ValueError]
+    assert [item.type for item in logged_failures] == [RuntimeError, ValueError]
     logged_failures.clear()
 
 
 def test_resuming_a_busy_service_does_not_recurse():
     port = GrpcPort()
-    client = wide(port)
+    client = client_with_large_windows(port)
     client.client.send(call(1, WATCH, last=False))
     (watch,) = port.watches
     depths = []

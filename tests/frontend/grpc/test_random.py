@@ -60,7 +60,7 @@ STEPS = st.one_of(
 )
 
 
-class Game:
+class RandomScenario:
     """Plays random steps against a port with fake services."""
 
     def __init__(self, waits: bool) -> None:
@@ -103,9 +103,9 @@ class Game:
         content = SETTING.pack(frames.INITIAL_WINDOW_SIZE, size)
         self.send(frame(frames.SETTINGS, 0, 0, content))
 
-    def do_answer(self, well: bool) -> None:
+    def do_answer(self, succeeds: bool) -> None:
         waiting = [each for each in self.waiting if not each.called]
-        if waiting and well:
+        if waiting and succeeds:
             pieces = ChunkedMessage(100_000, iter([b"x" * 10_000] * 10))
             waiting[0].callback(pieces if len(waiting) % 2 else b"x" * 70_000)
         elif waiting:
@@ -115,9 +115,9 @@ class Game:
         for watch in self.port.watches[-2:]:
             watch.outlet.send(b"x" * size)
 
-    def do_end(self, well: bool) -> None:
+    def do_end(self, succeeds: bool) -> None:
         if self.port.watches:
-            self.port.watches[-1].outlet.end(None if well else COMPACTED)
+            self.port.watches[-1].outlet.end(None if succeeds else COMPACTED)
 
     def do_time(self, seconds: float) -> None:
         self.port.clock.advance(seconds)
@@ -137,20 +137,20 @@ class Game:
 @settings(max_examples=100, deadline=None)
 @given(st.lists(STEPS, max_size=30), st.booleans())
 def test_random_frame_sequences_leak_no_state(steps, waits):
-    game = Game(waits)
-    connection = game.client.client.protocol
+    scenario = RandomScenario(waits)
+    connection = scenario.client.client.protocol
     for step in steps:
-        game.play(step)
-    game.port.settle()
-    game.client.client.lose()
-    game.port.settle()
-    site = game.port.site
+        scenario.play(step)
+    scenario.port.settle()
+    scenario.client.client.lose()
+    scenario.port.settle()
+    site = scenario.port.site
     assert not site.connections
     assert not site.calls
     assert not site.deadlines
     assert not site.stalled_clients
-    assert all(each.called for each in game.waiting)
-    for watch in game.port.watches:
+    assert all(each.called for each in scenario.waiting)
+    for watch in scenario.port.watches:
         watch.outlet.send(b"unheard")
     layer = connection._layer
     assert (layer.held_bytes, layer.streams) == (0, {})

@@ -37,7 +37,7 @@ class SlowPort(GrpcPort):
         return super()._answer(caller, request, answer)
 
 
-def opened(stream_id, path, body):
+def open_stream_frames(stream_id, path, body):
     fields = [
         (":method", "POST"),
         (":scheme", "http"),
@@ -48,11 +48,11 @@ def opened(stream_id, path, body):
     return headers(stream_id, fields, flags=END_HEADERS) + data
 
 
-def prepared(port, completion, stream_ids=STREAM_IDS):
+def prepare_requests(port, completion, stream_ids=STREAM_IDS):
     """Open streams, and return a function that completes all of them in one write."""
     body, complete = COMPLETIONS[completion]
     client = RawClient(port)
-    client.send(*[opened(stream_id, PUT, body) for stream_id in stream_ids])
+    client.send(*[open_stream_frames(stream_id, PUT, body) for stream_id in stream_ids])
     return lambda: client.client.send(b"".join(map(complete, stream_ids)))
 
 
@@ -75,7 +75,7 @@ def requests_per_iteration(port):
 @pytest.mark.parametrize("completion", COMPLETIONS)
 def test_requests_count_toward_the_budget_when_they_complete(completion):
     port = GrpcPort()
-    prepared(port, completion)()
+    prepare_requests(port, completion)()
     counts = [len(port.requests), *requests_per_iteration(port)]
     assert max(counts) == Config().pipelined_max
     assert sum(counts) == len(STREAM_IDS)
@@ -99,7 +99,7 @@ def test_a_request_in_one_write_counts_once():
 @pytest.mark.parametrize("completion", COMPLETIONS)
 def test_a_connection_with_expensive_requests_yields_by_time(completion):
     port = SlowPort()
-    prepared(port, completion)()
+    prepare_requests(port, completion)()
     counts = [len(port.requests), *requests_per_iteration(port)]
     assert max(counts) == 3
     assert sum(counts) == len(STREAM_IDS)
@@ -107,7 +107,9 @@ def test_a_connection_with_expensive_requests_yields_by_time(completion):
 
 def test_connections_that_yielded_share_one_time_limit():
     port = SlowPort()
-    for complete in [prepared(port, "empty data", range(1, 21, 2)) for _ in range(20)]:
+    for complete in [
+        prepare_requests(port, "empty data", range(1, 21, 2)) for _ in range(20)
+    ]:
         complete()
     assert max(requests_per_iteration(port)) <= 6
     assert len(port.requests) == 200
@@ -116,7 +118,7 @@ def test_connections_that_yielded_share_one_time_limit():
 def test_messages_of_streaming_calls_yield_by_time():
     port = GrpcPort()
     client = RawClient(port)
-    client.send(opened(1, WATCH, b""))
+    client.send(open_stream_frames(1, WATCH, b""))
     (watch,) = port.watches
 
     def received(request):
@@ -135,11 +137,14 @@ def test_large_parked_requests_start_one_at_a_time():
     port.range_answer = bytes(40 << 20)
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 1000}))
-    client.send(opened(1, RANGE, MESSAGE), frame(frames.DATA, END_STREAM, 1))
+    client.send(
+        open_stream_frames(1, RANGE, MESSAGE), frame(frames.DATA, END_STREAM, 1)
+    )
     large = framed(pb.PutRequest(key=b"a", value=bytes(16_300)).SerializeToString())
     for stream_id in range(3, 23, 2):
         client.send(
-            opened(stream_id, PUT, large), frame(frames.DATA, END_STREAM, stream_id)
+            open_stream_frames(stream_id, PUT, large),
+            frame(frames.DATA, END_STREAM, stream_id),
         )
     assert len(port.requests) == 1
     client.client.send(frames.reset(1, frames.CANCEL))

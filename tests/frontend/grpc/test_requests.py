@@ -62,7 +62,7 @@ TREES = st.recursive(
     ),
     lambda inner: st.lists(inner, max_size=4).map(
         lambda txns: pb.TxnRequest(
-            success=[pb.RequestOp(request_txn=each) for each in txns]
+            success=[pb.RequestOp(request_txn=item) for item in txns]
         )
     ),
     max_leaves=20,
@@ -77,7 +77,7 @@ def count(message) -> int:
             total += 1
         else:
             repeated = hasattr(value, "add")
-            total += sum(1 + count(each) for each in (value if repeated else [value]))
+            total += sum(1 + count(item) for item in (value if repeated else [value]))
     return total
 
 

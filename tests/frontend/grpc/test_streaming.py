@@ -15,8 +15,8 @@ from tests.frontend.grpc.calls import (
     WATCH,
     GrpcPort,
     framed,
+    grpc_status,
     messages,
-    refusal,
 )
 from tests.net.http2.wire import headers, read_frames
 
@@ -41,7 +41,7 @@ def test_requests_and_responses_flow_independently(client, port):
     watch.outlet.end()
     client.turn()
     assert messages(client.answers[stream]) == [b"one", b"two", b"three"]
-    assert refusal(client.answers[stream]) == (0, "")
+    assert grpc_status(client.answers[stream]) == (0, "")
 
 
 def test_responses_from_one_iteration_are_sent_in_one_write(client, port, monkeypatch):
@@ -68,8 +68,8 @@ def test_messages_from_one_iteration_share_data_frames(client, port):
     for outlet, size in (one, 9000), (one, 7000), (one, 7000), (other, 1), (one, 1):
         outlet.send(bytes(size))
     port.clock.advance(0)
-    said = read_frames(client.client.said)
-    data = [(each.stream_id, len(each.content)) for each in said if not each.kind]
+    output = read_frames(client.client.said)
+    data = [(item.stream_id, len(item.content)) for item in output if not item.kind]
     assert data == [
         (streams[1], 5),
         (streams[0], 16_010),
@@ -103,14 +103,14 @@ def test_server_streaming_call_rejects_a_second_request(client, port):
     client.send(stream, framed(b""))
     assert len(observation.requests) == 1
     assert observation.told == ["stop"]
-    assert refusal(client.answers[stream]) == (13, MULTIPLE_REQUESTS.text)
+    assert grpc_status(client.answers[stream]) == (13, MULTIPLE_REQUESTS.text)
 
 
 def test_server_streaming_call_without_a_request_is_rejected(client, port):
     stream = client.open(OBSERVE)
     client.send(stream, b"", last=True)
     assert port.watches[0].told == ["stop"]
-    assert refusal(client.answers[stream]) == (13, MISSING_REQUEST.text)
+    assert grpc_status(client.answers[stream]) == (13, MISSING_REQUEST.text)
 
 
 def test_a_cancelled_call_is_stopped(client, port):
@@ -128,13 +128,13 @@ def test_streaming_call_can_fail_on_open_or_later(client, port):
         raise RequestRejected(NO_LEADER)
 
     port.opening = refuse
-    assert refusal(client.answers[client.open(WATCH)]) == (14, NO_LEADER.text)
+    assert grpc_status(client.answers[client.open(WATCH)]) == (14, NO_LEADER.text)
     port.opening = None
     stream = client.open(WATCH)
     port.watches[0].outlet.send(b"one")
     port.watches[0].outlet.end(NO_LEADER)
     client.turn()
-    assert refusal(client.answers[stream]) == (14, NO_LEADER.text)
+    assert grpc_status(client.answers[stream]) == (14, NO_LEADER.text)
 
 
 def test_a_client_that_reads_slowly_blocks_its_service(port):
@@ -170,10 +170,10 @@ def test_draining_port_ends_streams_and_sends_goaway(client, port):
     assert client.client.end == "open"
     body = frames.frame(frames.DATA, frames.END_STREAM, 3, bytes(5))
     client.client.send(headers(5) + body)
-    refused, *answer = read_frames(client.client.said)
+    refused, *response = read_frames(client.client.said)
     assert refused.stream_id == 5
     assert int.from_bytes(refused.content) == frames.REFUSED_STREAM
-    assert {each.stream_id for each in answer} == {3}
+    assert {item.stream_id for item in response} == {3}
     assert client.client.end == "closed"
 
 
@@ -182,22 +182,22 @@ def test_service_exception_ends_only_its_own_call(client, port, logged_failures)
         raise RuntimeError("a bug")
 
     port.opening = fail
-    assert refusal(client.answers[client.open(WATCH)])[0] == 13
+    assert grpc_status(client.answers[client.open(WATCH)])[0] == 13
     port.opening = None
     stream = client.open(WATCH)
     port.watches[-1].received = fail
     client.send(stream, REQUEST)
-    assert refusal(client.answers[stream])[0] == 13
+    assert grpc_status(client.answers[stream])[0] == 13
     assert port.watches[-1].told == ["stop"]
     stream = client.open(WATCH)
     port.watches[-1].busy = busy = Deferred()
     client.send(stream, REQUEST)
     busy.errback(RuntimeError("another"))
     client.turn()
-    assert refusal(client.answers[stream])[0] == 13
+    assert grpc_status(client.answers[stream])[0] == 13
     assert len(logged_failures) == 3
     logged_failures.clear()
-    assert refusal(client.call(PUT, b"")) == (0, "")
+    assert grpc_status(client.call(PUT, b"")) == (0, "")
 
 
 def test_failure_of_a_busy_service_ends_the_call(client, port):
@@ -206,7 +206,7 @@ def test_failure_of_a_busy_service_ends_the_call(client, port):
     client.send(stream, REQUEST)
     busy.errback(RequestRejected(NO_LEADER))
     client.turn()
-    assert refusal(client.answers[stream]) == (14, NO_LEADER.text)
+    assert grpc_status(client.answers[stream]) == (14, NO_LEADER.text)
     late = client.open(WATCH)
     port.watches[1].busy = busy = Deferred()
     client.send(late, REQUEST)
@@ -220,11 +220,11 @@ def test_malformed_messages_end_the_call(client, port):
     for data in (b"\1\0\0\0\0", b"\0\xff\0\0\0", framed(b"\xff")):
         stream = client.open(WATCH)
         client.send(stream, data)
-        assert refusal(client.answers[stream])[0] in {8, 13}
+        assert grpc_status(client.answers[stream])[0] in {8, 13}
         assert port.watches[-1].told == ["stop"]
     stream = client.open(WATCH)
     client.send(stream, REQUEST[:7], last=True)
-    assert refusal(client.answers[stream])[0] == 13
+    assert grpc_status(client.answers[stream])[0] == 13
 
 
 def test_chunked_response_keeps_its_order_among_other_responses(client, port):
@@ -235,16 +235,16 @@ def test_chunked_response_keeps_its_order_among_other_responses(client, port):
     outlet.send(b"last")
     outlet.end()
     client.settle()
-    answer = client.answers[stream]
-    assert [len(each) for each in messages(answer)] == [5, 90_000, 4]
-    assert refusal(answer) == (0, "")
+    response = client.answers[stream]
+    assert [len(item) for item in messages(response)] == [5, 90_000, 4]
+    assert grpc_status(response) == (0, "")
 
 
 def test_a_deadline_ends_a_streaming_call_too(client, port):
     stream = client.open(WATCH, ("grpc-timeout", "1S"))
     port.clock.advance(1.2)
     client.turn()
-    assert refusal(client.answers[stream])[0] == 4
+    assert grpc_status(client.answers[stream])[0] == 4
     assert port.watches[0].told == ["stop"]
 
 
@@ -257,5 +257,5 @@ def test_incomplete_message_times_out():
     for _ in range(25):
         port.clock.advance(1)
     client.turn()
-    assert refusal(client.answers[half])[0] == 4
+    assert grpc_status(client.answers[half])[0] == 4
     assert not client.answers[whole].ended

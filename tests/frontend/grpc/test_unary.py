@@ -12,16 +12,23 @@ from kvd.net.http2.header_decoder import HeaderDecoder
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import COMPACTED, Rejection, RequestRejected
 from tests.client_port import Port
-from tests.frontend.grpc.calls import PUT, RANGE, GrpcClient, framed, messages, refusal
+from tests.frontend.grpc.calls import (
+    PUT,
+    RANGE,
+    GrpcClient,
+    framed,
+    grpc_status,
+    messages,
+)
 from tests.net.http2.wire import read_frames
 
 
 def test_unary_response_has_headers_message_and_trailers(client, port):
-    answer = client.call(PUT, pb.PutRequest(key=b"a", value=b"1"))
-    assert answer.head == {":status": "200", "content-type": "application/grpc"}
-    assert messages(answer) == [b""]
-    assert answer.trailers == {"grpc-status": "0"}
-    assert answer.ended
+    response = client.call(PUT, pb.PutRequest(key=b"a", value=b"1"))
+    assert response.head == {":status": "200", "content-type": "application/grpc"}
+    assert messages(response) == [b""]
+    assert response.trailers == {"grpc-status": "0"}
+    assert response.ended
     assert port.requests == [pb.PutRequest(key=b"a", value=b"1")]
 
 
@@ -39,15 +46,15 @@ def test_a_message_may_span_frames(client, port, size):
     for at in range(0, len(body), size):
         client.send(stream, body[at : at + size])
     client.send(stream, b"", last=True)
-    assert refusal(client.answers[stream]) == (0, "")
+    assert grpc_status(client.answers[stream]) == (0, "")
     assert port.requests == [pb.PutRequest(key=b"abc")]
 
 
 def test_large_request_and_response_respect_flow_control(client, port):
     port.put_answer = b"x" * 1_000_000
-    answer = client.call(PUT, pb.PutRequest(key=b"a", value=b"y" * 1_500_000))
+    response = client.call(PUT, pb.PutRequest(key=b"a", value=b"y" * 1_500_000))
     client.settle()
-    assert messages(answer) == [port.put_answer]
+    assert messages(response) == [port.put_answer]
     assert len(port.requests[0].value) == 1_500_000
     assert max(size for _, size in client.frames) <= 16384
 
@@ -55,14 +62,14 @@ def test_large_request_and_response_respect_flow_control(client, port):
 def test_oversized_message_is_rejected_by_its_length_prefix(client):
     stream = client.open(PUT)
     client.send(stream, b"\0" + (3 << 20).to_bytes(4) + b"x")
-    assert refusal(client.answers[stream]) == (
+    assert grpc_status(client.answers[stream]) == (
         8,
         "grpc: received message larger than max (3145728 vs. 2097152)",
     )
 
 
 def test_malformed_protobuf_is_rejected(client):
-    status, text = refusal(client.call(PUT, b"\xff\xff"))
+    status, text = grpc_status(client.call(PUT, b"\xff\xff"))
     assert status == 13
     assert text.startswith("grpc: error unmarshalling request: ")
 
@@ -79,47 +86,47 @@ def test_malformed_protobuf_is_rejected(client):
     ],
 )
 def test_unknown_method_is_unimplemented(client, path, text):
-    assert refusal(client.call(path, b"")) == (12, text)
+    assert grpc_status(client.call(path, b"")) == (12, text)
 
 
 def test_compressed_messages_are_unimplemented(client):
-    assert refusal(client.call(PUT, b"", ("grpc-encoding", "gzip"))) == (
+    assert grpc_status(client.call(PUT, b"", ("grpc-encoding", "gzip"))) == (
         12,
         'grpc: Decompressor is not installed for grpc-encoding "gzip"',
     )
-    assert refusal(client.call(PUT, b"", ("grpc-encoding", "identity"))) == (0, "")
+    assert grpc_status(client.call(PUT, b"", ("grpc-encoding", "identity"))) == (0, "")
     stream = client.open(PUT)
     client.send(stream, b"\1\0\0\0\0", last=True)
-    assert refusal(client.answers[stream])[0] == 13
+    assert grpc_status(client.answers[stream])[0] == 13
 
 
 def test_call_without_exactly_one_complete_request_is_rejected(client):
     for body in (b"", b"\0\0", framed(b"") + b"\0"):
         stream = client.open(PUT)
         client.send(stream, body, last=True)
-        assert refusal(client.answers[stream])[0] == 13
+        assert grpc_status(client.answers[stream])[0] == 13
 
 
 def test_error_message_is_percent_encoded(client, port):
     port.put_answer = RequestRejected(Rejection(2, "100 % \n ü"))
-    answer = client.call(PUT, pb.PutRequest())
-    assert refusal(answer) == (2, "100 %25 %0A %C3%BC")
-    assert not answer.trailers  # a Trailers-Only response
+    response = client.call(PUT, pb.PutRequest())
+    assert grpc_status(response) == (2, "100 %25 %0A %C3%BC")
+    assert not response.trailers  # a Trailers-Only response
 
 
 def test_asynchronous_error_is_sent_as_grpc_status(client, port):
     port.put_answer = Deferred()
-    answer = client.call(PUT, pb.PutRequest())
-    assert not answer.heads
+    response = client.call(PUT, pb.PutRequest())
+    assert not response.heads
     port.put_answer.errback(RequestRejected(COMPACTED))
     client.turn()
-    assert refusal(answer) == (COMPACTED.status, COMPACTED.text)
+    assert grpc_status(response) == (COMPACTED.status, COMPACTED.text)
 
 
-@pytest.mark.parametrize("end", ["answer", "refusal", "reset", "deadline"])
+@pytest.mark.parametrize("end", ["response", "grpc_status", "reset", "deadline"])
 def test_pending_response_behaves_like_a_deferred(client, port, end):
     pending = port.put_answer = PendingResponse()
-    answer = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "1S"))
+    response = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "1S"))
     answered, failed = pending.listener
     if end == "answer":
         answered(b"")
@@ -132,9 +139,11 @@ def test_pending_response_behaves_like_a_deferred(client, port, end):
     client.turn()
     assert (pending.listener is None) == (end in {"reset", "deadline"})
     if end == "answer":
-        assert answer.trailers
+        assert response.trailers
     elif end != "reset":
-        assert refusal(answer)[0] == (4 if end == "deadline" else COMPACTED.status)
+        assert grpc_status(response)[0] == (
+            4 if end == "deadline" else COMPACTED.status
+        )
 
 
 def test_stream_reset_cancels_the_pending_response(client, port):
@@ -158,13 +167,13 @@ def test_lost_connection_cancels_the_pending_response(client, port):
 def test_a_deadline_ends_the_call(client, port):
     cancelled = []
     port.put_answer = Deferred(cancelled.append)
-    answer = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "500m"))
+    response = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "500m"))
     port.clock.advance(0.4)
     client.turn()
-    assert not answer.heads
+    assert not response.heads
     port.clock.advance(0.2)
     client.turn()
-    assert refusal(answer)[0] == 4
+    assert grpc_status(response)[0] == 4
     assert len(cancelled) == 1
 
 
@@ -176,10 +185,10 @@ def test_calls_with_otherwise_equal_headers_keep_their_own_deadlines(client, por
     port.put_answer = Deferred(cancelled.append)
     hasty = client.call(PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "1S"))
     wrong = client.call(PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "1x"))
-    assert refusal(wrong) == (13, "malformed grpc-timeout")
+    assert grpc_status(wrong) == (13, "malformed grpc-timeout")
     port.clock.advance(1.2)
     client.turn()
-    assert refusal(hasty)[0] == 4
+    assert grpc_status(hasty)[0] == 4
     assert not patient.heads
     assert [caller.metadata for caller in port.callers] == [{"a": b"b"}] * 2
     client.client.lose()
@@ -190,17 +199,17 @@ def test_cached_header_block_keeps_its_deadline(client, port, monkeypatch):
     Once all fields are in the HPACK table, a repeated header block is not decoded
     again.
     """
-    answers = {"1S": [], "9S": [], None: []}
-    for number, timeout in enumerate(list(answers) * 4):
-        if number == 2 * len(answers):
+    responses = {"1S": [], "9S": [], None: []}
+    for number, timeout in enumerate(list(responses) * 4):
+        if number == 2 * len(responses):
             monkeypatch.delattr(HeaderDecoder, "decode")
         port.put_answer = Deferred()
         fields = [("grpc-timeout", timeout)] if timeout else []
-        answers[timeout].append(client.call(PUT, pb.PutRequest(), *fields))
+        responses[timeout].append(client.call(PUT, pb.PutRequest(), *fields))
     port.clock.advance(1.2)
     client.turn()
-    assert [refusal(each)[0] for each in answers["1S"]] == [4] * 4
-    assert not any(each.heads for each in answers["9S"] + answers[None])
+    assert [grpc_status(item)[0] for item in responses["1S"]] == [4] * 4
+    assert not any(item.heads for item in responses["9S"] + responses[None])
     client.client.lose()
 
 
@@ -213,8 +222,8 @@ def test_waiting_lock_call_does_not_delay_shutdown():
     stream = client.open(path)
     client.send(stream, bytes(5), last=True)
     port.site.drain(5)
-    said = read_frames(client.client.said)
-    assert any(b"etcdserver: server stopped" in each.content for each in said)
+    output = read_frames(client.client.said)
+    assert any(b"etcdserver: server stopped" in item.content for item in output)
     assert len(cancelled) == 1
 
 
@@ -228,16 +237,16 @@ def test_chunked_response_is_generated_as_the_client_reads(port):
 
     port.range_answer = ChunkedMessage(1_000_000, pieces())
     client = port.client(takes=False)
-    answer = client.call(RANGE, pb.RangeRequest())
+    response = client.call(RANGE, pb.RangeRequest())
     client.settle()
-    assert len(answer.body) == 65535
+    assert len(response.body) == 65535
     assert len(made) <= 8
     client.takes = True
     client.h2.increment_flow_control_window(1 << 24)
     client.h2.increment_flow_control_window(1 << 24, 1)
     client.settle()
-    assert [len(each) for each in messages(answer)] == [1_000_000]
-    assert refusal(answer) == (0, "")
+    assert [len(item) for item in messages(response)] == [1_000_000]
+    assert grpc_status(response) == (0, "")
 
 
 def test_metadata_is_passed_to_the_handler(client, port):
@@ -250,22 +259,22 @@ def test_metadata_is_passed_to_the_handler(client, port):
         ("grpc-accept-encoding", "gzip"),
     )
     assert port.callers[0].metadata == {"token": b"abc.1", "a-bin": b"\0\1"}
-    assert refusal(client.call(PUT, b"", ("a-bin", "?")))[0] == 13
+    assert grpc_status(client.call(PUT, b"", ("a-bin", "?")))[0] == 13
 
 
 def test_port_without_services_rejects_all_calls():
     client = GrpcClient(Port())
-    assert refusal(client.call(PUT, b"")) == (12, "unknown service etcdserverpb.KV")
+    assert grpc_status(client.call(PUT, b"")) == (12, "unknown service etcdserverpb.KV")
 
 
 def test_service_exception_returns_status_internal(client, port, logged_failures):
     port.put_answer = RuntimeError("a bug")
-    assert refusal(client.call(PUT, b""))[0] == 13
+    assert grpc_status(client.call(PUT, b""))[0] == 13
     port.put_answer = Deferred()
-    answer = client.call(PUT, b"")
+    response = client.call(PUT, b"")
     port.put_answer.errback(RuntimeError("another"))
     client.turn()
-    assert refusal(answer)[0] == 13
+    assert grpc_status(response)[0] == 13
     port.put_answer = Deferred(lambda waiting: waiting.errback(RuntimeError("third")))
     client.call(PUT, b"")
     client.client.lose()
@@ -287,9 +296,9 @@ def test_response_listener_never_raises_into_the_member(
 
 def test_invalid_response_value_resets_the_stream(client, port, logged_failures):
     port.put_answer = Deferred()
-    answer = client.call(PUT, b"")
+    response = client.call(PUT, b"")
     port.put_answer.callback("no bytes")
     client.turn()
-    assert answer.reset is not None
+    assert response.reset is not None
     assert logged_failures
     logged_failures.clear()

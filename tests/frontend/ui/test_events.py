@@ -7,15 +7,17 @@ from kvd.store.v2.accounts import PutRole, PutUser
 from kvd.store.v2.auth_codec import SetAuthEnabled
 from kvd.store.v2.permissions import Permissions
 from tests.client_port import NOW_NS
-from tests.frontend.v2.accounts import HASH, basic, change
+from tests.frontend.v2.accounts import HASH, apply_auth_change, basic_auth_header
 
 NOW_MS = NOW_NS // 10**6
 
 
 def seen(answer):
     return [
-        (change["path"], change["count"]) if "folded" in change else change["path"]
-        for change in answer["changes"]
+        (apply_auth_change["path"], apply_auth_change["count"])
+        if "folded" in apply_auth_change
+        else apply_auth_change["path"]
+        for apply_auth_change in answer["changes"]
     ]
 
 
@@ -37,8 +39,13 @@ def test_events_are_listed_newest_first_with_old_and_new_values(page):
     answer = page.api("events", below="/a")
     assert answer["index"] == 3
     assert [
-        (change["index"], change["kind"], change.get("old"), change.get("new"))
-        for change in answer["changes"]
+        (
+            apply_auth_change["index"],
+            apply_auth_change["kind"],
+            apply_auth_change.get("old"),
+            apply_auth_change.get("new"),
+        )
+        for apply_auth_change in answer["changes"]
     ] == [(3, "deleted", "2", None), (2, "set", "1", "2"), (1, "created", None, "1")]
     assert answer["rate"] == [[NOW_MS, 3]]
     assert answer["busiest"] == [{"path": "/a", "count": 3}]
@@ -83,7 +90,9 @@ def test_event_pages_end_on_a_second_boundary(page):
             break
         assert len(answer["changes"]) == 16
         before = {"before": found[-1]["index"]}
-    assert [change["index"] for change in found] == list(range(120, 0, -1))
+    assert [apply_auth_change["index"] for apply_auth_change in found] == list(
+        range(120, 0, -1)
+    )
 
 
 def test_at_most_eight_busiest_directories_are_listed(page):
@@ -117,13 +126,13 @@ def test_v3_events_are_filtered_by_prefix(page):
 
 
 def test_events_include_only_keys_that_the_user_may_read(page):
-    change(page, PutUser("root", HASH))
-    change(page, PutRole("web", Permissions(("/web/*", "/one"), None)))
-    change(page, PutUser("ann", HASH, roles=("web",)))
-    change(page, SetAuthEnabled(True))
+    apply_auth_change(page, PutUser("root", HASH))
+    apply_auth_change(page, PutRole("web", Permissions(("/web/*", "/one"), None)))
+    apply_auth_change(page, PutUser("ann", HASH, roles=("web",)))
+    apply_auth_change(page, SetAuthEnabled(True))
     for path in ("/web/a", "/no/a", "/one", "/one-more", "/web/b"):
         page.put_now(path, "x")
-    ann = {"headers": f"{basic('ann')}\r\n"}
+    ann = {"headers": f"{basic_auth_header('ann')}\r\n"}
     answer = page.api("events", **ann)
     assert seen(answer) == ["/web/b", "/one", "/web/a"]
     assert answer["rate"] == [[NOW_MS, 3]]
@@ -131,5 +140,5 @@ def test_events_include_only_keys_that_the_user_may_read(page):
     assert [each["path"] for each in answer["back"]] == ["/", "/web"]
     assert page.ask_api("events", below="/no", **ann).status == 403
     assert page.ask_api("events", root="v3", **ann).status == 403
-    root = {"headers": f"{basic('root')}\r\n"}
+    root = {"headers": f"{basic_auth_header('root')}\r\n"}
     assert len(page.api("events", **root)["changes"]) == 5

@@ -30,7 +30,12 @@ from tests.audit_lines import AuditLines
 from tests.client_port import NOW_NS
 from tests.frontend.ui.page import Page, messages
 from tests.frontend.ui.test_site import with_endpoint
-from tests.frontend.v2.accounts import HASH, basic, change, guard
+from tests.frontend.v2.accounts import (
+    HASH,
+    apply_auth_change,
+    basic_auth_header,
+    enable_auth,
+)
 from tests.reactor_timing import TURN_MAX_MS, turn_ms
 
 PATTERNS = ("/web/*", "/one", "/deep/er/key", "/begin*", "/sl/")
@@ -43,16 +48,16 @@ def guarded(page):
     for path in ("/beginning", "/beg", "/sl/x", "/web/_h"):
         page.put(path, "v")
     page.put_v3("k", "v")
-    change(page, PutUser("root", HASH))
-    change(page, PutRole("reader", Permissions(PATTERNS, ("/web/*",))))
-    change(page, PutRole("guest", Permissions(("/one",), None)))
-    change(page, PutUser("ann", HASH, roles=("reader", "none")))
-    change(page, SetAuthEnabled(True))
+    apply_auth_change(page, PutUser("root", HASH))
+    apply_auth_change(page, PutRole("reader", Permissions(PATTERNS, ("/web/*",))))
+    apply_auth_change(page, PutRole("guest", Permissions(("/one",), None)))
+    apply_auth_change(page, PutUser("ann", HASH, roles=("reader", "none")))
+    apply_auth_change(page, SetAuthEnabled(True))
     return page
 
 
 def as_user(user):
-    return {"headers": f"{basic(user)}\r\n"}
+    return {"headers": f"{basic_auth_header(user)}\r\n"}
 
 
 def names(listing):
@@ -73,7 +78,9 @@ def test_listing_shows_readable_keys_and_their_ancestors(guarded):
 
 
 def test_value_of_a_key_above_a_readable_path_is_not_revealed(guarded):
-    change(guarded, PutRole("reader", grant=Permissions(("/no/below",), None)))
+    apply_auth_change(
+        guarded, PutRole("reader", grant=Permissions(("/no/below",), None))
+    )
     ann = as_user("ann")
     top = guarded.api("children", **ann)
     assert {"name": "no"} in top["children"]
@@ -82,12 +89,14 @@ def test_value_of_a_key_above_a_readable_path_is_not_revealed(guarded):
 
 
 def test_ancestor_directory_does_not_reveal_its_history_as_a_key(guarded):
-    change(guarded, SetAuthEnabled(False))
+    apply_auth_change(guarded, SetAuthEnabled(False))
     guarded.put_now("/was", "secret")
     guarded.delete_now("/was")
     guarded.put_now("/was/not", "v")
-    change(guarded, SetAuthEnabled(True))
-    change(guarded, PutRole("reader", grant=Permissions(("/was/not",), None)))
+    apply_auth_change(guarded, SetAuthEnabled(True))
+    apply_auth_change(
+        guarded, PutRole("reader", grant=Permissions(("/was/not",), None))
+    )
     assert guarded.api("key", path="/was", **as_user("ann"))["changes"] == []
     assert guarded.api("key", path="/was", **as_user("root"))["changes"] != []
 
@@ -122,7 +131,7 @@ def test_a_guest_is_asked_to_sign_in(guarded):
 
 
 def test_wrong_password_returns_401(guarded):
-    said = guarded.ask_api("me", headers=f"{basic('ann', 'wrong')}\r\n")
+    said = guarded.ask_api("me", headers=f"{basic_auth_header('ann', 'wrong')}\r\n")
     assert said.status == 401
     assert json.loads(said.body)["code"] == "sign-in"
 
@@ -130,7 +139,7 @@ def test_wrong_password_returns_401(guarded):
 def test_wrong_password_in_the_web_ui_is_audited(tmp_path):
     lines = AuditLines(tmp_path)
     page = Page(audit=Audit(lines.log))
-    guard(page)
+    enable_auth(page)
     assert page.ask_api("me", **as_user("ann")).status == 200
     assert page.ask_api("me", **as_user("ann:wrong")).status == 401
     (refused,) = lines.take()
@@ -139,8 +148,8 @@ def test_wrong_password_in_the_web_ui_is_audited(tmp_path):
 
 
 def test_password_is_ignored_when_authentication_is_disabled(guarded):
-    change(guarded, SetAuthEnabled(False))
-    who = guarded.api("me", headers=f"{basic('a-proxy-knows-me')}\r\n")
+    apply_auth_change(guarded, SetAuthEnabled(False))
+    who = guarded.api("me", headers=f"{basic_auth_header('a-proxy-knows-me')}\r\n")
     assert (who["user"], who["root"], who["authentication"]) == ("", True, False)
 
 
@@ -200,8 +209,8 @@ def users(page):
         do(role_add=AuthRoleAddRequest(name=role))
         for key, end in ranges:
             grant = Permission(key=key, range_end=end, permType=Permission.READ)
-            change = AuthRoleGrantPermissionRequest(name=role, perm=grant)
-            do(role_grant_permission=change)
+            apply_auth_change = AuthRoleGrantPermissionRequest(name=role, perm=grant)
+            do(role_grant_permission=apply_auth_change)
     for user, role in {
         "bob": "some",
         "cat": "root",
@@ -296,11 +305,11 @@ def test_me_endpoint_explains_why_v3_keys_are_hidden(users):
 
 
 def test_one_login_authenticates_against_both_v2_and_v3_users(users):
-    change(users, PutUser("root", HASH))
-    change(users, PutRole("reader", Permissions(("/v2",), None)))
-    change(users, PutRole("guest", Permissions(("/one",), None)))
-    change(users, PutUser("ann", HASH, roles=("reader",)))
-    change(users, SetAuthEnabled(True))
+    apply_auth_change(users, PutUser("root", HASH))
+    apply_auth_change(users, PutRole("reader", Permissions(("/v2",), None)))
+    apply_auth_change(users, PutRole("guest", Permissions(("/one",), None)))
+    apply_auth_change(users, PutUser("ann", HASH, roles=("reader",)))
+    apply_auth_change(users, SetAuthEnabled(True))
     told = {name: users.api("me", **as_user(name)) for name in ("ann", "bob", "root")}
     assert [each["roots"] for each in told.values()] == [["v2"], *[["v2", "v3"]] * 2]
     assert [each["read"] for each in told.values()] == [["/v2"], ["/one"], ["/*"]]
@@ -319,10 +328,10 @@ def test_quorum_read_checks_permissions_after_the_read_index(guarded):
     client = guarded.connect()
     client.send(
         "GET /ui/api/key?path=/web/a&quorum=1 HTTP/1.1\r\nHost: k\r\n"
-        f"{basic('ann')}\r\n\r\n"
+        f"{basic_auth_header('ann')}\r\n\r\n"
     )
     guarded.threads.turn()
-    change(guarded, PutUser("ann", revoke=("reader",)))
+    apply_auth_change(guarded, PutUser("ann", revoke=("reader",)))
     guarded.settle()
     (said,) = guarded.read(client.said)
     assert said.status == 403
@@ -384,5 +393,5 @@ def test_password_change_revokes_an_authenticated_viewer(guarded):
     guarded.api("events", **as_user("ann"))
     (viewer,) = seen
     assert viewer.readable_tree.can_read("/one")
-    change(guarded, PutUser("ann", HASH))
+    apply_auth_change(guarded, PutUser("ann", HASH))
     assert not viewer.readable_tree.can_read("/one")

@@ -14,7 +14,7 @@ from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.permissions import Permissions
 from tests.client_port import NOW_NS
 from tests.frontend.ui.page import Page
-from tests.frontend.v2.accounts import HASH, basic, change
+from tests.frontend.v2.accounts import HASH, apply_auth_change, basic_auth_header
 from tests.reactor_timing import TURN_MAX_MS, turn_ms
 
 NOW_MS = NOW_NS // 10**6
@@ -37,7 +37,7 @@ class Tab:
     def __init__(self, page, query, user=""):
         self.page = page
         self.client = page.connect()
-        head = f"{basic(user)}\r\n" if user else ""
+        head = f"{basic_auth_header(user)}\r\n" if user else ""
         self.client.send(
             f"GET /ui/api/stream?{query} HTTP/1.1\r\nHost: kvd\r\n{head}\r\n"
         )
@@ -327,15 +327,21 @@ def test_long_names_reduce_the_number_of_catch_up_lines(live):
         live.put_now("/" + "\x01" * 60_000, "x")
         live.clock.advance(1)
     (value,) = Tab(live, "below=/&after=1").changes()
-    assert [change["index"] for change in value["changes"]] == [50, 49, 48, 47, 46]
+    assert [apply_auth_change["index"] for apply_auth_change in value["changes"]] == [
+        50,
+        49,
+        48,
+        47,
+        46,
+    ]
     assert value["missed"] == 44
 
 
 def test_stream_enforces_read_permissions_and_closes_when_they_change(live):
-    change(live, PutUser("root", HASH))
-    change(live, PutRole("web", Permissions(("/web/*",), None)))
-    change(live, PutUser("ann", HASH, roles=("web",)))
-    change(live, SetAuthEnabled(True))
+    apply_auth_change(live, PutUser("root", HASH))
+    apply_auth_change(live, PutRole("web", Permissions(("/web/*",), None)))
+    apply_auth_change(live, PutUser("ann", HASH, roles=("web",)))
+    apply_auth_change(live, SetAuthEnabled(True))
     ann = Tab(live, "below=/&key=/no/a", "ann")
     root = Tab(live, "below=/&key=/no/a", "root")
     for tab in (ann, root):
@@ -346,7 +352,7 @@ def test_stream_enforces_read_permissions_and_closes_when_they_change(live):
     assert [lines(value) for value in ann.changes()] == [["/web/a"]]
     assert [kind for kind, _, _ in root.read()] == ["changes", "key"]
     # Revoking the permission closes the stream, so the tab must reconnect.
-    change(live, PutRole("web", revoke=Permissions(("/web/*",), None)))
+    apply_auth_change(live, PutRole("web", revoke=Permissions(("/web/*",), None)))
     live.put_now("/web/a", "y")
     live.clock.advance(0.1)
     assert ann.client.said == b"0\r\n\r\n"

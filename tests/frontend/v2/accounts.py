@@ -25,38 +25,38 @@ def hashed(password: str, cost: int = 4) -> str:
 HASH = hashed("pw")
 
 
-def change(port, what: Change) -> object:
+def apply_auth_change(port, what: Change) -> object:
     """Apply an auth change as root, directly to the state machine."""
     by = Principal("root", port.auth.index)
     body = encode_auth_request(AuthRequest(by, what))
     return port.auth.apply(index=1, time_ns=0, body=body)
 
 
-def guard(port) -> None:
+def enable_auth(port) -> None:
     """
     Enable authentication, with root, a guest role, and ann (reads /a, writes /a/*).
     """
-    change(port, PutUser("root", HASH))
-    change(port, PutRole("a", Permissions(("/a",), ("/a/*",))))
-    change(port, PutUser("ann", HASH, roles=("a",)))
-    change(port, PutRole("guest", Permissions(("/open",), None)))
-    change(port, SetAuthEnabled(True))
+    apply_auth_change(port, PutUser("root", HASH))
+    apply_auth_change(port, PutRole("a", Permissions(("/a",), ("/a/*",))))
+    apply_auth_change(port, PutUser("ann", HASH, roles=("a",)))
+    apply_auth_change(port, PutRole("guest", Permissions(("/open",), None)))
+    apply_auth_change(port, SetAuthEnabled(True))
 
 
-def basic(user: str, password: str = "pw") -> str:
+def basic_auth_header(user: str, password: str = "pw") -> str:
     return f"Authorization: Basic {b64encode(f'{user}:{password}'.encode()).decode()}"
 
 
-def ask(port, method: str, target: str, user: str = "", body: object = None):
+def request_as(port, method: str, target: str, user: str = "", body: object = None):
     """Send a request with an optional JSON body. ``user`` may be ``name:password``."""
     headers = ""
     if user:
         name, _, password = user.partition(":")
-        headers = f"{basic(name, password or 'pw')}\r\n"
+        headers = f"{basic_auth_header(name, password or 'pw')}\r\n"
     data = b"" if body is None else json.dumps(body).encode()
     if body is not None:
         headers += f"Content-Length: {len(data)}\r\n"
     head = f"{method} {target} HTTP/1.1\r\nHost: k\r\n{headers}\r\n".encode()
-    said, _ = port.ask(head + data)
-    (answer,) = port.read(said, [method])
-    return answer
+    output, _ = port.ask(head + data)
+    (response,) = port.read(output, [method])
+    return response

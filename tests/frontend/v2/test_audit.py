@@ -6,7 +6,13 @@ from kvd.frontend.v2.audit import Audit
 from kvd.store.v2.accounts import ROOT, PutUser
 from tests.audit_lines import AuditLines
 from tests.client_port import NOW_NS, Port
-from tests.frontend.v2.accounts import HASH, ask, basic, change, guard
+from tests.frontend.v2.accounts import (
+    HASH,
+    apply_auth_change,
+    basic_auth_header,
+    enable_auth,
+    request_as,
+)
 
 
 @pytest.fixture
@@ -46,13 +52,15 @@ def test_each_write_is_audited_with_its_key_index_and_result(port, lines):
 
 
 def test_audit_distinguishes_authenticated_users_from_claimed_names(port, lines):
-    change(port, PutUser("cat", HASH, roles=(ROOT,)))
-    guard(port)
+    apply_auth_change(port, PutUser("cat", HASH, roles=(ROOT,)))
+    enable_auth(port)
     for user in ("ann", "ann:wrong", ""):
-        ask(port, "PUT", "/v2/keys/a/x?value=1", user)
-    ask(port, "GET", "/v2/keys/b", "ann")
-    ask(port, "GET", "/v2/auth/users", "ann")
-    ask(port, "PUT", "/v2/auth/users/bob", "cat", {"user": "bob", "password": "pw"})
+        request_as(port, "PUT", "/v2/keys/a/x?value=1", user)
+    request_as(port, "GET", "/v2/keys/b", "ann")
+    request_as(port, "GET", "/v2/auth/users", "ann")
+    request_as(
+        port, "PUT", "/v2/auth/users/bob", "cat", {"user": "bob", "password": "pw"}
+    )
     put = "PUT /v2/keys"
     assert lines.take() == [
         line(put, user="ann", key="/a/x", index=1),
@@ -66,16 +74,16 @@ def test_audit_distinguishes_authenticated_users_from_claimed_names(port, lines)
 
 
 def test_credentials_are_not_audited_while_auth_is_disabled(port, lines):
-    port.request("PUT", "/v2/keys/a", "value=1", f"{basic('ann')}\r\n")
+    port.request("PUT", "/v2/keys/a", "value=1", f"{basic_auth_header('ann')}\r\n")
     assert lines.take() == [line("PUT /v2/keys", key="/a", index=1)]
 
 
 @pytest.mark.parametrize("has_users", [False, True])
 def test_write_is_audited_as_unknown_when_client_disconnects(port, lines, has_users):
     if has_users:
-        guard(port)
-        ask(port, "GET", "/v2/keys/a", "ann")  # caches the password
-    request = f"PUT /v2/keys/a/x?value=1 HTTP/1.1\r\nHost: k\r\n{basic('ann')}\r\n\r\n"
+        enable_auth(port)
+        request_as(port, "GET", "/v2/keys/a", "ann")  # caches the password
+    request = f"PUT /v2/keys/a/x?value=1 HTTP/1.1\r\nHost: k\r\n{basic_auth_header('ann')}\r\n\r\n"
     port.connect("10.0.0.7").send(request).lose()
     port.settle()
     user = "ann" if has_users else ""

@@ -20,7 +20,14 @@ from kvd.store.v2.auth_codec import (
 )
 from kvd.store.v2.commands import Principal, decode_command
 from kvd.store.v2.permissions import Permissions
-from tests.frontend.v2.accounts import HASH, ask, basic, change, guard, hashed
+from tests.frontend.v2.accounts import (
+    HASH,
+    apply_auth_change,
+    basic_auth_header,
+    enable_auth,
+    hashed,
+    request_as,
+)
 
 USERS = "/v2/auth/users"
 ROLES = "/v2/auth/roles"
@@ -28,8 +35,8 @@ SWITCH = "/v2/auth/enable"
 CLUSTER = "d141b266ca1a82cc"
 
 
-def message(answer) -> tuple[int, str]:
-    return answer.status, json.loads(answer.body)["message"]
+def message(response) -> tuple[int, str]:
+    return response.status, json.loads(response.body)["message"]
 
 
 # -- the API --
@@ -37,70 +44,70 @@ def message(answer) -> tuple[int, str]:
 
 def test_password_is_stored_as_a_hash_and_never_shown(port):
     body = {"user": "ann", "password": "secret"}
-    answer = ask(port, "PUT", f"{USERS}/ann", body=body)
-    assert (answer.status, answer.body) == (201, b'{"user":"ann","roles":null}\n')
-    assert answer["X-Etcd-Cluster-Id"] == CLUSTER
+    response = request_as(port, "PUT", f"{USERS}/ann", body=body)
+    assert (response.status, response.body) == (201, b'{"user":"ann","roles":null}\n')
+    assert response["X-Etcd-Cluster-Id"] == CLUSTER
     stored = port.auth.user("ann").password_hash
     assert stored.startswith("$2a$04$")
     assert len(stored) == 60
     for target in (USERS, f"{USERS}/ann"):
-        assert b"$2a$" not in ask(port, "GET", target).body
+        assert b"$2a$" not in request_as(port, "GET", target).body
 
 
 def test_missing_role_is_omitted_from_user_list_but_fails_user_get(port):
-    change(port, PutRole("r", Permissions(("/a",), None)))
-    change(port, PutUser("ann", HASH, roles=("r", "gone")))
+    apply_auth_change(port, PutRole("r", Permissions(("/a",), None)))
+    apply_auth_change(port, PutUser("ann", HASH, roles=("r", "gone")))
     role = '{"role":"r","permissions":{"kv":{"read":["/a"],"write":null}}}'
-    listing = ask(port, "GET", USERS)
+    listing = request_as(port, "GET", USERS)
     assert listing.body.decode() == f'{{"users":[{{"user":"ann","roles":[{role}]}}]}}\n'
     missing = (404, "auth: Role gone does not exist.")
-    assert message(ask(port, "GET", f"{USERS}/ann")) == missing
-    assert ask(port, "GET", f"{ROLES}/r").body.decode() == f"{role}\n"
+    assert message(request_as(port, "GET", f"{USERS}/ann")) == missing
+    assert request_as(port, "GET", f"{ROLES}/r").body.decode() == f"{role}\n"
 
 
 def test_total_size_of_users_and_roles_is_limited(port):
     """Otherwise any client could exhaust memory while authentication is disabled."""
-    change(port, PutRole("r", Permissions(("/a",), None)))
+    apply_auth_change(port, PutRole("r", Permissions(("/a",), None)))
     number = 0
     while True:
         posted = {
             "role": f"r{number}",
             "permissions": {"kv": {"read": ["/" + "a" * 90_000]}},
         }
-        answer = ask(port, "PUT", f"{ROLES}/r{number}", body=posted)
-        if answer.status != 201:
+        response = request_as(port, "PUT", f"{ROLES}/r{number}", body=posted)
+        if response.status != 201:
             break
         number += 1
     full = (403, "auth: Users and roles have reached 1 MiB.")
-    assert message(answer) == full
+    assert message(response) == full
     assert ACCOUNTS_BYTES_MAX <= port.auth.size < ACCOUNTS_BYTES_MAX + 100_000
     ann = {"user": "ann", "password": "secret"}
-    assert message(ask(port, "PUT", f"{USERS}/ann", body=ann)) == full
+    assert message(request_as(port, "PUT", f"{USERS}/ann", body=ann)) == full
     more = {"role": "r", "grant": {"kv": {"read": ["/b"]}}}
-    assert message(ask(port, "PUT", f"{ROLES}/r", body=more)) == full
+    assert message(request_as(port, "PUT", f"{ROLES}/r", body=more)) == full
     # Changes that free space still succeed.
     less = {"role": "r", "revoke": {"kv": {"read": ["/a"]}}}
-    assert ask(port, "PUT", f"{ROLES}/r", body=less).status == 200
-    assert ask(port, "DELETE", f"{ROLES}/r0").status == 200
-    assert ask(port, "PUT", f"{USERS}/ann", body=ann).status == 201
-    change(port, PutRole("r0", Permissions(("/" + "a" * 90_000,), None)))
+    assert request_as(port, "PUT", f"{ROLES}/r", body=less).status == 200
+    assert request_as(port, "DELETE", f"{ROLES}/r0").status == 200
+    assert request_as(port, "PUT", f"{USERS}/ann", body=ann).status == 201
+    apply_auth_change(port, PutRole("r0", Permissions(("/" + "a" * 90_000,), None)))
     new = {"user": "ann", "password": "another"}
-    assert ask(port, "PUT", f"{USERS}/ann", body=new).status == 200
+    assert request_as(port, "PUT", f"{USERS}/ann", body=new).status == 200
     grant = {"user": "ann", "grant": ["r"]}
-    assert message(ask(port, "PUT", f"{USERS}/ann", body=grant)) == full
+    assert message(request_as(port, "PUT", f"{USERS}/ann", body=grant)) == full
 
 
 def test_removing_accounts_and_toggling_auth_return_an_empty_body(port):
-    change(port, PutUser("root", HASH))
+    apply_auth_change(port, PutUser("root", HASH))
     for method, target in (
         ("PUT", SWITCH),
         ("DELETE", f"{ROLES}/guest"),
         ("DELETE", SWITCH),
         ("DELETE", f"{USERS}/root"),
     ):
-        answer = ask(port, method, target, "root")
-        assert (answer.status, answer.body) == (200, b"")
-        assert answer["Content-Type"] == "application/json"
+        response = request_as(port, method, target, "root")
+        assert (response.status, response.body) == (200, b"")
+        assert response["Content-Type"] == "application/json"
 
 
 def test_a_role_is_put_changed_listed_and_removed(port):
@@ -109,64 +116,68 @@ def test_a_role_is_put_changed_listed_and_removed(port):
     kv = '{"kv":{"read":["/a"],"write":null}}'
     empty = '{"kv":{"read":null,"write":null}}'
     shown = f'{{"role":"r","permissions":{kv},"grant":{empty}}}'
-    created = ask(port, "PUT", f"{ROLES}/r", body=posted)
+    created = request_as(port, "PUT", f"{ROLES}/r", body=posted)
     assert (created.status, created.body.decode()) == (201, f"{shown}\n")
-    listing = ask(port, "GET", ROLES).body.decode()
+    listing = request_as(port, "GET", ROLES).body.decode()
     assert listing.startswith(f'{{"roles":[{shown},{{"role":"root",')
-    changed = ask(port, "PUT", f"{ROLES}/r", body={"role": "r", "grant": grant})
+    changed = request_as(port, "PUT", f"{ROLES}/r", body={"role": "r", "grant": grant})
     kv = '{"kv":{"read":["/a","/b"],"write":[]}}'
     assert changed.status == 200
     assert changed.body.decode() == f'{{"role":"r","permissions":{kv}}}\n'
-    missing = ask(port, "PUT", f"{ROLES}/x", body={"role": "x", "revoke": grant})
+    missing = request_as(port, "PUT", f"{ROLES}/x", body={"role": "x", "revoke": grant})
     assert message(missing) == (404, "auth: Role x does not exist.")
-    assert message(ask(port, "GET", f"{ROLES}/x"))[0] == 404
-    assert ask(port, "GET", f"{ROLES}?a=%zz").status == 500
-    assert ask(port, "DELETE", f"{ROLES}/r").status == 200
+    assert message(request_as(port, "GET", f"{ROLES}/x"))[0] == 404
+    assert request_as(port, "GET", f"{ROLES}?a=%zz").status == 500
+    assert request_as(port, "DELETE", f"{ROLES}/r").status == 200
     both = {"role": "e", "permissions": {}, "revoke": {"kv": {}}}
-    assert b'"revoke":' in ask(port, "PUT", f"{ROLES}/e", body=both).body
+    assert b'"revoke":' in request_as(port, "PUT", f"{ROLES}/e", body=both).body
 
 
 def test_a_user_shows_all_of_its_roles(port):
-    change(port, PutRole("r"))
-    change(port, PutUser("ann", HASH, roles=("r", "root")))
-    assert ask(port, "GET", f"{USERS}/ann").body.count(b'"permissions"') == 2
-    assert message(ask(port, "GET", f"{USERS}/bob"))[0] == 404
-    assert ask(port, "GET", f"{USERS}/ann?a=%zz").status == 500
-    updated = ask(port, "PUT", f"{USERS}/ann", body={"user": "ann", "grant": ["x"]})
+    apply_auth_change(port, PutRole("r"))
+    apply_auth_change(port, PutUser("ann", HASH, roles=("r", "root")))
+    assert request_as(port, "GET", f"{USERS}/ann").body.count(b'"permissions"') == 2
+    assert message(request_as(port, "GET", f"{USERS}/bob"))[0] == 404
+    assert request_as(port, "GET", f"{USERS}/ann?a=%zz").status == 500
+    updated = request_as(
+        port, "PUT", f"{USERS}/ann", body={"user": "ann", "grant": ["x"]}
+    )
     assert updated.body == b'{"user":"ann","roles":["r","root","x"]}\n'
-    again = ask(port, "PUT", f"{USERS}/ann", body={"user": "ann"})
+    again = request_as(port, "PUT", f"{USERS}/ann", body={"user": "ann"})
     assert message(again)[0] == 400
 
 
 def test_write_is_denied_if_credentials_change_while_it_is_in_flight(port):
-    guard(port)
-    head = f"DELETE {USERS}/ann HTTP/1.1\r\nHost: k\r\n{basic('root')}\r\n\r\n"
+    enable_auth(port)
+    head = (
+        f"DELETE {USERS}/ann HTTP/1.1\r\nHost: k\r\n{basic_auth_header('root')}\r\n\r\n"
+    )
     client = port.connect().send(head)
     port.threads.turn()
-    change(port, PutUser("root", hashed("new")))
+    apply_auth_change(port, PutUser("root", hashed("new")))
     port.settle()
-    (answer,) = port.read(client.said)
-    assert message(answer) == (401, "Insufficient credentials")
-    assert answer["X-Etcd-Cluster-Id"] is None
+    (response,) = port.read(client.said)
+    assert message(response) == (401, "Insufficient credentials")
+    assert response["X-Etcd-Cluster-Id"] is None
 
 
 def test_wrong_method_returns_405_with_allow_header(port):
     for target, allowed in ((USERS, "GET"), (f"{ROLES}/a", "GET,PUT,DELETE")):
-        answer = ask(port, "POST", target)
-        assert (answer.status, answer["Allow"]) == (405, allowed)
+        response = request_as(port, "POST", target)
+        assert (response.status, response["Allow"]) == (405, allowed)
 
 
 def test_auth_api_returns_500_until_the_cluster_has_a_version(port):
     port.cluster.version = ""
     refusal = (500, "Not capable of accessing auth feature during rolling upgrades.")
     for target in (USERS, f"{ROLES}/a", SWITCH):
-        assert message(ask(port, "GET", target)) == refusal
+        assert message(request_as(port, "GET", target)) == refusal
 
 
 @pytest.mark.parametrize("rest", ["", "x", "usersx", "enable/", "enable/x"])
 def test_unknown_auth_path_is_not_found_without_a_cluster_version(port, rest):
     port.cluster.version = ""
-    assert ask(port, "GET", f"/v2/auth/{rest}").status == 404
+    assert request_as(port, "GET", f"/v2/auth/{rest}").status == 404
 
 
 @pytest.mark.parametrize(
@@ -204,29 +215,29 @@ def test_unknown_auth_path_is_not_found_without_a_cluster_version(port, rest):
 def test_invalid_account_request_is_rejected_without_a_proposal(
     port, target, body, text
 ):
-    assert message(ask(port, "PUT", target, body=body)) == (400, text)
+    assert message(request_as(port, "PUT", target, body=body)) == (400, text)
     assert port.member.commit_index == 7
 
 
 def test_oversized_or_malformed_body_is_rejected(port):
     head = f"PUT {USERS}/a HTTP/1.1\r\nHost: k\r\nContent-Length: 2000000\r\n\r\n"
-    said, _ = port.ask(head)
-    assert b"413 Request Entity Too Large" in said.split(b"\r\n")[0]
+    output, _ = port.ask(head)
+    assert b"413 Request Entity Too Large" in output.split(b"\r\n")[0]
     head = (
         f"PUT {ROLES}/a HTTP/1.1\r\nHost: k\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n"
     )
-    said, _ = port.ask(head)
-    assert b"Invalid JSON in request body." in said
+    output, _ = port.ask(head)
+    assert b"Invalid JSON in request body." in output
 
 
 def test_failed_proposal_or_malformed_query_returns_500(port):
     port.member.refusal = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True)
     internal = (500, "Internal Server Error")
-    assert message(ask(port, "DELETE", f"{USERS}/a")) == internal
+    assert message(request_as(port, "DELETE", f"{USERS}/a")) == internal
     port.member.refusal = RequestError(210, "request too large")
-    assert message(ask(port, "PUT", SWITCH)) == internal
+    assert message(request_as(port, "PUT", SWITCH)) == internal
     port.member.refusal = None
-    assert message(ask(port, "GET", f"{USERS}?a=%zz")) == internal
+    assert message(request_as(port, "GET", f"{USERS}?a=%zz")) == internal
 
 
 def test_undecodable_auth_entry_returns_500(port):
@@ -258,7 +269,7 @@ def test_password_appears_in_no_log_entry_repr_or_snapshot(port, monkeypatch):
 
 
 def test_guest_user_and_root_are_limited_to_their_roles(port):
-    guard(port)
+    enable_auth(port)
     for user, method, target, status in (
         ("", "GET", "/open", 404),
         ("", "GET", "/a", 401),
@@ -274,24 +285,26 @@ def test_guest_user_and_root_are_limited_to_their_roles(port):
         ("ann", "GET", "/b?quorum=true", 401),
         ("root", "DELETE", "/a?recursive=true", 200),
     ):
-        assert ask(port, method, f"/v2/keys{target}", user).status == status, target
+        assert request_as(port, method, f"/v2/keys{target}", user).status == status, (
+            target
+        )
 
 
 def test_permission_denied_response_matches_etcd(port):
-    guard(port)
-    answer = ask(port, "PUT", "/v2/keys/a", "ann:wrong")
-    assert json.loads(answer.body) == {
+    enable_auth(port)
+    response = request_as(port, "PUT", "/v2/keys/a", "ann:wrong")
+    assert json.loads(response.body) == {
         "errorCode": 110,
         "message": "The request requires user authentication",
         "cause": "Insufficient credentials",
         "index": 0,
     }
-    assert answer["X-Etcd-Index"] == "0"
-    assert answer["X-Raft-Index"] is None
-    answer = ask(port, "GET", USERS, "ann")
-    assert message(answer) == (401, "Insufficient credentials")
-    assert answer["X-Etcd-Cluster-Id"] is None
-    assert answer["WWW-Authenticate"] is None
+    assert response["X-Etcd-Index"] == "0"
+    assert response["X-Raft-Index"] is None
+    response = request_as(port, "GET", USERS, "ann")
+    assert message(response) == (401, "Insufficient credentials")
+    assert response["X-Etcd-Cluster-Id"] is None
+    assert response["WWW-Authenticate"] is None
 
 
 @pytest.mark.parametrize(
@@ -307,15 +320,15 @@ def test_permission_denied_response_matches_etcd(port):
     ],
 )
 def test_malformed_credentials_are_rejected_without_a_bcrypt_check(port, value):
-    guard(port)
+    enable_auth(port)
     field = f"Authorization: {value}\r\n"
     assert port.request("GET", "/v2/keys/open", headers=field).status == 401
     assert not port.threads.ran
 
 
 def test_proposed_write_records_user_auth_index_and_requested_path(port):
-    guard(port)
-    field = basic("ann")
+    enable_auth(port)
+    field = basic_auth_header("ann")
     put = "PUT /v2/keys/a/d/ HTTP/1.1\r\nHost: k\r\n"
     port.connect().send(f"{put}{field}\r\n\r\n")
     port.threads.turn()
@@ -324,49 +337,49 @@ def test_proposed_write_records_user_auth_index_and_requested_path(port):
     assert command.by == Principal("ann", port.auth.index)
     assert command.requested_path == "/a/d/"
     port.settle()
-    change(port, SetAuthEnabled(False))
+    apply_auth_change(port, SetAuthEnabled(False))
     port.connect().send(f"{put}\r\n")
     ((*_, body),) = port.member.proposals
     assert body[0] == 1  # the command has no user
 
 
 def test_write_permission_is_checked_again_when_applied(port):
-    guard(port)
-    assert ask(port, "PUT", "/v2/keys/a/k", "ann").status == 201
-    field = basic("ann")
+    enable_auth(port)
+    assert request_as(port, "PUT", "/v2/keys/a/k", "ann").status == 201
+    field = basic_auth_header("ann")
     client = port.connect().send(
         f"PUT /v2/keys/a/k HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
     )
-    change(port, PutUser("ann", revoke=("a",)))
+    apply_auth_change(port, PutUser("ann", revoke=("a",)))
     port.settle()
     assert client.said.startswith(b"HTTP/1.1 401 ")
 
 
 def test_quorum_read_checks_permission_after_the_read_index(port):
-    guard(port)
-    field = basic("ann")
+    enable_auth(port)
+    field = basic_auth_header("ann")
     get = f"GET /v2/keys/a?quorum=true HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
     for what in (PutUser("ann", revoke=("a",)), PutUser("ann", grant=("a",))):
         client = port.connect().send(get)
-        change(port, what)
+        apply_auth_change(port, what)
         port.settle()
         expected = b"HTTP/1.1 401 " if what.revoke else b"HTTP/1.1 404 "
         assert client.said.startswith(expected)
 
 
 def test_denied_requests_are_not_counted_in_metrics(port):
-    guard(port)
+    enable_auth(port)
     received = port.site.counts.received
     for user in ("ann", "ann:no", ""):
-        ask(port, "GET", "/v2/keys/a", user)
-        ask(port, "GET", "/v2/keys/a?quorum=true", user)
-        ask(port, "PUT", "/v2/keys/a/k", user)
+        request_as(port, "GET", "/v2/keys/a", user)
+        request_as(port, "GET", "/v2/keys/a?quorum=true", user)
+        request_as(port, "PUT", "/v2/keys/a/k", user)
     assert (received["GET"], received["QGET"], received["PUT"]) == (1, 1, 1)
 
 
 def test_watch_checks_read_permission_only_when_it_starts(port):
-    guard(port)
-    field = basic("ann")
+    enable_auth(port)
+    field = basic_auth_header("ann")
     watch = f"GET /v2/keys/%s?wait=true HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
     client = port.connect().send(watch % "a")
     port.settle()
@@ -374,22 +387,22 @@ def test_watch_checks_read_permission_only_when_it_starts(port):
     denied = port.connect().send(watch % "b")
     port.settle()
     assert denied.said.startswith(b"HTTP/1.1 401 ")
-    change(port, PutUser("ann", revoke=("a",)))
+    apply_auth_change(port, PutUser("ann", revoke=("a",)))
     assert client.end == "open"  # later changes do not end it
 
 
 def test_members_are_changed_by_root_only_and_read_by_all_users(port):
-    guard(port)
-    assert ask(port, "GET", "/v2/members").status == 200
+    enable_auth(port)
+    assert request_as(port, "GET", "/v2/members").status == 200
     for user in ("", "ann", "root:wrong"):
-        assert ask(port, "DELETE", "/v2/members/1f", user).status == 401
-    assert ask(port, "DELETE", "/v2/members/none", "root").status == 404
-    assert ask(port, "PATCH", "/v2/members", "ann:wrong").status == 405
+        assert request_as(port, "DELETE", "/v2/members/1f", user).status == 401
+    assert request_as(port, "DELETE", "/v2/members/none", "root").status == 404
+    assert request_as(port, "PATCH", "/v2/members", "ann:wrong").status == 405
 
 
 def test_certificate_identifies_the_user_without_authorization_header(port):
     """The names come from TLS, by :class:`kvd.net.http.exchange.Client`."""
-    guard(port)
+    enable_auth(port)
 
     def status(names: tuple[str, ...], field: str = "") -> int:
         client = port.connect()
@@ -402,27 +415,27 @@ def test_certificate_identifies_the_user_without_authorization_header(port):
     assert status(()) == 401
     assert status(("nobody", "ann")) == 404
     assert status(("nobody",)) == 401  # a guest
-    assert status(("ann",), basic("ann", "wrong") + "\r\n") == 401
+    assert status(("ann",), basic_auth_header("ann", "wrong") + "\r\n") == 401
 
 
 def test_no_password_is_checked_while_auth_is_disabled(port):
-    change(port, PutUser("ann", HASH))
-    assert ask(port, "GET", "/v2/keys/x", "ann:wrong").status == 404
-    assert ask(port, "GET", USERS, "ann:wrong").status == 200
+    apply_auth_change(port, PutUser("ann", HASH))
+    assert request_as(port, "GET", "/v2/keys/x", "ann:wrong").status == 404
+    assert request_as(port, "GET", USERS, "ann:wrong").status == 200
     assert not port.threads.ran
 
 
 def test_auth_can_be_disabled_during_a_password_check(port):
-    guard(port)
+    enable_auth(port)
     for user, status in (("ann", b"404"), ("ann:no", b"401")):
         name, _, password = user.partition(":")
-        field = basic(name, password or "pw")
+        field = basic_auth_header(name, password or "pw")
         get = f"GET /v2/keys/zz HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
         client = port.connect().send(get)
-        change(port, SetAuthEnabled(False))
+        apply_auth_change(port, SetAuthEnabled(False))
         port.settle()
         assert client.said.split()[1] == status
-        change(port, SetAuthEnabled(True))
+        apply_auth_change(port, SetAuthEnabled(True))
 
 
 # -- passwords --
@@ -432,50 +445,50 @@ def test_bcrypt_runs_in_a_thread_and_its_result_is_cached(port):
     """
     The reactor keeps running during a check, and equal credentials are checked once.
     """
-    guard(port)
-    field = basic("ann")
+    enable_auth(port)
+    field = basic_auth_header("ann")
     get = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
     client = port.connect().send(get)
     assert client.said == b""  # waiting for the thread pool
     # Meanwhile the reactor serves others, and equal credentials wait for one check.
     others = [port.connect().send(get) for _ in range(5)]
-    assert ask(port, "GET", "/version").status == 200
+    assert request_as(port, "GET", "/version").status == 200
     assert port.threads.ran == 1
-    for each in (client, *others):
-        assert each.said.startswith(b"HTTP/1.1 404 ")
+    for item in (client, *others):
+        assert item.said.startswith(b"HTTP/1.1 404 ")
     for _ in range(10):
-        assert ask(port, "GET", "/v2/keys/a", "ann").status == 404
+        assert request_as(port, "GET", "/v2/keys/a", "ann").status == 404
     assert port.threads.ran == 1
 
 
 def test_cached_wrong_passwords_never_evict_correct_ones(make_port):
     port = make_port(auth_cache_max=2)
-    guard(port)
-    assert ask(port, "GET", "/v2/keys/a", "ann").status == 404
+    enable_auth(port)
+    assert request_as(port, "GET", "/v2/keys/a", "ann").status == 404
     for number in range(5):
-        assert ask(port, "GET", "/v2/keys/a", f"ann:{number}").status == 401
+        assert request_as(port, "GET", "/v2/keys/a", f"ann:{number}").status == 401
     assert port.threads.ran == 6
-    assert ask(port, "GET", "/v2/keys/a", "ann:4").status == 401
-    assert ask(port, "GET", "/v2/keys/a", "ann").status == 404
+    assert request_as(port, "GET", "/v2/keys/a", "ann:4").status == 401
+    assert request_as(port, "GET", "/v2/keys/a", "ann").status == 404
     assert port.threads.ran == 6
-    assert ask(port, "GET", "/v2/keys/a", "ann:0").status == 401
+    assert request_as(port, "GET", "/v2/keys/a", "ann:0").status == 401
     assert port.threads.ran == 7
 
 
 def test_password_cache_evicts_the_least_recently_used_entry(make_port):
     port = make_port(auth_cache_max=2)
-    guard(port)
-    change(port, PutUser("bob", HASH, roles=("a",)))
+    enable_auth(port)
+    apply_auth_change(port, PutUser("bob", HASH, roles=("a",)))
     for user in ("ann", "root", "ann", "bob", "ann"):
-        assert ask(port, "GET", "/v2/keys/a", user).status == 404
+        assert request_as(port, "GET", "/v2/keys/a", user).status == 404
     assert port.threads.ran == 3
-    assert ask(port, "GET", "/v2/keys/a", "root").status == 404
+    assert request_as(port, "GET", "/v2/keys/a", "root").status == 404
     assert port.threads.ran == 4
 
 
 def test_credential_cache_dropped_on_change(port):
     """A password that was checked is checked again after its user has changed."""
-    guard(port)
+    enable_auth(port)
     again = (
         (PutUser("ann", hashed("new")), "ann:new"),
         (RemoveUser("ann"), ""),
@@ -484,16 +497,16 @@ def test_credential_cache_dropped_on_change(port):
     known = "ann:pw"
     for what, right in again:
         if known:
-            assert ask(port, "GET", "/v2/keys/a", known).status == 404
-        change(port, what)
+            assert request_as(port, "GET", "/v2/keys/a", known).status == 404
+        apply_auth_change(port, what)
         if known and known != right:
-            assert ask(port, "GET", "/v2/keys/a", known).status == 401
+            assert request_as(port, "GET", "/v2/keys/a", known).status == 401
         known = right
     # A wrong password can also become correct, and a new user is found.
-    assert ask(port, "GET", "/v2/keys/a", "ann:pw").status == 404
-    assert ask(port, "GET", "/v2/keys/a", "eve").status == 401
-    change(port, PutUser("eve", HASH, roles=("a",)))
-    assert ask(port, "GET", "/v2/keys/a", "eve").status == 404
+    assert request_as(port, "GET", "/v2/keys/a", "ann:pw").status == 404
+    assert request_as(port, "GET", "/v2/keys/a", "eve").status == 401
+    apply_auth_change(port, PutUser("eve", HASH, roles=("a",)))
+    assert request_as(port, "GET", "/v2/keys/a", "eve").status == 404
 
 
 @pytest.mark.parametrize(
@@ -506,37 +519,39 @@ def test_credential_cache_dropped_on_change(port):
     ids=["password", "user", "role"],
 )
 def test_authenticated_connection_is_rechecked_after_every_auth_change(port, what):
-    guard(port)
-    get = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{basic('ann')}\r\n\r\n"
+    enable_auth(port)
+    get = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{basic_auth_header('ann')}\r\n\r\n"
     client = port.connect()
     for _ in range(3):
         client.send(get)
         port.settle()
         assert client.said.startswith(b"HTTP/1.1 404 ")
     if isinstance(what, PutRole):
-        change(port, RemoveRole("a"))
-    change(port, what)
+        apply_auth_change(port, RemoveRole("a"))
+    apply_auth_change(port, what)
     client.send(get)
     port.settle()
     assert client.said.startswith(b"HTTP/1.1 401 ")
 
 
 def test_authenticated_connection_may_switch_users(port):
-    guard(port)
-    change(port, PutUser("eve", HASH))
+    enable_auth(port)
+    apply_auth_change(port, PutUser("eve", HASH))
     client = port.connect()
     for user, status in (("ann", b"404"), ("eve", b"401"), ("ann", b"404")):
-        client.send(f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{basic(user)}\r\n\r\n")
+        client.send(
+            f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{basic_auth_header(user)}\r\n\r\n"
+        )
         port.settle()
         assert client.said.startswith(b"HTTP/1.1 " + status)
 
 
 def test_a_password_that_is_changed_while_it_is_checked_is_checked_again(port):
-    guard(port)
-    field = basic("ann")
+    enable_auth(port)
+    field = basic_auth_header("ann")
     get = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
     client = port.connect().send(get)
-    change(port, PutUser("ann", hashed("new")))
+    apply_auth_change(port, PutUser("ann", hashed("new")))
     port.settle()
     assert port.threads.ran == 2
     assert client.said.startswith(b"HTTP/1.1 401 ")
@@ -544,7 +559,7 @@ def test_a_password_that_is_changed_while_it_is_checked_is_checked_again(port):
 
 def test_unknown_user_costs_the_same_bcrypt_work_as_a_known_one(port, monkeypatch):
     """Response times must not reveal which users exist."""
-    guard(port)
+    enable_auth(port)
     checked = []
     real = __import__("bcrypt").checkpw
 
@@ -553,8 +568,8 @@ def test_unknown_user_costs_the_same_bcrypt_work_as_a_known_one(port, monkeypatc
         return real(password, stored)
 
     monkeypatch.setattr("kvd.frontend.admin.passwords.bcrypt.checkpw", checkpw)
-    ask(port, "GET", "/v2/keys/a", "ann:wrong")
-    ask(port, "GET", "/v2/keys/a", "nobody:wrong")
+    request_as(port, "GET", "/v2/keys/a", "ann:wrong")
+    request_as(port, "GET", "/v2/keys/a", "nobody:wrong")
     assert len(checked) == 2
     costs = {stored[:7] for stored in checked}
     assert costs == {b"$2a$04$"}
@@ -562,24 +577,24 @@ def test_unknown_user_costs_the_same_bcrypt_work_as_a_known_one(port, monkeypatc
 
 
 def test_invalid_stored_hash_matches_no_password(port):
-    guard(port)
-    change(port, PutUser("ann", "no hash"))
-    assert ask(port, "GET", "/v2/keys/a", "ann").status == 401
+    enable_auth(port)
+    apply_auth_change(port, PutUser("ann", "no hash"))
+    assert request_as(port, "GET", "/v2/keys/a", "ann").status == 401
 
 
 def test_only_the_first_72_bytes_of_a_password_count(port):
     long = "x" * 100 + "\0"
-    ask(port, "PUT", f"{USERS}/root", body={"user": "root", "password": long})
-    ask(port, "PUT", SWITCH)
-    assert ask(port, "GET", USERS, f"root:{long}").status == 200
-    assert ask(port, "GET", USERS, f"root:{'x' * 72}").status == 200
-    assert ask(port, "GET", USERS, f"root:{'x' * 71}").status == 401
+    request_as(port, "PUT", f"{USERS}/root", body={"user": "root", "password": long})
+    request_as(port, "PUT", SWITCH)
+    assert request_as(port, "GET", USERS, f"root:{long}").status == 200
+    assert request_as(port, "GET", USERS, f"root:{'x' * 72}").status == 200
+    assert request_as(port, "GET", USERS, f"root:{'x' * 71}").status == 401
 
 
 def test_enabling_v2_auth_logs_how_v3_is_affected(port, log_lines):
-    ask(port, "PUT", f"{USERS}/root", body={"user": "root", "password": "x"})
-    ask(port, "PUT", SWITCH)
-    ask(port, "DELETE", SWITCH, "root:x")
+    request_as(port, "PUT", f"{USERS}/root", body={"user": "root", "password": "x"})
+    request_as(port, "PUT", SWITCH)
+    request_as(port, "DELETE", SWITCH, "root:x")
     on, off = (line for line in log_lines if "v2 authentication" in line)
     assert on.startswith(
         "info a client enabled v2 authentication; users with full access: root"
@@ -592,51 +607,51 @@ def test_enabling_v2_auth_logs_how_v3_is_affected(port, log_lines):
 
 def test_password_check_overload_returns_500_with_the_reason(make_port):
     port = make_port(auth_checks_running_max=1, auth_checks_waiting_max=1)
-    guard(port)
+    enable_auth(port)
     for number in range(2):
-        field = basic("ann", str(number))
+        field = basic_auth_header("ann", str(number))
         port.connect().send(f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n")
     for target, cause in (
         ("/v2/keys/a", "cause"),
         (USERS, "message"),
     ):
-        field = basic("root")
+        field = basic_auth_header("root")
         head = f"GET {target} HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
         client = port.connect().send(head)
-        (answer,) = port.read(client.said)
-        assert answer.status == 500
-        assert json.loads(answer.body)[cause] == "etcdserver: too many requests"
+        (response,) = port.read(client.said)
+        assert response.status == 500
+        assert json.loads(response.body)[cause] == "etcdserver: too many requests"
     port.settle()
-    assert ask(port, "GET", "/v2/keys/a", "root").status == 404
+    assert request_as(port, "GET", "/v2/keys/a", "root").status == 404
 
 
 def test_disconnect_cancels_the_clients_password_check(make_port):
     port = make_port(auth_checks_running_max=1)
-    guard(port)
+    enable_auth(port)
     get = "GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n%s\r\n\r\n"
-    port.connect().send(get % basic("root", "wrong"))
-    gone = [port.connect().send(get % basic("ann")) for _ in range(2)]
+    port.connect().send(get % basic_auth_header("root", "wrong"))
+    gone = [port.connect().send(get % basic_auth_header("ann")) for _ in range(2)]
     gone[0].lose()
     port.threads.turn()
     assert len(port.threads.calls) == 1
     gone[1].lose()  # its check runs, and nobody waits for the result
     port.settle()
-    gone = port.connect().send(get % basic("ann", "other"))
+    gone = port.connect().send(get % basic_auth_header("ann", "other"))
     gone.lose()
     port.settle()
-    assert ask(port, "GET", "/v2/keys/a", "ann").status == 404
+    assert request_as(port, "GET", "/v2/keys/a", "ann").status == 404
 
 
 def test_internal_error_in_a_password_check_is_logged_and_returns_500(
     port, monkeypatch, logged_failures
 ):
-    guard(port)
+    enable_auth(port)
     monkeypatch.setattr(
         port.site._send_keys_request._authorization._authentication._checks,
         "run",
         broken,
     )
-    head = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{basic('ann')}\r\n\r\n"
+    head = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{basic_auth_header('ann')}\r\n\r\n"
     client = port.connect().send(head)
     assert client.said.startswith(b"HTTP/1.1 500 ")
     (failure,) = logged_failures
@@ -653,16 +668,16 @@ def broken(*_):
 
 
 def test_header_cache_never_stores_credentials(port):
-    guard(port)
+    enable_auth(port)
     head = "GET /v2/keys/a HTTP/1.1\r\n%s\r\n\r\n"
-    first = f"{basic('ann')}\r\nHost: k\r\nX: 1"
+    first = f"{basic_auth_header('ann')}\r\nHost: k\r\nX: 1"
     for block in (
-        f"Host: k\r\n{basic('ann')}\r\nX: 1",
+        f"Host: k\r\n{basic_auth_header('ann')}\r\nX: 1",
         first,
-        f"Host: k\r\nX: 1\r\n{basic('ann')}",
-        f"Host: k\r\nauthorization: {basic('ann')[15:]}",
-        f"Host: k\r\n{basic('ann')}\r\n{basic('root')}",
-        f"Host: k\r\n{basic('ann')}\r\n \r\nX: 1",
+        f"Host: k\r\nX: 1\r\n{basic_auth_header('ann')}",
+        f"Host: k\r\nauthorization: {basic_auth_header('ann')[15:]}",
+        f"Host: k\r\n{basic_auth_header('ann')}\r\n{basic_auth_header('root')}",
+        f"Host: k\r\n{basic_auth_header('ann')}\r\n \r\nX: 1",
     ):
         for _ in range(2):
             client = port.connect().send(head % block)
@@ -673,7 +688,7 @@ def test_header_cache_never_stores_credentials(port):
     assert "uthorization" not in repr(known)
     (judged,) = known.values()
     with_credentials = port.site.blocks.lookup_ignoring_credentials(first.encode())
-    value = basic("ann")[15:].encode()
+    value = basic_auth_header("ann")[15:].encode()
     assert with_credentials.authorization == value
     # a proxy must forward it
     assert (b"authorization", value) in with_credentials.fields
@@ -686,4 +701,6 @@ def test_authorization_header_counts_toward_the_header_limit(make_port):
     fields = "".join(f"X{number}: 1\r\n" for number in range(7))
     head = f"GET /version HTTP/1.1\r\nHost: k\r\n{fields}%s\r\n"
     assert port.ask(head % "")[0].startswith(b"HTTP/1.1 200 ")
-    assert port.ask(head % f"{basic('ann')}\r\n")[0].startswith(b"HTTP/1.1 431 ")
+    assert port.ask(head % f"{basic_auth_header('ann')}\r\n")[0].startswith(
+        b"HTTP/1.1 431 "
+    )

@@ -10,8 +10,8 @@ from kvd.config import Config
 from kvd.frontend.v3.gateway import PREFIXES
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc import messages as pb
-from tests.frontend.grpc.calls import PUT, RANGE, GrpcPort, refusal
-from tests.frontend.v2.accounts import basic, guard
+from tests.frontend.grpc.calls import PUT, RANGE, GrpcPort, grpc_status
+from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 
 EVIL = "Origin: http://evil.example\r\n"
 OWN = "Origin: http://kvd\r\n"
@@ -30,10 +30,10 @@ WRITES = [
 
 @pytest.mark.parametrize(("method", "target"), WRITES)
 def test_cross_origin_write_is_forbidden(port, method, target):
-    answer = port.request(method, target, "value=1", EVIL)
-    assert answer.status == 403
-    assert b"cors" in answer.body
-    assert answer["Access-Control-Allow-Origin"] == "*"  # the page can read the error
+    response = port.request(method, target, "value=1", EVIL)
+    assert response.status == 403
+    assert b"cors" in response.body
+    assert response["Access-Control-Allow-Origin"] == "*"  # the page can read the error
     assert port.v2.index == 0
 
 
@@ -64,8 +64,11 @@ def test_cors_header_is_sent_only_if_configured(headers):
     for cors, told in ((Config().cors, None), (("*",), "*")):
         port = GrpcPort(cors=cors)
         for method, target in reads:
-            answer = port.request(method, target, headers=headers)
-            assert (answer.status, answer["Access-Control-Allow-Origin"]) == (200, told)
+            response = port.request(method, target, headers=headers)
+            assert (response.status, response["Access-Control-Allow-Origin"]) == (
+                200,
+                told,
+            )
 
 
 def test_origin_listed_in_cors_may_write(make_port):
@@ -77,29 +80,29 @@ def test_origin_is_compared_with_the_host_of_an_absolute_target(port):
     form = "Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 7\r\n"
     for host, status in (("kvd", 201), ("other", 403)):
         head = f"PUT http://{host}/v2/keys/a HTTP/1.1\r\nHost: kvd\r\n{OWN}{form}\r\n"
-        said, _ = port.ask(f"{head}value=1")
-        assert port.read(said)[0].status == status
+        output, _ = port.ask(f"{head}value=1")
+        assert port.read(output)[0].status == status
 
 
 class TestWithAuthentication:
     def test_correct_password_authorizes_a_cross_origin_write(self, port):
-        guard(port)
-        root = f"{EVIL}{basic('root')}\r\n"
+        enable_auth(port)
+        root = f"{EVIL}{basic_auth_header('root')}\r\n"
         assert port.request("PUT", "/v2/keys/a", "value=1", root).status == 201
         assert port.request("DELETE", "/v2/members/99", headers=root).status == 404
-        wrong = f"{EVIL}{basic('root', 'no')}\r\n"
+        wrong = f"{EVIL}{basic_auth_header('root', 'no')}\r\n"
         assert port.request("PUT", "/v2/keys/a", "value=1", wrong).status == 401
 
     def test_certificate_does_not_authorize_a_cross_origin_write(self, port):
-        guard(port)
+        enable_auth(port)
         port.site.identify = lambda client, _: Client(client.address, ("root",))
         assert port.request("PUT", "/v2/keys/a", "value=1").status == 201
         assert port.request("PUT", "/v2/keys/a", "value=1", EVIL).status == 403
 
     def test_unchecked_password_does_not_authorize_a_cross_origin_write(self, port):
-        headers = f"{EVIL}{basic('any')}\r\n"
+        headers = f"{EVIL}{basic_auth_header('any')}\r\n"
         assert port.request("PUT", "/v2/keys/a", "value=1", headers).status == 403
-        guard(port)
+        enable_auth(port)
         assert port.request("PUT", "/config/local/log", "", headers).status == 403
 
 
@@ -109,8 +112,8 @@ class TestV3:
         port = GrpcPort()
         body = f'{{"key":"{b64encode(b"a").decode()}"}}'
         for method, status in (("range", 200), ("put", 403), ("none", 404)):
-            answer = port.request("POST", f"{prefix}kv/{method}", body, EVIL)
-            assert answer.status == status
+            response = port.request("POST", f"{prefix}kv/{method}", body, EVIL)
+            assert response.status == status
         assert port.request("POST", f"{prefix}kv/put", body, OWN).status == 200
         assert len(port.requests) == 2
 
@@ -130,9 +133,11 @@ class TestV3:
         port = GrpcPort()
         client = port.client()
         foreign = ("origin", "https://evil.example")
-        answer = client.call(PUT, pb.PutRequest(key=b"a"), foreign)
-        assert refusal(answer)[0] == 7
-        assert refusal(client.call(RANGE, pb.RangeRequest(key=b"a"), foreign))[0] == 0
+        response = client.call(PUT, pb.PutRequest(key=b"a"), foreign)
+        assert grpc_status(response)[0] == 7
+        assert (
+            grpc_status(client.call(RANGE, pb.RangeRequest(key=b"a"), foreign))[0] == 0
+        )
         own = ("origin", "https://kvd")
-        assert refusal(client.call(PUT, pb.PutRequest(key=b"a"), own))[0] == 0
+        assert grpc_status(client.call(PUT, pb.PutRequest(key=b"a"), own))[0] == 0
         assert len(port.requests) == 2

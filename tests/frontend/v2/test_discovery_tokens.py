@@ -9,19 +9,21 @@ import pytest
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v2.discovery_tokens import SIZE_MAX
 from kvd.server.discovery.registry import SIZE_MAX as ACCEPTED_MAX
-from tests.frontend.v2.accounts import ask, guard
+from tests.frontend.v2.accounts import enable_auth, request_as
 
 FORM = "application/x-www-form-urlencoded"
-FOLDER = "/v2/keys/_etcd/registry/"
-FIRST = f"{FOLDER}{1:032x}"
+REGISTRY = "/v2/keys/_etcd/registry/"
+FIRST = f"{REGISTRY}{1:032x}"
 
 
 def size_of(port, path):
-    answer = port.request("GET", f"{path}/_config/size")
-    return json.loads(answer.body)["node"]["value"] if answer.status == 200 else None
+    response = port.request("GET", f"{path}/_config/size")
+    return (
+        json.loads(response.body)["node"]["value"] if response.status == 200 else None
+    )
 
 
-def asked(port, method, target, form=None):
+def raw_request(port, method, target, form=None):
     head = f"{method} {target} HTTP/1.1\r\nHost: k\r\n"
     if form is not None:
         head += f"Content-Type: {FORM}\r\nContent-Length: {len(form)}\r\n"
@@ -30,18 +32,21 @@ def asked(port, method, target, form=None):
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "POST"])
 def test_new_token_stores_the_cluster_size_under_a_random_name(port, method):
-    answer = port.request(method, "/new?size=5")
-    assert (answer.status, answer["Content-Type"]) == (200, "text/plain; charset=utf-8")
-    assert answer.body.decode() == f"http://localhost:2379{FIRST}"
+    response = port.request(method, "/new?size=5")
+    assert (response.status, response["Content-Type"]) == (
+        200,
+        "text/plain; charset=utf-8",
+    )
+    assert response.body.decode() == f"http://localhost:2379{FIRST}"
     assert size_of(port, FIRST) == "5"
     assert port.request(method, "/new").body.decode().endswith(f"{2:032x}")
-    assert size_of(port, f"{FOLDER}{2:032x}") == "3"
+    assert size_of(port, f"{REGISTRY}{2:032x}") == "3"
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST"])
 def test_cluster_size_may_be_given_in_a_form_body(port, method, read):
-    said, _ = port.ask(asked(port, method, "/new", "size=4"))
-    assert read(said)[0].status == 200
+    output, _ = port.ask(raw_request(port, method, "/new", "size=4"))
+    assert read(output)[0].status == 200
     assert size_of(port, FIRST) == "4"
 
 
@@ -59,12 +64,14 @@ def test_cluster_size_may_be_given_in_a_form_body(port, method, read):
     ],
 )
 def test_invalid_cluster_size_is_rejected(port, text, shown):
-    answer = port.request("GET", f"/new?size={text}")
-    assert answer.status == 400
-    assert answer.body.decode() == (
+    response = port.request("GET", f"/new?size={text}")
+    assert response.status == 400
+    assert response.body.decode() == (
         f'size: expected a whole number from 1 to 100, got "{shown}"\n'
     )
-    assert port.request("GET", FOLDER.rstrip("/")).status == 404  # nothing was written
+    assert (
+        port.request("GET", REGISTRY.rstrip("/")).status == 404
+    )  # nothing was written
 
 
 def test_maximum_token_size_matches_what_discovery_accepts():
@@ -73,22 +80,22 @@ def test_maximum_token_size_matches_what_discovery_accepts():
 
 def test_malformed_form_is_rejected_with_the_reason(port, read):
     assert port.request("GET", "/new?size=%zz").body == b'invalid URL escape "%zz"\n'
-    said, _ = port.ask(asked(port, "PUT", "/new", "size=" + "1" * 2000))
-    (answer,) = read(said)
-    assert (answer.status, answer.body) == (400, b"http: POST too large\n")
+    output, _ = port.ask(raw_request(port, "PUT", "/new", "size=" + "1" * 2000))
+    (response,) = read(output)
+    assert (response.status, response.body) == (400, b"http: POST too large\n")
 
 
 @pytest.mark.parametrize("method", ["HEAD", "DELETE", "PATCH"])
 def test_other_http_methods_return_405(port, method):
-    answer = port.request(method, "/new")
-    assert (answer.status, answer["Allow"]) == (405, "GET,PUT,POST")
+    response = port.request(method, "/new")
+    assert (response.status, response["Allow"]) == (405, "GET,PUT,POST")
 
 
 def test_creating_a_token_fails_without_a_quorum(port):
     port.member.refusal = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True)
-    answer = port.request("GET", "/new")
-    assert answer.status == 500
-    assert json.loads(answer.body)["errorCode"] == 300
+    response = port.request("GET", "/new")
+    assert response.status == 500
+    assert json.loads(response.body)["errorCode"] == 300
 
 
 def test_paths_similar_to_new_are_not_found(port):
@@ -97,10 +104,10 @@ def test_paths_similar_to_new_are_not_found(port):
 
 
 def test_creating_a_token_requires_write_permission_for_its_keys(port):
-    guard(port)
-    refused = ask(port, "GET", "/new", "ann")
+    enable_auth(port)
+    refused = request_as(port, "GET", "/new", "ann")
     assert (refused.status, json.loads(refused.body)["errorCode"]) == (401, 110)
-    assert ask(port, "GET", "/new").status == 401  # the guest may read /open
-    made = ask(port, "GET", "/new", "root")
+    assert request_as(port, "GET", "/new").status == 401  # the guest may read /open
+    made = request_as(port, "GET", "/new", "root")
     assert made.status == 200
     assert b"/v2/keys/_etcd/registry/" in made.body

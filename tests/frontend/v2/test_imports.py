@@ -8,7 +8,7 @@ from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v2.audit import Audit
 from tests.audit_lines import AuditLines
 from tests.client_port import Port
-from tests.frontend.v2.accounts import basic, guard
+from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 
 INDEXES = "createdIndex=5&modifiedIndex=7"
 
@@ -51,9 +51,9 @@ def test_only_a_low_feature_level_looks_like_a_missing_endpoint(port, reason, st
 def test_only_root_may_import_and_every_attempt_is_audited(tmp_path):
     lines = AuditLines(tmp_path)
     port = Port(audit=Audit(lines.log))
-    guard(port)
+    enable_auth(port)
     for user, status in (("ann", 401), ("root", 200)):
-        headers = f"{basic(user)}\r\n"
+        headers = f"{basic_auth_header(user)}\r\n"
         assert port.request("PUT", "/v2/import/a/x", INDEXES, headers).status == status
     assert [(line["what"], line["user"], line["result"]) for line in lines.take()] == [
         ("PUT /v2/import/a/x", "ann", "refused"),

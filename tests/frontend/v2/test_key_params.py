@@ -9,21 +9,23 @@ import pytest
 NUMBERS = 'invalid value for "{}"'
 
 
-def cause(port, method: str, query: str, form: str | None = None, headers: str = ""):
+def validation_error(
+    port, method: str, query: str, form: str | None = None, headers: str = ""
+):
     """
     Send a request, and return the code and cause of its validation error, or None.
     """
-    answer = port.request(method, f"/v2/keys/a?{query}", form, headers)
-    if answer.status < 300 or answer.status == 404:
+    response = port.request(method, f"/v2/keys/a?{query}", form, headers)
+    if response.status < 300 or response.status == 404:
         return None
-    error = json.loads(answer.body)
+    error = json.loads(response.body)
     if error["code" if "code" in error else "errorCode"] < 200:
         return None
-    assert answer.status == 400
+    assert response.status == 400
     assert error["index"] == 0
-    assert answer["X-Etcd-Index"] == "0"
-    assert answer["X-Etcd-Cluster-Id"] == "d141b266ca1a82cc"
-    assert answer["X-Raft-Index"] is None
+    assert response["X-Etcd-Index"] == "0"
+    assert response["X-Etcd-Cluster-Id"] == "d141b266ca1a82cc"
+    assert response["X-Raft-Index"] is None
     return error["errorCode"], error["cause"]
 
 
@@ -54,7 +56,7 @@ def test_each_invalid_parameter_is_rejected_for_every_method(port, method, row):
     query, code, text = row
     if method == "GET" and query == "wait=true":
         return
-    assert cause(port, method, query) == (code, text)
+    assert validation_error(port, method, query) == (code, text)
 
 
 def test_head_request_cannot_watch(port):
@@ -69,11 +71,11 @@ def test_first_invalid_parameter_determines_the_error(port, at):
         after = "dir=x"
     if query.startswith("refresh=x"):
         after = "value=v"
-    assert cause(port, "PUT", f"{after}&{query}") == (code, text)
+    assert validation_error(port, "PUT", f"{after}&{query}") == (code, text)
 
 
 def test_malformed_form_is_reported_before_invalid_parameters(port):
-    assert cause(port, "PUT", "prevIndex=x&a=%zz") == (
+    assert validation_error(port, "PUT", "prevIndex=x&a=%zz") == (
         210,
         'invalid URL escape "%zz"',
     )
@@ -87,9 +89,12 @@ def test_numbers_are_parsed_as_strictly_as_in_go(port):
             if name == "ttl" and not text:
                 continue
             form = f"{name}={text.replace('+', '%2B')}"
-            assert cause(port, "PUT", "", form) == (code, NUMBERS.format(name)), text
+            assert validation_error(port, "PUT", "", form) == (
+                code,
+                NUMBERS.format(name),
+            ), text
     for text in ("0", "007", str(2**64 - 1), "0" * 7000 + "1"):
-        assert cause(port, "PUT", "", f"ttl={text}") is None, text
+        assert validation_error(port, "PUT", "", f"ttl={text}") is None, text
 
 
 def test_lenient_number_parser_would_be_detected(port, monkeypatch):
@@ -98,24 +103,27 @@ def test_lenient_number_parser_would_be_detected(port, monkeypatch):
 
     monkeypatch.setattr(key_params, "parse_uint64", int)
     for text in ("1_000", " 5", "%2B5"):
-        assert cause(port, "PUT", "", f"ttl={text}") is None, text
+        assert validation_error(port, "PUT", "", f"ttl={text}") is None, text
 
 
 @pytest.mark.parametrize("text", ["1", "t", "T", "TRUE", "true", "True"])
 def test_gos_spellings_of_true_are_accepted(port, text):
-    answer = port.request("PUT", f"/v2/keys/a?dir={text}")
-    assert b'"dir":true' in answer.body
+    response = port.request("PUT", f"/v2/keys/a?dir={text}")
+    assert b'"dir":true' in response.body
 
 
 @pytest.mark.parametrize("text", ["0", "f", "F", "FALSE", "false", "False"])
 def test_gos_spellings_of_false_are_accepted(port, text):
-    answer = port.request("PUT", f"/v2/keys/a?dir={text}")
-    assert b'"dir"' not in answer.body
+    response = port.request("PUT", f"/v2/keys/a?dir={text}")
+    assert b'"dir"' not in response.body
 
 
 @pytest.mark.parametrize("text", ["", "yes", "tRUE", "2", "%20true", "on"])
 def test_other_boolean_spellings_are_rejected(port, text):
-    assert cause(port, "PUT", f"dir={text}") == (209, 'invalid value for "dir"')
+    assert validation_error(port, "PUT", f"dir={text}") == (
+        209,
+        'invalid value for "dir"',
+    )
 
 
 # query, form, the value that is stored
@@ -141,8 +149,8 @@ FORMS = [
 
 @pytest.mark.parametrize(("query", "form", "stored"), FORMS)
 def test_a_value_is_read_from_form_and_query(port, query, form, stored):
-    answer = port.request("PUT", f"/v2/keys/a?{query}", form)
-    assert json.loads(answer.body)["node"]["value"] == stored
+    response = port.request("PUT", f"/v2/keys/a?{query}", form)
+    assert json.loads(response.body)["node"]["value"] == stored
 
 
 BAD_FORMS = [
@@ -168,7 +176,7 @@ BAD_FORMS = [
 
 @pytest.mark.parametrize(("query", "form", "text"), BAD_FORMS)
 def test_malformed_form_is_rejected_with_gos_error_text(port, query, form, text):
-    assert cause(port, "PUT", query, form) == (210, text)
+    assert validation_error(port, "PUT", query, form) == (210, text)
     assert b'"nodes"' not in port.request("GET", "/v2/keys").body
 
 
@@ -176,19 +184,22 @@ def test_invalid_utf8_is_kept_and_invalid_percent_escapes_are_rejected(port):
     """
     Bytes that are not valid UTF-8 are stored unchanged, and each is shown as U+FFFD.
     """
-    answer = port.request("PUT", "/v2/keys/%ff%C3", b"value=\xff\xc3%fe\xe2\x82%AC")
-    assert answer.status == 201
-    body = answer.body.decode()
+    response = port.request("PUT", "/v2/keys/%ff%C3", b"value=\xff\xc3%fe\xe2\x82%AC")
+    assert response.status == 201
+    body = response.body.decode()
     assert '"key":"/\\ufffd\\ufffd"' in body
     assert '"value":"\\ufffd\\ufffd\\ufffd\u20ac"' in body
     form = b"value=2&prevValue=%ff\xc3\xfe%e2%82%ac"
     assert port.request("PUT", "/v2/keys/%ff%c3", form).status == 200
     assert port.request("GET", "/v2/keys/%ff").status == 404
-    assert cause(port, "PUT", "value=%zz") == (210, 'invalid URL escape "%zz"')
-    said, _ = port.ask("GET /v2/keys/%zz HTTP/1.1\r\nHost: kvd\r\n\r\n")
-    assert said.startswith(b"HTTP/1.1 400 Bad Request\r\n")
-    said, _ = port.ask(b"GET /v2/keys/\xff\xc3 HTTP/1.1\r\nHost: kvd\r\n\r\n")
-    assert said.startswith(b"HTTP/1.1 200 OK\r\n")
+    assert validation_error(port, "PUT", "value=%zz") == (
+        210,
+        'invalid URL escape "%zz"',
+    )
+    output, _ = port.ask("GET /v2/keys/%zz HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    assert output.startswith(b"HTTP/1.1 400 Bad Request\r\n")
+    output, _ = port.ask(b"GET /v2/keys/\xff\xc3 HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    assert output.startswith(b"HTTP/1.1 200 OK\r\n")
 
 
 FORM_TYPE = "application/x-www-form-urlencoded"
@@ -223,11 +234,11 @@ TYPES = [
 def test_content_type_determines_whether_the_body_is_parsed_as_a_form(
     port, read, kind, stored, text
 ):
-    said, _ = port.ask("")
+    output, _ = port.ask("")
     head = f"PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\nContent-Type: {kind}\r\n"
-    said, _ = port.ask(f"{head}Content-Length: 7\r\n\r\nvalue=v")
-    (answer,) = read(said)
-    body = json.loads(answer.body)
+    output, _ = port.ask(f"{head}Content-Length: 7\r\n\r\nvalue=v")
+    (response,) = read(output)
+    body = json.loads(response.body)
     if text is None:
         assert body["node"]["value"] == stored
     else:
@@ -238,13 +249,19 @@ def test_get_head_and_delete_ignore_body_and_content_type(port):
     port.request("PUT", "/v2/keys/a", "value=1")
     for method in ("GET", "HEAD", "DELETE"):
         headers = "Content-Type: ;\r\nContent-Length: 9\r\n\r\nprevIndex"
-        answer = port.request(method, "/v2/keys/a", headers=headers[:-2])
-        assert answer.status == 200
+        response = port.request(method, "/v2/keys/a", headers=headers[:-2])
+        assert response.status == 200
 
 
 @pytest.mark.parametrize("where", ["query", "form"])
 def test_more_than_a_thousand_fields_are_refused(port, where):
     fields = "a=1&" * 999
-    assert cause(port, "PUT", **{"query": "", where: f"{fields}value=v"}) is None
+    assert (
+        validation_error(port, "PUT", **{"query": "", where: f"{fields}value=v"})
+        is None
+    )
     refused = (210, "more than 1000 fields")
-    assert cause(port, "PUT", **{"query": "", where: f"{fields}&value=v"}) == refused
+    assert (
+        validation_error(port, "PUT", **{"query": "", where: f"{fields}&value=v"})
+        == refused
+    )

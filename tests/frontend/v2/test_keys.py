@@ -16,7 +16,7 @@ NOW_NS = 1_700_000_000 * SECOND
 BIG = 2**64 - 1
 
 
-def proposed(port, method: str, target: str, form: str | None = None):
+def proposed_command(port, method: str, target: str, form: str | None = None):
     """Return the command that a request proposes to Raft."""
     headers = ""
     if form is not None:
@@ -53,11 +53,11 @@ DISPATCH = [
 
 @pytest.mark.parametrize(("method", "query", "op"), DISPATCH)
 def test_method_and_parameters_choose_the_operation(port, method, query, op):
-    assert proposed(port, method, f"/v2/keys/a?{query}").op is op
+    assert proposed_command(port, method, f"/v2/keys/a?{query}").op is op
 
 
 def test_a_command_carries_every_field(port):
-    command = proposed(
+    command = proposed_command(
         port,
         "PUT",
         "/v2/keys/a/b/?dir=true&recursive=true&prevValue=p&prevIndex=9",
@@ -67,7 +67,7 @@ def test_a_command_carries_every_field(port):
     assert (command.value, command.prev_value, command.prev_index) == (b"v", b"p", 9)
     assert (command.dir, command.recursive, command.refresh) == (True, True, False)
     assert command.expiration_ns == NOW_NS + 10 * SECOND
-    assert proposed(port, "PUT", "/v2/keys/a?refresh=true&ttl=1").refresh
+    assert proposed_command(port, "PUT", "/v2/keys/a?refresh=true&ttl=1").refresh
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ def test_a_command_carries_every_field(port):
     ],
 )
 def test_url_path_is_decoded_into_the_key(port, target, path):
-    assert proposed(port, "PUT", target).path == path
+    assert proposed_command(port, "PUT", target).path == path
 
 
 @pytest.mark.parametrize("target", ["/v2/keysX", "/v2/key", "/V2/keys", "/v2/keys%3f"])
@@ -101,8 +101,8 @@ def test_ttl_of_any_size_is_accepted(port, ttl):
 
 def test_successful_response_has_etcds_headers(port):
     port.member.commit_index = 41
-    answer = port.request("PUT", "/v2/keys/a", "value=1")
-    assert [name for name, _ in answer.headers[3:]] == [
+    response = port.request("PUT", "/v2/keys/a", "value=1")
+    assert [name for name, _ in response.headers[3:]] == [
         "Content-Type",
         "X-Etcd-Cluster-Id",
         "X-Etcd-Index",
@@ -111,11 +111,11 @@ def test_successful_response_has_etcds_headers(port):
         "Date",
         "Content-Length",
     ]
-    assert answer["Content-Type"] == "application/json"
-    assert answer["X-Etcd-Cluster-Id"] == "d141b266ca1a82cc"
-    assert answer["X-Etcd-Index"] == "1"
-    assert answer["X-Raft-Index"] == "42"
-    assert answer["X-Raft-Term"] == "2"
+    assert response["Content-Type"] == "application/json"
+    assert response["X-Etcd-Cluster-Id"] == "d141b266ca1a82cc"
+    assert response["X-Etcd-Index"] == "1"
+    assert response["X-Raft-Index"] == "42"
+    assert response["X-Raft-Term"] == "2"
     port.request("PUT", "/v2/keys/b", "value=1")
     assert port.request("GET", "/v2/keys/a")["X-Etcd-Index"] == "2"
 
@@ -139,8 +139,8 @@ def test_no_value_on_success_applies_only_to_writes_that_set_a_value(port):
         ("PUT", "a?prevIndex=2", "compareAndSwap"),
     ]
     for method, target, action in rows:
-        answer = port.request(method, f"/v2/keys/{target}&{brief}")
-        assert answer.body == f'{{"action":"{action}"}}\n'.encode(), target
+        response = port.request(method, f"/v2/keys/{target}&{brief}")
+        assert response.body == f'{{"action":"{action}"}}\n'.encode(), target
     assert b'"node"' in port.request("GET", f"/v2/keys/a?{brief}").body
     assert b'"node"' in port.request("DELETE", f"/v2/keys/a?{brief}").body
     assert port.request("PUT", f"/v2/keys/a?prevExist=true&{brief}").status == 404
@@ -200,23 +200,23 @@ ERRORS = [
 @pytest.mark.parametrize(("code", "status", "message"), ERRORS)
 def test_error_has_the_http_status_and_message_of_its_code(port, code, status, message):
     port.member.refusal = RequestError(code, "/<c>", 9)
-    answer = port.request("PUT", "/v2/keys/a", "value=1")
-    assert answer.status == status
-    assert answer.body.decode() == (
+    response = port.request("PUT", "/v2/keys/a", "value=1")
+    assert response.status == status
+    assert response.body.decode() == (
         f'{{"errorCode":{code},"message":"{message}",'
         f'"cause":"/\\u003cc\\u003e","index":9}}\n'
     )
-    assert answer["X-Etcd-Index"] == "9"
-    assert answer["X-Etcd-Cluster-Id"] == "d141b266ca1a82cc"
-    assert answer["X-Raft-Index"] is None
-    assert answer["X-Raft-Term"] is None
-    assert answer["Access-Control-Allow-Origin"] == "*"
+    assert response["X-Etcd-Index"] == "9"
+    assert response["X-Etcd-Cluster-Id"] == "d141b266ca1a82cc"
+    assert response["X-Raft-Index"] is None
+    assert response["X-Raft-Term"] is None
+    assert response["Access-Control-Allow-Origin"] == "*"
 
 
 def test_error_from_the_state_machine_is_rendered_as_json(port):
-    answer = port.request("PUT", "/v2/keys/a?prevExist=true")
-    assert answer.status == 404
-    assert json.loads(answer.body) == {
+    response = port.request("PUT", "/v2/keys/a?prevExist=true")
+    assert response.status == 404
+    assert json.loads(response.body) == {
         "errorCode": 100,
         "message": "Key not found",
         "cause": "/a",
@@ -230,15 +230,15 @@ def test_request_with_unknown_outcome_returns_500(port, read, reason, target):
     """A request that may still take effect never gets a 4xx status."""
     client = port.connect().send(f"{target} HTTP/1.1\r\nHost: k\r\n\r\n")
     port.member.fail(Unavailable(reason, may_take_effect=True))
-    (answer,) = read(client.said)
-    assert answer.status == 500
-    assert json.loads(answer.body) == {
+    (response,) = read(client.said)
+    assert response.status == 500
+    assert json.loads(response.body) == {
         "errorCode": 300,
         "message": "Raft Internal Error",
         "cause": f"etcdserver: {reason.value}",
         "index": 0,
     }
-    assert answer["X-Etcd-Index"] == "0"
+    assert response["X-Etcd-Index"] == "0"
     assert client.end == "open"
 
 
@@ -271,20 +271,20 @@ def test_invalid_client_input_never_causes_a_5xx_status(port):
 
 @pytest.mark.parametrize("method", ["PATCH", "get", "TRACE", "CONNECT", "PROPFIND"])
 def test_unsupported_http_method_returns_405(port, method):
-    answer = port.request(method, "/v2/keys/a?ttl=x")
-    assert answer.status == 405
-    assert answer["Allow"] == "HEAD,GET,PUT,POST,DELETE"
-    assert answer["Content-Type"] == "text/plain; charset=utf-8"
-    assert answer["X-Content-Type-Options"] == "nosniff"
-    assert answer["X-Etcd-Cluster-Id"] is None
-    assert answer.body == b"Method Not Allowed\n"
+    response = port.request(method, "/v2/keys/a?ttl=x")
+    assert response.status == 405
+    assert response["Allow"] == "HEAD,GET,PUT,POST,DELETE"
+    assert response["Content-Type"] == "text/plain; charset=utf-8"
+    assert response["X-Content-Type-Options"] == "nosniff"
+    assert response["X-Etcd-Cluster-Id"] is None
+    assert response.body == b"Method Not Allowed\n"
 
 
 def test_a_value_of_nine_megabytes_works(port):
     value = "x" * (9 << 20)
     assert port.request("PUT", "/v2/keys/a", f"value={value}").status == 201
-    answer = port.request("GET", "/v2/keys/a")
-    assert json.loads(answer.body)["node"]["value"] == value
+    response = port.request("GET", "/v2/keys/a")
+    assert json.loads(response.body)["node"]["value"] == value
 
 
 def test_invalid_state_machine_result_is_logged_and_returns_500(port, logged_failures):

@@ -14,11 +14,11 @@ from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import decode_record, encode_record
 from kvd.store.membership.members import MemberRecord
-from tests.frontend.v2.accounts import basic, guard
+from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 
 CLUSTER_ID = "d141b266ca1a82cc"
 SECONDS = "1700000000"
-FOUNDER = MemberRecord(0xA1, "a", ("http://a:1",), ("http://c:1",))
+INITIAL_MEMBER = MemberRecord(0xA1, "a", ("http://a:1",), ("http://c:1",))
 NO_URL = (
     "expected a peer URL like http://host:port (scheme http, https, unix or unixs, "
     "and no path)"
@@ -31,7 +31,9 @@ def port(make_port):
     """A client port whose cluster has one initial member."""
     port = make_port()
     machine = port.member.cluster
-    machine.change(ConfigChange(ChangeKind.ADD_VOTER, 0xA1, encode_record(FOUNDER)))
+    machine.change(
+        ConfigChange(ChangeKind.ADD_VOTER, 0xA1, encode_record(INITIAL_MEMBER))
+    )
     return port
 
 
@@ -49,36 +51,40 @@ def warnings():
     globalLogPublisher.removeObserver(observe)
 
 
-def head(method: str, target: str, kind: str | None, length: int) -> str:
+def request_head(method: str, target: str, kind: str | None, length: int) -> str:
     kind = f"Content-Type: {kind}\r\n" if kind is not None else ""
     return f"{method} {target} HTTP/1.1\r\nHost: k\r\n{kind}Content-Length: {length}\r\n\r\n"
 
 
 @pytest.fixture
-def ask(port, read):
+def send_json(port, read):
     """
     Return a function that sends JSON and returns the status and the message or body.
     """
 
-    def ask(method="POST", target="/v2/members", body=BODY, kind="application/json"):
+    def send_json(
+        method="POST", target="/v2/members", body=BODY, kind="application/json"
+    ):
         if isinstance(body, str):
             body = body.encode()
-        said, _ = port.ask(head(method, target, kind, len(body)).encode() + body)
-        (answer,) = read(said)
-        assert answer["X-Etcd-Cluster-Id"] == CLUSTER_ID
-        assert answer["X-Etcd-Index"] is None
-        if answer.status == 204:
-            assert answer["Content-Length"] is None
-            assert answer["Content-Type"] is None
-            assert answer.body == b""
+        output, _ = port.ask(
+            request_head(method, target, kind, len(body)).encode() + body
+        )
+        (response,) = read(output)
+        assert response["X-Etcd-Cluster-Id"] == CLUSTER_ID
+        assert response["X-Etcd-Index"] is None
+        if response.status == 204:
+            assert response["Content-Length"] is None
+            assert response["Content-Type"] is None
+            assert response.body == b""
             return 204, ""
-        if answer.status == 201:
-            assert answer.body.endswith(b"\n")
-            return 201, json.loads(answer.body)
-        assert answer["Content-Type"] == "application/json"
-        return answer.status, json.loads(answer.body)["message"]
+        if response.status == 201:
+            assert response.body.endswith(b"\n")
+            return 201, json.loads(response.body)
+        assert response["Content-Type"] == "application/json"
+        return response.status, json.loads(response.body)["message"]
 
-    return ask
+    return send_json
 
 
 def id_of(*urls: str, seconds: str = SECONDS) -> str:
@@ -89,10 +95,12 @@ def id_of(*urls: str, seconds: str = SECONDS) -> str:
 # -- Proposals -------------------------------------------------------------------------
 
 
-def waiting_change(port, method: str, target: str, body: bytes = b""):
+def start_change(port, method: str, target: str, body: bytes = b""):
     """Send a request, and return its client, its Deferred and the proposed change."""
     client = port.connect()
-    client.send(head(method, target, "application/json", len(body)).encode() + body)
+    client.send(
+        request_head(method, target, "application/json", len(body)).encode() + body
+    )
     ((waiting, change),) = port.member.changes
     assert client.said == b""
     return client, waiting, change
@@ -106,7 +114,7 @@ def test_new_member_joins_as_learner_unless_join_as_voter_is_set(
     make_port, options, kind
 ):
     body = b'{"peerURLs":["http://z:1","http://b:1"]}'
-    _, _, change = waiting_change(make_port(**options), "POST", "/v2/members", body)
+    _, _, change = start_change(make_port(**options), "POST", "/v2/members", body)
     assert change.kind is kind
     assert f"{change.member_id:x}" == id_of("http://b:1", "http://z:1")
     record = MemberRecord(change.member_id, "", ("http://b:1", "http://z:1"), ())
@@ -114,26 +122,26 @@ def test_new_member_joins_as_learner_unless_join_as_voter_is_set(
 
 
 def test_update_proposes_the_peer_urls_and_removal_only_the_id(make_port):
-    _, _, change = waiting_change(make_port(), "PUT", "/v2/members/1F", BODY)
+    _, _, change = start_change(make_port(), "PUT", "/v2/members/1F", BODY)
     assert change.kind is ChangeKind.UPDATE
     assert change.member_id == 0x1F
     assert decode_record(change.context).peer_urls == ("http://b:1",)
-    _, _, change = waiting_change(make_port(), "DELETE", "/v2/members/001f")
+    _, _, change = start_change(make_port(), "DELETE", "/v2/members/001f")
     assert change == ConfigChange(ChangeKind.REMOVE, 0x1F, b"")
 
 
-def test_new_member_id_depends_on_the_current_time(port, ask):
-    status, told = ask()
+def test_new_member_id_depends_on_the_current_time(port, send_json):
+    status, result = send_json()
     assert status == 201
-    assert told["id"] == id_of("http://b:1")
+    assert result["id"] == id_of("http://b:1")
     port.clock.advance(1)
-    status, told = ask(body='{"peerURLs":["http://c:1"]}')
-    assert told["id"] == id_of("http://c:1", seconds="1700000001")
+    status, result = send_json(body='{"peerURLs":["http://c:1"]}')
+    assert result["id"] == id_of("http://c:1", seconds="1700000001")
 
 
 def test_disconnect_cancels_the_wait_without_proposing_again(make_port):
     port = make_port()
-    client, _, _ = waiting_change(port, "POST", "/v2/members", BODY)
+    client, _, _ = start_change(port, "POST", "/v2/members", BODY)
     client.lose()
     assert port.member.cancelled == 1
     assert len(port.member.changes) == 1
@@ -142,13 +150,13 @@ def test_disconnect_cancels_the_wait_without_proposing_again(make_port):
 # -- Responses -------------------------------------------------------------------------
 
 
-def test_added_member_is_returned_without_a_name(port, ask):
-    status, told = ask(
+def test_added_member_is_returned_without_a_name(port, send_json):
+    status, result = send_json(
         target="/v2/members/anything/at/all",
         body='{"peerURLs":["http://z:1","http://b:1"],"name":"x"}',
     )
     assert status == 201
-    assert told == {
+    assert result == {
         "id": id_of("http://b:1", "http://z:1"),
         "name": "",
         "peerURLs": ["http://b:1", "http://z:1"],
@@ -156,63 +164,72 @@ def test_added_member_is_returned_without_a_name(port, ask):
     }
 
 
-def test_duplicate_add_409_removed_id_410(port, ask):
-    assert ask(body='{"peerURLs":["http://a:1"]}') == (
+def test_duplicate_add_409_removed_id_410(port, send_json):
+    assert send_json(body='{"peerURLs":["http://a:1"]}') == (
         409,
         "membership: peerURL exists",
     )
-    status, told = ask()
+    status, result = send_json()
     assert status == 201
-    new = told["id"]
+    new = result["id"]
     # The same URLs in the same second get the same ID, which is checked first.
-    assert ask() == (409, "membership: ID exists")
+    assert send_json() == (409, "membership: ID exists")
     port.clock.advance(1)
-    assert ask() == (409, "membership: peerURL exists")
-    assert ask("DELETE", f"/v2/members/{new}") == (204, "")
-    assert ask("DELETE", f"/v2/members/{new.upper()}") == (
+    assert send_json() == (409, "membership: peerURL exists")
+    assert send_json("DELETE", f"/v2/members/{new}") == (204, "")
+    assert send_json("DELETE", f"/v2/members/{new.upper()}") == (
         410,
         f"Member permanently removed: {new}",
     )
     # An id is never used again, not even for the same URLs in the same second.
     assert port.member.cluster.removed == {int(new, 16)}
-    status, told = ask()
+    status, result = send_json()
     assert status == 201
-    assert told["id"] != new
+    assert result["id"] != new
 
 
-def test_an_id_that_was_removed_is_not_given_again(ask, warnings):
-    _, told = ask()
-    assert ask("DELETE", f"/v2/members/{told['id']}") == (204, "")
-    assert ask() == (500, "Internal Server Error")
+def test_an_id_that_was_removed_is_not_given_again(send_json, warnings):
+    _, result = send_json()
+    assert send_json("DELETE", f"/v2/members/{result['id']}") == (204, "")
+    assert send_json() == (500, "Internal Server Error")
     (line,) = warnings
     assert "add a member at http://b:1" in line
     assert "cannot be reused" in line
 
 
-def test_a_members_peer_urls_are_changed(port, ask, warnings):
+def test_a_members_peer_urls_are_changed(port, send_json, warnings):
     body = '{"peerURLs":["http://a:1","http://b:2"]}'
-    assert ask("PUT", "/v2/members/a1", body) == (204, "")
-    assert ask("PUT", "/v2/members/a1", body) == (204, "")  # no conflict with itself
+    assert send_json("PUT", "/v2/members/a1", body) == (204, "")
+    assert send_json("PUT", "/v2/members/a1", body) == (
+        204,
+        "",
+    )  # no conflict with itself
     (member,) = port.member.cluster.members()
     assert member.peer_urls == ("http://a:1", "http://b:2")
     assert member.name == "a"
-    assert ask("PUT", "/v2/members/7", body) == (404, "No such member: 7")
-    _, told = ask(body='{"peerURLs":["http://c:1"]}')
+    assert send_json("PUT", "/v2/members/7", body) == (404, "No such member: 7")
+    _, result = send_json(body='{"peerURLs":["http://c:1"]}')
     taken = '{"peerURLs":["http://c:1"]}'
-    assert ask("PUT", "/v2/members/a1", taken) == (409, "membership: peerURL exists")
-    assert ask("DELETE", f"/v2/members/{told['id']}") == (204, "")
+    assert send_json("PUT", "/v2/members/a1", taken) == (
+        409,
+        "membership: peerURL exists",
+    )
+    assert send_json("DELETE", f"/v2/members/{result['id']}") == (204, "")
     assert not warnings
-    assert ask("PUT", f"/v2/members/{told['id']}") == (500, "Internal Server Error")
-    assert f"change the peer URLs of member {told['id']} to http://b:1" in warnings[0]
+    assert send_json("PUT", f"/v2/members/{result['id']}") == (
+        500,
+        "Internal Server Error",
+    )
+    assert f"change the peer URLs of member {result['id']} to http://b:1" in warnings[0]
 
 
-def test_the_last_voter_and_unknown_members_are_not_removed(ask, warnings):
-    assert ask("DELETE", "/v2/members/7", kind=None, body="") == (
+def test_the_last_voter_and_unknown_members_are_not_removed(send_json, warnings):
+    assert send_json("DELETE", "/v2/members/7", kind=None, body="") == (
         404,
         "No such member: 7",
     )
     assert not warnings
-    assert ask("DELETE", "/v2/members/a1") == (500, "Internal Server Error")
+    assert send_json("DELETE", "/v2/members/a1") == (500, "Internal Server Error")
     (line,) = warnings
     assert "remove member a1" in line
     assert "the cluster would have no voting members left" in line
@@ -240,11 +257,14 @@ def test_only_the_log_says_why_a_change_failed(
     port, read, warnings, method, error, why
 ):
     target = "/v2/members" if method == "POST" else "/v2/members/a1"
-    client, waiting, _ = waiting_change(port, method, target, BODY)
+    client, waiting, _ = start_change(port, method, target, BODY)
     waiting.errback(error)
-    (answer,) = read(client.said)
-    assert (answer.status, answer.body) == (500, b'{"message":"Internal Server Error"}')
-    assert answer["X-Etcd-Cluster-Id"] == CLUSTER_ID
+    (response,) = read(client.said)
+    assert (response.status, response.body) == (
+        500,
+        b'{"message":"Internal Server Error"}',
+    )
+    assert response["X-Etcd-Cluster-Id"] == CLUSTER_ID
     (line,) = warnings
     assert line.endswith(f": {why}")
     assert (
@@ -259,8 +279,8 @@ def test_the_log_names_the_client_of_a_change(port, warnings):
     remove = "DELETE /v2/members/a1 HTTP/1.1\r\nHost: k\r\n"
     port.connect("10.0.0.9").send(f"{remove}\r\n")
     port.settle()
-    guard(port)
-    for field in (basic("ann"), basic("root")):
+    enable_auth(port)
+    for field in (basic_auth_header("ann"), basic_auth_header("root")):
         port.connect("10.0.0.8").send(f"{remove}{field}\r\n\r\n")
         port.settle()
     # Ann's request is denied before it is proposed, so it is not logged.
@@ -276,28 +296,28 @@ def test_the_log_names_the_client_of_a_change(port, warnings):
     ]
 
 
-def test_concurrent_membership_change_is_rejected_and_not_retried(port, ask):
+def test_concurrent_membership_change_is_rejected_and_not_retried(port, send_json):
     port.member.refusal = ReconfigurationRejected("another change is not yet applied")
-    assert ask() == (500, "Internal Server Error")
+    assert send_json() == (500, "Internal Server Error")
     port.member.refusal = None
     port.clock.advance(60)
     assert port.member.changes == []
 
 
 def test_internal_error_is_logged_and_returns_500(port, read, logged_failures):
-    client, waiting, _ = waiting_change(port, "POST", "/v2/members", BODY)
+    client, waiting, _ = start_change(port, "POST", "/v2/members", BODY)
     waiting.callback(AppliedResult(8, 2, "neither a member nor a reason"))
     assert read(client.said)[0].status == 500
-    client, waiting, _ = waiting_change_again(port)
+    client, waiting, _ = start_another_change(port)
     waiting.errback(ZeroDivisionError())
     assert read(client.said)[0].status == 500
     assert len(logged_failures) == 2
     logged_failures.clear()
 
 
-def waiting_change_again(port):
+def start_another_change(port):
     port.member.changes.clear()
-    return waiting_change(port, "POST", "/v2/members", BODY)
+    return start_change(port, "POST", "/v2/members", BODY)
 
 
 # -- Invalid requests ------------------------------------------------------------------
@@ -306,10 +326,10 @@ def waiting_change_again(port):
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
 @pytest.mark.parametrize("target", ["/v2/members", "/v2/members/"])
 def test_put_or_delete_without_a_member_id_returns_405(port, method, target):
-    answer = port.request(method, target)
-    assert answer.status == 405
-    assert answer["Allow"] is None
-    assert answer["X-Etcd-Cluster-Id"] == CLUSTER_ID
+    response = port.request(method, target)
+    assert response.status == 405
+    assert response["Allow"] is None
+    assert response["X-Etcd-Cluster-Id"] == CLUSTER_ID
 
 
 # An invalid ID is echoed unchanged, and a valid one in canonical form.
@@ -334,16 +354,16 @@ IDS = [
 
 
 @pytest.mark.parametrize(("given", "shown"), IDS)
-def test_an_unknown_member_id_is_404(ask, given, shown):
+def test_an_unknown_member_id_is_404(send_json, given, shown):
     for method in ("PUT", "DELETE"):
-        told = ask(method, f"/v2/members/{given}")
-        assert told == (404, f"No such member: {shown}")
+        result = send_json(method, f"/v2/members/{given}")
+        assert result == (404, f"No such member: {shown}")
 
 
-def test_member_id_is_validated_before_the_body(ask):
+def test_member_id_is_validated_before_the_body(send_json):
     body = {"kind": "text/plain", "body": "x"}
-    assert ask("PUT", "/v2/members/x", **body) == (404, "No such member: x")
-    assert ask("PUT", "/v2/members/1", **body)[0] == 415
+    assert send_json("PUT", "/v2/members/x", **body) == (404, "No such member: x")
+    assert send_json("PUT", "/v2/members/1", **body)[0] == 415
 
 
 @pytest.mark.parametrize(
@@ -355,14 +375,14 @@ def test_member_id_is_validated_before_the_body(ask):
         (None, ""),
     ],
 )
-def test_member_body_must_have_json_content_type(ask, kind, shown):
-    told = 415, f"Bad Content-Type {shown}, accept application/json"
-    assert ask(kind=kind, body="{}") == told
-    assert ask("PUT", "/v2/members/a1", kind=kind) == told
+def test_member_body_must_have_json_content_type(send_json, kind, shown):
+    result = 415, f"Bad Content-Type {shown}, accept application/json"
+    assert send_json(kind=kind, body="{}") == result
+    assert send_json("PUT", "/v2/members/a1", kind=kind) == result
 
 
-def test_content_type_with_parameters_is_case_insensitive(ask):
-    assert ask(kind="Application/JSON ; charset=x")[0] == 201
+def test_content_type_with_parameters_is_case_insensitive(send_json):
+    assert send_json(kind="Application/JSON ; charset=x")[0] == 201
 
 
 @pytest.mark.parametrize(
@@ -377,32 +397,32 @@ def test_content_type_with_parameters_is_case_insensitive(ask):
         ('{"PEERurls":[1]}', "peerURLs: expected a string"),
     ],
 )
-def test_invalid_member_json_returns_400(ask, body, message):
-    assert ask(body=body) == (400, message)
-    assert ask("PUT", "/v2/members/a1", body) == (400, message)
+def test_invalid_member_json_returns_400(send_json, body, message):
+    assert send_json(body=body) == (400, message)
+    assert send_json("PUT", "/v2/members/a1", body) == (400, message)
 
 
-def test_member_json_is_limited_in_depth_and_size(ask, port, read):
+def test_member_json_is_limited_in_depth_and_size(send_json, port, read):
     for opening, closing in (("[", "]"), ('{"a":', "}")):
         for depth in (64, 65, 900):
             body = opening * depth + "1" + closing * depth
-            status, told = ask(body=body)
+            status, result = send_json(body=body)
             assert status == 400
-            assert (told == "the JSON document is nested too deeply") == (depth > 64), (
-                depth
-            )
-        assert ask(body=opening * (60_000 // len(opening))) == (
+            assert (result == "the JSON document is nested too deeply") == (
+                depth > 64
+            ), depth
+        assert send_json(body=opening * (60_000 // len(opening))) == (
             400,
             "the JSON document has too many values",
         )
     with pytest.raises(json_struct.BadDocumentError):
         json_struct.read_first(b"[" * 40_000 + b"]" * 40_000, depth_max=64)
     # Brackets inside strings do not count toward the depth.
-    assert "expected an object" in ask(body='["' + "[" * 1000 + '\\"["]')[1]
+    assert "expected an object" in send_json(body='["' + "[" * 1000 + '\\"["]')[1]
     full = '{"peerURLs":["http://b:1"]}'.ljust(64 << 10)
-    assert ask(body=full)[0] == 201
-    assert ask(body=full + " ") == (413, "request body too large")
+    assert send_json(body=full)[0] == 201
+    assert send_json(body=full + " ") == (413, "request body too large")
     start = "POST /v2/members HTTP/1.1\r\nHost: k\r\nContent-Type: application/json\r\n"
-    said, end = port.ask(start + "Transfer-Encoding: chunked\r\n\r\nzz\r\n")
-    assert json.loads(read(said)[0].body)["message"] == "invalid byte in chunk length"
+    output, end = port.ask(start + "Transfer-Encoding: chunked\r\n\r\nzz\r\n")
+    assert json.loads(read(output)[0].body)["message"] == "invalid byte in chunk length"
     assert end == "half"

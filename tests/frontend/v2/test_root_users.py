@@ -7,7 +7,7 @@ import pytest
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc.accounts import User
 from tests.client_port import Port
-from tests.frontend.v2.accounts import HASH, ask, basic, guard
+from tests.frontend.v2.accounts import HASH, basic_auth_header, enable_auth, request_as
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 WRITES = [
@@ -32,62 +32,70 @@ def add_users(port: Port) -> None:
 
 
 @pytest.fixture
-def v3_alone(port):
+def v3_auth_port(port):
     add_users(port)
     return port
 
 
 @pytest.mark.parametrize(("method", "target"), WRITES)
 @pytest.mark.parametrize("user", ["", "ann", "eve", "root:wrong"])
-def test_v2_writes_by_anyone_but_v3_root_are_denied(v3_alone, method, target, user):
-    refused = ask(v3_alone, method, target, user)
+def test_v2_writes_by_anyone_but_v3_root_are_denied(v3_auth_port, method, target, user):
+    refused = request_as(v3_auth_port, method, target, user)
     assert refused.status == 401
     assert b"only v3 root users can write through the v2 API" in refused.body
-    assert not (v3_alone.v2.index or v3_alone.auth.index or v3_alone.member.changes)
+    assert not (
+        v3_auth_port.v2.index or v3_auth_port.auth.index or v3_auth_port.member.changes
+    )
 
 
-def test_v2_reads_need_no_credentials_with_only_v3_auth(v3_alone):
+def test_v2_reads_need_no_credentials_with_only_v3_auth(v3_auth_port):
     for target in ("/v2/keys", "/v2/keys?quorum=true", "/v2/members", "/v2/auth/users"):
-        assert ask(v3_alone, "GET", target).status == 200
+        assert request_as(v3_auth_port, "GET", target).status == 200
 
 
-def test_v3_root_may_write_v2_keys_and_members(v3_alone):
-    assert ask(v3_alone, "PUT", "/v2/keys/a?value=1", "root").status == 201
-    assert ask(v3_alone, "DELETE", "/v2/members/99", "root").status == 404
+def test_v3_root_may_write_v2_keys_and_members(v3_auth_port):
+    assert request_as(v3_auth_port, "PUT", "/v2/keys/a?value=1", "root").status == 201
+    assert request_as(v3_auth_port, "DELETE", "/v2/members/99", "root").status == 404
 
 
-def test_v3_root_can_enable_v2_auth_and_then_loses_v2_access(v3_alone):
+def test_v3_root_can_enable_v2_auth_and_then_loses_v2_access(v3_auth_port):
     root = {"user": "root", "password": "other"}
-    assert ask(v3_alone, "PUT", "/v2/auth/users/root", "root", root).status == 201
-    assert ask(v3_alone, "PUT", "/v2/auth/enable", "root").status == 200
-    assert ask(v3_alone, "DELETE", "/v2/auth/enable", "root").status == 401
-    assert ask(v3_alone, "DELETE", "/v2/auth/enable", "root:other").status == 200
+    assert (
+        request_as(v3_auth_port, "PUT", "/v2/auth/users/root", "root", root).status
+        == 201
+    )
+    assert request_as(v3_auth_port, "PUT", "/v2/auth/enable", "root").status == 200
+    assert request_as(v3_auth_port, "DELETE", "/v2/auth/enable", "root").status == 401
+    assert (
+        request_as(v3_auth_port, "DELETE", "/v2/auth/enable", "root:other").status
+        == 200
+    )
 
 
-def test_v3_root_can_authenticate_by_certificate(v3_alone):
+def test_v3_root_can_authenticate_by_certificate(v3_auth_port):
     for name, status in (("ann", 401), ("root", 201)):
-        v3_alone.site.identify = lambda client, _, name=name: Client(
+        v3_auth_port.site.identify = lambda client, _, name=name: Client(
             client.address, (name,)
         )
-        assert ask(v3_alone, "PUT", "/v2/keys/a?value=1").status == status
+        assert request_as(v3_auth_port, "PUT", "/v2/keys/a?value=1").status == status
 
 
-def test_in_flight_write_by_v3_root_is_denied_once_v2_auth_is_enabled(v3_alone):
+def test_in_flight_write_by_v3_root_is_denied_once_v2_auth_is_enabled(v3_auth_port):
     """The write is applied as a guest's, because v3 root has no v2 permissions."""
-    client = v3_alone.connect().send(
-        f"PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: k\r\n{basic('root')}\r\n\r\n"
+    client = v3_auth_port.connect().send(
+        f"PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: k\r\n{basic_auth_header('root')}\r\n\r\n"
     )
-    v3_alone.threads.turn()
-    assert v3_alone.member.proposals
-    guard(v3_alone)
-    v3_alone.settle()
-    (answer,) = v3_alone.read(client.said)
-    assert answer.status == 401
-    assert json.loads(answer.body)["errorCode"] == 110
+    v3_auth_port.threads.turn()
+    assert v3_auth_port.member.proposals
+    enable_auth(v3_auth_port)
+    v3_auth_port.settle()
+    (response,) = v3_auth_port.read(client.said)
+    assert response.status == 401
+    assert json.loads(response.body)["errorCode"] == 110
 
 
 def test_root_users_come_from_v2_once_v2_auth_is_enabled(port):
-    guard(port)
+    enable_auth(port)
     assert port.site.roots.password_hash("root") == HASH
     assert port.site.roots.password_hash("ann") == ""
     assert port.site.roots.password_hash("eve") == ""
@@ -98,8 +106,8 @@ def test_root_users_come_from_v2_once_v2_auth_is_enabled(port):
 def test_v2_paths_return_404_when_the_v2_api_is_disabled(make_port, method, path):
     port = make_port(enable_v2=False)
     for origin in ("", "Origin: http://elsewhere\r\n"):
-        answer = port.request(method, path, headers=origin)
-        assert (answer.status, answer.body) == (404, b"404 page not found\n")
+        response = port.request(method, path, headers=origin)
+        assert (response.status, response.body) == (404, b"404 page not found\n")
     assert port.request("OPTIONS", path).status == 200
     assert port.request("GET", "/version").status == 200
     assert port.request("GET", "/health").status == 200

@@ -49,12 +49,12 @@ GETS = [
 def test_each_route_responds_to_get_as_etcd_does(
     port, target, status, body, kind, has_id
 ):
-    answer = port.request("GET", target)
-    assert answer.status == status
-    assert answer.body.decode() == body
-    assert answer["Content-Type"] == kind
-    assert answer["X-Etcd-Cluster-Id"] == (ID if has_id else None)
-    assert answer["X-Etcd-Index"] is None
+    response = port.request("GET", target)
+    assert response.status == status
+    assert response.body.decode() == body
+    assert response["Content-Type"] == kind
+    assert response["X-Etcd-Cluster-Id"] == (ID if has_id else None)
+    assert response["X-Etcd-Index"] is None
 
 
 @pytest.mark.parametrize("path", ["/v2/members//b%ff", "/livez/%2F%ff"])
@@ -86,13 +86,13 @@ def test_non_utf8_path_is_not_found(port, path):
     ],
 )
 def test_unknown_paths_are_404_for_any_method(port, method, target):
-    answer = port.request(method, target)
-    assert answer.status == 404
-    assert answer["Content-Type"] == "text/plain; charset=utf-8"
-    assert answer["X-Content-Type-Options"] == "nosniff"
-    assert answer["X-Etcd-Cluster-Id"] is None
-    assert answer.body == (b"" if method == "HEAD" else b"404 page not found\n")
-    assert answer["Content-Length"] == "19"
+    response = port.request(method, target)
+    assert response.status == 404
+    assert response["Content-Type"] == "text/plain; charset=utf-8"
+    assert response["X-Content-Type-Options"] == "nosniff"
+    assert response["X-Etcd-Cluster-Id"] is None
+    assert response.body == (b"" if method == "HEAD" else b"404 page not found\n")
+    assert response["Content-Length"] == "19"
 
 
 # Existing paths, requested with the wrong method.
@@ -111,18 +111,18 @@ def test_unknown_paths_are_404_for_any_method(port, method, target):
 )
 def test_other_methods_are_405_with_the_allowed_ones(port, target, allow, methods):
     for method in methods:
-        answer = port.request(method, target)
-        assert answer.status == 405
-        assert answer["Allow"] == allow
-        assert answer["X-Etcd-Cluster-Id"] is None
-        assert answer["X-Content-Type-Options"] == "nosniff"
-        assert answer.body == (b"" if method == "HEAD" else b"Method Not Allowed\n")
+        response = port.request(method, target)
+        assert response.status == 405
+        assert response["Allow"] == allow
+        assert response["X-Etcd-Cluster-Id"] is None
+        assert response["X-Content-Type-Options"] == "nosniff"
+        assert response.body == (b"" if method == "HEAD" else b"Method Not Allowed\n")
 
 
 def test_members_leader_returns_503_without_a_leader(port):
     port.member.leader = 0
-    answer = port.request("GET", "/v2/members/leader")
-    assert (answer.status, answer.body) == (503, b'{"message":"During election"}')
+    response = port.request("GET", "/v2/members/leader")
+    assert (response.status, response.body) == (503, b'{"message":"During election"}')
 
 
 def test_a_member_that_has_not_started_is_shown_without_a_name(port):
@@ -157,24 +157,24 @@ def test_health_waits_for_a_quorum_until_the_request_times_out(port, read):
     assert not client.said
     timed_out = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)
     port.member.reads[0].errback(timed_out)
-    (answer,) = read(client.said)
-    assert answer.status == 503
-    assert answer.body == unhealthy(b"RANGE ERROR:etcdserver: request timed out")
-    assert answer["X-Content-Type-Options"] == "nosniff"
+    (response,) = read(client.said)
+    assert response.status == 503
+    assert response.body == unhealthy(b"RANGE ERROR:etcdserver: request timed out")
+    assert response["X-Content-Type-Options"] == "nosniff"
 
 
 def test_health_is_503_without_a_quorum(port, read):
     client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
     port.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False))
-    (answer,) = read(client.said)
-    assert answer.status == 503
-    assert answer.body == unhealthy(b"RANGE ERROR:etcdserver: request timed out")
+    (response,) = read(client.said)
+    assert response.status == 503
+    assert response.body == unhealthy(b"RANGE ERROR:etcdserver: request timed out")
 
 
 def test_health_is_503_without_a_leader_unless_serializable(port):
     port.member.leader = 0
-    answer = port.request("GET", "/health")
-    assert (answer.status, answer.body) == (503, unhealthy(b"RAFT NO LEADER"))
+    response = port.request("GET", "/health")
+    assert (response.status, response.body) == (503, unhealthy(b"RAFT NO LEADER"))
     assert port.request("GET", "/health?serializable=true").status == 200
 
 
@@ -182,8 +182,8 @@ def test_health_is_503_with_a_v3_alarm_unless_excluded(port):
     alarm = pb.AlarmRequest(action=1, memberID=5, alarm=2)
     request = pb.Request(alarm=alarm).SerializeToString()
     port.v3.apply(index=1, time_ns=0, body=request)
-    answer = port.request("GET", "/health?exclude=NOSPACE")
-    assert (answer.status, answer.body) == (503, unhealthy(b"ALARM CORRUPT"))
+    response = port.request("GET", "/health?exclude=NOSPACE")
+    assert (response.status, response.body) == (503, unhealthy(b"ALARM CORRUPT"))
     assert port.request("GET", "/health?exclude=CORRUPT").status == 200
     assert port.request("GET", "/readyz/data_corruption").status == 503
 
@@ -258,10 +258,10 @@ def test_self_stats_of_a_leader(port, set_zone):
     for _ in range(4):
         traffic.sent_appends.add(now=port.clock.seconds(), size=100)
     port.clock.advance(0.5)
-    answer = port.request("GET", "/v2/stats/self")
-    assert answer["Content-Type"] == "application/json"
-    assert answer["X-Etcd-Cluster-Id"] is None
-    assert answer.body.decode() == (
+    response = port.request("GET", "/v2/stats/self")
+    assert response["Content-Type"] == "application/json"
+    assert response["X-Etcd-Cluster-Id"] is None
+    assert response.body.decode() == (
         '{"name":"default","id":"d15cd804f6de6aaf","state":"StateLeader",'
         '"startTime":"2023-11-14T22:13:20Z","leaderInfo":{'
         '"leader":"d15cd804f6de6aaf","uptime":"1m12.78s",'
@@ -281,8 +281,11 @@ def test_self_stats_of_a_follower_without_a_leader(port):
     assert shown["recvAppendRequestCnt"] == 1
     assert shown["recvPkgRate"] == 2.0
     assert "recvBandwidthRate" not in shown
-    answer = port.request("GET", "/v2/stats/leader")
-    assert (answer.status, answer.body) == (403, b'{"message":"not current leader"}')
+    response = port.request("GET", "/v2/stats/leader")
+    assert (response.status, response.body) == (
+        403,
+        b'{"message":"not current leader"}',
+    )
 
 
 def test_leader_stats_show_follower_latencies(port):
@@ -326,8 +329,8 @@ def test_store_stats_count_operations_and_watchers(port):
 
 def test_any_host_reaches_klein(port, read):
     for host in ("a..b", "x" * 80, "", "[::1]:1", "%", "a:b:c"):
-        said, _ = port.ask(f"GET /version HTTP/1.1\r\nHost: {host}\r\n\r\n")
-        assert read(said)[0].status == 200, host
+        output, _ = port.ask(f"GET /version HTTP/1.1\r\nHost: {host}\r\n\r\n")
+        assert read(output)[0].status == 200, host
 
 
 def test_concurrent_large_bodies_are_parsed_one_per_iteration(port):

@@ -38,12 +38,12 @@ def values(data: bytes) -> list[str]:
 def test_watch_sends_headers_immediately_with_its_start_index(port, read):
     port.request("PUT", "/v2/keys/b", "value=1")
     client = port.connect().send(watch())
-    (answer,) = read(client.said)
-    assert answer.status == 200
-    assert answer["X-Etcd-Index"] == "1"
-    assert answer["X-Raft-Term"] == "2"
-    assert answer["Transfer-Encoding"] == "chunked"
-    assert answer["Content-Length"] is None
+    (response,) = read(client.said)
+    assert response.status == 200
+    assert response["X-Etcd-Index"] == "1"
+    assert response["X-Raft-Term"] == "2"
+    assert response["Transfer-Encoding"] == "chunked"
+    assert response["Content-Length"] is None
     assert port.site.deadlines == {}
 
 
@@ -81,9 +81,9 @@ def test_event_in_the_history_is_returned_immediately(port, read):
     port.request("PUT", "/v2/keys/a", "value=1")
     port.request("PUT", "/v2/keys/a", "value=2")
     client = port.connect().send(watch("waitIndex=1"))
-    (answer,) = read(client.said)
-    assert json.loads(answer.body)["node"]["value"] == "1"
-    assert answer["X-Etcd-Index"] == "2"
+    (response,) = read(client.said)
+    assert json.loads(response.body)["node"]["value"] == "1"
+    assert response["X-Etcd-Index"] == "2"
     assert client.end == "open"
     assert port.site._keys._watches.watcher_count == 0
 
@@ -112,9 +112,9 @@ def test_stream_from_a_future_index_starts_at_that_index(port):
 def test_index_older_than_the_history_returns_error_code_401(port):
     for number in range(1005):
         port.request("PUT", "/v2/keys/a", f"value={number}")
-    answer = port.request("GET", "/v2/keys/a?wait=true&waitIndex=2")
-    assert answer.status == 400
-    error = json.loads(answer.body)
+    response = port.request("GET", "/v2/keys/a?wait=true&waitIndex=2")
+    assert response.status == 400
+    error = json.loads(response.body)
     assert error["errorCode"] == 401
     assert error["cause"] == "the requested history has been cleared [6/2]"
     assert error["index"] == 1005
@@ -237,7 +237,7 @@ def test_reading_client_receives_all_events_of_a_write_burst(port, size):
         port.v2.apply(index=1, time_ns=0, body=encode_command(command))
     port.v2.publish()
     port.settle()
-    found, ended = whole(client.said)
+    found, ended = event_values(client.said)
     assert list(map(int, found)) == list(range(500))
     assert not ended
 
@@ -271,9 +271,9 @@ def test_response_ends_when_the_store_drops_the_watcher(port):
 def test_watchers_over_the_limit_are_rejected(make_port):
     port = make_port(watchers_max=2)
     clients = [port.connect().send(watch()) for _ in range(2)]
-    answer = port.request("GET", "/v2/keys/a?wait=true")
-    assert answer.status == 500
-    error = json.loads(answer.body)
+    response = port.request("GET", "/v2/keys/a?wait=true")
+    assert response.status == 500
+    error = json.loads(response.body)
     assert error["errorCode"] == 300
     assert error["cause"] == "etcdserver: too many watchers, watchers-max=2"
     clients[0].lose()
@@ -314,12 +314,12 @@ def set_in_store(port, value: str, key: str = "/a") -> None:
     port.v2.publish()
 
 
-def long_events() -> int:
+def count_chunked_events() -> int:
     """Count the chunked events that are in memory."""
-    return sum(type(each) is ChunkedEvent for each in gc.get_objects())
+    return sum(type(item) is ChunkedEvent for item in gc.get_objects())
 
 
-def whole(data: bytes) -> tuple[list[str], bool]:
+def event_values(data: bytes) -> tuple[list[str], bool]:
     """Return the values of the events in a chunked body, and whether it has ended."""
     pieces, ended = chunks(data)
     lines = b"".join(pieces).splitlines(keepends=True)
@@ -344,22 +344,22 @@ def test_large_event_is_rendered_lazily_and_once_for_all_watchers(port, monkeypa
     port.settle()
     assert len(rendered) == 1
     for client in polls:
-        assert whole(client.said) == ([LONG], True)
+        assert event_values(client.said) == ([LONG], True)
         assert client.send("GET /version HTTP/1.1\r\nHost: k\r\n\r\n").said
     for client in streams:
-        assert whole(client.said) == ([LONG], False)
+        assert event_values(client.said) == ([LONG], False)
     set_in_store(port, "short")
     port.settle()
-    assert [whole(client.said) for client in streams] == [(["short"], False)] * 3
+    assert [event_values(client.said) for client in streams] == [(["short"], False)] * 3
 
 
 def test_large_event_is_freed_once_all_watchers_have_received_it(port):
     client = port.connect().send(watch("stream=true"))
     set_in_store(port, LONG)
-    assert long_events() == 1
+    assert count_chunked_events() == 1
     port.settle()
     assert client.said
-    assert long_events() == 0
+    assert count_chunked_events() == 0
 
 
 def test_events_after_a_large_one_keep_their_order(port):
@@ -368,7 +368,7 @@ def test_events_after_a_large_one_keep_their_order(port):
     for value in ("1", LONG, "2", LONG, "3"):
         set_in_store(port, value)
     port.settle()
-    assert whole(client.said) == (["1", LONG, "2", LONG, "3"], False)
+    assert event_values(client.said) == (["1", LONG, "2", LONG, "3"], False)
 
 
 def test_large_event_from_the_history_is_sent_in_slices(port):
@@ -376,7 +376,7 @@ def test_large_event_from_the_history_is_sent_in_slices(port):
     client = port.connect().send(watch("waitIndex=1"))
     assert client.said.endswith(b"\r\n\r\n")
     port.settle()
-    assert whole(client.said) == ([LONG], True)
+    assert event_values(client.said) == ([LONG], True)
 
 
 def test_the_backlog_of_a_slow_client_is_bounded_in_bytes(port, monkeypatch):
@@ -413,7 +413,7 @@ def test_response_never_ends_in_the_middle_of_an_event(make_port, how):
     assert client.end == "open"
     client.wire.client_reads()
     port.settle()
-    assert whole(client.said) == ([LONG], True)
+    assert event_values(client.said) == ([LONG], True)
     assert client.end == ("open" if how == "too slow" else "closed")
     assert port.site.watches.watcher_count == 0
 
@@ -444,7 +444,7 @@ def test_render_error_in_a_large_event_aborts_only_its_connection(
         set_in_store(port, "1", "/b")
     port.settle()
     assert client.end == "aborted"
-    assert whole(other.said) == (["1"], True)
+    assert event_values(other.said) == (["1"], True)
     assert len(logged_failures) == 1
     logged_failures.clear()
 
@@ -485,7 +485,7 @@ def test_error_while_delivering_an_event_aborts_only_that_connection(
     logged_failures.clear()
 
 
-class PatientOutlet:
+class UnblockedOutlet:
     """A fake outlet that never blocks."""
 
     blocked = False
@@ -513,7 +513,7 @@ def test_events_before_the_headers_are_sent_are_not_lost(make_port, events):
     )
     for number in range(events):
         port.request("PUT", "/v2/keys/a", f"value={number}")
-    outlet = PatientOutlet()
+    outlet = UnblockedOutlet()
     stream = opened.begin(outlet)
     assert outlet.ended == (events > 5)
     if not outlet.ended:

@@ -15,7 +15,7 @@ from tests.client_port import NOW_NS, FakeMember
 from tests.service_context import service_context
 
 
-class Asked:
+class ServiceHarness:
     """
     Calls the methods of one v3 service.
 
@@ -45,9 +45,11 @@ class Asked:
     def wall_time_ns(self):
         return NOW_NS + int(self.clock.seconds() * 1e9)
 
-    def begin(self, method, request):
+    def start(self, method, request):
         """Start a call, and return a list that will receive its response or error."""
-        (path,) = [each for each in self.rpcs if each.endswith(f"/{method}")]
+        (path,) = [
+            candidate for candidate in self.rpcs if candidate.endswith(f"/{method}")
+        ]
         outcome = []
         kind = self.rpcs[path].method.response
         self.rpcs[path].invoke(self.caller, request).addCallbacks(
@@ -56,8 +58,8 @@ class Asked:
         )
         return outcome
 
-    def ask(self, method, request):
-        outcome = self.begin(method, request)
+    def call(self, method, request):
+        outcome = self.start(method, request)
         for _ in range(100):
             if outcome:
                 break

@@ -29,7 +29,7 @@ class BoltReader:
         assert [meta[-1] for meta in metas] == [0, 1], "transactions"
         root, free, pages, _ = metas[1]
         assert pages * PAGE == len(data)
-        assert self._head(free)[:2] == (0x10, 0)
+        assert self._page_header(free)[:2] == (0x10, 0)
         self.buckets = {}
         for name, value, flags in self._items(root):
             assert flags == 1
@@ -42,7 +42,7 @@ class BoltReader:
         assert self._seen == set(range(pages)), "each page belongs to something"
 
     def _meta(self, number: int) -> tuple[int, ...]:
-        assert self._head(number)[0] == 4
+        assert self._page_header(number)[0] == 4
         meta = self._data[number * PAGE + 16 :][:64]
         magic, version, size, _, root, _, free, pages, transaction, checksum = (
             struct.unpack("<IIIIQQQQQQ", meta)
@@ -51,7 +51,7 @@ class BoltReader:
         assert checksum == fnv(meta[:56])
         return root, free, pages, transaction
 
-    def _head(self, number: int) -> tuple[int, int]:
+    def _page_header(self, number: int) -> tuple[int, int]:
         own, flags, count, more = struct.unpack_from("<QHHI", self._data, number * PAGE)
         assert own == number
         pages = set(range(number, number + more + 1))
@@ -60,7 +60,7 @@ class BoltReader:
         return flags, count
 
     def _items(self, number: int):
-        flags, count = self._head(number)
+        flags, count = self._page_header(number)
         begin = number * PAGE + 16
         if flags == 1:
             for at in range(begin, begin + 16 * count, 16):

@@ -24,8 +24,10 @@ class FakeMachine:
     def apply(self, body):
         request = Request.FromString(body)
         kind = request.WhichOneof("request")
-        asked = getattr(request, kind)
-        return self.check_entry_permission(request, asked) or getattr(self, kind)(asked)
+        operation = getattr(request, kind)
+        return self.check_entry_permission(request, operation) or getattr(self, kind)(
+            operation
+        )
 
     def check_entry_permission(self, request, _asked):
         return PERMISSION_DENIED if request.requester.user == "intruder" else None
@@ -50,9 +52,9 @@ class FakeMachine:
         return ApplyResult(self.revision)
 
     def lease_checkpoint(self, request):
-        for each in request.checkpoints:
-            if each.ID in self.leases:
-                self.leases[each.ID].remaining = each.remaining_TTL
+        for item in request.checkpoints:
+            if item.ID in self.leases:
+                self.leases[item.ID].remaining = item.remaining_TTL
         return ApplyResult(self.revision)
 
 
@@ -113,28 +115,28 @@ class FakeMember:
         """
         Apply all waiting entries before delivering any result, as a real member does.
         """
-        answers = []
+        results = []
         while self.log:
-            body, answer = self.log.pop(0)
+            body, deferred = self.log.pop(0)
             self.applied_index += 1
             value = self.machine.apply(body)
-            answers.append(
-                (answer, AppliedResult(self.applied_index, self.term, value))
+            results.append(
+                (deferred, AppliedResult(self.applied_index, self.term, value))
             )
-        for answer, applied in answers:
-            answer.callback(applied)
+        for deferred, applied in results:
+            deferred.callback(applied)
 
     def propose(self, machine, body, _observer=None):
         assert machine == "v3"
         if not self.quorum:
             timed_out = UnavailableReason.TIMED_OUT
             return fail(Unavailable(timed_out, may_take_effect=True))
-        answer = Deferred()
+        deferred = Deferred()
         self.bodies.append(body)
-        self.log.append((body, answer))
+        self.log.append((body, deferred))
         if not (self.held or self.lagging):
             self.apply_all()
-        return answer
+        return deferred
 
     def submit_as_leader(self, machine, bodies):
         if not self.is_leader:
@@ -160,8 +162,8 @@ class FakeMember:
             return fail(Unavailable(timed_out, may_take_effect=False))
         return succeed(self.commit_index)
 
-    def register_leader_rpc(self, kind, answer):
-        self.functions[kind] = answer
+    def register_leader_rpc(self, kind, deferred):
+        self.functions[kind] = deferred
 
     register_peer_rpc = register_leader_rpc
 
@@ -180,7 +182,7 @@ class FakeMember:
     def requests(self, kind):
         """All proposed requests of a kind."""
         read = [Request.FromString(body) for body in self.bodies]
-        return [getattr(each, kind) for each in read if each.HasField(kind)]
+        return [getattr(item, kind) for item in read if item.HasField(kind)]
 
     def grant(self, lease_id, ttl):
         """Grant a lease as another member does."""

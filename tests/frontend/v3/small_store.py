@@ -9,7 +9,7 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import EMPTY_KEY, LEASE_NOT_FOUND, RequestRejected
 
 
-class SmallStore:
+class FakeStore:
     """
     A fake store that responds immediately, or only when stepped if ``slow`` is set.
     """
@@ -30,7 +30,7 @@ class SmallStore:
             "Lease/LeaseGrant": self._grant,
         }
         self.rpcs = {
-            service + name: Rpc(service + name, unary=self._answering(answer))
+            service + name: Rpc(service + name, unary=self._make_handler(answer))
             for name, answer in unary.items()
         }
         watch = f"{service}Watch/Watch"
@@ -69,7 +69,7 @@ class SmallStore:
         for watch in list(self.watches):
             watch.publish(events)
 
-    def _answering(self, function):
+    def _make_handler(self, function):
         def answer(caller, request):
             self.callers.append(caller)
             response = function(request)
@@ -134,10 +134,10 @@ class SmallStore:
 
     def _open(self, caller, outlet):
         self.callers.append(caller)
-        return SmallWatch(self, outlet)
+        return FakeWatch(self, outlet)
 
 
-class SmallWatch:
+class FakeWatch:
     """A watcher of one key or one prefix."""
 
     def __init__(self, store, outlet):
@@ -152,14 +152,14 @@ class SmallWatch:
 
     def publish(self, events):
         key, end = self.request.key, self.request.range_end
-        told = [
+        matching = [
             event
             for event in events
             if key <= event.kv.key < (end or key + b"\0")
             and event.type not in self.request.filters
         ]
-        if told:
-            response = pb.WatchResponse(events=told)
+        if matching:
+            response = pb.WatchResponse(events=matching)
             self.outlet.send(response.SerializeToString())
 
     def resume(self):

@@ -22,15 +22,15 @@ from kvd.store.mvcc.messages import (
 from kvd.store.mvcc.rpc_errors import Status
 from tests.audit_lines import AuditLines
 from tests.client_port import NOW_NS, Port
-from tests.frontend.v2.accounts import basic, guard
+from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 from tests.service_context import service_context
 
 
-class Audited:
+class AuditedPort:
     """A client port with all services of v3, and their audit log."""
 
-    def __init__(self, folder):
-        self.lines = AuditLines(folder)
+    def __init__(self, directory):
+        self.lines = AuditLines(directory)
         self.port = port = Port()
         port.member.machines["v3"] = port.v3
         port.member.term = 2
@@ -73,8 +73,8 @@ class Audited:
         """Send a gateway request, and return its JSON response or error."""
         headers = self.headers + f"Content-Length: {len(json.dumps(request))}\r\n"
         head = f"POST /v3/{path} HTTP/1.1\r\nHost: k\r\n{headers}\r\n"
-        said, _ = self.port.ask(head + json.dumps(request))
-        return json.loads(self.port.read(said)[0].body)
+        output, _ = self.port.ask(head + json.dumps(request))
+        return json.loads(self.port.read(output)[0].body)
 
     def become(self, name):
         given = {"name": name, "password": f"{name}'s"}
@@ -88,7 +88,7 @@ class Audited:
 
 @pytest.fixture
 def audited(tmp_path):
-    return Audited(tmp_path)
+    return AuditedPort(tmp_path)
 
 
 def base64(text):
@@ -99,7 +99,7 @@ def put(key, value="secret", **more):
     return {"key": base64(key), "value": base64(value)} | more
 
 
-def line(what, result="ok", user="", **more):
+def audit_line(what, result="ok", user="", **more):
     address = {"user": user, "address": "", "result": result}
     return {"api": "v3", "what": what} | more | address
 
@@ -121,12 +121,12 @@ def test_each_write_is_audited_with_the_keys_that_it_changed(audited):
     audited.ask("kv/txn", {"success": [{"request_range": {"key": base64("c")}}]})
     audited.ask("kv/range", {"key": base64("c")})
     *_, last_put, several, none, done, not_done = audited.lines.take()
-    assert last_put == line("KV/Put", key="c", revision=4)
+    assert last_put == audit_line("KV/Put", key="c", revision=4)
     deletion = {"key": "a", "range_end": "c", "deleted": ["a", "b"], "revision": 5}
-    assert several == line("KV/DeleteRange", **deletion)
-    assert none == line("KV/DeleteRange", key="a")
-    assert done == line("KV/Txn", put=["d", "e"], deleted=["c"], revision=6)
-    assert not_done == line("KV/Txn")
+    assert several == audit_line("KV/DeleteRange", **deletion)
+    assert none == audit_line("KV/DeleteRange", key="a")
+    assert done == audit_line("KV/Txn", put=["d", "e"], deleted=["c"], revision=6)
+    assert not_done == audit_line("KV/Txn")
     assert "secret" not in audited.lines.text
     assert base64("secret") not in audited.lines.text
 
@@ -140,10 +140,10 @@ def test_logins_denials_and_user_changes_are_audited_without_passwords(audited):
     audited.ask("auth/role/grant", {"name": "web", "perm": permission})
     audited.ask("auth/enable", {})
     *_, user, grant, right, _ = audited.lines.take()
-    assert user == line("Auth/UserAdd", name="ann")
-    assert grant == line("Auth/UserGrantRole", name="ann", role="web")
+    assert user == audit_line("Auth/UserAdd", name="ann")
+    assert grant == audit_line("Auth/UserGrantRole", name="ann", role="web")
     right_of_web = {"name": "web", "access": "WRITE", "key": "w"}
-    assert right == line("Auth/RoleGrantPermission", **right_of_web)
+    assert right == audit_line("Auth/RoleGrantPermission", **right_of_web)
 
     audited.ask("auth/authenticate", {"name": "ann", "password": "wrong"})
     audited.become("ann")
@@ -155,13 +155,13 @@ def test_logins_denials_and_user_changes_are_audited_without_passwords(audited):
     denied = {"key": "x", "status": "PERMISSION_DENIED"}
     sign_in = "Auth/Authenticate"
     assert audited.lines.take() == [
-        line(sign_in, "refused", name="ann", status="INVALID_ARGUMENT"),
-        line(sign_in, name="ann"),
-        line("KV/Put", user="ann", key="w", revision=2),
-        line("KV/Put", "refused", "ann", **denied),
-        line("KV/Txn", "refused", "ann", keys=["x"], status="PERMISSION_DENIED"),
-        line("KV/Range", "refused", "ann", **denied),
-        line("Watch/Watch", "refused", "ann", **denied),
+        audit_line(sign_in, "refused", name="ann", status="INVALID_ARGUMENT"),
+        audit_line(sign_in, name="ann"),
+        audit_line("KV/Put", user="ann", key="w", revision=2),
+        audit_line("KV/Put", "refused", "ann", **denied),
+        audit_line("KV/Txn", "refused", "ann", keys=["x"], status="PERMISSION_DENIED"),
+        audit_line("KV/Range", "refused", "ann", **denied),
+        audit_line("Watch/Watch", "refused", "ann", **denied),
     ]
     assert "'s" not in audited.lines.text
 
@@ -188,16 +188,16 @@ def test_revoked_or_expired_lease_is_audited_with_its_deleted_keys(audited):
     audited.apply(lease_grant=LeaseGrantRequest(ID=0xD1, TTL=60))
     audited.apply(lease_revoke=LeaseRevokeRequest(ID=0xD1))
     assert audited.lines.take() == [
-        line("Lease/LeaseRevoke", id="a1", deleted=["of a1"], revision=5),
-        line("lease expired", id="c1", deleted=["of c1"], revision=7),
-        line("lease expired", id="d1"),
+        audit_line("Lease/LeaseRevoke", id="a1", deleted=["of a1"], revision=5),
+        audit_line("lease expired", id="c1", deleted=["of c1"], revision=7),
+        audit_line("lease expired", id="d1"),
     ]
     assert audited.lines.log.client_of(7) == "the expiry of lease c1"
 
 
 def test_audit_log_remembers_which_user_created_each_revision(audited):
-    guard(audited.port)
-    audited.headers = f"{basic('root')}\r\n"
+    enable_auth(audited.port)
+    audited.headers = f"{basic_auth_header('root')}\r\n"
     compare = {"key": base64("none"), "target": "VERSION", "version": 1}
     failed = [{"request_put": put("b")}]
     audited.ask("kv/put", put("a"))
@@ -208,8 +208,8 @@ def test_audit_log_remembers_which_user_created_each_revision(audited):
 
 
 def test_immediately_rejected_put_by_v2_root_is_audited(audited):
-    guard(audited.port)
-    audited.headers = f"{basic('root')}\r\n"
+    enable_auth(audited.port)
+    audited.headers = f"{basic_auth_header('root')}\r\n"
     audited.ask("kv/put", put("a"))  # caches the password
     audited.lines.take()
     audited.port.member.refusal = Unavailable(
@@ -225,29 +225,29 @@ def test_immediately_rejected_put_by_v2_root_is_audited(audited):
 
 
 def test_membership_changes_are_audited_with_member_and_user(audited):
-    guard(audited.port)
+    enable_auth(audited.port)
     audited.ask("cluster/member/remove", {"ID": 0x1F})
-    audited.headers = f"{basic('root')}\r\n"
+    audited.headers = f"{basic_auth_header('root')}\r\n"
     audited.ask("cluster/member/add", {"peerURLs": ["http://10.0.0.9:2380"]})
     refused, added = audited.lines.take()
     removal = {"id": "1f", "status": "PERMISSION_DENIED"}
-    assert refused == line("Cluster/MemberRemove", "refused", **removal)
+    assert refused == audit_line("Cluster/MemberRemove", "refused", **removal)
     urls = ["http://10.0.0.9:2380"]
-    assert added == line("Cluster/MemberAdd", user="root", peer_urls=urls)
+    assert added == audit_line("Cluster/MemberAdd", user="root", peer_urls=urls)
 
 
 def test_listing_alarms_is_not_audited(audited):
     """The health check of etcdctl 3.5 and later lists the alarms."""
     for action in ("GET", "ACTIVATE"):
         audited.ask("maintenance/alarm", {"action": action, "alarm": "NOSPACE"})
-    assert audited.lines.take() == [line("Maintenance/Alarm")]
+    assert audited.lines.take() == [audit_line("Maintenance/Alarm")]
 
 
 def test_put_with_ignore_value_is_audited_like_other_puts(audited):
     audited.ask("kv/put", put("a"))
     audited.ask("kv/put", {"key": base64("a"), "ignore_value": True})
     _, second = audited.lines.take()
-    assert second == line("KV/Put", key="a", revision=3)
+    assert second == audit_line("KV/Put", key="a", revision=3)
 
 
 def test_failed_put_has_exactly_one_audit_record(audited):
@@ -256,8 +256,10 @@ def test_failed_put_has_exactly_one_audit_record(audited):
     audited.port.member.refusal = no_leader
     audited.ask("kv/put", put("b"))
     applied, not_proposed = audited.lines.take()
-    assert applied == line("KV/Put", "failed", key="a", status="NOT_FOUND")
-    assert not_proposed == line("KV/Put", "unknown", key="b", status="UNAVAILABLE")
+    assert applied == audit_line("KV/Put", "failed", key="a", status="NOT_FOUND")
+    assert not_proposed == audit_line(
+        "KV/Put", "unknown", key="b", status="UNAVAILABLE"
+    )
 
 
 def test_audited_stream_caller_has_no_reference_cycle(audited):
@@ -279,7 +281,7 @@ def test_write_is_audited_as_unknown_when_client_disconnects(audited):
     head = f"POST /v3/kv/put HTTP/1.1\r\nHost: k\r\nContent-Length: {len(body)}\r\n\r\n"
     client.send(head + body).lose()
     (left,) = audited.lines.take()
-    gone = line("KV/Put", "unknown", key="a", status="CANCELLED")
+    gone = audit_line("KV/Put", "unknown", key="a", status="CANCELLED")
     assert left == gone | {"address": "10.0.0.7"}
 
 
@@ -292,7 +294,7 @@ def test_a_write_whose_response_is_too_large_for_json_is_reported_as_applied(aud
     error = audited.ask("kv/txn", {"success": [{"request_put": put("b")}, *reads]})
     assert error["code"] == Status.UNKNOWN
     assert "was applied at revision 3" in error["message"]
-    assert audited.lines.take()[-1] == line("KV/Txn", put=["b"], revision=3)
+    assert audited.lines.take()[-1] == audit_line("KV/Txn", put=["b"], revision=3)
 
 
 def send(audited, path, request):
@@ -310,7 +312,7 @@ NEVER = {"key": base64("absent"), "target": "VERSION", "version": 7}
 
 
 @pytest.mark.parametrize(
-    ("path", "request_", "facts"),
+    ("path", "request_", "fields"),
     [
         ("kv/put", put("b"), {"key": "b", "revision": 3}),
         ("kv/put", {"key": base64("a"), "ignore_value": True}, {"revision": 3}),
@@ -332,7 +334,7 @@ NEVER = {"key": base64("absent"), "target": "VERSION", "version": 7}
 )
 @pytest.mark.parametrize("interruption", ["disconnect", "timeout"])
 def test_a_change_is_recorded_when_it_is_applied_without_a_client(
-    audited, path, request_, facts, interruption
+    audited, path, request_, fields, interruption
 ):
     audited.ask("lease/grant", {"ID": 5, "TTL": 60})
     audited.ask("kv/put", put("a", lease=5))
@@ -345,7 +347,7 @@ def test_a_change_is_recorded_when_it_is_applied_without_a_client(
     audited.port.settle()
     unknown, applied = audited.lines.take()
     assert (unknown["result"], applied["result"]) == ("unknown", "ok")
-    assert facts.items() <= applied.items()
+    assert fields.items() <= applied.items()
 
 
 def test_a_write_whose_response_exceeds_the_limit_is_recorded_as_applied(
@@ -354,7 +356,7 @@ def test_a_write_whose_response_exceeds_the_limit_is_recorded_as_applied(
     audited.ask("kv/put", put("a"))
     monkeypatch.setattr("kvd.frontend.v3.keys.TXN_BYTES_MAX", 1)
     assert audited.ask("kv/txn", {"success": [DELETE_A]})["code"] == Status.UNKNOWN
-    assert audited.lines.take()[1:] == [line("KV/Txn", deleted=["a"], revision=3)]
+    assert audited.lines.take()[1:] == [audit_line("KV/Txn", deleted=["a"], revision=3)]
 
 
 @pytest.mark.parametrize(

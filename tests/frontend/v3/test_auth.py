@@ -24,10 +24,10 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.rpc_errors import RequestRejected
-from tests.frontend.v3.asked import Asked
+from tests.frontend.v3.asked import ServiceHarness
 
 READ, WRITE, READWRITE = 0, 1, 2
-ASK_THEMSELVES = {
+SELF_CHECKING_METHODS = {
     f"/etcdserverpb.KV/{name}" for name in ("Range", "Put", "DeleteRange", "Txn")
 }
 
@@ -42,7 +42,7 @@ class Threads:
         return succeed(call())
 
 
-class Cluster(Asked):
+class Cluster(ServiceHarness):
     """The v3 services of one member, with permission checks."""
 
     def __init__(self):
@@ -75,67 +75,67 @@ class Cluster(Asked):
             }
         )
 
-    def made(self):
+    def enable_auth(self):
         """Enable authentication, with a root user and a user ann who may access /w/."""
-        self.ask("RoleAdd", pb.AuthRoleAddRequest(name="web"))
+        self.call("RoleAdd", pb.AuthRoleAddRequest(name="web"))
         permission = pb.Permission(key=b"/w/", range_end=b"/w0", permType=READWRITE)
         grant = pb.AuthRoleGrantPermissionRequest(name="web", perm=permission)
-        self.ask("RoleGrantPermission", grant)
+        self.call("RoleGrantPermission", grant)
         for user, role in (("root", "root"), ("ann", "web")):
-            self.ask("UserAdd", pb.AuthUserAddRequest(name=user, password=f"{user}'s"))
+            self.call("UserAdd", pb.AuthUserAddRequest(name=user, password=f"{user}'s"))
             grant = pb.AuthUserGrantRoleRequest(user=user, role=role)
-            self.ask("UserGrantRole", grant)
-        assert self.ask("AuthEnable", pb.AuthEnableRequest()).header.revision
+            self.call("UserGrantRole", grant)
+        assert self.call("AuthEnable", pb.AuthEnableRequest()).header.revision
         return self
 
     def sign_in(self, user, password=None):
         request = pb.AuthenticateRequest(name=user, password=password or f"{user}'s")
-        return self.ask("Authenticate", request)
+        return self.call("Authenticate", request)
 
     def become(self, user):
         token = self.sign_in(user).token if user else ""
         self.caller = Caller(metadata={"token": token.encode()} if token else {})
 
     def put(self, key, **more):
-        return self.ask("Put", pb.PutRequest(key=key, **more))
+        return self.call("Put", pb.PutRequest(key=key, **more))
 
     def get(self, key, **more):
-        return self.ask("Range", pb.RangeRequest(key=key, **more))
+        return self.call("Range", pb.RangeRequest(key=key, **more))
 
 
 @pytest.fixture
-def bare():
+def no_auth():
     return Cluster()
 
 
 @pytest.fixture
 def cluster():
-    return Cluster().made()
+    return Cluster().enable_auth()
 
 
 # -- users and passwords --------------------------------------------------------------------
 
 
-def test_authenticate_fails_while_auth_is_disabled(bare):
-    assert bare.sign_in("ann") == rpc_errors.AUTH_NOT_ENABLED
-    status = bare.ask("AuthStatus", pb.AuthStatusRequest())
+def test_authenticate_fails_while_auth_is_disabled(no_auth):
+    assert no_auth.sign_in("ann") == rpc_errors.AUTH_NOT_ENABLED
+    status = no_auth.call("AuthStatus", pb.AuthStatusRequest())
     assert (status.enabled, status.authRevision) == (False, 1)
-    assert bare.ask("AuthDisable", pb.AuthDisableRequest()).header.revision == 1
+    assert no_auth.call("AuthDisable", pb.AuthDisableRequest()).header.revision == 1
 
 
-def test_passwords_never_reach_the_raft_log(bare):
+def test_passwords_never_reach_the_raft_log(no_auth):
     for method, request in (
         ("UserAdd", pb.AuthUserAddRequest),
         ("UserChangePassword", pb.AuthUserChangePasswordRequest),
     ):
         given = request(name="ann", password="secret", hashedPassword="forged")
-        outcome = bare.begin(method, given)
-        ((_, _, body),) = bare.member.proposals
+        outcome = no_auth.start(method, given)
+        ((_, _, body),) = no_auth.member.proposals
         assert b"secret" not in body
         assert b"forged" not in body
-        bare.member.turn()
+        no_auth.member.turn()
         assert outcome[0].header.revision
-        assert bare.v3.accounts.users["ann"].password_hash.startswith("$2a$04$")
+        assert no_auth.v3.accounts.users["ann"].password_hash.startswith("$2a$04$")
 
 
 def test_only_the_correct_password_gets_a_token(cluster):
@@ -148,18 +148,18 @@ def test_only_the_correct_password_gets_a_token(cluster):
         assert cluster.sign_in(user, password) == rpc_errors.AUTH_FAILED
 
 
-def test_user_created_with_no_password_cannot_authenticate(bare):
+def test_user_created_with_no_password_cannot_authenticate(no_auth):
     options = pb.UserAddOptions(no_password=True)
-    bare.ask("UserAdd", pb.AuthUserAddRequest(name="nop", options=options))
-    cluster = bare.made()
+    no_auth.call("UserAdd", pb.AuthUserAddRequest(name="nop", options=options))
+    cluster = no_auth.enable_auth()
     assert cluster.sign_in("nop", "x") == rpc_errors.NO_PASSWORD_USER
 
 
-def test_empty_password_is_a_valid_password(bare):
-    bare.ask("UserAdd", pb.AuthUserAddRequest(name="bob"))
-    bare.made()
+def test_empty_password_is_a_valid_password(no_auth):
+    no_auth.call("UserAdd", pb.AuthUserAddRequest(name="bob"))
+    no_auth.enable_auth()
     request = pb.AuthenticateRequest(name="bob")
-    assert bare.ask("Authenticate", request).token
+    assert no_auth.call("Authenticate", request).token
 
 
 def test_a_password_that_is_changed_during_its_check_is_checked_again(cluster):
@@ -182,17 +182,17 @@ def test_a_password_that_is_changed_during_its_check_is_checked_again(cluster):
 
 def test_users_and_roles_can_be_listed_and_read(cluster):
     cluster.become("root")
-    assert cluster.ask("UserList", pb.AuthUserListRequest()).users == ["ann", "root"]
-    assert cluster.ask("RoleList", pb.AuthRoleListRequest()).roles == ["web"]
-    assert cluster.ask("UserGet", pb.AuthUserGetRequest(name="ann")).roles == ["web"]
-    shown = cluster.ask("RoleGet", pb.AuthRoleGetRequest(role="web")).perm
-    assert [(each.key, each.range_end) for each in shown] == [(b"/w/", b"/w0")]
-    unknown = cluster.ask("UserGet", pb.AuthUserGetRequest(name="x"))
+    assert cluster.call("UserList", pb.AuthUserListRequest()).users == ["ann", "root"]
+    assert cluster.call("RoleList", pb.AuthRoleListRequest()).roles == ["web"]
+    assert cluster.call("UserGet", pb.AuthUserGetRequest(name="ann")).roles == ["web"]
+    shown = cluster.call("RoleGet", pb.AuthRoleGetRequest(role="web")).perm
+    assert [(item.key, item.range_end) for item in shown] == [(b"/w/", b"/w0")]
+    unknown = cluster.call("UserGet", pb.AuthUserGetRequest(name="x"))
     assert unknown == rpc_errors.USER_NOT_FOUND
-    unknown = cluster.ask("RoleGet", pb.AuthRoleGetRequest(role="x"))
+    unknown = cluster.call("RoleGet", pb.AuthRoleGetRequest(role="x"))
     assert unknown == rpc_errors.ROLE_NOT_FOUND
-    cluster.ask("RoleAdd", pb.AuthRoleAddRequest(name="root"))
-    (everything,) = cluster.ask("RoleGet", pb.AuthRoleGetRequest(role="root")).perm
+    cluster.call("RoleAdd", pb.AuthRoleAddRequest(name="root"))
+    (everything,) = cluster.call("RoleGet", pb.AuthRoleGetRequest(role="root")).perm
     assert (everything.permType, everything.range_end) == (READWRITE, b"\0")
 
 
@@ -214,22 +214,22 @@ def test_user_is_identified_by_token_or_else_by_certificate(cluster):
         (None, {}, rpc_errors.USER_EMPTY),
     ):
         cluster.caller = Caller(client or Client(), metadata)
-        answer = cluster.put(b"/w/1")
-        assert answer == outcome if outcome else answer.header.revision, metadata
+        response = cluster.put(b"/w/1")
+        assert response == outcome if outcome else response.header.revision, metadata
 
 
 def test_any_authenticated_name_may_list_alarms_for_health_checks(cluster):
     """Since 3.5, ``etcdctl endpoint health`` also lists the alarms."""
     cluster.caller = Caller(Client("", ("no user",)))
     assert cluster.get(b"health") == rpc_errors.PERMISSION_DENIED  # healthy, to etcdctl
-    assert cluster.ask("Alarm", pb.AlarmRequest()).header.revision
+    assert cluster.call("Alarm", pb.AlarmRequest()).header.revision
     activate = pb.AlarmRequest(action="ACTIVATE", alarm="NOSPACE")
-    assert cluster.ask("Alarm", activate) == rpc_errors.USER_NOT_FOUND
+    assert cluster.call("Alarm", activate) == rpc_errors.USER_NOT_FOUND
     cluster.become("ann")
-    assert cluster.ask("Alarm", pb.AlarmRequest()).header.revision
-    assert cluster.ask("Alarm", activate) == rpc_errors.PERMISSION_DENIED
+    assert cluster.call("Alarm", pb.AlarmRequest()).header.revision
+    assert cluster.call("Alarm", activate) == rpc_errors.PERMISSION_DENIED
     cluster.become("")
-    assert cluster.ask("Alarm", pb.AlarmRequest()) == rpc_errors.USER_EMPTY
+    assert cluster.call("Alarm", pb.AlarmRequest()) == rpc_errors.USER_EMPTY
 
 
 def test_requests_are_limited_to_the_users_permissions(cluster):
@@ -238,33 +238,37 @@ def test_requests_are_limited_to_the_users_permissions(cluster):
     assert cluster.get(b"/w/1").count == 1
     assert cluster.get(b"/w/1", serializable=True).count == 1
     txn = pb.TxnRequest(compare=[pb.Compare(key=b"/x")])
-    for answer in (
+    for response in (
         cluster.put(b"/x"),
         cluster.get(b"/x"),
         cluster.get(b"/x", serializable=True),
-        cluster.ask("Txn", txn),
-        cluster.ask("HashKV", pb.HashKVRequest()),
-        cluster.ask("UserList", pb.AuthUserListRequest()),
+        cluster.call("Txn", txn),
+        cluster.call("HashKV", pb.HashKVRequest()),
+        cluster.call("UserList", pb.AuthUserListRequest()),
     ):
-        assert answer == rpc_errors.PERMISSION_DENIED
+        assert response == rpc_errors.PERMISSION_DENIED
 
 
 def test_only_exempt_methods_can_be_called_without_a_user(cluster):
     """The exemptions are etcd's, plus two that etcdctl needs."""
-    answered = []
+    served = []
     for path, method in pb.METHODS.items():
-        if method.client_streams or method.server_streams or path in ASK_THEMSELVES:
+        if (
+            method.client_streams
+            or method.server_streams
+            or path in SELF_CHECKING_METHODS
+        ):
             continue
-        rpc = Rpc(path, unary=lambda *_, path=path: answered.append(path) or b"")
+        rpc = Rpc(path, unary=lambda *_, path=path: served.append(path) or b"")
         protected = cluster.authorization.protect({path: rpc})[path]
         waiting = protected.unary(Caller(), method.request())
         if isinstance(waiting, Deferred):
             cluster.member.turn()
             assert isinstance(waiting.result, Failure)
             waiting.addErrback(lambda failure: failure.trap(RequestRejected))
-    made_of_others = {path for path in answered if path.startswith("/v3")}
+    made_of_others = {path for path in served if path.startswith("/v3")}
     assert len(made_of_others) == 6
-    assert {path.rpartition("/")[2] for path in set(answered) - made_of_others} == {
+    assert {path.rpartition("/")[2] for path in set(served) - made_of_others} == {
         "Authenticate",
         "AuthStatus",
         "MemberList",
@@ -277,7 +281,7 @@ def test_denied_put_is_not_proposed_and_uses_no_quota(cluster):
     """A denied put does not raise the NOSPACE alarm either."""
     cluster.become("ann")
     cluster.quota.bytes_max = cluster.v3.size + 1000
-    outcome = cluster.begin("Put", pb.PutRequest(key=b"/x", value=b"x" * 9000))
+    outcome = cluster.start("Put", pb.PutRequest(key=b"/x", value=b"x" * 9000))
     cluster.member.turn()
     assert outcome == [rpc_errors.PERMISSION_DENIED]
     assert not cluster.member.proposals
@@ -287,7 +291,7 @@ def test_denied_put_is_not_proposed_and_uses_no_quota(cluster):
 def test_unknown_fields_of_auth_requests_do_not_reach_the_raft_log(cluster):
     cluster.become("root")
     data = pb.AuthRoleAddRequest(name="x").SerializeToString() + b"\x7a\x03new"
-    outcome = cluster.begin("RoleAdd", pb.AuthRoleAddRequest.FromString(data))
+    outcome = cluster.start("RoleAdd", pb.AuthRoleAddRequest.FromString(data))
     ((_, _, body),) = cluster.member.proposals
     assert b"new" not in body
     cluster.member.turn()
@@ -310,7 +314,7 @@ def test_correct_password_is_cached_after_one_bcrypt_check(cluster):
 
 def test_password_is_checked_against_linearizable_state(cluster):
     request = pb.AuthenticateRequest(name="ann", password="ann's")
-    outcome = cluster.begin("Authenticate", request)
+    outcome = cluster.start("Authenticate", request)
     delete = pb.AuthUserDeleteRequest(name="ann")
     cluster.v3.accounts.change("user_delete", delete)
     cluster.member.turn()
@@ -319,7 +323,7 @@ def test_password_is_checked_against_linearizable_state(cluster):
 
 def test_user_list_rechecks_credentials_after_the_read_index(cluster):
     cluster.become("root")
-    outcome = cluster.begin("UserList", pb.AuthUserListRequest())
+    outcome = cluster.start("UserList", pb.AuthUserListRequest())
     change = pb.AuthUserChangePasswordRequest(name="root", hashedPassword="new")
     cluster.v3.accounts.change("user_change_password", change)
     cluster.member.turn()
@@ -328,10 +332,10 @@ def test_user_list_rechecks_credentials_after_the_read_index(cluster):
 
 def test_lock_requires_permission_for_the_callers_lock_key(cluster):
     cluster.become("ann")
-    refusal = cluster.ask("Lock", pb.LockRequest(name=b"/x", lease=5))
+    refusal = cluster.call("Lock", pb.LockRequest(name=b"/x", lease=5))
     assert refusal.text == rpc_errors.PERMISSION_DENIED.text
     cluster.become("")
-    refusal = cluster.ask("Lock", pb.LockRequest(name=b"/w/l", lease=5))
+    refusal = cluster.call("Lock", pb.LockRequest(name=b"/w/l", lease=5))
     assert refusal.text == rpc_errors.USER_EMPTY.text
 
 
@@ -339,7 +343,7 @@ def test_lagging_member_catches_up_before_denying_a_request(cluster):
     """This member has not yet applied the token or grant that another member issued."""
     root = Principal("root", 99)
     cluster.become("ann")
-    outcome = cluster.begin("HashKV", pb.HashKVRequest())
+    outcome = cluster.start("HashKV", pb.HashKVRequest())
     assert not outcome
     grant = pb.AuthUserGrantRoleRequest(user="ann", role="root")
     body = pb.Request(user_grant_role=grant).SerializeToString() + root.entry_field()
@@ -349,7 +353,7 @@ def test_lagging_member_catches_up_before_denying_a_request(cluster):
     assert outcome[0].hash
 
     cluster.caller = Caller(metadata={"token": b"abc.51"})
-    outcome = cluster.begin("Put", pb.PutRequest(key=b"/w/1"))
+    outcome = cluster.start("Put", pb.PutRequest(key=b"/w/1"))
     issue = pb.IssueTokenRequest(user="ann", secret="abc")
     by = Principal("ann", 99).entry_field()
     body = pb.Request(issue_token=issue).SerializeToString() + by
@@ -361,7 +365,7 @@ def test_lagging_member_catches_up_before_denying_a_request(cluster):
 
 def test_range_is_denied_if_permission_is_revoked_before_the_read(cluster):
     cluster.become("ann")
-    outcome = cluster.begin("Range", pb.RangeRequest(key=b"/w/1"))
+    outcome = cluster.start("Range", pb.RangeRequest(key=b"/w/1"))
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
     cluster.v3.accounts.change("user_revoke_role", revoke)
     cluster.member.turn()
@@ -369,15 +373,15 @@ def test_range_is_denied_if_permission_is_revoked_before_the_read(cluster):
 
 
 def test_permission_recheck_without_a_leader_fails_with_no_leader(cluster):
-    outcome = cluster.begin("HashKV", pb.HashKVRequest())
+    outcome = cluster.start("HashKV", pb.HashKVRequest())
     (confirming,) = cluster.member.reads
     confirming.errback(Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False))
     assert outcome == [rpc_errors.NO_LEADER]
 
 
-def test_tokens_are_ignored_while_auth_is_disabled(bare):
-    bare.caller = Caller(metadata={"token": b"old"})
-    assert bare.put(b"a").header.revision == 2
+def test_tokens_are_ignored_while_auth_is_disabled(no_auth):
+    no_auth.caller = Caller(metadata={"token": b"old"})
+    assert no_auth.put(b"a").header.revision == 2
 
 
 # -- streams ----------------------------------------------------------------------------------
@@ -483,14 +487,14 @@ def test_watcher_is_canceled_when_its_user_is_deleted(cluster):
     assert "revision of auth store is old" in outlet.responses[1].cancel_reason
 
 
-def test_anonymous_watcher_is_canceled_when_auth_is_enabled(bare):
+def test_anonymous_watcher_is_canceled_when_auth_is_enabled(no_auth):
     """This can happen if the member was lagging when the watch started."""
-    outlet, stream = open_watch(bare)
-    stream.received(watch(bare, b"/w/1"))
-    bare.made()
-    bare.become("root")
-    bare.put(b"/w/1")
-    bare.v3.publish()
+    outlet, stream = open_watch(no_auth)
+    stream.received(watch(no_auth, b"/w/1"))
+    no_auth.enable_auth()
+    no_auth.become("root")
+    no_auth.put(b"/w/1")
+    no_auth.v3.publish()
     assert outlet.responses[1].cancel_reason.endswith("user name is empty")
 
 
@@ -569,7 +573,7 @@ def test_token_expires_after_being_idle_for_its_ttl(cluster):
     assert cluster.get(b"/w/1") == rpc_errors.INVALID_AUTH_TOKEN
 
 
-def read_token(cluster, *, seconds_ago):
+def apply_token_entry(cluster, *, seconds_ago):
     """
     Apply a token entry that another member proposed, with that member's timestamp.
     """
@@ -581,11 +585,11 @@ def read_token(cluster, *, seconds_ago):
 
 
 def test_replayed_token_entry_keeps_its_original_age(cluster):
-    assert cluster.tokens.find(read_token(cluster, seconds_ago=301)) is None
-    token = read_token(cluster, seconds_ago=299)
+    assert cluster.tokens.find(apply_token_entry(cluster, seconds_ago=301)) is None
+    token = apply_token_entry(cluster, seconds_ago=299)
     cluster.clock.advance(2)
     assert cluster.tokens.find(token) is None
-    token = read_token(cluster, seconds_ago=299)
+    token = apply_token_entry(cluster, seconds_ago=299)
     assert cluster.tokens.find(token)
     cluster.clock.advance(299)
     assert cluster.tokens.find(token)
@@ -598,7 +602,7 @@ def test_up_to_date_member_accepts_a_new_token_despite_clock_skew(
     cluster.member.turn()
     cluster.clock.advance(200)
     for wrong in (3600, -3600):
-        token = read_token(cluster, seconds_ago=wrong)
+        token = apply_token_entry(cluster, seconds_ago=wrong)
         cluster.clock.advance(50)
         assert cluster.tokens.find(token)
         cluster.clock.advance(301)
@@ -610,12 +614,12 @@ def test_lagging_member_ages_a_token_by_its_entry_timestamp(cluster):
     assert cluster.tokens.find("unknown") is None
     cluster.member.turn()
     cluster.clock.advance(600)
-    assert cluster.tokens.find(read_token(cluster, seconds_ago=400)) is None
-    assert cluster.tokens.find(read_token(cluster, seconds_ago=200))
+    assert cluster.tokens.find(apply_token_entry(cluster, seconds_ago=400)) is None
+    assert cluster.tokens.find(apply_token_entry(cluster, seconds_ago=200))
 
 
 def test_tokens_remain_valid_without_a_quorum(cluster):
-    token = read_token(cluster, seconds_ago=200)
+    token = apply_token_entry(cluster, seconds_ago=200)
     assert cluster.tokens.find(token)
     reason = UnavailableReason.TIMED_OUT
     cluster.member.fail(Unavailable(reason, may_take_effect=False))
@@ -635,7 +639,7 @@ def test_least_recently_used_token_is_evicted_at_the_limit(cluster, monkeypatch)
     first, second = cluster.sign_in("ann").token, cluster.sign_in("ann").token
     assert cluster.tokens.find(first)
     third = cluster.sign_in("ann").token
-    found = [cluster.tokens.find(each) is not None for each in (first, second, third)]
+    found = [cluster.tokens.find(item) is not None for item in (first, second, third)]
     assert found == [True, False, True]
 
 
@@ -657,8 +661,8 @@ def test_expired_tokens_are_evicted_when_new_ones_are_issued(cluster):
     ],
 )
 def test_a_large_transaction_is_not_validated_for_an_anonymous_client(
-    bare, user, operations, refusal
+    no_auth, user, operations, refusal
 ):
-    bare.made().become(user)
+    no_auth.enable_auth().become(user)
     put = pb.RequestOp(request_put=pb.PutRequest(key=b"/w/" + bytes(30)))
-    assert bare.ask("Txn", pb.TxnRequest(success=[put] * operations)) == refusal
+    assert no_auth.call("Txn", pb.TxnRequest(success=[put] * operations)) == refusal

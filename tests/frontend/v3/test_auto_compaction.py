@@ -46,8 +46,8 @@ def make():
         return clock, member, store
 
     yield make
-    for each in started:
-        each.stop()
+    for item in started:
+        item.stop()
 
 
 def test_periodic_mode_compacts_old_history_once_per_period(make):

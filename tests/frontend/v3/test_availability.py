@@ -15,8 +15,11 @@ from kvd.store.mvcc.rpc_errors import (
 from tests.service_context import service_context
 
 UNARY, STREAM = "/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch"
-OWN = {"/etcdserverpb.Maintenance/Status", "/etcdserverpb.Maintenance/Snapshot"}
-WANTS = Caller(metadata={"hasleader": b"true"})
+LEARNER_METHODS = {
+    "/etcdserverpb.Maintenance/Status",
+    "/etcdserverpb.Maintenance/Snapshot",
+}
+REQUIRES_LEADER = Caller(metadata={"hasleader": b"true"})
 INDIFFERENT = Caller(metadata={"hasleader": b"false"})
 
 
@@ -63,63 +66,63 @@ class Requests:
 
 
 @pytest.fixture
-def world():
+def availability():
     context = service_context(Member(), None, Clock())
-    world = Availability(context, lambda: world.is_learner)
-    world.is_learner = False
-    world.services = []
+    availability = Availability(context, lambda: availability.is_learner)
+    availability.is_learner = False
+    availability.services = []
 
     def open_(caller, outlet):
-        world.services.append(Requests(caller, outlet))
-        return world.services[-1]
+        availability.services.append(Requests(caller, outlet))
+        return availability.services[-1]
 
-    world.start()
-    world.rpcs = world.protect(
+    availability.start()
+    availability.rpcs = availability.protect(
         {
             UNARY: Rpc(UNARY, unary=lambda _, request: request * 2),
             STREAM: Rpc(STREAM, open_=open_),
         }
     )
-    return world
+    return availability
 
 
-def test_hasleader_calls_succeed_while_there_is_a_leader(world):
-    assert world.rpcs[UNARY].unary(WANTS, b"a") == b"aa"
+def test_hasleader_calls_succeed_while_there_is_a_leader(availability):
+    assert availability.rpcs[UNARY].unary(REQUIRES_LEADER, b"a") == b"aa"
     outlet = Outlet()
-    stream = world.rpcs[STREAM].open(WANTS, outlet)
+    stream = availability.rpcs[STREAM].open(REQUIRES_LEADER, outlet)
     assert stream.received("request") is None
     stream.half_closed()
     stream.resume()
-    service = world.services[0]
+    service = availability.services[0]
     assert service.outlet.blocked is False
     service.outlet.send(b"x")
     service.outlet.end()
     service.outlet.end()  # ignored
     assert (outlet.sent, outlet.ends) == ([b"x"], [None])
     assert service.calls == ["request", "half closed", "resume"]
-    assert not world._streams
+    assert not availability._streams
 
 
-def test_only_hasleader_calls_are_rejected_without_a_leader(world):
-    world._member.changed(0)
+def test_only_hasleader_calls_are_rejected_without_a_leader(availability):
+    availability._member.changed(0)
     for call in (
-        lambda caller: world.rpcs[UNARY].unary(caller, b"a"),
-        lambda caller: world.rpcs[STREAM].open(caller, Outlet()),
+        lambda caller: availability.rpcs[UNARY].unary(caller, b"a"),
+        lambda caller: availability.rpcs[STREAM].open(caller, Outlet()),
     ):
         with pytest.raises(RequestRejected) as refused:
-            call(WANTS)
+            call(REQUIRES_LEADER)
         assert refused.value.refusal is NO_LEADER
         call(INDIFFERENT)
         call(Caller())
 
 
-def test_a_stream_ends_after_three_election_timeouts_without_a_leader(world):
+def test_a_stream_ends_after_three_election_timeouts_without_a_leader(availability):
     outlets = [Outlet(), Outlet(), Outlet()]
-    stopped = world.rpcs[STREAM].open(WANTS, outlets[0])
-    world.rpcs[STREAM].open(WANTS, outlets[1])
-    world.rpcs[STREAM].open(INDIFFERENT, outlets[2])
+    stopped = availability.rpcs[STREAM].open(REQUIRES_LEADER, outlets[0])
+    availability.rpcs[STREAM].open(REQUIRES_LEADER, outlets[1])
+    availability.rpcs[STREAM].open(INDIFFERENT, outlets[2])
     stopped.stop()
-    change, clock = world._member.changed, world._clock
+    change, clock = availability._member.changed, availability._clock
     change(0)
     clock.advance(2.9)
     change(2)
@@ -128,48 +131,52 @@ def test_a_stream_ends_after_three_election_timeouts_without_a_leader(world):
     assert outlets[1].ends == []
     clock.advance(0.2)
     assert [outlet.ends for outlet in outlets] == [[], [NO_LEADER], []]
-    assert [service.calls for service in world.services] == [["stop"], ["stop"], []]
-    assert not world._streams
+    assert [service.calls for service in availability.services] == [
+        ["stop"],
+        ["stop"],
+        [],
+    ]
+    assert not availability._streams
 
 
-def test_stream_rejected_by_its_service_is_not_tracked(world):
+def test_stream_rejected_by_its_service_is_not_tracked(availability):
     def refuse(_caller, _outlet):
         raise RequestRejected(NOT_CAPABLE)
 
-    opened = world.protect({STREAM: Rpc(STREAM, open_=refuse)})[STREAM].open
+    opened = availability.protect({STREAM: Rpc(STREAM, open_=refuse)})[STREAM].open
     for _ in range(3):
         with pytest.raises(RequestRejected, match="not capable"):
-            opened(WANTS, Outlet())
+            opened(REQUIRES_LEADER, Outlet())
     outlet = Outlet()
-    world.rpcs[STREAM].open(WANTS, outlet)
-    world._member.changed(0)
-    world._clock.advance(3)
+    availability.rpcs[STREAM].open(REQUIRES_LEADER, outlet)
+    availability._member.changed(0)
+    availability._clock.advance(3)
     assert outlet.ends == [NO_LEADER]
 
 
-def test_leaderless_streams_are_closed_in_batches(world):
+def test_leaderless_streams_are_closed_in_batches(availability):
     outlets = [Outlet() for _ in range(CLOSE_BATCH_MAX + 1)]
     for outlet in outlets:
-        world.rpcs[STREAM].open(WANTS, outlet)
-    world._member.changed(0)
-    clock = world._clock
-    turns = []
-    call_later, clock.callLater = clock.callLater, lambda *args: turns.append(args)
+        availability.rpcs[STREAM].open(REQUIRES_LEADER, outlet)
+    availability._member.changed(0)
+    clock = availability._clock
+    scheduled = []
+    call_later, clock.callLater = clock.callLater, lambda *args: scheduled.append(args)
     clock.advance(3)
     assert sum(len(outlet.ends) for outlet in outlets) == CLOSE_BATCH_MAX
     clock.callLater = call_later
-    (seconds, end_more), *_ = turns
+    (seconds, end_more), *_ = scheduled
     assert seconds == 0
     end_more()
     assert sum(len(outlet.ends) for outlet in outlets) == CLOSE_BATCH_MAX + 1
-    world.stop()
-    assert world._clock.getDelayedCalls() == []
+    availability.stop()
+    assert availability._clock.getDelayedCalls() == []
 
 
 # -- learners --------------------------------------------------------------------------
 
 
-def own_name(path):
+def echo_path_rpc(path):
     """Return an RPC whose handler returns the method's path."""
     name = path.encode()
     if METHODS[path].client_streams or METHODS[path].server_streams:
@@ -182,11 +189,11 @@ def call(rpc, request=None):
 
 
 @pytest.mark.parametrize("path", METHODS)
-def test_learner_serves_only_status_and_snapshot(world, path):
-    restricted = world.protect({path: own_name(path)})[path]
+def test_learner_serves_only_status_and_snapshot(availability, path):
+    restricted = availability.protect({path: echo_path_rpc(path)})[path]
     assert call(restricted) == path.encode()
-    world.is_learner = True
-    if path in OWN:
+    availability.is_learner = True
+    if path in LEARNER_METHODS:
         assert call(restricted) == path.encode()
         return
     with pytest.raises(RequestRejected) as refused:
@@ -194,9 +201,9 @@ def test_learner_serves_only_status_and_snapshot(world, path):
     assert refused.value.refusal == NOT_SUPPORTED_FOR_LEARNER
 
 
-def test_learner_serves_serializable_ranges(world):
-    restricted = world.protect({UNARY: own_name(UNARY)})[UNARY]
-    world.is_learner = True
+def test_learner_serves_serializable_ranges(availability):
+    restricted = availability.protect({UNARY: echo_path_rpc(UNARY)})[UNARY]
+    availability.is_learner = True
     assert call(restricted, RangeRequest(serializable=True)) == UNARY.encode()
     for other in (RangeRequest(), PutRequest()):
         with pytest.raises(RequestRejected):

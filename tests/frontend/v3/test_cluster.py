@@ -14,61 +14,63 @@ from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from tests.client_port import NOW_NS
-from tests.frontend.v3.asked import Asked
+from tests.frontend.v3.asked import ServiceHarness
 
 ONE = MemberRecord(1, "", ("http://a:1",), ())
 
 
 @pytest.fixture
-def asked():
-    asked = Asked()
-    member = asked.member
+def harness():
+    harness = ServiceHarness()
+    member = harness.member
     membership = Membership(
         member=member, wall_time_ns=lambda: NOW_NS, join_as_voter=False
     )
-    service = Cluster(asked.context, member.cluster, membership)
-    asked.rpcs = coroutine_rpcs("etcdserverpb.Cluster", service)
+    service = Cluster(harness.context, member.cluster, membership)
+    harness.rpcs = coroutine_rpcs("etcdserverpb.Cluster", service)
     change = ConfigChange(ChangeKind.ADD_VOTER, 1, encode_record(ONE))
     member.cluster.change(change)
-    return asked
+    return harness
 
 
-def publish(asked, member_id, feature_level=1):
+def publish(harness, member_id, feature_level=1):
     """Publish a member's client URLs and feature level, as it does at startup."""
     client_urls = (f"http://client-{member_id}:1",)
     body = encode_publish(member_id, "", client_urls, feature_level=feature_level)
-    asked.member.cluster.apply(index=0, time_ns=0, body=body)
+    harness.member.cluster.apply(index=0, time_ns=0, body=body)
 
 
-def test_a_member_is_added_and_listed(asked):
-    added = asked.ask("MemberAdd", pb.MemberAddRequest(peerURLs=["http://b:1"]))
+def test_a_member_is_added_and_listed(harness):
+    added = harness.call("MemberAdd", pb.MemberAddRequest(peerURLs=["http://b:1"]))
     assert added.member.peerURLs == ["http://b:1"]
     assert added.member.isLearner, "until it has caught up"
     assert added.header.revision == 0
-    assert added.header.member_id == asked.member.member_id
-    listed = asked.ask("MemberList", pb.MemberListRequest())
+    assert added.header.member_id == harness.member.member_id
+    listed = harness.call("MemberList", pb.MemberListRequest())
     assert listed.members == added.members
     assert {member.ID for member in listed.members} == {1, added.member.ID}
 
 
-def test_linearizable_member_list_waits_for_a_read_index(asked):
-    outcome = asked.begin("MemberList", pb.MemberListRequest(linearizable=True))
+def test_linearizable_member_list_waits_for_a_read_index(harness):
+    outcome = harness.start("MemberList", pb.MemberListRequest(linearizable=True))
     assert not outcome
-    asked.member.turn()
+    harness.member.turn()
     assert outcome[0].members
 
 
-def test_member_can_be_updated_promoted_and_removed(asked):
-    moved = asked.ask(
+def test_member_can_be_updated_promoted_and_removed(harness):
+    moved = harness.call(
         "MemberUpdate", pb.MemberUpdateRequest(ID=1, peerURLs=["http://c:1"])
     )
     assert moved.members[0].peerURLs == ["http://c:1"]
-    added = asked.ask("MemberAdd", pb.MemberAddRequest(peerURLs=["http://b:1"])).member
-    promoted = asked.ask("MemberPromote", pb.MemberPromoteRequest(ID=added.ID))
+    added = harness.call(
+        "MemberAdd", pb.MemberAddRequest(peerURLs=["http://b:1"])
+    ).member
+    promoted = harness.call("MemberPromote", pb.MemberPromoteRequest(ID=added.ID))
     assert not any(member.isLearner for member in promoted.members)
-    left = asked.ask("MemberRemove", pb.MemberRemoveRequest(ID=added.ID))
+    left = harness.call("MemberRemove", pb.MemberRemoveRequest(ID=added.ID))
     assert [member.ID for member in left.members] == [1]
-    again = asked.ask("MemberRemove", pb.MemberRemoveRequest(ID=added.ID))
+    again = harness.call("MemberRemove", pb.MemberRemoveRequest(ID=added.ID))
     assert again == rpc_errors.MEMBER_NOT_FOUND
 
 
@@ -102,35 +104,41 @@ def test_member_can_be_updated_promoted_and_removed(asked):
         ("MemberPromote", pb.MemberPromoteRequest(ID=1), rpc_errors.MEMBER_NOT_LEARNER),
     ],
 )
-def test_invalid_membership_change_is_rejected(asked, method, request_, refusal):
-    assert asked.ask(method, request_) == refusal
+def test_invalid_membership_change_is_rejected(harness, method, request_, refusal):
+    assert harness.call(method, request_) == refusal
 
 
-def test_membership_change_rejected_by_the_leader_returns_etcds_error(asked):
-    asked.member.refusal = ReconfigurationRejected(ChangeRejection.UNHEALTHY.value)
+def test_membership_change_rejected_by_the_leader_returns_etcds_error(harness):
+    harness.member.refusal = ReconfigurationRejected(ChangeRejection.UNHEALTHY.value)
     request = pb.MemberAddRequest(peerURLs=["http://b:1"])
-    assert asked.ask("MemberAdd", request) == rpc_errors.UNHEALTHY
+    assert harness.call("MemberAdd", request) == rpc_errors.UNHEALTHY
 
 
-def test_a_member_may_stay_a_learner_until_it_is_promoted(asked):
-    publish(asked, 1, STAYING_LEARNERS)
-    asked.member.cluster.apply(index=0, time_ns=0, body=encode_level(STAYING_LEARNERS))
+def test_a_member_may_stay_a_learner_until_it_is_promoted(harness):
+    publish(harness, 1, STAYING_LEARNERS)
+    harness.member.cluster.apply(
+        index=0, time_ns=0, body=encode_level(STAYING_LEARNERS)
+    )
     request = pb.MemberAddRequest(peerURLs=["http://b:1"], isLearner=True)
     with capturedLogs() as events:
-        added = asked.ask("MemberAdd", request).member
+        added = harness.call("MemberAdd", request).member
     assert added.isLearner
     assert f"etcdctl member promote {added.ID:x}" in formatEvent(events[-1])
-    assert asked.member.cluster.member(added.ID).stays_learner
+    assert harness.member.cluster.member(added.ID).stays_learner
     second = pb.MemberAddRequest(peerURLs=["http://c:1"], isLearner=True)
-    assert asked.ask("MemberAdd", second) == rpc_errors.TOO_MANY_LEARNERS
+    assert harness.call("MemberAdd", second) == rpc_errors.TOO_MANY_LEARNERS
     promotion = pb.MemberPromoteRequest(ID=added.ID)
-    asked.member.refusal = ReconfigurationRejected(ChangeRejection.NOT_CAUGHT_UP.value)
-    assert asked.ask("MemberPromote", promotion) == rpc_errors.LEARNER_NOT_READY
-    asked.member.refusal = None
-    assert not any(m.isLearner for m in asked.ask("MemberPromote", promotion).members)
+    harness.member.refusal = ReconfigurationRejected(
+        ChangeRejection.NOT_CAUGHT_UP.value
+    )
+    assert harness.call("MemberPromote", promotion) == rpc_errors.LEARNER_NOT_READY
+    harness.member.refusal = None
+    assert not any(
+        m.isLearner for m in harness.call("MemberPromote", promotion).members
+    )
 
 
-def test_adding_a_learner_requires_the_feature_level(asked):
+def test_adding_a_learner_requires_the_feature_level(harness):
     request = pb.MemberAddRequest(peerURLs=["http://b:1"], isLearner=True)
-    assert asked.ask("MemberAdd", request) == rpc_errors.NOT_CAPABLE
-    assert len(asked.member.cluster.members()) == 1
+    assert harness.call("MemberAdd", request) == rpc_errors.NOT_CAPABLE
+    assert len(harness.member.cluster.members()) == 1

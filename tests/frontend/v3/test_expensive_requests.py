@@ -74,7 +74,7 @@ def small_messages(descriptor, depth=2):
                 yield lambda number, name=field.name, make=make: {name: make(number)}
 
 
-def shapes_of(descriptor, depth=2):
+def large_requests_for(descriptor, depth=2):
     """
     Yield the contents of large requests, using only the first list of each message
     type.
@@ -91,16 +91,16 @@ def shapes_of(descriptor, depth=2):
                 yield {name: [make(number) for number in range(OPERATIONS_MAX)]}
                 # Longer lists are rejected by length, so only the parser sees their
                 # contents.
-                if (kind := kind_of(make(9999))) not in kinds:
+                if (kind := leaf_type(make(9999))) not in kinds:
                     kinds.add(kind)
-                    most = SIZE // len(as_json(make(9999)))
-                    yield {name: [make(number) for number in range(most)]}
+                    count = SIZE // len(as_json(make(9999)))
+                    yield {name: [make(number) for number in range(count)]}
         elif field.is_repeated:
             make = VALUES.get(field.type, lambda _: 1)
             yield {name: [make(number) for number in range(SIZE // 8)]}
         elif field.message_type:
             if depth:
-                for shape in shapes_of(field.message_type, depth - 1):
+                for shape in large_requests_for(field.message_type, depth - 1):
                     yield {name: shape}
         elif field.type == FieldDescriptor.TYPE_BYTES:
             yield from ({name: byte * SIZE} for byte in (b"a", b"\0", b"\xff"))
@@ -108,7 +108,7 @@ def shapes_of(descriptor, depth=2):
             yield from ({name: text * SIZE} for text in ("a", "/", "#"))
 
 
-def kind_of(message):
+def leaf_type(message):
     """The type of the only value in a small message."""
     while isinstance(message, dict):
         (*_, message) = message.values()
@@ -188,14 +188,15 @@ LONG_METHODS = [
     path
     for path, method in METHODS.items()
     # Locks and elections only make ordinary KV calls.
-    if path.startswith("/etcdserverpb.") and any(shapes_of(method.request.DESCRIPTOR))
+    if path.startswith("/etcdserverpb.")
+    and any(large_requests_for(method.request.DESCRIPTOR))
 ]
 
 
 @pytest.mark.parametrize("path", LONG_METHODS)
 def test_no_request_structure_blocks_the_reactor_for_long(path):
     member, method = Member(), METHODS[path]
-    for shape in shapes_of(method.request.DESCRIPTOR):
+    for shape in large_requests_for(method.request.DESCRIPTOR):
         lines = member.call(method, method.request(**shape))
         assert lines < TURN_MAX_LINES, f"gRPC: {str(shape)[:200]}"
         if path in PATHS:

@@ -36,7 +36,7 @@ HEADERS = [
 ]
 
 
-class Service:
+class FakeUnaryHandler:
     """A fake unary handler that returns ``result`` and records its calls."""
 
     def __init__(self):
@@ -58,35 +58,35 @@ class Service:
         self.cancelled += 1
 
 
-class Stream:
+class FakeStream:
     """A fake request stream that records everything that it receives."""
 
     def __init__(self, caller, outlet):
         self.caller = caller
         self.outlet = outlet
-        self.told = []
+        self.events_seen = []
         self.waiting = None
         self.echo = False
 
     def received(self, request):
-        self.told.append(request)
+        self.events_seen.append(request)
         if self.echo:
-            self.outlet.send(answered(request.ID))
+            self.outlet.send(keep_alive_response(request.ID))
         return self.waiting
 
     def half_closed(self):
-        self.told.append("half closed")
+        self.events_seen.append("half closed")
         if self.echo:
             self.outlet.end()
 
     def resume(self):
-        self.told.append("resume")
+        self.events_seen.append("resume")
 
     def stop(self):
-        self.told.append("stop")
+        self.events_seen.append("stop")
 
 
-class Streams:
+class FakeStreamHandler:
     def __init__(self):
         self.opened = []
         self.settings = {}
@@ -95,24 +95,24 @@ class Streams:
     def __call__(self, caller, outlet):
         if self.refusal is not None:
             raise RequestRejected(self.refusal)
-        stream = Stream(caller, outlet)
+        stream = FakeStream(caller, outlet)
         stream.__dict__.update(self.settings)
         self.opened.append(stream)
         return stream
 
 
-def answered(lease_id):
+def keep_alive_response(lease_id):
     return pb.LeaseKeepAliveResponse(ID=lease_id, TTL=5).SerializeToString()
 
 
 @pytest.fixture
 def service():
-    return Service()
+    return FakeUnaryHandler()
 
 
 @pytest.fixture
 def streams():
-    return Streams()
+    return FakeStreamHandler()
 
 
 @pytest.fixture
@@ -129,25 +129,25 @@ def post(path, body, headers=""):
     return f"{head}{headers}\r\n".encode() + data
 
 
-def ask(port, path, body, headers=""):
-    said, _ = port.ask(post(path, body, headers))
-    (answer,) = port.read(said)
-    return answer
+def call(port, path, body, headers=""):
+    output, _ = port.ask(post(path, body, headers))
+    (response,) = port.read(output)
+    return response
 
 
 @pytest.mark.parametrize("prefix", PREFIXES)
 def test_gateway_converts_json_request_and_response(port, service, prefix):
     service.result = pb.RangeResponse(count=1).SerializeToString()
-    answer = ask(port, f"{prefix}kv/range", '{"key":"YQ=="}')
-    assert answer.status == 200
-    assert answer.body == b'{"count":"1"}'
-    assert answer.headers[-4:-2] == HEADERS
+    response = call(port, f"{prefix}kv/range", '{"key":"YQ=="}')
+    assert response.status == 200
+    assert response.body == b'{"count":"1"}'
+    assert response.headers[-4:-2] == HEADERS
     ((_, request),) = service.calls
     assert request == pb.RangeRequest(key=b"a")
 
 
 def test_an_empty_body_is_an_empty_message(port, service):
-    assert ask(port, "/v3/kv/range", "").body == b"{}"
+    assert call(port, "/v3/kv/range", "").body == b"{}"
     assert service.calls[0][1] == pb.RangeRequest()
 
 
@@ -164,21 +164,21 @@ def test_an_empty_body_is_an_empty_message(port, service):
 def test_unknown_paths_and_wrong_http_methods_are_rejected(
     port, method, path, status, body
 ):
-    answer = port.request(method, path)
-    assert (answer.status, answer.body) == (status, body)
+    response = port.request(method, path)
+    assert (response.status, response.body) == (status, body)
 
 
 def test_a_method_that_this_member_does_not_serve_is_not_implemented(port):
-    answer = ask(port, "/v3/auth/user/add", "{}")
-    assert answer.status == 501
+    response = call(port, "/v3/auth/user/add", "{}")
+    assert response.status == 501
     text = "unknown method UserAdd for service etcdserverpb.Auth"
-    assert json.loads(answer.body) == {"error": text, "message": text, "code": 12}
+    assert json.loads(response.body) == {"error": text, "message": text, "code": 12}
 
 
 def test_disabled_gateway_returns_404(make_port, service):
     rpcs = {RANGE: Rpc(RANGE, unary=service)}
     port = make_port(rpcs=rpcs, enable_grpc_gateway=False)
-    assert ask(port, "/v3/kv/range", "{}").body == b"404 page not found\n"
+    assert call(port, "/v3/kv/range", "{}").body == b"404 page not found\n"
 
 
 @pytest.mark.parametrize(
@@ -194,57 +194,57 @@ def test_rpc_error_has_three_json_fields_and_an_http_status(
         port.clock.callLater(0, waiting.errback, RequestRejected(refusal))
     else:
         service.result = RequestRejected(refusal)
-    answer = ask(port, "/v3/kv/put", "{}")
-    assert answer.status == status
+    response = call(port, "/v3/kv/put", "{}")
+    assert response.status == status
     text = refusal.text
-    assert answer.body == (
+    assert response.body == (
         f'{{"error":"{text}","message":"{text}","code":{code}}}'.encode()
     )
 
 
 def test_internal_error_is_logged_and_returns_500(port, service, logged_failures):
     service.result = ValueError("x")
-    answer = ask(port, "/v3/kv/put", "{}")
-    assert (answer.status, json.loads(answer.body)["code"]) == (500, 13)
+    response = call(port, "/v3/kv/put", "{}")
+    assert (response.status, json.loads(response.body)["code"]) == (500, 13)
     assert [failure.type for failure in logged_failures] == [ValueError]
     logged_failures.clear()
 
 
 def test_invalid_json_body_is_rejected_with_400(port, service):
-    answer = ask(port, "/v3/kv/put", '{"key":"YQ=="')
-    assert answer.status == 400
-    told = json.loads(answer.body)
-    assert (told["error"], told["code"]) == (told["message"], 3)
-    assert told["message"].startswith("invalid JSON: ")
+    response = call(port, "/v3/kv/put", '{"key":"YQ=="')
+    assert response.status == 400
+    events_seen = json.loads(response.body)
+    assert (events_seen["error"], events_seen["code"]) == (events_seen["message"], 3)
+    assert events_seen["message"].startswith("invalid JSON: ")
     long = '{"key":"%s!"}' % ("A" * 200_000)
-    assert ask(port, "/v3/kv/put", long).status == 400
+    assert call(port, "/v3/kv/put", long).status == 400
     assert not service.calls
 
 
 def test_oversized_body_is_rejected_with_429(port):
-    answer = ask(port, "/v3/kv/put", " " * (2 * Config().max_request_bytes + 1))
-    assert (answer.status, json.loads(answer.body)["code"]) == (429, 8)
+    response = call(port, "/v3/kv/put", " " * (2 * Config().max_request_bytes + 1))
+    assert (response.status, json.loads(response.body)["code"]) == (429, 8)
 
 
 def test_large_request_body_is_parsed_incrementally(port, service):
     value = bytes(range(256)) * 4096
     body = b'{"key":"YQ==","value":"%b"}' % base64.b64encode(value)
-    assert ask(port, "/v3/kv/put", body).body == b"{}"
+    assert call(port, "/v3/kv/put", body).body == b"{}"
     assert service.calls[0][1] == pb.PutRequest(key=b"a", value=value)
 
 
 def test_large_response_is_rendered_incrementally(port, service):
     kvs = [pb.KeyValue(key=b"%d" % at, value=b"x" * 1000) for at in range(500)]
-    pieces = [pb.RangeResponse(kvs=[each]).SerializeToString() for each in kvs]
-    service.result = ChunkedMessage(sum(map(len, pieces)), iter(pieces))
+    parts = [pb.RangeResponse(kvs=[item]).SerializeToString() for item in kvs]
+    service.result = ChunkedMessage(sum(map(len, parts)), iter(parts))
     client = port.connect().send(post("/v3/kv/range", "{}"))
     assert len(client.wire.written) == 0
     port.settle()
-    (answer,) = port.read(client.said)
-    assert answer["Transfer-Encoding"] == "chunked"
-    shown = json.loads(answer.body)["kvs"]
-    assert [base64.b64decode(each["key"]) for each in shown] == [
-        each.key for each in kvs
+    (response,) = port.read(client.said)
+    assert response["Transfer-Encoding"] == "chunked"
+    shown = json.loads(response.body)["kvs"]
+    assert [base64.b64decode(item["key"]) for item in shown] == [
+        item.key for item in kvs
     ]
 
 
@@ -253,18 +253,18 @@ def test_nested_response_is_rendered_whole_up_to_a_size_limit(
 ):
     kvs = [pb.KeyValue(key=b"%d" % at) for at in range(500)]
     whole = pb.RangeResponse(kvs=kvs).SerializeToString()
-    pieces = [whole[at : at + 100] for at in range(0, len(whole), 100)]
+    parts = [whole[at : at + 100] for at in range(0, len(whole), 100)]
 
-    def answer():
-        service.result = ChunkedMessage(len(whole), iter(pieces), is_nested=True)
+    def response():
+        service.result = ChunkedMessage(len(whole), iter(parts), is_nested=True)
         client = port.connect().send(post("/v3/kv/range", "{}"))
         port.settle()
-        (answer,) = port.read(client.said)
-        return answer
+        (response,) = port.read(client.said)
+        return response
 
-    assert len(json.loads(answer().body)["kvs"]) == 500
+    assert len(json.loads(response().body)["kvs"]) == 500
     monkeypatch.setattr(gateway, "NESTED_BYTES_MAX", len(whole) - 1)
-    assert answer().status == 429
+    assert response().status == 429
 
 
 def test_client_certificate_does_not_authenticate_gateway_calls(port, service):
@@ -284,37 +284,37 @@ def test_grpc_metadata_is_read_from_http_headers(port, service):
         "Authorization: a.1\r\nGrpc-Metadata-HasLeader: true\r\nToken: x\r\n"
         "Grpc-Metadata-Some-Bin: /+8\r\n"
     )
-    ask(port, "/v3/kv/range", "{}", headers)
+    call(port, "/v3/kv/range", "{}", headers)
     ((caller, _),) = service.calls
     assert caller.metadata == {
         "authorization": b"a.1",
         "hasleader": b"true",
         "some-bin": b"\xff\xef",
     }
-    answer = ask(port, "/v3/kv/range", "{}", "Grpc-Metadata-Some-Bin: !\r\n")
-    assert answer.status == 400
+    response = call(port, "/v3/kv/range", "{}", "Grpc-Metadata-Some-Bin: !\r\n")
+    assert response.status == 400
 
 
-@pytest.mark.parametrize("words", [False, True])
-def test_a_deadline_ends_a_call(port, service, words):
+@pytest.mark.parametrize("translates_errors", [False, True])
+def test_a_deadline_ends_a_call(port, service, translates_errors):
     waiting = service.wait()
-    if words:  # the service translates the cancellation itself
+    if translates_errors:  # the service translates the cancellation itself
         waiting.addErrback(raise_as_rpc_error)
     client = port.connect().send(post("/v3/kv/range", "{}", "Grpc-Timeout: 300m\r\n"))
     port.clock.advance(0.2)
     assert not client.said
     port.clock.advance(0.1)
-    (answer,) = port.read(client.said)
-    assert answer.status == 504
-    assert json.loads(answer.body)["error"] == "context deadline exceeded"
+    (response,) = port.read(client.said)
+    assert response.status == 504
+    assert json.loads(response.body)["error"] == "context deadline exceeded"
     assert service.cancelled == 1
 
 
 @pytest.mark.parametrize("given", ["5", "1x", "123456789S"])
 def test_malformed_grpc_timeout_is_rejected_with_400(port, given):
-    answer = ask(port, "/v3/kv/range", "{}", f"Grpc-Timeout: {given}\r\n")
-    assert answer.status == 400
-    assert json.loads(answer.body)["error"] == f"invalid grpc-timeout: {given}"
+    response = call(port, "/v3/kv/range", "{}", f"Grpc-Timeout: {given}\r\n")
+    assert response.status == 400
+    assert json.loads(response.body)["error"] == f"invalid grpc-timeout: {given}"
 
 
 def test_concurrent_large_requests_are_parsed_one_per_iteration(port, service):
@@ -340,8 +340,8 @@ def test_lock_request_is_canceled_when_its_client_disconnects(port, service):
             client.lose()
         else:
             client.protocol.readConnectionLost()
-            (answer,) = port.read(client.said)
-            assert answer.status == 408
+            (response,) = port.read(client.said)
+            assert response.status == 408
             assert client.end == "closed"
     assert service.cancelled == 2
 
@@ -409,10 +409,10 @@ def chunks(data):
     """Return the chunks of an HTTP response body, which may be incomplete."""
     head, _, rest = data.partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200 OK\r\n")
-    return split(rest)
+    return split_chunks(rest)
 
 
-def split(rest):
+def split_chunks(rest):
     found = []
     while rest:
         size, _, rest = rest.partition(b"\r\n")
@@ -425,7 +425,7 @@ def split(rest):
 def test_each_response_of_a_stream_is_a_line_and_a_chunk(port, streams):
     client = port.connect().send(post("/v3/watch", CREATE))
     (stream,) = streams.opened
-    assert stream.told == [
+    assert stream.events_seen == [
         pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")),
         "half closed",
     ]
@@ -434,18 +434,18 @@ def test_each_response_of_a_stream_is_a_line_and_a_chunk(port, streams):
     assert chunks(client.said) == [b'{"result":{"created":true}}\n']
     stream.outlet.send(pb.WatchResponse(watch_id=1).SerializeToString())
     stream.outlet.send(pb.WatchResponse(watch_id=2).SerializeToString())
-    assert split(client.said) == [
+    assert split_chunks(client.said) == [
         b'{"result":{"watch_id":"1"}}\n',
         b'{"result":{"watch_id":"2"}}\n',
     ]
     client.lose()
-    assert stream.told[-1] == "stop"
+    assert stream.events_seen[-1] == "stop"
 
 
 def test_several_requests_in_one_body_are_handled_in_order(port, streams):
     streams.settings = {"echo": True}
-    said, _ = port.ask(post("/v3/lease/keepalive", '{"ID":7}{"ID":8} {"ID":9} {"ID"'))
-    assert chunks(said) == [
+    output, _ = port.ask(post("/v3/lease/keepalive", '{"ID":7}{"ID":8} {"ID":9} {"ID"'))
+    assert chunks(output) == [
         b'{"result":{"ID":"7","TTL":"5"}}\n',
         b'{"result":{"ID":"8","TTL":"5"}}\n',
         b'{"result":{"ID":"9","TTL":"5"}}\n',
@@ -456,9 +456,9 @@ def test_several_requests_in_one_body_are_handled_in_order(port, streams):
 def test_many_streamed_requests_are_delivered_in_batches(port, streams):
     client = port.connect().send(post("/v3/lease/keepalive", '{"ID":7}' * 5000))
     (stream,) = streams.opened
-    assert len(stream.told) == 100
+    assert len(stream.events_seen) == 100
     port.settle()
-    assert len(stream.told) == 5001
+    assert len(stream.events_seen) == 5001
     client.lose()
 
 
@@ -467,10 +467,14 @@ def test_next_request_waits_until_the_service_is_ready(port, streams):
     streams.settings = {"waiting": waiting}
     port.connect().send(post("/v3/lease/keepalive", '{"ID":7}{"ID":8}'))
     (stream,) = streams.opened
-    assert len(stream.told) == 1
+    assert len(stream.events_seen) == 1
     stream.waiting = None
     waiting.callback(None)
-    assert [getattr(each, "ID", each) for each in stream.told] == [7, 8, "half closed"]
+    assert [getattr(item, "ID", item) for item in stream.events_seen] == [
+        7,
+        8,
+        "half closed",
+    ]
 
 
 def test_blocked_service_is_resumed_once_headers_are_sent(port, streams):
@@ -481,7 +485,7 @@ def test_blocked_service_is_resumed_once_headers_are_sent(port, streams):
     streams.settings = {"echo": True, "waiting": waiting}
     client = port.connect().send(post("/v3/lease/keepalive", '{"ID":7}{"ID":8}'))
     (stream,) = streams.opened
-    assert stream.told == [pb.LeaseKeepAliveRequest(ID=7), "resume"]
+    assert stream.events_seen == [pb.LeaseKeepAliveRequest(ID=7), "resume"]
     assert not stream.outlet.blocked
     stream.waiting = None
     waiting.callback(None)
@@ -490,13 +494,13 @@ def test_blocked_service_is_resumed_once_headers_are_sent(port, streams):
 
 def test_stream_without_requests_ends_with_an_empty_body(port, streams):
     streams.settings = {"echo": True}
-    answer = ask(port, "/v3/lease/keepalive", "")
-    assert (answer.status, answer.body) == (200, b"")
+    response = call(port, "/v3/lease/keepalive", "")
+    assert (response.status, response.body) == (200, b"")
 
 
 def test_server_streaming_method_treats_empty_body_as_empty_request(port, streams):
     client = port.connect().send(post("/v3/election/observe", ""))
-    assert streams.opened[0].told == [pb.LeaderRequest(), "half closed"]
+    assert streams.opened[0].events_seen == [pb.LeaderRequest(), "half closed"]
     client.lose()
 
 
@@ -506,11 +510,11 @@ def test_server_streaming_method_treats_empty_body_as_empty_request(port, stream
 def test_invalid_first_request_of_a_stream_is_rejected(
     port, streams, path, status, code
 ):
-    answer = ask(port, f"/v3/{path}", "{")
-    assert answer.status == status
-    told = json.loads(answer.body)
-    assert (told["error"], told["code"]) == (told["message"], code)
-    assert told["message"].startswith("invalid JSON: ")
+    response = call(port, f"/v3/{path}", "{")
+    assert response.status == status
+    events_seen = json.loads(response.body)
+    assert (events_seen["error"], events_seen["code"]) == (events_seen["message"], code)
+    assert events_seen["message"].startswith("invalid JSON: ")
     assert not streams.opened
 
 
@@ -522,25 +526,25 @@ ERROR = (
 
 def test_stream_error_before_the_first_response_sets_the_http_status(port, streams):
     streams.refusal = LEASE_NOT_FOUND
-    answer = ask(port, "/v3/watch", CREATE)
-    assert (answer.status, answer.body) == (404, ERROR)
+    response = call(port, "/v3/watch", CREATE)
+    assert (response.status, response.body) == (404, ERROR)
 
 
 def test_stream_error_after_a_response_is_sent_as_the_last_line(port, streams):
     client = port.connect().send(post("/v3/watch", CREATE))
     (stream,) = streams.opened
-    stream.outlet.send(answered(7))
+    stream.outlet.send(keep_alive_response(7))
     stream.outlet.end(LEASE_NOT_FOUND)
-    stream.outlet.send(answered(8))
+    stream.outlet.send(keep_alive_response(8))
     assert chunks(client.said)[1:] == [ERROR, b""]
 
 
 def test_a_deadline_ends_a_stream(port, streams):
     client = port.connect().send(post("/v3/watch", CREATE, "Grpc-Timeout: 1S\r\n"))
     (stream,) = streams.opened
-    stream.outlet.send(answered(7))
+    stream.outlet.send(keep_alive_response(7))
     port.clock.advance(1)
-    assert stream.told[-1] == "stop"
+    assert stream.events_seen[-1] == "stop"
     assert b'"grpc_code":4,"http_code":504' in chunks(client.said)[1]
 
 
@@ -555,7 +559,7 @@ def test_a_long_response_is_still_one_chunk(port, streams):
     first, second = chunks(client.said)
     assert len(json.loads(first)["result"]["events"]) == 20
     assert second == b'{"result":{"watch_id":"1"}}\n'
-    assert stream.told[-1] == "resume"
+    assert stream.events_seen[-1] == "resume"
     assert not stream.outlet.blocked
 
 
@@ -569,14 +573,14 @@ def test_very_large_stream_response_is_chunked_with_backpressure(
     events = [pb.Event(kv=pb.KeyValue(key=b"a", value=b"x" * 50_000))] * 20
     stream.outlet.send(pb.WatchResponse(events=events).SerializeToString())
     port.settle()
-    said = client.said
-    assert len(said) < 200_000, "the rest waits until it reads"
+    output = client.said
+    assert len(output) < 200_000, "the rest waits until it reads"
     assert client.protocol.held_bytes > 1_000_000
     while stream.outlet.blocked:
         client.wire.client_reads()
         port.settle()
-        said += client.said
-    sent = chunks(said)
+        output += client.said
+    sent = chunks(output)
     assert 10 < len(sent) < 20
     assert len(json.loads(b"".join(sent))["result"]["events"]) == 20
     assert client.protocol.is_idle
@@ -593,28 +597,28 @@ def test_a_client_that_does_not_read_blocks_its_stream_only(port, streams):
     assert not client.wire.written
     assert client.protocol.held_bytes > 64 << 10
     client.wire.client_reads()
-    assert split(client.said) == [b'{"result":{"watch_id":"2"}}\n']
-    assert stream.told[-1] == "resume"
+    assert split_chunks(client.said) == [b'{"result":{"watch_id":"2"}}\n']
+    assert stream.events_seen[-1] == "resume"
     assert client.protocol.is_idle
 
 
 def test_shutdown_ends_gateway_streams(port, streams):
     client = port.connect().send(post("/v3/watch", CREATE))
     quiet = port.connect().send(post("/v3/watch", CREATE))
-    streams.opened[0].outlet.send(answered(7))
+    streams.opened[0].outlet.send(keep_alive_response(7))
     port.site.drain(10)
     assert chunks(client.said)[-1] == b""
     assert port.read(quiet.said)[0].status == 408
-    assert [stream.told[-1] for stream in streams.opened] == ["stop", "stop"]
+    assert [stream.events_seen[-1] for stream in streams.opened] == ["stop", "stop"]
 
 
 def test_render_error_aborts_the_streams_connection(port, streams, logged_failures):
     client = port.connect().send(post("/v3/watch", CREATE))
     (stream,) = streams.opened
-    stream.outlet.send(answered(7))
+    stream.outlet.send(keep_alive_response(7))
 
     def broken():
-        yield answered(7)
+        yield keep_alive_response(7)
         raise ValueError("x")
 
     stream.outlet.send(ChunkedMessage(50, broken()))

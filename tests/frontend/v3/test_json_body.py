@@ -176,7 +176,7 @@ def test_many_medium_sized_values_are_parsed():
         {"request_put": {"key": "YQ==", "value": base64.b64encode(value).decode()}}
     ] * 128
     txn = read_long(json.dumps({"success": puts}).encode(), pb.TxnRequest)
-    assert [each.request_put.value for each in txn.success] == [value] * 128
+    assert [item.request_put.value for item in txn.success] == [value] * 128
 
 
 FILLER = b"A" * LONG_BYTES

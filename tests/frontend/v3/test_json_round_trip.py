@@ -42,8 +42,8 @@ def messages(draw, kind, depth=0):
                 continue
             inner = pb.CLASSES[field.message_type.name]
             if field.default_value == []:
-                for each in draw(st.lists(messages(inner, depth + 1), max_size=2)):
-                    getattr(message, field.name).add().CopyFrom(each)
+                for item in draw(st.lists(messages(inner, depth + 1), max_size=2)):
+                    getattr(message, field.name).add().CopyFrom(item)
             else:
                 getattr(message, field.name).CopyFrom(draw(messages(inner, depth + 1)))
             continue

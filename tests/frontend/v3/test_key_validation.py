@@ -20,7 +20,7 @@ from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.reactor_timing import TURN_MAX_LINES, lines_of
 
 
-def refusal(check, request, **more):
+def validation_error(check, request, **more):
     """Return the error that a validator raises for a request, or None."""
     try:
         check(request, **more)
@@ -87,7 +87,7 @@ def inner(success=(), failure=(), compare=()):
     ],
 )
 def test_range_put_and_delete_requests_are_validated(check, request_, reason):
-    assert refusal(check, request_) is reason
+    assert validation_error(check, request_) is reason
 
 
 def compare(**more):
@@ -115,23 +115,27 @@ def compare(**more):
     ],
 )
 def test_transaction_errors_are_reported_in_etcds_order(lists, reason):
-    assert refusal(check_txn, pb.TxnRequest(**lists), operations_max=4) is reason
+    assert (
+        validation_error(check_txn, pb.TxnRequest(**lists), operations_max=4) is reason
+    )
 
 
 @pytest.mark.parametrize("unknown", [{"result": 4}, {"target": 5}, {"target": -1}])
 def test_unknown_compare_result_or_target_is_rejected(unknown):
     txn = pb.TxnRequest(compare=[compare(**unknown)])
-    found = refusal(check_txn, txn, operations_max=4)
+    found = validation_error(check_txn, txn, operations_max=4)
     assert found.status == rpc_errors.Status.INVALID_ARGUMENT
 
 
 def test_nested_transactions_share_one_operation_limit():
     txn = pb.TxnRequest(success=[inner([get(b"a")] * 70) for _ in range(58)])
     assert ALL_OPERATIONS_MAX < 70 * 58 + 58
-    assert refusal(check_txn, txn, operations_max=128) is rpc_errors.TOO_MANY_OPS
+    assert (
+        validation_error(check_txn, txn, operations_max=128) is rpc_errors.TOO_MANY_OPS
+    )
 
 
-def in_pairs(operations):
+def nest_in_pairs(operations):
     """Nest operations into a binary tree of transactions."""
     while len(operations) > 2:
         operations = [
@@ -143,7 +147,7 @@ def in_pairs(operations):
     return operations
 
 
-def deep(*branches):
+def deeply_nested(*branches):
     """Wrap a transaction in 19 others, each of which also has a put."""
     txn = inner(*branches)
     for level in range(19):
@@ -158,7 +162,7 @@ COVERING = [delete(b"\0", b"~%d" % at) for at in range(MANY)]
 APART = [delete(b"x%d" % at, b"x%d\0" % at) for at in range(MANY)]
 
 
-def rows(operations):
+def split_into_transactions(operations):
     """Split operations into nested transactions of the maximum length."""
     return [inner(operations[at : at + 44]) for at in range(0, len(operations), 44)]
 
@@ -166,13 +170,18 @@ def rows(operations):
 @pytest.mark.parametrize(
     "operations",
     [
-        deep(rows(PUTS), rows(COVERING)),
-        deep(rows(PUTS), rows(APART)),
-        deep(rows(PUTS[::2] + APART[::2]), rows(APART[1::2])),
-        in_pairs(PUTS),
-        in_pairs(APART),
-        in_pairs(
-            [each for both in zip(PUTS, APART, strict=True) for each in both][:MANY]
+        deeply_nested(split_into_transactions(PUTS), split_into_transactions(COVERING)),
+        deeply_nested(split_into_transactions(PUTS), split_into_transactions(APART)),
+        deeply_nested(
+            split_into_transactions(PUTS[::2] + APART[::2]),
+            split_into_transactions(APART[1::2]),
+        ),
+        nest_in_pairs(PUTS),
+        nest_in_pairs(APART),
+        nest_in_pairs(
+            [operation for both in zip(PUTS, APART, strict=True) for operation in both][
+                :MANY
+            ]
         ),
     ],
     ids=["covered", "apart", "mixed", "pairs of puts", "of deletions", "of both"],
@@ -180,17 +189,19 @@ def rows(operations):
 def test_validation_time_is_bounded_for_any_transaction_structure(operations):
     txn = pb.TxnRequest(success=operations)
     found = []
-    lines = lines_of(lambda: found.append(refusal(check_txn, txn, operations_max=128)))
+    lines = lines_of(
+        lambda: found.append(validation_error(check_txn, txn, operations_max=128))
+    )
     assert found == [None]
     assert lines < TURN_MAX_LINES
 
 
-def drawn(random, depth=3):
+def random_operation(random, depth=3):
     """Return a random put, delete or nested transaction."""
     key = random.choice(KEYS)
     if depth and random.random() < 0.5:
         branches = [
-            [drawn(random, depth - 1) for _ in range(random.randrange(3))]
+            [random_operation(random, depth - 1) for _ in range(random.randrange(3))]
             for _ in range(2)
         ]
         return inner(*branches)
@@ -199,27 +210,33 @@ def drawn(random, depth=3):
     return delete(key, random.choice([b"", b"", b"\0", *KEYS]))
 
 
-def runs(listed):
+def possible_executions(listed):
     """
     Return every sequence of writes that a list can execute, for all branch choices.
     """
     ways = [[]]
-    for each in listed:
-        if each.WhichOneof("request") == "request_txn":
-            txn = each.request_txn
-            more = runs(txn.success) + runs(txn.failure)
+    for operation in listed:
+        if operation.WhichOneof("request") == "request_txn":
+            txn = operation.request_txn
+            more = possible_executions(txn.success) + possible_executions(txn.failure)
         else:
-            more = [[each]]
+            more = [[operation]]
         ways = [way + some for way in ways for some in more]
     return ways
 
 
-def changes_twice(way):
-    puts = [each.request_put.key for each in way if each.HasField("request_put")]
+def has_duplicate_key(way):
+    puts = [
+        operation.request_put.key
+        for operation in way
+        if operation.HasField("request_put")
+    ]
     deletions = [
-        interval(each.request_delete_range.key, each.request_delete_range.range_end)
-        for each in way
-        if each.HasField("request_delete_range")
+        interval(
+            operation.request_delete_range.key, operation.request_delete_range.range_end
+        )
+        for operation in way
+        if operation.HasField("request_delete_range")
     ]
     return len(set(puts)) < len(puts) or any(
         contains(within, key) for key in puts for within in deletions
@@ -230,9 +247,13 @@ def test_duplicate_key_detection_matches_a_slow_model():
     found = {}
     for seed in range(1000):
         random = Random(seed)
-        listed = [drawn(random) for _ in range(random.randrange(1, 5))]
-        reason = refusal(check_txn, pb.TxnRequest(failure=listed), operations_max=128)
-        is_changed_twice = any(changes_twice(way) for way in runs(listed))
+        listed = [random_operation(random) for _ in range(random.randrange(1, 5))]
+        reason = validation_error(
+            check_txn, pb.TxnRequest(failure=listed), operations_max=128
+        )
+        is_changed_twice = any(
+            has_duplicate_key(way) for way in possible_executions(listed)
+        )
         expected = rpc_errors.DUPLICATE_KEY if is_changed_twice else None
         assert reason is expected, f"seed {seed}"
         found[expected] = found.get(expected, 0) + 1

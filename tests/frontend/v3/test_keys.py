@@ -19,21 +19,21 @@ from kvd.net.http.exchange import Client
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import ranges, rpc_errors, transaction
 from kvd.store.mvcc.rpc_errors import RequestRejected
-from tests.frontend.v3.asked import Asked
+from tests.frontend.v3.asked import ServiceHarness
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 
-def serving(operations_max=9):
-    asked = Asked(max_txn_ops=operations_max, max_request_bytes=1000)
-    service = Keys(asked.context, Quota(asked.context), asked.authorization)
-    asked.rpcs = service_rpcs("etcdserverpb.KV", service)
-    return asked
+def make_harness(operations_max=9):
+    harness = ServiceHarness(max_txn_ops=operations_max, max_request_bytes=1000)
+    service = Keys(harness.context, Quota(harness.context), harness.authorization)
+    harness.rpcs = service_rpcs("etcdserverpb.KV", service)
+    return harness
 
 
 @pytest.fixture
-def asked():
-    return serving()
+def harness():
+    return make_harness()
 
 
 @pytest.fixture
@@ -49,18 +49,18 @@ def _small_steps(monkeypatch):
     monkeypatch.setattr(long_responses, "_STEPS_AT_ONCE", 1)
 
 
-def put(asked, key, value=b"", **more):
-    return asked.ask("Put", pb.PutRequest(key=key, value=value, **more))
+def put(harness, key, value=b"", **more):
+    return harness.call("Put", pb.PutRequest(key=key, value=value, **more))
 
 
 def operation(**request):
-    return pb.RequestOp(**{f"request_{name}": each for name, each in request.items()})
+    return pb.RequestOp(**{f"request_{name}": item for name, item in request.items()})
 
 
-def tidy(asked):
+def run_housekeeping(harness):
     """Notify all watchers and free all compacted history."""
-    while asked.v3.publish() or asked.v3.has_garbage:
-        asked.v3.collect_garbage(100)
+    while harness.v3.publish() or harness.v3.has_garbage:
+        harness.v3.collect_garbage(100)
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,7 @@ def tidy(asked):
         [b"a", b"b"],
         [b"a", b"a"],
         [b"a", b""],
-        [b"%d" % each for each in range(10)],
+        [b"%d" % item for item in range(10)],
     ],
 )
 def test_put_only_transaction_fast_path_matches_the_general_path(keys):
@@ -78,143 +78,143 @@ def test_put_only_transaction_fast_path_matches_the_general_path(keys):
     always = pb.Compare(key=b"none", target=pb.Compare.VERSION, version=0)
     outcomes = []
     for compare in ([], [always], [always, always]):  # the last takes the general path
-        asked = serving()
-        put(asked, b"a")
+        harness = make_harness()
+        put(harness, b"a")
         txn = pb.TxnRequest(compare=compare, success=puts)
         outcomes += [
-            asked.ask("Txn", txn),
-            asked.ask("Range", pb.RangeRequest(**EVERYTHING)),
+            harness.call("Txn", txn),
+            harness.call("Range", pb.RangeRequest(**EVERYTHING)),
         ]
     assert outcomes[:2] == outcomes[2:4] == outcomes[4:]
 
 
-def test_linearizable_range_sees_all_previously_committed_writes(asked):
-    put(asked, b"a", b"1")
-    outcome = asked.begin("Range", pb.RangeRequest(key=b"a"))
+def test_linearizable_range_sees_all_previously_committed_writes(harness):
+    put(harness, b"a", b"1")
+    outcome = harness.start("Range", pb.RangeRequest(key=b"a"))
     assert not outcome
-    asked.v3.apply(
+    harness.v3.apply(
         index=9,
         time_ns=0,
         body=pb.Request(put=pb.PutRequest(key=b"a", value=b"2")).SerializeToString(),
     )
-    asked.member.turn()
+    harness.member.turn()
     assert outcome[0].kvs[0].value == b"2"
     assert outcome[0].header.revision == 3
 
 
-def test_serializable_range_is_served_immediately(asked):
-    put(asked, b"a")
+def test_serializable_range_is_served_immediately(harness):
+    put(harness, b"a")
     request = pb.RangeRequest(key=b"a", serializable=True)
-    assert asked.begin("Range", request)[0].count == 1
+    assert harness.start("Range", request)[0].count == 1
     txn = pb.TxnRequest(success=[operation(range=request)])
-    assert asked.begin("Txn", txn)[0].responses[0].response_range.count == 1
+    assert harness.start("Txn", txn)[0].responses[0].response_range.count == 1
 
 
-def test_read_only_transaction_is_not_proposed_unless_nested(asked):
-    put(asked, b"a")
+def test_read_only_transaction_is_not_proposed_unless_nested(harness):
+    put(harness, b"a")
     read = operation(range=pb.RangeRequest(key=b"a"))
-    asked.begin("Txn", pb.TxnRequest(success=[read]))
-    assert not asked.member.proposals
-    assert asked.member.reads
+    harness.start("Txn", pb.TxnRequest(success=[read]))
+    assert not harness.member.proposals
+    assert harness.member.reads
     inner = operation(txn=pb.TxnRequest(success=[read]))
-    asked.begin("Txn", pb.TxnRequest(success=[inner]))
-    assert asked.member.proposals
+    harness.start("Txn", pb.TxnRequest(success=[inner]))
+    assert harness.member.proposals
 
 
-def test_read_only_transaction_rejects_a_future_revision(asked):
+def test_read_only_transaction_rejects_a_future_revision(harness):
     read = pb.RangeRequest(key=b"a", revision=99, serializable=True)
     txn = pb.TxnRequest(success=[operation(range=read)])
-    assert asked.begin("Txn", txn) == [rpc_errors.FUTURE_REV]
+    assert harness.start("Txn", txn) == [rpc_errors.FUTURE_REV]
     read.serializable = False
-    answer = asked.ask("Txn", pb.TxnRequest(success=[operation(range=read)]))
-    assert answer is rpc_errors.FUTURE_REV
+    response = harness.call("Txn", pb.TxnRequest(success=[operation(range=read)]))
+    assert response is rpc_errors.FUTURE_REV
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_expensive_read_only_transaction_goes_through_the_raft_log(asked):
+def test_expensive_read_only_transaction_goes_through_the_raft_log(harness):
     for number in range(5):
-        put(asked, b"%d" % number)
+        put(harness, b"%d" % number)
     compare = pb.Compare(**EVERYTHING, result="GREATER", target="VERSION")
     read = operation(range=pb.RangeRequest(**EVERYTHING))
-    answer = asked.ask("Txn", pb.TxnRequest(compare=[compare] * 4, success=[read]))
-    assert answer.responses[0].response_range.count == 5
+    response = harness.call("Txn", pb.TxnRequest(compare=[compare] * 4, success=[read]))
+    assert response.responses[0].response_range.count == 5
 
 
 @pytest.mark.usefixtures("_small_steps")
 def test_slow_transaction_ranges_see_their_original_revision(
-    asked,
+    harness,
 ):
     for number in range(9):
-        put(asked, b"%d" % number, b"old")
+        put(harness, b"%d" % number, b"old")
     read = operation(range=pb.RangeRequest(**EVERYTHING))
     inner = operation(txn=pb.TxnRequest(success=[read]))
     write = operation(put=pb.PutRequest(key=b"x"))
     txn = pb.TxnRequest(success=[read, inner, write, read])
-    outcome = asked.begin("Txn", txn)
-    asked.member.turn()
+    outcome = harness.start("Txn", txn)
+    harness.member.turn()
     assert not outcome
     for number in range(9):
-        put(asked, b"%d" % number, b"new")
-    asked.ask("Compact", pb.CompactionRequest(revision=asked.v3.revision))
-    tidy(asked)
+        put(harness, b"%d" % number, b"new")
+    harness.call("Compact", pb.CompactionRequest(revision=harness.v3.revision))
+    run_housekeeping(harness)
     while not outcome:
-        asked.clock.advance(0)
+        harness.clock.advance(0)
     first, middle, _, last = outcome[0].responses
     found = [
         first.response_range,
         middle.response_txn.responses[0].response_range,
         last.response_range,
     ]
-    assert [each.count for each in found] == [9, 9, 10]
-    values = {kv.value for each in found for kv in each.kvs if kv.key != b"x"}
+    assert [item.count for item in found] == [9, 9, 10]
+    values = {kv.value for item in found for kv in item.kvs if kv.key != b"x"}
     assert values == {b"old"}
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_each_chunk_of_a_large_range_response_is_a_valid_message(asked):
+def test_each_chunk_of_a_large_range_response_is_a_valid_message(harness):
     for number in range(20):
-        put(asked, b"%d" % number, b"value")
+        put(harness, b"%d" % number, b"value")
     responses = []
     for request in (
         pb.RangeRequest(**EVERYTHING, serializable=True),
         pb.RangeRequest(**EVERYTHING, serializable=True, keys_only=True, limit=19),
     ):
-        rpc = asked.rpcs["/etcdserverpb.KV/Range"]
+        rpc = harness.rpcs["/etcdserverpb.KV/Range"]
         rpc.unary(Caller(), request).addCallback(responses.append)
         for _ in range(50):
-            asked.clock.advance(0)
+            harness.clock.advance(0)
     for response, kept in zip(responses, (True, False), strict=True):
         assert isinstance(response, ChunkedMessage)
-        pieces = list(response.chunks)
-        assert sum(map(len, pieces)) == response.size
-        for piece in pieces:
-            pb.RangeResponse.FromString(piece)
-        whole = pb.RangeResponse.FromString(b"".join(pieces))
+        chunks = list(response.chunks)
+        assert sum(map(len, chunks)) == response.size
+        for chunk in chunks:
+            pb.RangeResponse.FromString(chunk)
+        whole = pb.RangeResponse.FromString(b"".join(chunks))
         assert (whole.count, whole.more) == (20, not kept)
         assert [bool(kv.value) for kv in whole.kvs] == [kept] * (20 if kept else 19)
 
 
-def test_nested_operations_count_toward_one_limit(asked, monkeypatch):
+def test_nested_operations_count_toward_one_limit(harness, monkeypatch):
     read = operation(range=pb.RangeRequest(key=b"a"))
     inner = operation(txn=pb.TxnRequest(success=[read] * 4, failure=[read] * 4))
     txn = pb.TxnRequest(success=[inner] * 4)
     monkeypatch.setattr(key_validation, "ALL_OPERATIONS_MAX", 36)
-    assert len(asked.ask("Txn", txn).responses) == 4
+    assert len(harness.call("Txn", txn).responses) == 4
     monkeypatch.setattr(key_validation, "ALL_OPERATIONS_MAX", 35)
-    assert asked.begin("Txn", txn) == [rpc_errors.TOO_MANY_OPS]
+    assert harness.start("Txn", txn) == [rpc_errors.TOO_MANY_OPS]
 
 
 def test_transaction_nesting_is_limited_to_a_parsable_depth():
     txn = pb.TxnRequest()
     for _ in range(key_validation.DEPTH_MAX - 1):
         txn = pb.TxnRequest(success=[operation(txn=txn)])
-    asked = serving(operations_max=128)
-    assert asked.ask("Txn", txn).succeeded
+    harness = make_harness(operations_max=128)
+    assert harness.call("Txn", txn).succeeded
     deeper = pb.TxnRequest(success=[operation(txn=txn)])
-    assert asked.begin("Txn", deeper) == [rpc_errors.TOO_MANY_OPS]
+    assert harness.start("Txn", deeper) == [rpc_errors.TOO_MANY_OPS]
 
 
-def ask_for_everything(asked, times):
+def read_all_keys_in_txn(harness, times):
     """
     Run a transaction with ``times`` ranges over all keys, the last of them nested.
     """
@@ -222,89 +222,91 @@ def ask_for_everything(asked, times):
     inner = operation(txn=pb.TxnRequest(success=[everything]))
     txn = pb.TxnRequest(success=[everything] * (times - 1) + [inner])
     responses = []
-    answer = asked.rpcs["/etcdserverpb.KV/Txn"].unary(Caller(), txn)
-    answer.addCallbacks(responses.append, responses.append)
+    response = harness.rpcs["/etcdserverpb.KV/Txn"].unary(Caller(), txn)
+    response.addCallbacks(responses.append, responses.append)
     for _ in range(200):
-        asked.clock.advance(0)
-        asked.member.turn()
+        harness.clock.advance(0)
+        harness.member.turn()
     return responses[0]
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_large_transaction_response_is_chunked(asked, monkeypatch):
+def test_large_transaction_response_is_chunked(harness, monkeypatch):
     monkeypatch.setattr(key_responses, "SHORT_BYTES", 100)
     for number in range(20):
-        put(asked, b"%d" % number, b"value")
-    response = ask_for_everything(asked, 5)
+        put(harness, b"%d" % number, b"value")
+    response = read_all_keys_in_txn(harness, 5)
     assert isinstance(response, ChunkedMessage)
     assert response.is_nested
-    pieces = list(response.chunks)
-    assert sum(map(len, pieces)) == response.size
-    assert max(map(len, pieces)) < 100
-    whole = pb.TxnResponse.FromString(b"".join(pieces))
-    found = [each.response_range for each in whole.responses[:4]]
+    chunks = list(response.chunks)
+    assert sum(map(len, chunks)) == response.size
+    assert max(map(len, chunks)) < 100
+    whole = pb.TxnResponse.FromString(b"".join(chunks))
+    found = [item.response_range for item in whole.responses[:4]]
     found.append(whole.responses[4].response_txn.responses[0].response_range)
-    assert [len(each.kvs) for each in found] == [20] * 5
+    assert [len(item.kvs) for item in found] == [20] * 5
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_transaction_response_over_the_size_limit_is_rejected(asked, monkeypatch):
+def test_transaction_response_over_the_size_limit_is_rejected(harness, monkeypatch):
     for number in range(20):
-        put(asked, b"%d" % number, b"value")
-    size = len(ask_for_everything(asked, 5))
+        put(harness, b"%d" % number, b"value")
+    size = len(read_all_keys_in_txn(harness, 5))
     monkeypatch.setattr(keys, "TXN_BYTES_MAX", size)
-    assert len(ask_for_everything(asked, 5)) == size
+    assert len(read_all_keys_in_txn(harness, 5)) == size
     monkeypatch.setattr(keys, "TXN_BYTES_MAX", size - 1)
-    refusal = ask_for_everything(asked, 5).value.refusal
+    refusal = read_all_keys_in_txn(harness, 5).value.refusal
     assert refusal.status == rpc_errors.Status.RESOURCE_EXHAUSTED
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_large_delete_returns_all_previous_values(asked):
+def test_large_delete_returns_all_previous_values(harness):
     for number in range(9):
-        put(asked, b"%d" % number, b"value")
+        put(harness, b"%d" % number, b"value")
     deletion = pb.DeleteRangeRequest(**EVERYTHING, prev_kv=True)
     txn = pb.TxnRequest(success=[operation(delete_range=deletion)])
-    answer = asked.ask("Txn", txn).responses[0].response_delete_range
-    assert (answer.deleted, len(answer.prev_kvs)) == (9, 9)
+    response = harness.call("Txn", txn).responses[0].response_delete_range
+    assert (response.deleted, len(response.prev_kvs)) == (9, 9)
     for number in range(9):
-        put(asked, b"%d" % number, b"value")
-    answer = asked.ask("DeleteRange", deletion)
-    assert [kv.key for kv in answer.prev_kvs] == [b"%d" % number for number in range(9)]
+        put(harness, b"%d" % number, b"value")
+    response = harness.call("DeleteRange", deletion)
+    assert [kv.key for kv in response.prev_kvs] == [
+        b"%d" % number for number in range(9)
+    ]
 
 
-def test_physical_compaction_responds_after_history_is_freed(asked):
+def test_physical_compaction_responds_after_history_is_freed(harness):
     for _ in range(600):
-        put(asked, b"a")
-    while asked.v3.publish():
+        put(harness, b"a")
+    while harness.v3.publish():
         pass
     request = pb.CompactionRequest(revision=600, physical=True)
-    outcome = asked.begin("Compact", request)
-    asked.member.turn()
+    outcome = harness.start("Compact", request)
+    harness.member.turn()
     assert not outcome
-    assert asked.v3.has_garbage
+    assert harness.v3.has_garbage
     while not outcome:
-        asked.clock.advance(0)
-    assert not asked.v3.has_garbage
+        harness.clock.advance(0)
+    assert not harness.v3.has_garbage
     assert outcome[0].header.revision == 601
 
 
-def test_oversized_request_is_rejected_without_a_proposal(asked):
-    assert put(asked, b"a", b"x" * 1000) is rpc_errors.REQUEST_TOO_LARGE
-    assert not asked.member.proposals
+def test_oversized_request_is_rejected_without_a_proposal(harness):
+    assert put(harness, b"a", b"x" * 1000) is rpc_errors.REQUEST_TOO_LARGE
+    assert not harness.member.proposals
 
 
-def test_unknown_fields_do_not_reach_the_log(asked):
+def test_unknown_fields_do_not_reach_the_log(harness):
     request = pb.PutRequest.FromString(
         pb.PutRequest(key=b"a").SerializeToString() + b"\xfa\x01\x03new"
     )
-    asked.begin("Put", request)
-    ((_, _, body),) = asked.member.proposals
+    harness.start("Put", request)
+    ((_, _, body),) = harness.member.proposals
     assert b"new" not in body
 
 
 @pytest.mark.parametrize("place", range(6))
-def test_unknown_fields_of_a_conditional_put_do_not_reach_the_log(asked, place):
+def test_unknown_fields_of_a_conditional_put_do_not_reach_the_log(harness, place):
     txn = pb.TxnRequest(
         compare=[pb.Compare(key=b"a")],
         success=[operation(put=pb.PutRequest(key=b"a"))],
@@ -313,59 +315,59 @@ def test_unknown_fields_of_a_conditional_put_do_not_reach_the_log(asked, place):
     (compare,), (success,), (failure,) = txn.compare, txn.success, txn.failure
     parts = txn, compare, success, success.request_put, failure, failure.request_range
     parts[place].MergeFromString(b"\xfa\x01\x03new")
-    asked.begin("Txn", txn)
-    ((_, _, body),) = asked.member.proposals
+    harness.start("Txn", txn)
+    ((_, _, body),) = harness.member.proposals
     assert b"new" not in body
 
 
-def test_unavailable_member_errors_are_translated_to_v3_errors(asked):
+def test_unavailable_member_errors_are_translated_to_v3_errors(harness):
     outcomes = [
-        asked.begin("Put", pb.PutRequest(key=b"a")),
-        asked.begin("Range", pb.RangeRequest(key=b"a")),
+        harness.start("Put", pb.PutRequest(key=b"a")),
+        harness.start("Range", pb.RangeRequest(key=b"a")),
     ]
-    asked.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
-    assert [each for (each,) in outcomes] == [rpc_errors.TIMEOUT] * 2
-    asked.member.refusal = Unavailable(
+    harness.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
+    assert [item for (item,) in outcomes] == [rpc_errors.TIMEOUT] * 2
+    harness.member.refusal = Unavailable(
         UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
     )
-    assert put(asked, b"a") is rpc_errors.TOO_MANY_REQUESTS
+    assert put(harness, b"a") is rpc_errors.TOO_MANY_REQUESTS
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_canceling_a_large_response_stops_its_encoding(asked):
+def test_canceling_a_large_response_stops_its_encoding(harness):
     for number in range(50):
-        put(asked, b"%d" % number)
-    delete = asked.rpcs["/etcdserverpb.KV/DeleteRange"].unary
+        put(harness, b"%d" % number)
+    delete = harness.rpcs["/etcdserverpb.KV/DeleteRange"].unary
     request = pb.DeleteRangeRequest(**EVERYTHING, prev_kv=True)
     response, outcomes = delete(Caller(), request), []
     response.addErrback(lambda failure: outcomes.append(translate_error(failure.value)))
-    asked.member.turn()
-    assert asked.clock.getDelayedCalls()
+    harness.member.turn()
+    assert harness.clock.getDelayedCalls()
     response.cancel()
     assert outcomes == [rpc_errors.CANCELED]
-    asked.clock.advance(0)
+    harness.clock.advance(0)
     del response
     gc.collect()  # logs any unhandled error now
 
 
-def test_internal_error_is_not_translated_to_an_rpc_error(asked):
+def test_internal_error_is_not_translated_to_an_rpc_error(harness):
     failures = []
-    put_ = asked.rpcs["/etcdserverpb.KV/Put"].invoke
+    put_ = harness.rpcs["/etcdserverpb.KV/Put"].invoke
     put_(Caller(), pb.PutRequest(key=b"a")).addErrback(failures.append)
-    asked.member.fail(ZeroDivisionError("ours"))
+    harness.member.fail(ZeroDivisionError("ours"))
     assert failures[0].check(ZeroDivisionError)
 
 
-def test_a_long_list_of_keys_is_not_copied_before_it_is_sent(asked):
+def test_a_long_list_of_keys_is_not_copied_before_it_is_sent(harness):
     for number in range(3000):
-        put(asked, b"%0200d" % number, b"value")
+        put(harness, b"%0200d" % number, b"value")
     request = pb.RangeRequest(**EVERYTHING, serializable=True, keys_only=True)
     responses = []
     tracemalloc.start()
     try:
-        answer = asked.rpcs["/etcdserverpb.KV/Range"].unary(Caller(), request)
-        answer.addCallback(responses.append)
-        asked.clock.advance(0)
+        response = harness.rpcs["/etcdserverpb.KV/Range"].unary(Caller(), request)
+        response.addCallback(responses.append)
+        harness.clock.advance(0)
         kept, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -373,15 +375,15 @@ def test_a_long_list_of_keys_is_not_copied_before_it_is_sent(asked):
     assert kept < 100_000
 
 
-def test_large_prev_kv_in_a_transaction_is_not_copied(asked):
+def test_large_prev_kv_in_a_transaction_is_not_copied(harness):
     body = pb.Request(put=pb.PutRequest(key=b"a", value=bytes(600_000)))
-    asked.v3.apply(index=1, time_ns=0, body=body.SerializeToString())
+    harness.v3.apply(index=1, time_ns=0, body=body.SerializeToString())
     put_ = operation(put=pb.PutRequest(key=b"a", prev_kv=True))
-    txn = asked.rpcs["/etcdserverpb.KV/Txn"].unary
+    txn = harness.rpcs["/etcdserverpb.KV/Txn"].unary
     response = txn(Caller(), pb.TxnRequest(success=[put_]))
     tracemalloc.start()
     try:
-        asked.member.turn()
+        harness.member.turn()
         _, most = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -391,86 +393,94 @@ def test_large_prev_kv_in_a_transaction_is_not_copied(asked):
 
 
 @pytest.fixture
-def greedy(asked, monkeypatch):
+def send_expensive_txn(harness, monkeypatch):
     """
     Return a function that sends a transaction that scans many keys and writes nothing.
     """
     for number in range(9):
-        put(asked, b"%d" % number)
+        put(harness, b"%d" % number)
     monkeypatch.setattr(keys, "CONCURRENT_TXN_KEYS_MAX", 8)
     compare = pb.Compare(**EVERYTHING, target="VERSION", version=99)
     deletion = operation(delete_range=pb.DeleteRangeRequest(key=b"none"))
 
     def ask(address, *others):
         txn = pb.TxnRequest(compare=[compare, *others], success=[deletion])
-        rpc = asked.rpcs["/etcdserverpb.KV/Txn"]
+        rpc = harness.rpcs["/etcdserverpb.KV/Txn"]
         return rpc.unary(Caller(Client(address)), txn)
 
     return ask
 
 
-def test_other_writes_run_between_expensive_transactions(asked, greedy):
-    answers = [greedy(address) for address in "aaaab"]
+def test_other_writes_run_between_expensive_transactions(harness, send_expensive_txn):
+    responses = [send_expensive_txn(address) for address in "aaaab"]
     written = []
-    for _ in answers:
-        written.append(asked.begin("Put", pb.PutRequest(key=b"x")))
-        assert len(asked.member.proposals) == 2
-        asked.member.turn()
-        asked.clock.advance(0)
+    for _ in responses:
+        written.append(harness.start("Put", pb.PutRequest(key=b"x")))
+        assert len(harness.member.proposals) == 2
+        harness.member.turn()
+        harness.clock.advance(0)
         assert written[-1]
-    assert not asked.member.proposals
-    assert all(answer.called for answer in answers)
+    assert not harness.member.proposals
+    assert all(response.called for response in responses)
 
 
-def test_expensive_transaction_keeps_its_permit_after_cancellation(asked, greedy):
+def test_expensive_transaction_keeps_its_permit_after_cancellation(
+    harness, send_expensive_txn
+):
     for _ in range(9):
-        answer = greedy("a")
-        answer.addErrback(lambda failure: failure.trap(CancelledError))
-        answer.cancel()
-    greedy("b")
-    asked.clock.advance(0)
-    assert len(asked.member.proposals) == 1
-    asked.member.turn()
-    asked.clock.advance(0)
-    assert len(asked.member.proposals) == 1
+        response = send_expensive_txn("a")
+        response.addErrback(lambda failure: failure.trap(CancelledError))
+        response.cancel()
+    send_expensive_txn("b")
+    harness.clock.advance(0)
+    assert len(harness.member.proposals) == 1
+    harness.member.turn()
+    harness.clock.advance(0)
+    assert len(harness.member.proposals) == 1
 
 
-def test_failure_of_a_canceled_expensive_transaction_is_handled(asked, greedy):
-    answer = greedy("a")
-    answer.addErrback(lambda failure: failure.trap(CancelledError))
-    answer.cancel()
-    ((waiting, _, _),) = asked.member.proposals
-    asked.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
+def test_failure_of_a_canceled_expensive_transaction_is_handled(
+    harness, send_expensive_txn
+):
+    response = send_expensive_txn("a")
+    response.addErrback(lambda failure: failure.trap(CancelledError))
+    response.cancel()
+    ((waiting, _, _),) = harness.member.proposals
+    harness.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
     assert not isinstance(waiting.result, Failure)
 
 
-def test_oversized_expensive_transaction_releases_its_permit(asked, greedy):
+def test_oversized_expensive_transaction_releases_its_permit(
+    harness, send_expensive_txn
+):
     failures = []
     long = pb.Compare(key=b"x", target="VALUE", value=bytes(2 << 20))
-    greedy("a", long).addErrback(failures.append)
-    greedy("b")
-    asked.clock.advance(0)
-    assert len(asked.member.proposals) == 1
+    send_expensive_txn("a", long).addErrback(failures.append)
+    send_expensive_txn("b")
+    harness.clock.advance(0)
+    assert len(harness.member.proposals) == 1
     assert failures[0].value.refusal == rpc_errors.REQUEST_TOO_LARGE
 
 
-def test_failed_expensive_transaction_releases_its_permit(asked, greedy):
-    lost = greedy("a")
+def test_failed_expensive_transaction_releases_its_permit(harness, send_expensive_txn):
+    lost = send_expensive_txn("a")
     lost.addErrback(lambda failure: failure.trap(RequestRejected))
-    greedy("b")
-    asked.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
-    asked.clock.advance(0)
-    assert len(asked.member.proposals) == 1
+    send_expensive_txn("b")
+    harness.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
+    harness.clock.advance(0)
+    assert len(harness.member.proposals) == 1
 
 
-def test_a_write_whose_response_is_too_large_is_reported_as_applied(asked, monkeypatch):
-    put(asked, b"a", bytes(500))
+def test_a_write_whose_response_is_too_large_is_reported_as_applied(
+    harness, monkeypatch
+):
+    put(harness, b"a", bytes(500))
     monkeypatch.setattr(keys, "TXN_BYTES_MAX", 400)
     read = operation(range=pb.RangeRequest(key=b"a"))
     write = operation(put=pb.PutRequest(key=b"b"))
-    error = asked.ask("Txn", pb.TxnRequest(success=[write, read]))
+    error = harness.call("Txn", pb.TxnRequest(success=[write, read]))
     assert error.status == rpc_errors.Status.UNKNOWN
     assert "was applied at revision 3" in error.text
     no_change = operation(delete_range=pb.DeleteRangeRequest(key=b"none"))
-    error = asked.ask("Txn", pb.TxnRequest(success=[no_change, read]))
+    error = harness.call("Txn", pb.TxnRequest(success=[no_change, read]))
     assert error.status == rpc_errors.Status.RESOURCE_EXHAUSTED

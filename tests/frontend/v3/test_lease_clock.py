@@ -27,7 +27,7 @@ from tests.reactor_timing import TURN_MAX_MS, longest_turn_ms
 from tests.service_context import service_context
 
 
-def counting(member=None, *, leads=True, checkpoints=False, **options):
+def start_member(member=None, *, leads=True, checkpoints=False, **options):
     member = member or FakeMember()
     options["experimental_enable_lease_checkpoint"] = checkpoints
     context = service_context(member, member.machine, member.clock, **options)
@@ -38,7 +38,7 @@ def counting(member=None, *, leads=True, checkpoints=False, **options):
     return member
 
 
-def result(coroutine):
+def run_coroutine(coroutine):
     """Return the result or exception of a coroutine that completes synchronously."""
     got = []
     Deferred.fromCoroutine(coroutine).addBoth(got.append)
@@ -46,19 +46,19 @@ def result(coroutine):
 
 
 def renew(member, *lease_ids):
-    return result(member.times.renew(lease_ids))
+    return run_coroutine(member.times.renew(lease_ids))
 
 
-def ids(member):
-    return [lease_id_of(place) for place in member.times.leases_by_deadline()]
+def lease_ids_by_deadline(member):
+    return [lease_id_of(sort_key) for sort_key in member.times.leases_by_deadline()]
 
 
-def left(member, lease_id):
-    return result(member.times.remaining([lease_id]))[0]
+def remaining_ttl(member, lease_id):
+    return run_coroutine(member.times.remaining([lease_id]))[0]
 
 
 def test_lease_expires_soon_after_its_ttl_and_never_before():
-    member = counting()
+    member = start_member()
     member.grant(7, 5)
     member.run(4.9)
     assert 7 in member.machine.leases
@@ -71,32 +71,32 @@ def test_expiry_and_checkpoints_need_no_user():
     The leader marks these requests as internal, so they work with authentication
     enabled.
     """
-    member = counting(checkpoints=True)
+    member = start_member(checkpoints=True)
     member.grant(7, 5)
     member.grant(8, 1000)
     granted = len(member.bodies)
     member.run(400)
     requests = [Request.FromString(body) for body in member.bodies[granted:]]
-    kinds = {each.WhichOneof("request") for each in requests}
+    kinds = {request.WhichOneof("request") for request in requests}
     assert kinds == {"lease_revoke", "lease_checkpoint"}
-    assert all(each.requester.is_member for each in requests)
+    assert all(request.requester.is_member for request in requests)
 
 
 def test_renewal_restores_the_full_ttl():
-    member = counting()
+    member = start_member()
     member.grant(7, 5)
     for _ in range(10):
         member.run(4)
-        assert left(member, 7) in {0, 1}
+        assert remaining_ttl(member, 7) in {0, 1}
         assert renew(member, 7, 8) == [5, NOT_FOUND]
-        assert left(member, 7) in {4, 5}
+        assert remaining_ttl(member, 7) in {4, 5}
     member.run(6)
     assert renew(member, 7) == [NOT_FOUND]
-    assert left(member, 7) == UNKNOWN
+    assert remaining_ttl(member, 7) == UNKNOWN
 
 
 def test_follower_neither_tracks_nor_renews_leases():
-    member = counting(leads=False)
+    member = start_member(leads=False)
     member.grant(7, 2)
     member.run(10)
     assert 7 in member.machine.leases
@@ -105,7 +105,7 @@ def test_follower_neither_tracks_nor_renews_leases():
 
 
 def test_leases_are_revoked_in_deadline_order_at_1000_per_second():
-    member = counting()
+    member = start_member()
     for lease_id in range(3000):
         member.grant(lease_id + 1, 10 if lease_id % 2 else 11)
     member.run(10)
@@ -118,18 +118,18 @@ def test_leases_are_revoked_in_deadline_order_at_1000_per_second():
     assert max(map(sub, counts[10:], counts)) == 1000
     revoked = member.requests("lease_revoke")
     assert len(revoked) == 3000
-    assert all(each.ID % 2 == 0 for each in revoked[:1500])
-    assert all(each.ID % 2 == 1 for each in revoked[1500:])
+    assert all(request.ID % 2 == 0 for request in revoked[:1500])
+    assert all(request.ID % 2 == 1 for request in revoked[1500:])
 
 
 def test_lost_revocation_is_retried_and_ttl_is_never_negative():
-    member = counting()
+    member = start_member()
     member.grant(7, 2)
     member.run(1)
     # drops proposals
     real, member.submit_as_leader = member.submit_as_leader, lambda *_: True
     member.run(2)
-    assert left(member, 7) == 0
+    assert remaining_ttl(member, 7) == 0
     assert renew(member, 7) == [RETRY_LATER]
     member.submit_as_leader = real
     member.run(1)
@@ -140,7 +140,7 @@ def test_lost_revocation_is_retried_and_ttl_is_never_negative():
 
 
 def test_leases_neither_expire_nor_renew_without_a_quorum():
-    member = counting()
+    member = start_member()
     member.grant(7, 2)
     member.quorum = False
     member.run(10)
@@ -152,11 +152,11 @@ def test_leases_neither_expire_nor_renew_without_a_quorum():
 
 
 def test_new_leader_restarts_leases_at_ttl_plus_election_timeout():
-    member = counting(leads=False, election_timeout=2000)
+    member = start_member(leads=False, election_timeout=2000)
     member.grant(7, 5)
     member.run(4)
     member.lead()
-    assert left(member, 7) == 7
+    assert remaining_ttl(member, 7) == 7
     member.run(6.9)
     assert 7 in member.machine.leases
     member.run(0.8)
@@ -164,19 +164,19 @@ def test_new_leader_restarts_leases_at_ttl_plus_election_timeout():
 
 
 def test_lease_can_be_renewed_before_a_new_leader_computes_its_deadline():
-    member = counting(leads=False)
+    member = start_member(leads=False)
     member.grant(7, 5)
     member.grant(8, 5)
     member.lead()
     assert renew(member, 7) == [5]
-    assert left(member, 7) == 5
+    assert remaining_ttl(member, 7) == 5
     member.revoke(8)
     member.run(0.1)
-    assert ids(member) == [7]
+    assert lease_ids_by_deadline(member) == [7]
 
 
 def test_paused_leader_confirms_leadership_before_renewing_or_revoking():
-    member = counting()
+    member = start_member()
     member.grant(7, 5)
     renew(member, 7)
     reads = member.reads
@@ -185,13 +185,13 @@ def test_paused_leader_confirms_leadership_before_renewing_or_revoking():
 
     # The process stops for 10 s; another member leads, and keeps the lease alive.
     def deposed():
-        answer = Deferred()
-        member.clock.callLater(0, lead_no_more, answer)
-        return answer
+        response = Deferred()
+        member.clock.callLater(0, lead_no_more, response)
+        return response
 
-    def lead_no_more(answer):
+    def lead_no_more(response):
         member.lead(is_leader=False)
-        answer.callback(0)
+        response.callback(0)
 
     member.confirm_leadership = deposed
     got = []
@@ -205,7 +205,7 @@ def test_paused_leader_confirms_leadership_before_renewing_or_revoking():
 
 
 def test_a_renewal_that_arrived_in_time_survives_a_slow_confirmation():
-    member = counting()
+    member = start_member()
     member.grant(7, 2)
     member.run(1.9)
     confirm, confirmation = member.confirm_leadership, Deferred()
@@ -220,7 +220,7 @@ def test_a_renewal_that_arrived_in_time_survives_a_slow_confirmation():
 
 
 def test_process_pause_does_not_count_against_leases():
-    member = counting()
+    member = start_member()
     member.grant(7, 5)
     member.run(1)
     member.clock.advance(60)
@@ -238,7 +238,7 @@ def renew_while_lagging(member, *lease_ids):
 
 
 def test_leases_are_renewed_and_expire_while_apply_lags():
-    member = counting()
+    member = start_member()
     member.grant(7, 2)
     member.grant(8, 2)
     member.run(0.1)
@@ -254,7 +254,7 @@ def test_leases_are_renewed_and_expire_while_apply_lags():
 
 
 def test_a_lease_is_not_reported_alive_while_its_revocation_is_unapplied():
-    member = counting()
+    member = start_member()
     member.grant(7, 60)
     member.lagging = True
     member.revoke(7)  # a faster member may have acknowledged this already
@@ -262,7 +262,7 @@ def test_a_lease_is_not_reported_alive_while_its_revocation_is_unapplied():
 
 
 def test_a_lease_stays_alive_while_a_denied_revocation_is_unapplied():
-    member = counting()
+    member = start_member()
     member.grant(7, 2)
     member.lagging = True
     member.revoke(7, user="intruder")
@@ -273,7 +273,7 @@ def test_a_lease_stays_alive_while_a_denied_revocation_is_unapplied():
 
 
 def test_denied_revocations_do_not_keep_a_lease_from_expiring():
-    member = counting()
+    member = start_member()
     member.grant(7, 2)
     member.lagging = True
     member.revoke(7, user="intruder")
@@ -287,7 +287,7 @@ def test_denied_revocations_do_not_keep_a_lease_from_expiring():
 def test_expiry_does_not_revoke_a_new_lease_with_the_same_id(
     committed, revoked_by_client
 ):
-    member = counting()
+    member = start_member()
     member.grant(7, 2)
     member.lagging, member.committed = True, committed
     if revoked_by_client:
@@ -304,7 +304,7 @@ def test_expiry_does_not_revoke_a_new_lease_with_the_same_id(
 def test_a_renewal_needs_the_clearing_of_its_checkpoint_committed_not_applied(
     committed,
 ):
-    member = counting(checkpoints=True)
+    member = start_member(checkpoints=True)
     member.grant(7, 1000)
     member.run(301)
     member.grant(8, 5)
@@ -318,7 +318,7 @@ def test_a_renewal_needs_the_clearing_of_its_checkpoint_committed_not_applied(
 
 
 def test_a_checkpoint_never_reaches_a_new_lease_with_the_same_id():
-    member = counting(checkpoints=True)
+    member = start_member(checkpoints=True)
     member.grant(7, 700)
     member.grant(8, 700)
     member.run(299)
@@ -329,12 +329,12 @@ def test_a_checkpoint_never_reaches_a_new_lease_with_the_same_id():
     member.apply_all()
     member.lead(is_leader=False)
     member.lead()
-    assert left(member, 7) >= 5000
-    assert left(member, 8) < 500
+    assert remaining_ttl(member, 7) >= 5000
+    assert remaining_ttl(member, 8) < 500
 
 
 def test_a_new_leader_honors_an_unapplied_clearing_of_a_checkpoint():
-    member = counting(checkpoints=True)
+    member = start_member(checkpoints=True)
     member.grant(7, 1000)
     member.run(301)
     member.lagging = True
@@ -343,13 +343,13 @@ def test_a_new_leader_honors_an_unapplied_clearing_of_a_checkpoint():
     member.lead()
     member.run(0.1)
     member.apply_all()
-    assert left(member, 7) == 1000
+    assert remaining_ttl(member, 7) == 1000
 
 
 def change_leader(prepare=lambda old: None, *, transfer=True, terms=1):
     """Change the leader while lease 7 has 20 of its 60 seconds left."""
-    old = counting()
-    new = counting(FakeMember(clock=old.clock), leads=False)
+    old = start_member()
+    new = start_member(FakeMember(clock=old.clock), leads=False)
     new.lead(is_leader=False)
     for member in (old, new):
         member.grant(7, 60)
@@ -389,7 +389,7 @@ def grant_again_without_applying(old):
 def test_lease_keeps_full_ttl_without_a_valid_transferred_deadline(how):
     _, new = change_leader(**how)
     new.run(0.2)
-    assert left(new, 7) == 60
+    assert remaining_ttl(new, 7) == 60
 
 
 def test_a_renewal_is_not_undone_by_a_late_deadline_from_the_former_leader():
@@ -399,7 +399,7 @@ def test_a_renewal_is_not_undone_by_a_late_deadline_from_the_former_leader():
     new.run(0.2)
     assert renew(new, 7) == [60]
     new.run(1)
-    assert left(new, 7) in {58, 59}
+    assert remaining_ttl(new, 7) in {58, 59}
 
 
 def test_a_former_leader_frees_its_deadlines_eventually():
@@ -410,17 +410,17 @@ def test_a_former_leader_frees_its_deadlines_eventually():
 
 
 def test_term_change_without_notification_restarts_leases():
-    member = counting()
+    member = start_member()
     member.grant(7, 5)
     member.run(4)
     member.term += 2
     assert isinstance(renew(member, 7), PeerError)
     member.run(0.1)
-    assert left(member, 7) in {5, 6}
+    assert remaining_ttl(member, 7) in {5, 6}
 
 
 def test_keep_alive_never_succeeds_after_a_revocation():
-    member = counting()
+    member = start_member()
     for lease_id in range(1, 10_001):
         member.grant(lease_id, 60)
         assert renew(member, lease_id) == [60]
@@ -432,7 +432,7 @@ def test_keep_alive_never_succeeds_after_a_revocation():
 
 
 def test_revocation_during_a_renewal_takes_precedence():
-    member = counting(checkpoints=True)
+    member = start_member(checkpoints=True)
     member.grant(7, 1000)
     member.run(301)
     member.held = True
@@ -445,7 +445,7 @@ def test_revocation_during_a_renewal_takes_precedence():
 
 
 def test_lease_just_granted_via_another_member_can_be_renewed():
-    member = counting()
+    member = start_member()
     renew(member)
     member.held = True
     member.grant(7, 60)
@@ -454,15 +454,15 @@ def test_lease_just_granted_via_another_member_can_be_renewed():
 
 
 def test_checkpoints_survive_leader_changes():
-    member = counting(checkpoints=True)
+    member = start_member(checkpoints=True)
     member.grant(7, 1000)
     member.grant(8, 200)  # too short for a checkpoint
     member.run(601)
-    assert left(member, 7) in {398, 399}
+    assert remaining_ttl(member, 7) in {398, 399}
     for _ in range(3):
         member.lead(is_leader=False)
         member.lead()
-        assert left(member, 7) in {399, 400, 401}
+        assert remaining_ttl(member, 7) in {399, 400, 401}
     assert len(member.requests("lease_checkpoint")) == 2
 
 
@@ -471,7 +471,7 @@ def test_slow_expiry_checks_do_not_starve_checkpoints(first_end):
     """
     Each check takes five ticks, so all checks start in the same phase of the cycle.
     """
-    member = counting(checkpoints=True, election_timeout=5000)
+    member = start_member(checkpoints=True, election_timeout=5000)
     member.grant(7, 1000)
     member.confirm_leadership = lambda: deferLater(member.clock, 0.45, int)
     member.run(first_end - 10)
@@ -484,7 +484,7 @@ def test_slow_expiry_checks_do_not_starve_checkpoints(first_end):
 
 
 def test_renewal_clears_the_checkpoint_before_responding():
-    member = counting(checkpoints=True)
+    member = start_member(checkpoints=True)
     member.grant(7, 1000)
     member.run(301)
     assert member.machine.leases[7].remaining == 701  # 700.1, rounded up
@@ -497,11 +497,11 @@ def test_renewal_clears_the_checkpoint_before_responding():
     assert member.machine.leases[7].remaining == 0
     member.lead(is_leader=False)
     member.lead()
-    assert left(member, 7) == 1001
+    assert remaining_ttl(member, 7) == 1001
 
 
 def test_renewal_also_clears_an_uncommitted_checkpoint():
-    member = counting(checkpoints=True)
+    member = start_member(checkpoints=True)
     member.grant(7, 1000)
     member.run(299)
     member.held, member.committed = True, False
@@ -517,7 +517,7 @@ def test_renewal_also_clears_an_uncommitted_checkpoint():
 
 
 def test_renewal_does_not_loop_if_its_checkpoint_cannot_be_cleared():
-    member = counting()
+    member = start_member()
     member.grant(7, 1000)
     member.machine.leases[7].remaining = 5
     member.machine.lease_checkpoint = lambda _: None
@@ -526,7 +526,7 @@ def test_renewal_does_not_loop_if_its_checkpoint_cannot_be_cleared():
 
 def test_failure_to_clear_a_checkpoint_does_not_expire_any_lease():
     """This happens when too many requests are queued, or the disk is full."""
-    member = counting(checkpoints=True)
+    member = start_member(checkpoints=True)
     for lease_id, ttl in ((7, 400), (8, 60)):
         member.grant(lease_id, ttl)
     propose = member.propose
@@ -538,30 +538,34 @@ def test_failure_to_clear_a_checkpoint_does_not_expire_any_lease():
     assert renew(member, 7, 8, 9) == [RETRY_LATER, 60, NOT_FOUND]
     member.run(59)
     assert renew(member, 8) == [60]
-    assert left(member, 7) == 341, "it was renewed, though its client does not know yet"
+    assert remaining_ttl(member, 7) == 341, (
+        "it was renewed, though its client does not know yet"
+    )
     member.propose = propose
     assert renew(member, 7) == [400]
 
 
 def test_checkpoints_are_off_by_default():
-    member = counting()
+    member = start_member()
     member.grant(7, 1000)
     member.run(700)
     assert member.requests("lease_checkpoint") == []
 
 
 def test_many_checkpoints_are_split_across_log_entries():
-    member = counting(checkpoints=True)
+    member = start_member(checkpoints=True)
     for lease_id in range(1, 2501):
         member.grant(lease_id, 1000)
     member.run(303)
-    entries = [len(each.checkpoints) for each in member.requests("lease_checkpoint")]
+    entries = [
+        len(request.checkpoints) for request in member.requests("lease_checkpoint")
+    ]
     assert entries == [1000, 1000, 500]
     assert all(lease.remaining for lease in member.machine.leases.values())
 
 
 def test_lease_expiries_are_spread_out_after_an_election():
-    member = counting(leads=False)
+    member = start_member(leads=False)
     for lease_id in range(1, 5001):
         member.grant(lease_id, 10)
     member.lead()
@@ -576,15 +580,15 @@ def test_lease_expiries_are_spread_out_after_an_election():
 
 
 def test_negative_lease_ids_are_renewed_and_expired():
-    member = counting()
+    member = start_member()
     member.grant(-1, 5)
     member.grant(-(2**63), 6)
     member.grant(2**63 - 1, 7)
     member.run(0.1)
-    assert ids(member) == [-1, -(2**63), 2**63 - 1]
+    assert lease_ids_by_deadline(member) == [-1, -(2**63), 2**63 - 1]
     assert renew(member, -1) == [5]
     member.run(8)
-    assert [each.ID for each in member.requests("lease_revoke")] == [
+    assert [request.ID for request in member.requests("lease_revoke")] == [
         -1,
         -(2**63),
         2**63 - 1,
@@ -592,12 +596,12 @@ def test_negative_lease_ids_are_renewed_and_expired():
 
 
 def test_lease_timer_logs_an_internal_error_and_continues(logged_failures):
-    member = counting()
+    member = start_member()
     member.grant(7, 2)
-    place = member.times._schedule_batch
+    sort_key = member.times._schedule_batch
     member.times._schedule_batch = lambda: 1 / 0
     member.run(0.2)
-    member.times._schedule_batch = place
+    member.times._schedule_batch = sort_key
     assert {failure.type for failure in logged_failures} == {ZeroDivisionError}
     logged_failures.clear()
     member.run(3)
@@ -605,7 +609,7 @@ def test_lease_timer_logs_an_internal_error_and_continues(logged_failures):
 
 
 def test_stopped_lease_clock_expires_nothing():
-    member = counting()
+    member = start_member()
     member.grant(7, 2)
     member.times.stop()
     member.times.stop()
@@ -615,7 +619,7 @@ def test_stopped_lease_clock_expires_nothing():
 
 @pytest.mark.parametrize("leads", [False, True])
 def test_revoked_leases_leave_no_state_behind(leads):
-    member = counting(leads=leads)
+    member = start_member(leads=leads)
     for start in range(0, 100_000, 5_000):
         for lease_id in range(start + 1, start + 5_001):
             member.machine.lease_grant(_Grant(lease_id))
@@ -642,7 +646,7 @@ MANY = 300_000
 @pytest.mark.slow
 def test_many_leases_do_not_block_a_new_leaders_reactor():
     def run(turn):
-        member = counting(leads=False)
+        member = start_member(leads=False)
         for lease_id in range(MANY):
             member.machine.lease_grant(_Grant(lease_id + 1))
         turn(member.lead)
@@ -666,7 +670,7 @@ def test_lease_deadlines_are_sorted_paged_and_freed():
     assert 4 in deadlines
     assert deadlines.get(4) == 0.5
     assert deadlines.get(5) is None
-    assert [lease_id_of(place) for place in deadlines.sort_keys()] == [4, 2, 1, 3]
+    assert [lease_id_of(sort_key) for sort_key in deadlines.sort_keys()] == [4, 2, 1, 3]
     assert deadlines.due(0.5, 10) == []
     assert deadlines.due(2.6, 3) == [4, 2, 1]
     page, cursor = deadlines.page(LeaseDeadlines.cursor(1.0), 2)

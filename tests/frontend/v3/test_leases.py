@@ -42,13 +42,13 @@ class Outlet:
 
     @property
     def ttls(self):
-        return [(each.ID, each.TTL) for each in self.responses]
+        return [(item.ID, item.TTL) for item in self.responses]
 
 
 ANN = Principal("ann", 1)
 
 
-class Service:
+class LeaseHarness:
     def __init__(self, **options):
         self.member = FakeMember()
         self.machine = self.member.machine
@@ -96,10 +96,10 @@ class Service:
         if isinstance(response, RequestRejected):
             return response.refusal
         if isinstance(response, ChunkedMessage):
-            pieces = list(response.chunks)
-            assert sum(map(len, pieces)) == response.size
-            assert max(map(len, pieces)) <= 65_536
-            response = b"".join(pieces)
+            chunks = list(response.chunks)
+            assert sum(map(len, chunks)) == response.size
+            assert max(map(len, chunks)) <= 65_536
+            response = b"".join(chunks)
         return rpc.method.response.FromString(response)
 
     def grant(self, ttl, lease_id=0):
@@ -111,20 +111,20 @@ class Service:
         return rpc.open(Caller(), outlet), outlet
 
 
-def alive(lease_id):
+def keep_alive_request(lease_id):
     return LeaseKeepAliveRequest(ID=lease_id)
 
 
 @pytest.fixture
 def service():
-    return Service()
+    return LeaseHarness()
 
 
 # -- grant and revoke ----------------------------------------------------------------
 
 
 def test_grant_is_rejected_when_the_quota_is_full():
-    service = Service()
+    service = LeaseHarness()
     service.is_full = True
     assert service.grant(60) == rpc_errors.NO_SPACE
     service.is_full = False
@@ -147,7 +147,7 @@ def test_grant_without_an_id_assigns_an_unused_one(service):
 @pytest.mark.parametrize("ttl", [1, 0, -5, -(2**63)])
 def test_short_ttl_is_raised_to_the_minimum(service, ttl):
     assert service.grant(ttl, 7).TTL == 2
-    assert Service(election_timeout=5000).grant(ttl, 7).TTL == 8
+    assert LeaseHarness(election_timeout=5000).grant(ttl, 7).TTL == 8
 
 
 def test_grant_fails_for_huge_ttl_duplicate_id_or_no_quorum(service):
@@ -179,7 +179,7 @@ def test_second_revoke_of_a_lease_returns_not_found(service):
 def keep_alive(service, *lease_ids):
     stream, outlet = service.open()
     for lease_id in lease_ids:
-        assert stream.received(alive(lease_id)) is None
+        assert stream.received(keep_alive_request(lease_id)) is None
     service.member.clock.advance(0)
     return stream, outlet
 
@@ -201,7 +201,7 @@ def test_keep_alives_in_one_iteration_are_batched(service):
     )
     streams = [service.open()[0] for _ in range(5)]
     for number in range(1500):
-        streams[number % 5].received(alive(number + 1))
+        streams[number % 5].received(keep_alive_request(number + 1))
     service.member.clock.advance(0)
     service.member.clock.advance(0)
     assert asked == [IDS_MAX, 500]
@@ -210,7 +210,7 @@ def test_keep_alives_in_one_iteration_are_batched(service):
 def test_the_revision_in_the_header_is_from_before_the_renewal(service):
     service.grant(60, 7)
     stream, outlet = service.open()
-    stream.received(alive(7))
+    stream.received(keep_alive_request(7))
     service.machine.revision = 9  # meanwhile
     service.member.clock.advance(0)
     assert outlet.responses[0].header.revision == 1
@@ -260,7 +260,7 @@ def test_delayed_keep_alive_response_deducts_elapsed_time(service):
 def test_half_closed_stream_ends_after_its_last_response(service):
     service.grant(60, 7)
     stream, outlet = service.open()
-    stream.received(alive(7))
+    stream.received(keep_alive_request(7))
     stream.half_closed()
     assert outlet.ends == []
     service.member.clock.advance(0)
@@ -294,13 +294,13 @@ def test_internal_error_is_logged_and_ends_the_keep_alive_stream(
 def test_a_stopped_stream_sends_nothing_more(service):
     service.grant(60, 7)
     stream, outlet = service.open()
-    stream.received(alive(7))
+    stream.received(keep_alive_request(7))
     stream.stop()
     service.member.clock.advance(0)
     assert (outlet.responses, outlet.ends) == ([], [])
     service.member.call_leader = lambda *_: fail(PeerError("late"))
     stream, outlet = service.open()
-    stream.received(alive(7))
+    stream.received(keep_alive_request(7))
     stream.stop()
     service.member.clock.advance(0)
     assert outlet.ends == []
@@ -309,25 +309,25 @@ def test_a_stopped_stream_sends_nothing_more(service):
 def test_pending_keep_alives_per_stream_are_limited(service):
     stream, outlet = service.open()
     for number in range(PENDING_MAX - 1):
-        assert stream.received(alive(number + 1)) is None
-    room = stream.received(alive(PENDING_MAX))
-    assert not room.called
+        assert stream.received(keep_alive_request(number + 1)) is None
+    ready = stream.received(keep_alive_request(PENDING_MAX))
+    assert not ready.called
     service.member.clock.advance(0)
     service.member.clock.advance(0)
-    assert room.called
+    assert ready.called
     assert len(outlet.responses) == PENDING_MAX
 
 
 def test_blocked_client_is_not_read_from(service):
     stream, outlet = service.open()
     outlet.blocked = True
-    room = stream.received(alive(7))
+    ready = stream.received(keep_alive_request(7))
     service.member.clock.advance(0)
     assert len(outlet.responses) == 1
-    assert not room.called
+    assert not ready.called
     outlet.blocked = False
     stream.resume()
-    assert room.called
+    assert ready.called
 
 
 # -- Remaining TTL and lease lists -----------------------------------------------------
@@ -374,10 +374,10 @@ def test_leases_are_listed_in_deadline_order(service):
         service.grant(ttl, lease_id)
     service.member.run(0.1)
     response = service.call("LeaseLeases", LeaseLeasesRequest())
-    assert [each.ID for each in response.leases] == [-2, 3, 1]
+    assert [item.ID for item in response.leases] == [-2, 3, 1]
     service.member.lead(is_leader=False)
     response = service.call("LeaseLeases", LeaseLeasesRequest())
-    assert sorted(each.ID for each in response.leases) == [-2, 1, 3]
+    assert sorted(item.ID for item in response.leases) == [-2, 1, 3]
 
 
 def test_listing_a_leases_keys_requires_read_permission(service):
@@ -404,7 +404,7 @@ def test_large_lease_list_is_chunked(service):
     for lease_id in ids:
         service.member.grant(lease_id, 60)
     response = service.call("LeaseLeases", LeaseLeasesRequest())
-    assert [each.ID for each in response.leases] == ids
+    assert [item.ID for item in response.leases] == ids
 
 
 # -- Batching --------------------------------------------------------------------------
@@ -413,12 +413,12 @@ def test_large_lease_list_is_chunked(service):
 def test_renewal_queue_rejects_requests_when_full(service, monkeypatch):
     monkeypatch.setattr("kvd.frontend.v3.lease_batcher.WAITING_MAX", 2)
     numbers = LeaseRequestBatcher(service.context, "lease-renew")
-    answers = [numbers.ask(7), numbers.ask(7)]
+    responses = [numbers.ask(7), numbers.ask(7)]
     errors = []
     numbers.ask(7).addErrback(lambda failure: errors.append(failure.value.reason))
     assert errors == [UnavailableReason.TOO_MANY_REQUESTS]
     service.member.clock.advance(0)
-    assert [answer.result for answer in answers] == [0, 0]
+    assert [answer.result for answer in responses] == [0, 0]
 
 
 def test_keep_alive_is_served_in_the_same_reactor_iteration(service):
@@ -431,23 +431,23 @@ def test_keep_alive_is_served_in_the_same_reactor_iteration(service):
 
 def test_renewal_queued_by_a_result_waits_for_the_next_iteration(service):
     numbers = LeaseRequestBatcher(service.context, "lease-renew")
-    answers = []
+    responses = []
 
     def ask_again(number):
-        answers.append(number)
-        numbers.ask(7).addCallback(answers.append)
+        responses.append(number)
+        numbers.ask(7).addCallback(responses.append)
 
     service.after_reading.read(lambda: numbers.ask(7).addCallback(ask_again))
-    assert answers == [0]
+    assert responses == [0]
     service.member.clock.advance(0)
-    assert answers == [0, 0]
+    assert responses == [0, 0]
 
 
 def test_busy_renewal_queue_limits_each_stream_to_one_keep_alive(service, monkeypatch):
     monkeypatch.setattr("kvd.frontend.v3.lease_batcher.BUSY_COUNT", 3)
     rpc = service.rpcs["/etcdserverpb.Lease/LeaseKeepAlive"]
     outlets = [Outlet(rpc), Outlet(rpc)]
-    greedy, other = [rpc.open(Caller(), each) for each in outlets]
+    greedy, other = [rpc.open(Caller(), item) for item in outlets]
     request = LeaseKeepAliveRequest(ID=7)
     assert [greedy.received(request) for _ in range(2)] == [None, None]
     assert greedy.received(request) is not None
@@ -455,7 +455,7 @@ def test_busy_renewal_queue_limits_each_stream_to_one_keep_alive(service, monkey
     assert next_ is not None
     service.member.clock.advance(0)
     assert next_.called
-    assert [each.ttls for each in outlets] == [[(7, 0)] * 3, [(7, 0)]]
+    assert [item.ttls for item in outlets] == [[(7, 0)] * 3, [(7, 0)]]
 
 
 @pytest.mark.parametrize("data", [b"1234567", bytes(8 * (IDS_MAX + 1))])

@@ -19,16 +19,16 @@ from kvd.store.mvcc.rpc_errors import (
     NO_LEADER,
     Status,
 )
-from tests.frontend.v3.small_store import SmallStore
+from tests.frontend.v3.small_store import FakeStore
 
 CALLER = Caller(metadata={"token": b"x"})
 
 
-class Calls:
+class LockHarness:
     """Makes lock and election calls, and records their outcomes."""
 
     def __init__(self):
-        self.store = SmallStore()
+        self.store = FakeStore()
         self.clock = Clock()
         client = ServiceClient(self.store.rpcs, self.clock)
         self.rpcs = {
@@ -94,7 +94,7 @@ class Observer:
 
 @pytest.fixture
 def calls():
-    return Calls()
+    return LockHarness()
 
 
 # -- locks --------------------------------------------------------------------------------
@@ -276,7 +276,7 @@ def test_observers_share_a_long_value(calls):
     value = b"x" * 300_000
     calls.campaign(7, value)
     calls.clock.advance(0)
-    first, second = [list(each.chunks) for each in sent]
+    first, second = [list(item.chunks) for item in sent]
     assert first[-1] is second[-1]
     assert pb.LeaderResponse.FromString(b"".join(first)).kv.value == value
 

@@ -19,7 +19,7 @@ from kvd.net.http.slices import SliceQueue
 LONG = SHORT_MAX + 1
 
 
-class World:
+class ResponseHarness:
     """
     Builds equal-sized responses. The limit allows four in total and two per client.
     """
@@ -51,46 +51,46 @@ class World:
 
 
 @pytest.fixture
-def world(monkeypatch):
+def harness(monkeypatch):
     monkeypatch.setattr(
         long_responses, "RETAINED_BYTES_MAX", 4 * long_responses.ITEM_BYTES * LONG
     )
     gc.disable()  # permits must not rely on the cycle collector
-    yield World()
+    yield ResponseHarness()
     gc.enable()
 
 
-def test_a_long_response_waits_until_others_are_sent(world):
+def test_a_long_response_waits_until_others_are_sent(harness):
     for name in ("a1", "a2", "a3", "b1"):
-        world.ask(name)
-    world.run()
-    assert world.begun == ["a1", "a2", "b1"]
+        harness.ask(name)
+    harness.run()
+    assert harness.begun == ["a1", "a2", "b1"]
     for name in ("a1", "b1"):
-        assert b"".join(world.made[name].chunks) == b"abc"
-    world.run()
-    assert world.begun == ["a1", "a2", "b1", "a3"]
+        assert b"".join(harness.made[name].chunks) == b"abc"
+    harness.run()
+    assert harness.begun == ["a1", "a2", "b1", "a3"]
 
 
 @pytest.mark.parametrize("when", ["waiting", "being made", "unsent"])
-def test_canceled_response_releases_its_memory_permit(world, when):
-    given_up = [world.ask(f"a{number}") for number in range(40)]
+def test_canceled_response_releases_its_memory_permit(harness, when):
+    given_up = [harness.ask(f"a{number}") for number in range(40)]
     if when != "waiting":
-        world.clock.advance(0)
+        harness.clock.advance(0)
     if when == "unsent":
-        world.run()
-        assert len(world.made) == 2
+        harness.run()
+        assert len(harness.made) == 2
     for answer in given_up:
         answer.addErrback(lambda failure: failure.trap(CancelledError))
         answer.cancel()
-    world.made.clear()
-    world.run()
-    world.begun.clear()
-    world.ask("a-last")
-    world.run()
-    assert "a-last" in world.made
+    harness.made.clear()
+    harness.run()
+    harness.begun.clear()
+    harness.ask("a-last")
+    harness.run()
+    assert "a-last" in harness.made
 
 
-def test_failed_response_releases_its_memory_permit(world):
+def test_failed_response_releases_its_memory_permit(harness):
     def fail_later():
         yield from [None] * 9
         raise ZeroDivisionError
@@ -100,16 +100,16 @@ def test_failed_response_releases_its_memory_permit(world):
 
     failures = []
     for begin in (fail, fail_later) * 9:
-        answer = world.responses.make(Caller(), LONG, begin)
+        answer = harness.responses.make(Caller(), LONG, begin)
         answer.addErrback(failures.append)
-        world.run()
+        harness.run()
     assert len(failures) == 18
 
 
-def test_small_response_needs_no_memory_permit(world):
-    world.ask("a1")
-    world.ask("a2")
-    short = world.responses.make(
+def test_small_response_needs_no_memory_permit(harness):
+    harness.ask("a1")
+    harness.ask("a2")
+    short = harness.responses.make(
         Caller(),
         SHORT_MAX,
         lambda: list_response(b"", b"\x12", [b"a"]),

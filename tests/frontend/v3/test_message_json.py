@@ -73,7 +73,7 @@ def test_chunked_rendering_matches_whole_rendering(sizes, cuts, count):
     records = [kv(b"%d" % at, b"x" * size) for at, size in enumerate(sizes)]
     fields = [
         pb.RangeResponse(header=HEADER),
-        *(pb.RangeResponse(kvs=[each]) for each in records),
+        *(pb.RangeResponse(kvs=[item]) for item in records),
         pb.RangeResponse(count=count),
     ]
     parts = [b""]

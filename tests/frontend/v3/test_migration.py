@@ -4,12 +4,12 @@ import pytest
 
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.importing import BAD_REVISIONS
-from tests.frontend.v3.test_audit import Audited, base64, put
+from tests.frontend.v3.test_audit import AuditedPort, base64, put
 
 
 @pytest.fixture
 def member(tmp_path):
-    return Audited(tmp_path)
+    return AuditedPort(tmp_path)
 
 
 def import_key(member, **fields):

@@ -17,7 +17,7 @@ from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import Status
-from tests.frontend.v3.asked import Asked
+from tests.frontend.v3.asked import ServiceHarness
 
 QUOTA_BYTES = 10 << 20
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0", serializable=True)
@@ -25,7 +25,7 @@ READ = pb.RequestOp(request_range=EVERYTHING)
 WRITE = pb.RequestOp(request_put=pb.PutRequest(key=b"written"))
 
 
-class Store(Asked):
+class Store(ServiceHarness):
     """
     A KV service in which every range over an interval needs the single memory permit.
     """
@@ -68,7 +68,7 @@ def store(monkeypatch):
 
 def test_a_waiting_transaction_is_aborted_before_the_quota_is_reached(store):
     _permit = store.take_permit()
-    outcome = store.begin("Txn", pb.TxnRequest(success=[READ]))
+    outcome = store.start("Txn", pb.TxnRequest(success=[READ]))
     store.overwrite_and_compact(5)
     assert store.history_bytes() > 4 << 20
     store.clock.advance(CHECK_SECONDS)
@@ -79,7 +79,7 @@ def test_a_waiting_transaction_is_aborted_before_the_quota_is_reached(store):
 
 def test_a_waiting_transaction_has_a_grace_period_while_there_is_space(store):
     _permit = store.take_permit()
-    outcome = store.begin("Txn", pb.TxnRequest(success=[READ]))
+    outcome = store.start("Txn", pb.TxnRequest(success=[READ]))
     store.clock.pump([GRACE_SECONDS] * 3)  # nothing is compacted yet
     store.overwrite_and_compact(1)
     store.clock.pump([CHECK_SECONDS, GRACE_SECONDS - 1])
@@ -91,7 +91,7 @@ def test_a_waiting_transaction_has_a_grace_period_while_there_is_space(store):
 
 def test_a_read_that_finishes_in_the_grace_period_sees_its_revision(store):
     permit = store.take_permit()
-    outcome = store.begin("Txn", pb.TxnRequest(success=[READ]))
+    outcome = store.start("Txn", pb.TxnRequest(success=[READ]))
     store.overwrite_and_compact(1)
     store.clock.advance(CHECK_SECONDS)
     store.history_bytes()
@@ -103,7 +103,7 @@ def test_a_read_that_finishes_in_the_grace_period_sees_its_revision(store):
 
 def test_an_aborted_transaction_that_wrote_says_that_it_was_applied(store):
     _permit = store.take_permit()
-    outcome = store.begin("Txn", pb.TxnRequest(success=[WRITE, READ]))
+    outcome = store.start("Txn", pb.TxnRequest(success=[WRITE, READ]))
     store.member.turn()
     store.overwrite_and_compact(5)
     store.clock.advance(CHECK_SECONDS)
@@ -131,7 +131,7 @@ def test_read_delayed_by_a_long_slice_queue_is_aborted(store, method):
         rpc.open(Caller(), Outlet(outcome)).received(request)
     else:
         txn = pb.TxnRequest(success=[READ])
-        outcome = store.begin(method, txn if method == "Txn" else request)
+        outcome = store.start(method, txn if method == "Txn" else request)
     store.overwrite_and_compact(5)
     assert store.history_bytes() > 4 << 20
     store.clock.advance(CHECK_SECONDS)
@@ -151,7 +151,7 @@ def test_a_range_that_waits_for_a_permit_pins_nothing_and_is_not_aborted(store, 
         outlet.blocked = True
         rpc.open(Caller(), outlet).received(EVERYTHING)
     else:
-        outcome = store.begin(method, EVERYTHING)
+        outcome = store.start(method, EVERYTHING)
     store.overwrite_and_compact(1)
     assert store.history_bytes() == 0
     store.clock.pump([CHECK_SECONDS, 2 * GRACE_SECONDS])

@@ -8,7 +8,7 @@ from kvd.frontend.v3.quota import Quota
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import RequestRejected
-from tests.frontend.v3.asked import Asked
+from tests.frontend.v3.asked import ServiceHarness
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
@@ -26,26 +26,26 @@ class Outlet:
 
 
 @pytest.fixture
-def asked():
-    asked = Asked(max_request_bytes=4000)
-    service = Keys(asked.context, Quota(asked.context), asked.authorization)
-    asked.rpcs = service_rpcs("etcdserverpb.KV", service)
+def harness():
+    harness = ServiceHarness(max_request_bytes=4000)
+    service = Keys(harness.context, Quota(harness.context), harness.authorization)
+    harness.rpcs = service_rpcs("etcdserverpb.KV", service)
     for number in range(100):
-        asked.ask("Put", pb.PutRequest(key=b"%03d" % number, value=b"v" * 100))
-    return asked
+        harness.call("Put", pb.PutRequest(key=b"%03d" % number, value=b"v" * 100))
+    return harness
 
 
-def stream(asked, outlet, **request):
-    call = asked.rpcs["/etcdserverpb.KV/RangeStream"].open(Caller(), outlet)
+def stream(harness, outlet, **request):
+    call = harness.rpcs["/etcdserverpb.KV/RangeStream"].open(Caller(), outlet)
     call.received(pb.RangeRequest(**EVERYTHING, **request))
     call.half_closed()
     return call
 
 
-def run(asked):
+def run(harness):
     for _ in range(50):
-        asked.member.turn()
-        asked.clock.advance(0)
+        harness.member.turn()
+        harness.clock.advance(0)
 
 
 def merged(chunks):
@@ -56,12 +56,12 @@ def merged(chunks):
 
 
 @pytest.mark.parametrize("request_", [{}, {"limit": 30}, {"keys_only": True}])
-def test_merged_chunks_equal_the_range_response(asked, request_):
+def test_merged_chunks_equal_the_range_response(harness, request_):
     outlet = Outlet()
-    stream(asked, outlet, **request_)
-    run(asked)
+    stream(harness, outlet, **request_)
+    run(harness)
     assert outlet.ends == [None]
-    assert merged(outlet.chunks) == asked.ask(
+    assert merged(outlet.chunks) == harness.call(
         "Range", pb.RangeRequest(**EVERYTHING, **request_)
     )
     assert len(outlet.chunks[0].kvs) == 10
@@ -70,31 +70,31 @@ def test_merged_chunks_equal_the_range_response(asked, request_):
     assert max(chunk.ByteSize() for chunk in outlet.chunks) < 2 * 4000
 
 
-def test_chunks_stay_bounded_when_large_values_follow_small_ones(asked):
+def test_chunks_stay_bounded_when_large_values_follow_small_ones(harness):
     for number in range(20):
-        asked.ask("Put", pb.PutRequest(key=b"z%02d" % number, value=b"v" * 3000))
+        harness.call("Put", pb.PutRequest(key=b"z%02d" % number, value=b"v" * 3000))
     outlet = Outlet()
-    stream(asked, outlet)
-    run(asked)
+    stream(harness, outlet)
+    run(harness)
     assert len(merged(outlet.chunks).kvs) == 120
     assert max(chunk.ByteSize() for chunk in outlet.chunks) < 2 * 4000
 
 
-def test_all_chunks_show_one_revision_despite_concurrent_writes(asked):
+def test_all_chunks_show_one_revision_despite_concurrent_writes(harness):
     outlet = Outlet()
-    call = stream(asked, outlet)
-    asked.member.turn()
-    asked.clock.advance(0)
+    call = stream(harness, outlet)
+    harness.member.turn()
+    harness.clock.advance(0)
     outlet.blocked = True
-    run(asked)
+    run(harness)
     sent = len(outlet.chunks)
-    asked.ask("DeleteRange", pb.DeleteRangeRequest(**EVERYTHING))
-    asked.ask("Compact", pb.CompactionRequest(revision=102, physical=True))
-    run(asked)
+    harness.call("DeleteRange", pb.DeleteRangeRequest(**EVERYTHING))
+    harness.call("Compact", pb.CompactionRequest(revision=102, physical=True))
+    run(harness)
     assert len(outlet.chunks) == sent, "the client takes nothing"
     outlet.blocked = False
     call.resume()
-    run(asked)
+    run(harness)
     assert len(merged(outlet.chunks).kvs) == merged(outlet.chunks).count == 100
 
 
@@ -106,21 +106,21 @@ def test_all_chunks_show_one_revision_despite_concurrent_writes(asked):
         ({"min_mod_revision": 5}, rpc_errors.STREAM_FILTER),
     ],
 )
-def test_sorted_or_filtered_range_stream_is_rejected(asked, request_, refusal):
+def test_sorted_or_filtered_range_stream_is_rejected(harness, request_, refusal):
     with pytest.raises(RequestRejected) as refused:
-        stream(asked, Outlet(), **request_)
+        stream(harness, Outlet(), **request_)
     assert refused.value.refusal == refusal
 
 
-def test_future_revision_fails_the_range_stream(asked):
+def test_future_revision_fails_the_range_stream(harness):
     outlet = Outlet()
-    stream(asked, outlet, revision=1000)
-    run(asked)
+    stream(harness, outlet, revision=1000)
+    run(harness)
     assert (outlet.chunks, outlet.ends) == ([], [rpc_errors.FUTURE_REV])
 
 
-def test_a_cancelled_call_sends_nothing_more(asked):
+def test_a_cancelled_call_sends_nothing_more(harness):
     outlet = Outlet()
-    stream(asked, outlet).stop()
-    run(asked)
+    stream(harness, outlet).stop()
+    run(harness)
     assert (outlet.chunks, outlet.ends) == ([], [])

@@ -15,7 +15,7 @@ from kvd.frontend.v3.calls import Caller
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.records import varint
 from tests.frontend.grpc.calls import OBSERVE, WATCH, GrpcClient, framed
-from tests.frontend.v3.test_audit import Audited
+from tests.frontend.v3.test_audit import AuditedPort
 
 PADDING_BYTES = 100_000
 LOCK = "/v3lockpb.Lock/Lock"
@@ -29,7 +29,7 @@ def field(number, content):
 
 @pytest.fixture
 def member(tmp_path):
-    return Audited(tmp_path)
+    return AuditedPort(tmp_path)
 
 
 def retained_bytes(action):

@@ -16,9 +16,9 @@ NOW = 1_700_000_000
 ANN = Principal("ann", 7)
 
 
-def write_keys(folder, key):
+def write_keys(directory, key):
     """Write a private key and its public key to PEM files, and return their paths."""
-    private, public = folder / "private.pem", folder / "public.pem"
+    private, public = directory / "private.pem", directory / "public.pem"
     private.write_bytes(
         key.private_bytes(
             serialization.Encoding.PEM,
@@ -37,7 +37,7 @@ def write_keys(folder, key):
 
 @pytest.fixture(scope="module")
 def keys(tmp_path_factory):
-    made = {
+    generated = {
         "RS": rsa.generate_private_key(65537, 2048),
         "ES256": ec.generate_private_key(ec.SECP256R1()),
         "ES384": ec.generate_private_key(ec.SECP384R1()),
@@ -46,7 +46,7 @@ def keys(tmp_path_factory):
     }
     files = {
         name: write_keys(tmp_path_factory.mktemp(name), key)
-        for name, key in made.items()
+        for name, key in generated.items()
     }
     secret = tmp_path_factory.mktemp("secret") / "secret"
     secret.write_bytes(b"a secret that is long enough for all of them" * 2)
@@ -63,7 +63,7 @@ class Clock:
         return self.seconds * 10**9
 
 
-def made(method, private="", public=""):
+def make_tokens(method, private="", public=""):
     clock = Clock()
     signing = TokenSigning(method, public, private, 300)
     return clock, SignedTokens(signing, wall_time_ns=clock.wall_time_ns)
@@ -83,9 +83,9 @@ METHODS = [
 @pytest.mark.parametrize("method", [*METHODS, "EdDSA"])
 def test_members_with_the_same_keys_verify_each_others_tokens(keys, method):
     private, public = keys[method]
-    clock, issuer = made(method, private)
+    clock, issuer = make_tokens(method, private)
     token = issue(issuer)
-    _, other = made(method, "" if public else private, public)
+    _, other = make_tokens(method, "" if public else private, public)
     assert issuer.find(token) == other.find(token) == ANN
     assert issuer.find(token[:-9] + "AAAAAAAAA") is None
     clock.seconds += 299
@@ -95,7 +95,7 @@ def test_members_with_the_same_keys_verify_each_others_tokens(keys, method):
 
 
 def test_member_with_only_a_public_key_cannot_issue_tokens(keys):
-    _, tokens = made("RS256", public=keys["RS"][1])
+    _, tokens = make_tokens("RS256", public=keys["RS"][1])
     outcome = []
     Deferred.fromCoroutine(tokens.issue(ANN)).addErrback(
         lambda failure: outcome.append(failure.check(RequestRejected))
@@ -119,7 +119,7 @@ def test_member_with_only_a_public_key_cannot_issue_tokens(keys):
 )
 def test_token_with_missing_or_invalid_claims_is_rejected(keys, claims):
     private = keys["RS"][0]
-    _, tokens = made("RS256", private)
+    _, tokens = make_tokens("RS256", private)
     with open(private) as file:
         key = file.read()
     complete = {
@@ -135,8 +135,8 @@ def test_token_with_missing_or_invalid_claims_is_rejected(keys, claims):
 
 def test_token_signed_with_another_algorithm_is_rejected(keys):
     private, _ = keys["RS"]
-    _, tokens = made("RS256", private)
-    _, other = made("RS512", private)
+    _, tokens = make_tokens("RS256", private)
+    _, other = make_tokens("RS512", private)
     assert tokens.find(issue(other)) is None
     assert tokens.find(jwt.encode({"username": "ann"}, None, "none")) is None
     assert tokens.find("") is None
@@ -144,13 +144,13 @@ def test_token_signed_with_another_algorithm_is_rejected(keys):
 
 def test_unreadable_key_file_is_named_in_the_config_error(tmp_path):
     with pytest.raises(ConfigError, match=r"auth-token: .*none: No such file"):
-        made("RS256", str(tmp_path / "none"))
+        make_tokens("RS256", str(tmp_path / "none"))
     other = tmp_path / "other"
     other.write_text("no key")
     with pytest.raises(
         ConfigError, match=r"auth-token: .*other contains no PEM key for RS256"
     ):
-        made("RS256", str(other))
+        make_tokens("RS256", str(other))
 
 
 def test_mismatched_keys_are_detected_at_startup(keys, tmp_path):
@@ -163,6 +163,6 @@ def test_mismatched_keys_are_detected_at_startup(keys, tmp_path):
         ("ES256", elliptic, foreign, "no PEM public key that matches"),
     ):
         with pytest.raises(ConfigError, match=problem):
-            made(method, signing, checking)
-    _, tokens = made("RS256", private, private)
+            make_tokens(method, signing, checking)
+    _, tokens = make_tokens("RS256", private, private)
     assert tokens.find(issue(tokens)) == ANN, "a private key has a public part"

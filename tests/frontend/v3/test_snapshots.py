@@ -19,14 +19,14 @@ from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import RequestRejected
-from tests.frontend.v3.asked import Asked
+from tests.frontend.v3.asked import ServiceHarness
 from tests.frontend.v3.bolt_reader import PAGE, BoltReader
 
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
 names = st.binary(min_size=1, max_size=9)
 
 
-def steps(items, size=7):
+def batched_items(items, size=7):
     """
     Return a function that yields the items sorted and in batches, as the writer
     expects.
@@ -37,8 +37,8 @@ def steps(items, size=7):
     )
 
 
-def written(buckets):
-    file = BoltFile({name: steps(items) for name, items in buckets.items()})
+def write_bolt_file(buckets):
+    file = BoltFile({name: batched_items(items) for name, items in buckets.items()})
     for _ in file.measure():
         pass
     data = b"".join(file.pages())
@@ -49,24 +49,24 @@ def written(buckets):
 @settings(max_examples=50)
 @given(st.dictionaries(names, st.dictionaries(names, st.binary(max_size=3000))))
 def test_bolt_file_round_trips_its_buckets(buckets):
-    assert BoltReader(written(buckets)).buckets == buckets
+    assert BoltReader(write_bolt_file(buckets)).buckets == buckets
 
 
 @pytest.mark.parametrize("count", [0, 1, 300, 40_000])
 def test_bolt_file_holds_any_number_of_items(count):
     bucket = {b"%017d" % number: b"v" for number in range(count)}
-    assert BoltReader(written({b"key": bucket})).buckets == {b"key": bucket}
+    assert BoltReader(write_bolt_file({b"key": bucket})).buckets == {b"key": bucket}
 
 
 @pytest.mark.parametrize("size", [PAGE - 36, PAGE - 35, PAGE - 34, 3 * PAGE, 1 << 20])
 def test_a_long_value_takes_several_pages(size):
     bucket = {b"a": b"1", b"b": b"x" * size, b"c": b"3"}
-    assert BoltReader(written({b"key": bucket})).buckets == {b"key": bucket}
+    assert BoltReader(write_bolt_file({b"key": bucket})).buckets == {b"key": bucket}
 
 
 def test_bolt_file_holds_long_keys():
     bucket = {b"%d" % number * 3000: b"" for number in range(1, 9)}
-    assert BoltReader(written({b"key": bucket})).buckets == {b"key": bucket}
+    assert BoltReader(write_bolt_file({b"key": bucket})).buckets == {b"key": bucket}
 
 
 # -- The Snapshot RPC ------------------------------------------------------------------
@@ -91,70 +91,73 @@ class Outlet:
 
 
 @pytest.fixture
-def asked():
-    asked = Asked()
+def harness():
+    harness = ServiceHarness()
     cluster = ClusterMachine()
-    founder = encode_record(MemberRecord(0xA1, "a", ("http://a:1",), ("http://c:1",)))
-    cluster.change(ConfigChange(ChangeKind.ADD_VOTER, 0xA1, founder))
-    asked.rpcs = coroutine_rpcs(
+    initial_member = encode_record(
+        MemberRecord(0xA1, "a", ("http://a:1",), ("http://c:1",))
+    )
+    cluster.change(ConfigChange(ChangeKind.ADD_VOTER, 0xA1, initial_member))
+    harness.rpcs = coroutine_rpcs(
         "etcdserverpb.Maintenance",
         Maintenance(
-            asked.context, lambda: export_database(asked.v3, cluster, index=7, term=2)
+            harness.context,
+            lambda: export_database(harness.v3, cluster, index=7, term=2),
         ),
     )
-    return asked
+    return harness
 
 
-def apply(asked, **request):
+def apply(harness, **request):
     body = pb.Request(**request).SerializeToString()
-    value = asked.v3.apply(index=1, time_ns=0, body=body)
+    value = harness.v3.apply(index=1, time_ns=0, body=body)
     assert not isinstance(value, rpc_errors.Rejection)
 
 
-def put(asked, key, value=b"", lease=0):
-    apply(asked, put=pb.PutRequest(key=key, value=value, lease=lease))
+def put(harness, key, value=b"", lease=0):
+    apply(harness, put=pb.PutRequest(key=key, value=value, lease=lease))
 
 
-def begin(asked, outlet=None):
+def start_snapshot(harness, outlet=None):
     outlet = outlet or Outlet()
-    call = asked.rpcs[SNAPSHOT].open(Caller(), outlet)
+    call = harness.rpcs[SNAPSHOT].open(Caller(), outlet)
     call.received(pb.SnapshotRequest())
     call.half_closed()
     return outlet, call
 
 
-def finish(asked, outlet):
+def finish_snapshot(harness, outlet):
     for _ in range(10_000):
         if outlet.ended:
             break
-        asked.clock.advance(0)
+        harness.clock.advance(0)
     *blobs, last = outlet.responses
     assert outlet.ended == [None]
-    data = b"".join(each.blob for each in blobs)
+    data = b"".join(item.blob for item in blobs)
     left = len(data)
-    for each in blobs:
-        left -= len(each.blob)
-        assert each.remaining_bytes == left
+    for item in blobs:
+        left -= len(item.blob)
+        assert item.remaining_bytes == left
     assert (last.remaining_bytes, last.blob) == (0, hashlib.sha256(data).digest())
     return BoltReader(data).buckets
 
 
-def test_snapshot_contains_all_of_etcds_buckets(asked):
-    apply(asked, lease_grant=pb.LeaseGrantRequest(ID=-7, TTL=60))
-    apply(asked, lease_grant=pb.LeaseGrantRequest(ID=7, TTL=60))
-    put(asked, b"a", b"1", lease=7)
-    put(asked, b"b", b"1")
-    apply(asked, user_add=pb.AuthUserAddRequest(name="nop"))
-    apply(asked, role_add=pb.AuthRoleAddRequest(name="web"))
+def test_snapshot_contains_all_of_etcds_buckets(harness):
+    apply(harness, lease_grant=pb.LeaseGrantRequest(ID=-7, TTL=60))
+    apply(harness, lease_grant=pb.LeaseGrantRequest(ID=7, TTL=60))
+    put(harness, b"a", b"1", lease=7)
+    put(harness, b"b", b"1")
+    apply(harness, user_add=pb.AuthUserAddRequest(name="nop"))
+    apply(harness, role_add=pb.AuthRoleAddRequest(name="web"))
     permission = pb.Permission(key=b"a", permType=2)
     grant = pb.AuthRoleGrantPermissionRequest(name="web", perm=permission)
-    apply(asked, role_grant_permission=grant)
+    apply(harness, role_grant_permission=grant)
     alarm = pb.AlarmRequest(action="ACTIVATE", memberID=5, alarm="NOSPACE")
-    apply(asked, alarm=alarm)
-    outlet, _ = begin(asked)
-    apply(asked, delete_range=pb.DeleteRangeRequest(key=b"b"))  # after the snapshot
-    found = finish(asked, outlet)
-    records = [pb.KeyValue.FromString(each) for each in found[b"key"].values()]
+    apply(harness, alarm=alarm)
+    outlet, _ = start_snapshot(harness)
+    apply(harness, delete_range=pb.DeleteRangeRequest(key=b"b"))  # after the snapshot
+    found = finish_snapshot(harness, outlet)
+    records = [pb.KeyValue.FromString(item) for item in found[b"key"].values()]
     assert [(kv.key, kv.mod_revision, kv.lease) for kv in records] == [
         (b"a", 2, 7),
         (b"b", 3, 0),
@@ -177,83 +180,83 @@ def test_snapshot_contains_all_of_etcds_buckets(asked):
     assert found[b"meta"][b"consistent_index"] == (7).to_bytes(8, "big")
 
 
-def test_snapshot_omits_compacted_revisions(asked):
+def test_snapshot_omits_compacted_revisions(harness):
     for value in (b"1", b"2", b"3"):
-        put(asked, b"a", value)
-        put(asked, b"b", value)
-    apply(asked, delete_range=pb.DeleteRangeRequest(key=b"b"))
-    put(asked, b"c")
-    apply(asked, compaction=pb.CompactionRequest(revision=5))
+        put(harness, b"a", value)
+        put(harness, b"b", value)
+    apply(harness, delete_range=pb.DeleteRangeRequest(key=b"b"))
+    put(harness, b"c")
+    apply(harness, compaction=pb.CompactionRequest(revision=5))
     for forgotten in (0, 3, 100):
-        asked.v3.collect_garbage(forgotten)
-        found = finish(asked, begin(asked)[0])
+        harness.v3.collect_garbage(forgotten)
+        found = finish_snapshot(harness, start_snapshot(harness)[0])
         assert [int(name[:8].hex(), 16) for name in found[b"key"]] == [4, 5, 6, 7, 8, 9]
         assert [name for name in found[b"key"] if name.endswith(b"t")] == [
             (8).to_bytes(8, "big") + b"_" + bytes(8) + b"t"
         ]
 
 
-def test_snapshot_is_sent_with_backpressure(asked):
+def test_snapshot_is_sent_with_backpressure(harness):
     for number in range(100):
-        put(asked, b"%d" % number, b"x" * 10_000)
-    outlet, call = begin(asked, Outlet(room=3))
-    asked.clock.pump([0] * 1000)
+        put(harness, b"%d" % number, b"x" * 10_000)
+    outlet, call = start_snapshot(harness, Outlet(room=3))
+    harness.clock.pump([0] * 1000)
     assert 3 <= len(outlet.responses) < 40, "no more than one step makes"
     outlet.room = 1 << 30
     call.resume()
-    assert len(finish(asked, outlet)[b"key"]) == 100
+    assert len(finish_snapshot(harness, outlet)[b"key"]) == 100
 
 
-def test_concurrent_snapshots_are_limited(asked):
+def test_concurrent_snapshots_are_limited(harness):
     for _ in range(9):  # a call without a request does not count
-        asked.rpcs[SNAPSHOT].open(Caller(), Outlet())
-    calls = [begin(asked)[1] for _ in range(maintenance.SNAPSHOTS_MAX)]
+        harness.rpcs[SNAPSHOT].open(Caller(), Outlet())
+    calls = [start_snapshot(harness)[1] for _ in range(maintenance.SNAPSHOTS_MAX)]
     with pytest.raises(RequestRejected) as refused:
-        begin(asked)
+        start_snapshot(harness)
     assert refused.value.refusal == rpc_errors.TOO_MANY_REQUESTS
     calls[0].stop()
     calls[0].stop()
-    finish(asked, begin(asked)[0])
+    finish_snapshot(harness, start_snapshot(harness)[0])
 
 
-def test_slow_snapshot_times_out(asked):
+def test_slow_snapshot_times_out(harness):
     """Otherwise a client that does not read would pin compacted history forever."""
-    put(asked, b"a", b"x" * 100_000)
-    slow, _ = begin(asked, Outlet(room=1))
-    quick, _ = begin(asked)
-    finish(asked, quick)
-    asked.clock.advance(snapshot_stream.SECONDS_MAX)
+    put(harness, b"a", b"x" * 100_000)
+    slow, _ = start_snapshot(harness, Outlet(room=1))
+    quick, _ = start_snapshot(harness)
+    finish_snapshot(harness, quick)
+    harness.clock.advance(snapshot_stream.SECONDS_MAX)
     (refusal,) = slow.ended
     assert refusal.text.endswith("took more than an hour")
     assert quick.ended == [None]
-    apply(asked, compaction=pb.CompactionRequest(revision=2))
-    put(asked, b"a")
-    apply(asked, compaction=pb.CompactionRequest(revision=3))
-    asked.v3.collect_garbage(100)
-    assert asked.v3.first_watched_revision == 3
+    apply(harness, compaction=pb.CompactionRequest(revision=2))
+    put(harness, b"a")
+    apply(harness, compaction=pb.CompactionRequest(revision=3))
+    harness.v3.collect_garbage(100)
+    assert harness.v3.first_watched_revision == 3
 
 
 @pytest.mark.parametrize("responses", [0, 1, 5])
-def test_canceled_snapshot_sends_nothing_more(asked, responses):
+def test_canceled_snapshot_sends_nothing_more(harness, responses):
     for number in range(50):
-        put(asked, b"%d" % number, b"x" * 100_000)
-    outlet, call = begin(asked, Outlet(room=responses))
-    asked.clock.pump([0] * 100)
+        put(harness, b"%d" % number, b"x" * 100_000)
+    outlet, call = start_snapshot(harness, Outlet(room=responses))
+    harness.clock.pump([0] * 100)
     outlet.room = 1 << 30
     call.stop()
     sent = len(outlet.responses)
     assert sent >= responses
-    asked.clock.pump([0] * 100)
+    harness.clock.pump([0] * 100)
     assert (len(outlet.responses), outlet.ended) == (sent, [])
 
 
-def test_internal_error_ends_the_snapshot_call(asked, monkeypatch, logged_failures):
-    put(asked, b"a")
+def test_internal_error_ends_the_snapshot_call(harness, monkeypatch, logged_failures):
+    put(harness, b"a")
     for method in ("measure", "pages"):
         with monkeypatch.context() as patch:
             patch.setattr(BoltFile, method, lambda _self: (1 / 0 for _ in "a"))
-            outlet, _ = begin(asked)
-            asked.clock.pump([0] * 100)
+            outlet, _ = start_snapshot(harness)
+            harness.clock.pump([0] * 100)
             assert outlet.ended == [rpc_errors.INTERNAL_ERROR]
     assert len(logged_failures) == 2
     logged_failures.clear()

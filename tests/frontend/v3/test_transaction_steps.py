@@ -10,7 +10,7 @@ from kvd.frontend.v3.quota import Quota
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
 from kvd.store.state_machine import IncrementalApply, run_to_completion
-from tests.frontend.v3.asked import Asked
+from tests.frontend.v3.asked import ServiceHarness
 from tests.reactor_timing import lines_of
 
 STEP_LINES_MAX = 100_000
@@ -18,24 +18,24 @@ OLD_REVISION = 2
 PREFIX = {"key": b"a", "range_end": b"b"}
 
 
-def apply(asked, **request):
+def apply(harness, **request):
     body = pb.Request(**request).SerializeToString()
-    value = asked.v3.apply(index=1, time_ns=0, body=body)
+    value = harness.v3.apply(index=1, time_ns=0, body=body)
     return (
         run_to_completion(value.steps) if isinstance(value, IncrementalApply) else value
     )
 
 
 @pytest.fixture
-def asked():
+def harness():
     """A store with 200 keys under the prefix, and 200 other keys that came later."""
-    asked = Asked()
-    service = Keys(asked.context, Quota(asked.context), asked.authorization)
-    asked.rpcs = service_rpcs("etcdserverpb.KV", service)
+    harness = ServiceHarness()
+    service = Keys(harness.context, Quota(harness.context), harness.authorization)
+    harness.rpcs = service_rpcs("etcdserverpb.KV", service)
     for prefix in (b"a", b"x"):
         puts = [pb.PutRequest(key=b"%b%d" % (prefix, number)) for number in range(200)]
-        apply(asked, txn=txn_of([pb.RequestOp(request_put=put) for put in puts]))
-    return asked
+        apply(harness, txn=txn_of([pb.RequestOp(request_put=put) for put in puts]))
+    return harness
 
 
 def txn_of(operations):
@@ -50,11 +50,11 @@ def read(**fields):
     return pb.RequestOp(request_range=pb.RangeRequest(revision=OLD_REVISION, **fields))
 
 
-def longest_step_lines(asked):
+def longest_step_lines(harness):
     """
     Run the queued time slices, and return the most lines that one of them executed.
     """
-    queue, longest = asked.slices._slices, 0
+    queue, longest = harness.slices._slices, 0
     while queue:
         longest = max(longest, lines_of(queue.popleft()))
     return longest
@@ -72,29 +72,29 @@ def longest_step_lines(asked):
     ],
     ids=["limit", "count", "empty", "missing key", "nested", "nested keys"],
 )
-def test_the_ranges_of_a_transaction_are_evaluated_in_steps(asked, txn):
-    outcome = asked.begin("Txn", txn)
-    if asked.member.proposals:
-        ((waiting, _, _),) = asked.member.proposals
-        applied = AppliedResult(1, 1, apply(asked, txn=txn))
+def test_the_ranges_of_a_transaction_are_evaluated_in_steps(harness, txn):
+    outcome = harness.start("Txn", txn)
+    if harness.member.proposals:
+        ((waiting, _, _),) = harness.member.proposals
+        applied = AppliedResult(1, 1, apply(harness, txn=txn))
         assert lines_of(lambda: waiting.callback(applied)) < STEP_LINES_MAX
     else:
-        assert lines_of(asked.member.turn) < STEP_LINES_MAX
-    assert longest_step_lines(asked) < STEP_LINES_MAX
+        assert lines_of(harness.member.turn) < STEP_LINES_MAX
+    assert longest_step_lines(harness) < STEP_LINES_MAX
     assert len(outcome[0].responses) == len(txn.success)
 
 
-def test_concurrent_responses_share_one_iterations_budget(asked):
+def test_concurrent_responses_share_one_iterations_budget(harness):
     request = pb.RangeRequest(**PREFIX, revision=OLD_REVISION, serializable=True)
     responses = [
-        asked.rpcs["/etcdserverpb.KV/Range"].unary(Caller(), request)
+        harness.rpcs["/etcdserverpb.KV/Range"].unary(Caller(), request)
         for _ in range(100)
     ]
     assert isinstance(responses[0], bytes)
     assert sum(isinstance(response, bytes) for response in responses) <= 32
 
 
-def test_a_transaction_that_reads_a_few_keys_never_waits_for_a_slice(asked):
+def test_a_transaction_that_reads_a_few_keys_never_waits_for_a_slice(harness):
     txn = txn_of([read(key=b"a1", serializable=True)] * 8)
     for _ in range(100):
-        assert len(asked.begin("Txn", txn)[0].responses) == 8
+        assert len(harness.start("Txn", txn)[0].responses) == 8

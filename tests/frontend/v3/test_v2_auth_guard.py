@@ -21,7 +21,7 @@ PUT = "/etcdserverpb.KV/Put"
 AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
 
 
-class Guarded:
+class GuardedMethods:
     """All v3 methods behind the guard. Each handler returns its method's path."""
 
     def __init__(self, *, v2=True, v3=False, prove=None):
@@ -42,22 +42,24 @@ class Guarded:
     def ask(self, path, request=None, **metadata):
         """Call a method, and return its response or its error."""
         outcome = []
-        answer = self.rpcs[path].unary(Caller(metadata=metadata), request)
-        if isinstance(answer, bytes):
-            return answer
-        answer.addCallbacks(outcome.append, lambda why: outcome.append(why.value))
+        response = self.rpcs[path].unary(Caller(metadata=metadata), request)
+        if isinstance(response, bytes):
+            return response
+        response.addCallbacks(outcome.append, lambda why: outcome.append(why.value))
         return outcome[0]
 
 
-def refused(answer):
-    return isinstance(answer, RequestRejected) and answer.refusal == V2_ROOT_REQUIRED
+def is_denied(response):
+    return (
+        isinstance(response, RequestRejected) and response.refusal == V2_ROOT_REQUIRED
+    )
 
 
 def test_only_v2_root_may_write_while_only_v2_auth_is_enabled():
-    guarded = Guarded()
+    guarded = GuardedMethods()
     for path in METHODS.keys() - {AUTHENTICATE}:
         changes = not METHODS[path].traits & READ_ONLY_TRAITS
-        assert refused(guarded.ask(path)) == changes
+        assert is_denied(guarded.ask(path)) == changes
         assert guarded.ask(path, authorization=ROOT) == path.encode()
         assert guarded.ask(path, token=ROOT) == path.encode()
     assert V2_ROOT_REQUIRED.status == Status.PERMISSION_DENIED
@@ -65,20 +67,20 @@ def test_only_v2_root_may_write_while_only_v2_auth_is_enabled():
 
 def test_any_client_may_list_alarms():
     alarm = "/etcdserverpb.Maintenance/Alarm"
-    assert Guarded().ask(alarm, pb.AlarmRequest()) == alarm.encode()
-    assert refused(Guarded().ask(alarm, pb.AlarmRequest(action="ACTIVATE")))
+    assert GuardedMethods().ask(alarm, pb.AlarmRequest()) == alarm.encode()
+    assert is_denied(GuardedMethods().ask(alarm, pb.AlarmRequest(action="ACTIVATE")))
 
 
 def test_membership_changes_need_v2_root_even_with_v3_auth():
-    guarded = Guarded(v3=True)
+    guarded = GuardedMethods(v3=True)
     for path, method in METHODS.items():
         is_shared = "members" in method.traits
-        assert refused(guarded.ask(path, token=b"abc.7")) == is_shared
+        assert is_denied(guarded.ask(path, token=b"abc.7")) == is_shared
 
 
 @pytest.mark.parametrize("v3", [False, True])
 def test_guard_allows_everything_while_v2_auth_is_disabled(v3):
-    guarded = Guarded(v2=False, v3=v3)
+    guarded = GuardedMethods(v2=False, v3=v3)
     for path in METHODS:
         assert guarded.ask(path) == path.encode()
 
@@ -95,21 +97,21 @@ def test_streaming_methods_are_exempt_from_the_guard():
 
 def test_v2_root_can_authenticate_and_use_the_token():
     """This lets ``etcdctl --user`` create the v3 users."""
-    guarded = Guarded()
+    guarded = GuardedMethods()
     request = pb.AuthenticateRequest(name="root", password="pw")
-    answer = guarded.ask(AUTHENTICATE, request)
-    token = pb.AuthenticateResponse.FromString(join_chunks(answer)).token
+    response = guarded.ask(AUTHENTICATE, request)
+    token = pb.AuthenticateResponse.FromString(join_chunks(response)).token
     assert guarded.ask(PUT, token=token.encode()) == PUT.encode()
 
 
 def test_authenticate_by_other_users_falls_through_to_v3_auth():
     request = pb.AuthenticateRequest(name="ann", password="pw")
-    assert Guarded().ask(AUTHENTICATE, request) == AUTHENTICATE.encode()
+    assert GuardedMethods().ask(AUTHENTICATE, request) == AUTHENTICATE.encode()
 
 
 def test_asynchronous_password_check_can_succeed_deny_or_fail():
-    assert Guarded(prove=lambda *_: succeed("root")).ask(PUT) == PUT.encode()
-    assert refused(Guarded(prove=lambda *_: succeed(None)).ask(PUT))
+    assert GuardedMethods(prove=lambda *_: succeed("root")).ask(PUT) == PUT.encode()
+    assert is_denied(GuardedMethods(prove=lambda *_: succeed(None)).ask(PUT))
     busy = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)
-    answer = Guarded(prove=lambda *_: fail(busy)).ask(PUT)
-    assert answer.refusal == translate_error(busy)
+    response = GuardedMethods(prove=lambda *_: fail(busy)).ask(PUT)
+    assert response.refusal == translate_error(busy)

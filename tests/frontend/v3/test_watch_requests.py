@@ -5,7 +5,7 @@ import pytest
 from kvd.frontend.v3.calls import Caller
 from kvd.frontend.v3.watches import Watches
 from kvd.store.mvcc import messages as pb
-from tests.frontend.v3.asked import Asked
+from tests.frontend.v3.asked import ServiceHarness
 
 
 class Outlet:
@@ -19,15 +19,15 @@ class Outlet:
 
 
 @pytest.fixture
-def asked():
-    asked = Asked(watchers_max=10)
-    asked.watches = Watches(asked.context, asked.authorization)
-    return asked
+def harness():
+    harness = ServiceHarness(watchers_max=10)
+    harness.watches = Watches(harness.context, harness.authorization)
+    return harness
 
 
-def test_watchers_without_an_id_are_assigned_consecutive_ids(asked):
+def test_watchers_without_an_id_are_assigned_consecutive_ids(harness):
     outlet = Outlet()
-    call = asked.watches.watch(Caller(), outlet)
+    call = harness.watches.watch(Caller(), outlet)
     for _ in range(3):
         create = pb.WatchCreateRequest(key=b"a")
         call.received(pb.WatchRequest(create_request=create))
@@ -35,17 +35,17 @@ def test_watchers_without_an_id_are_assigned_consecutive_ids(asked):
     assert not any(told.canceled for told in outlet.told)
 
 
-def test_a_new_store_can_be_watched_from_its_first_revision(asked):
+def test_a_new_store_can_be_watched_from_its_first_revision(harness):
     """Patroni does this, using the revision of its first range response."""
     outlet = Outlet()
-    call = asked.watches.watch(Caller(), outlet)
+    call = harness.watches.watch(Caller(), outlet)
     create = pb.WatchCreateRequest(key=b"a", start_revision=1)
     call.received(pb.WatchRequest(create_request=create))
     put = pb.Request(put=pb.PutRequest(key=b"a")).SerializeToString()
     for _ in range(3):
-        asked.clock.advance(0)
-    asked.v3.apply(index=1, time_ns=0, body=put)
-    while asked.v3.publish():
+        harness.clock.advance(0)
+    harness.v3.apply(index=1, time_ns=0, body=put)
+    while harness.v3.publish():
         pass
     created, event = outlet.told
     assert created.created

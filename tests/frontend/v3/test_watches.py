@@ -18,7 +18,7 @@ from kvd.store.mvcc.records import is_deletion
 from kvd.store.mvcc.snapshot import encode_history
 from kvd.store.mvcc.watchers import WatcherGroup
 from kvd.store.state_machine import IncrementalApply, run_to_completion
-from tests.frontend.v3.asked import Asked
+from tests.frontend.v3.asked import ServiceHarness
 
 
 class Outlet:
@@ -40,11 +40,11 @@ class Outlet:
         self.ended.append(refusal)
 
 
-class Watching:
+class WatchHarness:
     """A store and a watch call, with shorthand methods for writing and watching."""
 
     def __init__(self):
-        self.asked = Asked(watchers_max=600)
+        self.asked = ServiceHarness(watchers_max=600)
         self.v3 = self.asked.v3
         self.clock = self.asked.clock
         self.service = Watches(self.asked.context, self.asked.authorization)
@@ -87,7 +87,7 @@ class Watching:
     def compact(self, revision):
         self.apply(compaction=pb.CompactionRequest(revision=revision))
 
-    def let_time_pass(self):
+    def expire_stalled_watchers(self):
         """Exceed the time for which a compaction waits for stalled watchers."""
         for _ in range(2):
             self.v3.release_undelivered()
@@ -99,15 +99,15 @@ class Watching:
         for _ in range(100):
             self.clock.advance(0)
 
-    def heard(self, outlet=None):
+    def take_responses(self, outlet=None):
         """Return ``(watch ID, summary)`` for each response since the last call."""
         self.turn()
         outlet = outlet or self.outlet
         told, outlet.told = outlet.told, []
-        return [(each.watch_id, in_short(each)) for each in told]
+        return [(item.watch_id, summarize(item)) for item in told]
 
 
-def in_short(response):
+def summarize(response):
     """Summarize a response as ``created``, ``canceled``, ``progress`` or its events."""
     if response.created and not response.canceled:
         return "created"
@@ -123,8 +123,8 @@ def in_short(response):
 
 
 @pytest.fixture
-def watching():
-    return Watching()
+def harness():
+    return WatchHarness()
 
 
 @pytest.fixture
@@ -136,174 +136,176 @@ def _long_revisions(monkeypatch):
     monkeypatch.setattr(watch_responses, "_STEP_EVENTS", 1)
 
 
-def test_created_response_precedes_all_events(watching):
-    watching.put(b"a")
-    watching.watch(start_revision=2)
-    assert watching.heard() == [(0, "created"), (0, "+a2")]
+def test_created_response_precedes_all_events(harness):
+    harness.put(b"a")
+    harness.watch(start_revision=2)
+    assert harness.take_responses() == [(0, "created"), (0, "+a2")]
 
 
-def test_changes_of_one_revision_arrive_in_one_response(watching):
-    watching.watch(b"a", b"\0")
-    watching.put(b"b", b"a", b"c")
-    watching.delete(b"a", b"c")
-    assert watching.heard() == [(0, "created"), (0, "+b2 +a2 +c2 -a3 -b3")]
+def test_changes_of_one_revision_arrive_in_one_response(harness):
+    harness.watch(b"a", b"\0")
+    harness.put(b"b", b"a", b"c")
+    harness.delete(b"a", b"c")
+    assert harness.take_responses() == [(0, "created"), (0, "+b2 +a2 +c2 -a3 -b3")]
 
 
-def test_consecutive_transactions_are_delivered_exactly_once(watching):
-    watching.watch(b"a", b"\0")
-    watching.watch(b"b")
-    watching.heard()
+def test_consecutive_transactions_are_delivered_exactly_once(harness):
+    harness.watch(b"a", b"\0")
+    harness.watch(b"b")
+    harness.take_responses()
     heard = []
     for _ in range(3):
-        watching.put(b"a", b"b")
-        heard += watching.heard()
+        harness.put(b"a", b"b")
+        heard += harness.take_responses()
     events = {
         watcher: " ".join(e for w, e in heard if w == watcher) for watcher in (0, 1)
     }
     assert events == {0: "+a2 +b2 +a3 +b3 +a4 +b4", 1: "+b2 +b3 +b4"}
 
 
-def test_watcher_of_a_future_revision_gets_no_earlier_events(watching):
-    watching.watch(start_revision=5, progress_notify=True)
-    watching.put(b"a")
-    watching.put(b"a")
-    watching.queue_progress_request()
-    watching.clock.advance(700)
-    assert watching.heard() == [(0, "created")]
-    watching.put(b"a")
-    watching.turn()
-    watching.clock.advance(1)
+def test_watcher_of_a_future_revision_gets_no_earlier_events(harness):
+    harness.watch(start_revision=5, progress_notify=True)
+    harness.put(b"a")
+    harness.put(b"a")
+    harness.queue_progress_request()
+    harness.clock.advance(700)
+    assert harness.take_responses() == [(0, "created")]
+    harness.put(b"a")
+    harness.turn()
+    harness.clock.advance(1)
     # Revision 4 counts as delivered, so a client that resumes after it misses nothing.
-    assert watching.heard()[:1] == [(-1, "progress 4")]
-    watching.put(b"a")
-    assert watching.heard() == [(0, "+a5")]
+    assert harness.take_responses()[:1] == [(-1, "progress 4")]
+    harness.put(b"a")
+    assert harness.take_responses() == [(0, "+a5")]
 
 
-def test_rejected_watcher_has_no_id_to_cancel(watching):
-    watching.watch()
-    watching.watch(b"b", b"a")
-    watching.cancel(-1)
-    watching.put(b"a")
+def test_rejected_watcher_has_no_id_to_cancel(harness):
+    harness.watch()
+    harness.watch(b"b", b"a")
+    harness.cancel(-1)
+    harness.put(b"a")
     reason = f"canceled {rpc_errors.WATCH_EMPTY_RANGE}"
-    assert watching.heard() == [(0, "created"), (-1, reason), (0, "+a2")]
+    assert harness.take_responses() == [(0, "created"), (-1, reason), (0, "+a2")]
 
 
-def test_progress_response_follows_the_events_of_all_watchers(watching):
-    watching.watch(b"a")
-    watching.watch(b"b", start_revision=2)
-    watching.heard()
-    watching.put(b"a")
-    watching.put(b"b")
-    watching.queue_progress_request()
-    watching.clock.advance(PROGRESS_SECONDS)
-    assert watching.outlet.told == []
-    watching.heard()
-    watching.clock.advance(PROGRESS_SECONDS)
-    assert watching.heard() == [(-1, "progress 3")]
+def test_progress_response_follows_the_events_of_all_watchers(harness):
+    harness.watch(b"a")
+    harness.watch(b"b", start_revision=2)
+    harness.take_responses()
+    harness.put(b"a")
+    harness.put(b"b")
+    harness.queue_progress_request()
+    harness.clock.advance(PROGRESS_SECONDS)
+    assert harness.outlet.told == []
+    harness.take_responses()
+    harness.clock.advance(PROGRESS_SECONDS)
+    assert harness.take_responses() == [(-1, "progress 3")]
 
 
-def test_progress_response_waits_for_a_blocked_client(watching):
-    watching.watch(b"a")
-    watching.heard()
-    watching.outlet.blocked = True
-    watching.put(b"a")
-    assert watching.heard() == []
-    watching.queue_progress_request()
-    watching.clock.advance(1)
-    assert watching.heard() == []
-    watching.outlet.blocked = False
-    watching.call.resume()
-    heard = watching.heard()
-    watching.clock.advance(1)
-    assert heard + watching.heard() == [(0, "+a2"), (-1, "progress 2")]
+def test_progress_response_waits_for_a_blocked_client(harness):
+    harness.watch(b"a")
+    harness.take_responses()
+    harness.outlet.blocked = True
+    harness.put(b"a")
+    assert harness.take_responses() == []
+    harness.queue_progress_request()
+    harness.clock.advance(1)
+    assert harness.take_responses() == []
+    harness.outlet.blocked = False
+    harness.call.resume()
+    heard = harness.take_responses()
+    harness.clock.advance(1)
+    assert heard + harness.take_responses() == [(0, "+a2"), (-1, "progress 2")]
 
 
-def test_idle_watcher_gets_progress_notifications(watching):
-    watching.watch(progress_notify=True)
-    watching.watch()
-    watching.heard()
-    watching.put(b"b")
-    watching.heard()
+def test_idle_watcher_gets_progress_notifications(harness):
+    harness.watch(progress_notify=True)
+    harness.watch()
+    harness.take_responses()
+    harness.put(b"b")
+    harness.take_responses()
     for _ in range(11):
-        watching.clock.advance(60)
-    assert watching.heard() == [(0, "progress 2")]
+        harness.clock.advance(60)
+    assert harness.take_responses() == [(0, "progress 2")]
 
 
-def test_event_postpones_the_next_progress_notification(watching):
-    watching.watch(progress_notify=True)
+def test_event_postpones_the_next_progress_notification(harness):
+    harness.watch(progress_notify=True)
     for minutes in range(1, 21):
-        watching.clock.advance(60)
+        harness.clock.advance(60)
         if minutes == 9:
-            watching.put(b"a")
-            assert watching.heard() == [(0, "created"), (0, "+a2")]
-    assert watching.heard() == [(0, "progress 2")]
+            harness.put(b"a")
+            assert harness.take_responses() == [(0, "created"), (0, "+a2")]
+    assert harness.take_responses() == [(0, "progress 2")]
 
 
-def test_watcher_too_slow_for_a_compaction_is_canceled(watching):
-    watching.watch()
-    watching.heard()
-    watching.outlet.blocked = True
+def test_watcher_too_slow_for_a_compaction_is_canceled(harness):
+    harness.watch()
+    harness.take_responses()
+    harness.outlet.blocked = True
     for _ in range(5):
-        watching.put(b"a")
-        watching.turn()
-    watching.compact(5)
-    watching.let_time_pass()
-    watching.turn()
-    watching.outlet.blocked = False
-    watching.call.resume()
-    assert watching.heard() == [(0, "canceled 5")]
-    watching.put(b"a")
-    assert watching.heard() == []
+        harness.put(b"a")
+        harness.turn()
+    harness.compact(5)
+    harness.expire_stalled_watchers()
+    harness.turn()
+    harness.outlet.blocked = False
+    harness.call.resume()
+    assert harness.take_responses() == [(0, "canceled 5")]
+    harness.put(b"a")
+    assert harness.take_responses() == []
 
 
-def test_each_compacted_watcher_is_canceled_exactly_once(watching):
+def test_each_compacted_watcher_is_canceled_exactly_once(harness):
     for _ in range(600):
-        watching.watch()
-    watching.heard()
-    watching.outlet.blocked = True
-    watching.put(b"a")
-    watching.put(b"a")
-    watching.turn()
-    watching.compact(3)
-    watching.let_time_pass()
-    watching.turn()
-    watching.outlet.blocked = False
-    watching.call.resume()
-    assert sorted(watching.heard()) == [(number, "canceled 3") for number in range(600)]
-    assert watching.service.watcher_count == 0
+        harness.watch()
+    harness.take_responses()
+    harness.outlet.blocked = True
+    harness.put(b"a")
+    harness.put(b"a")
+    harness.turn()
+    harness.compact(3)
+    harness.expire_stalled_watchers()
+    harness.turn()
+    harness.outlet.blocked = False
+    harness.call.resume()
+    assert sorted(harness.take_responses()) == [
+        (number, "canceled 3") for number in range(600)
+    ]
+    assert harness.service.watcher_count == 0
 
 
-def test_deletion_at_the_compacted_revision_is_delivered(watching):
-    watching.put(b"a")
-    watching.delete(b"a")
-    watching.put(b"b")
-    watching.compact(3)
-    watching.turn()
-    assert not watching.v3.has_garbage
-    watching.watch(start_revision=3)
-    assert watching.heard() == [(0, "created"), (0, "-a3")]
+def test_deletion_at_the_compacted_revision_is_delivered(harness):
+    harness.put(b"a")
+    harness.delete(b"a")
+    harness.put(b"b")
+    harness.compact(3)
+    harness.turn()
+    assert not harness.v3.has_garbage
+    harness.watch(start_revision=3)
+    assert harness.take_responses() == [(0, "created"), (0, "-a3")]
 
 
 @pytest.mark.parametrize("told", [0, 2, 5])
-def test_snapshot_restore_neither_repeats_nor_skips_events(watching, told):
+def test_snapshot_restore_neither_repeats_nor_skips_events(harness, told):
     """This member has delivered some changes, and receives the rest in a snapshot."""
-    other = Watching()
-    watching.watch(b"a", b"\0")
-    watching.watch(b"a", start_revision=6)
-    watching.heard()
+    other = WatchHarness()
+    harness.watch(b"a", b"\0")
+    harness.watch(b"a", start_revision=6)
+    harness.take_responses()
     events = []
     for number in range(5):
         other.put(b"a", b"b")
         if number < told:
-            watching.put(b"a", b"b")
-            events += watching.heard()
+            harness.put(b"a", b"b")
+            events += harness.take_responses()
     section = other.v3.snapshot()
     run_to_completion(
-        watching.v3.prepare_restore(version=section.version, chunks=section.chunks)
+        harness.v3.prepare_restore(version=section.version, chunks=section.chunks)
     )()
-    events += watching.heard()
-    watching.put(b"a")
-    events += watching.heard()
+    events += harness.take_responses()
+    harness.put(b"a")
+    events += harness.take_responses()
     heard = {
         watcher: " ".join(e for w, e in events if w == watcher) for watcher in (0, 1)
     }
@@ -312,41 +314,41 @@ def test_snapshot_restore_neither_repeats_nor_skips_events(watching, told):
 
 
 def test_compacted_snapshot_cancels_watchers_that_missed_events(
-    watching,
+    harness,
 ):
-    other = Watching()
-    watching.watch()
-    watching.watch(start_revision=9)
-    watching.heard()
+    other = WatchHarness()
+    harness.watch()
+    harness.watch(start_revision=9)
+    harness.take_responses()
     for _ in range(7):
         other.put(b"a")
     other.compact(6)
     other.turn()
     section = other.v3.snapshot()
     run_to_completion(
-        watching.v3.prepare_restore(version=section.version, chunks=section.chunks)
+        harness.v3.prepare_restore(version=section.version, chunks=section.chunks)
     )()
-    watching.put(b"a")
-    assert watching.heard() == [(0, "canceled 6"), (1, "+a9")]
+    harness.put(b"a")
+    assert harness.take_responses() == [(0, "canceled 6"), (1, "+a9")]
 
 
-def test_watch_from_revision_1_survives_compaction_at_revision_1(watching):
-    watching.compact(1)
-    watching.watch(start_revision=1)
-    watching.put(b"a")
-    assert watching.heard() == [(0, "created"), (0, "+a2")]
+def test_watch_from_revision_1_survives_compaction_at_revision_1(harness):
+    harness.compact(1)
+    harness.watch(start_revision=1)
+    harness.put(b"a")
+    assert harness.take_responses() == [(0, "created"), (0, "+a2")]
 
 
-def test_compact_revision_of_a_restored_store_can_be_watched(watching):
+def test_compact_revision_of_a_restored_store_can_be_watched(harness):
     """The ``compact_revision`` in the cancellation must be a valid start revision."""
     history = encode_history(
         revision=9, compacted=9, records=[], changes=[], leases={}, accounts=Accounts()
     )
-    run_to_completion(watching.v3.prepare_restore(version=1, chunks=history))()
-    watching.watch(start_revision=9)
-    watching.watch(start_revision=10)
-    watching.put(b"a")
-    assert watching.heard() == [
+    run_to_completion(harness.v3.prepare_restore(version=1, chunks=history))()
+    harness.watch(start_revision=9)
+    harness.watch(start_revision=10)
+    harness.put(b"a")
+    assert harness.take_responses() == [
         (0, "created"),
         (0, "canceled 10"),
         (1, "created"),
@@ -354,16 +356,16 @@ def test_compact_revision_of_a_restored_store_can_be_watched(watching):
     ]
 
 
-def test_events_include_prev_kv_only_if_requested(watching):
-    watching.put(b"a", value=b"1")
-    watching.watch(prev_kv=True)
-    watching.watch()
-    watching.put(b"a", value=b"2")
-    watching.delete(b"a")
-    watching.put(b"a", value=b"3")
-    watching.turn()
+def test_events_include_prev_kv_only_if_requested(harness):
+    harness.put(b"a", value=b"1")
+    harness.watch(prev_kv=True)
+    harness.watch()
+    harness.put(b"a", value=b"2")
+    harness.delete(b"a")
+    harness.put(b"a", value=b"3")
+    harness.turn()
     events = {0: [], 1: []}
-    for response in watching.outlet.told:
+    for response in harness.outlet.told:
         events[response.watch_id] += response.events
     assert [event.prev_kv.value for event in events[0]] == [b"1", b"2", b""]
     assert not events[0][2].HasField("prev_kv")
@@ -371,36 +373,36 @@ def test_events_include_prev_kv_only_if_requested(watching):
 
 
 def test_prev_kv_is_delivered_even_if_a_compaction_follows(
-    watching,
+    harness,
 ):
     """
     The events are encoded in later iterations, after the compaction could have run.
     """
-    keys = [b"a%d" % each for each in range(SHORT_PREVIOUS + 1)]
-    watching.put(*keys, value=b"1")
-    watching.watch(b"a", b"b", prev_kv=True)
-    watching.turn()
-    del watching.outlet.told[:]
+    keys = [b"a%d" % item for item in range(SHORT_PREVIOUS + 1)]
+    harness.put(*keys, value=b"1")
+    harness.watch(b"a", b"b", prev_kv=True)
+    harness.turn()
+    del harness.outlet.told[:]
     for key in keys:
-        watching.put(key, value=b"2")
-    watching.delete(b"a", b"b")
-    watching.compact(watching.v3.revision)
-    watching.turn()
-    events = [event for each in watching.outlet.told for event in each.events]
+        harness.put(key, value=b"2")
+    harness.delete(b"a", b"b")
+    harness.compact(harness.v3.revision)
+    harness.turn()
+    events = [event for item in harness.outlet.told for event in item.events]
     before = [event.prev_kv.value for event in events]
     assert before == [b"1"] * len(keys) + [b"2"] * len(keys)
-    watching.turn()
-    assert watching.v3.size == watching.v3.live_size
+    harness.turn()
+    assert harness.v3.size == harness.v3.live_size
 
 
-def test_noput_and_nodelete_filters_omit_events(watching):
-    watching.watch(filters=["NOPUT"])
-    watching.watch(filters=["NODELETE"])
-    watching.heard()
-    watching.put(b"a")
-    assert watching.heard() == [(1, "+a2")]
-    watching.delete(b"a")
-    assert watching.heard() == [(0, "-a3")]
+def test_noput_and_nodelete_filters_omit_events(harness):
+    harness.watch(filters=["NOPUT"])
+    harness.watch(filters=["NODELETE"])
+    harness.take_responses()
+    harness.put(b"a")
+    assert harness.take_responses() == [(1, "+a2")]
+    harness.delete(b"a")
+    assert harness.take_responses() == [(0, "-a3")]
 
 
 @pytest.fixture
@@ -411,27 +413,27 @@ def _short_responses(monkeypatch):
 
 
 @pytest.mark.usefixtures("_short_responses")
-def test_large_response_is_fragmented_if_the_client_requests_it(watching):
-    watching.watch(b"a", b"\0", fragment=True)
-    watching.heard()
-    watching.put(b"a", b"b", b"c", b"d", value=b"x" * 30)
-    assert watching.heard() == [(0, "+a2 +b2 ..."), (0, "+c2 +d2")]
-    watching.put(b"a", value=b"x" * 200)
-    assert watching.heard() == [(0, "+a3")]
+def test_large_response_is_fragmented_if_the_client_requests_it(harness):
+    harness.watch(b"a", b"\0", fragment=True)
+    harness.take_responses()
+    harness.put(b"a", b"b", b"c", b"d", value=b"x" * 30)
+    assert harness.take_responses() == [(0, "+a2 +b2 ..."), (0, "+c2 +d2")]
+    harness.put(b"a", value=b"x" * 200)
+    assert harness.take_responses() == [(0, "+a3")]
 
 
 @pytest.mark.usefixtures("_short_responses")
-def test_long_history_is_split_at_revision_boundaries(watching):
+def test_long_history_is_split_at_revision_boundaries(harness):
     """Each header shows the watcher's position, and a large revision stays whole."""
     for keys in (b"ab", b"cd", b"efghijkl", b"m", b"n"):
-        watching.put(*[bytes((key,)) for key in keys], value=b"x" * 15)
-    watching.put(b"0")
-    watching.turn()
-    watching.watch(b"a", b"z", start_revision=2)
-    watching.turn()
-    revisions = [each.header.revision for each in watching.outlet.told]
+        harness.put(*[bytes((key,)) for key in keys], value=b"x" * 15)
+    harness.put(b"0")
+    harness.turn()
+    harness.watch(b"a", b"z", start_revision=2)
+    harness.turn()
+    revisions = [item.header.revision for item in harness.outlet.told]
     assert revisions == [7, 2, 3, 4, 7]
-    assert [events for _, events in watching.heard()] == [
+    assert [events for _, events in harness.take_responses()] == [
         "created",
         "+a2 +b2",
         "+c3 +d3",
@@ -441,11 +443,11 @@ def test_long_history_is_split_at_revision_boundaries(watching):
 
 
 @pytest.mark.usefixtures("_short_responses")
-def test_only_an_oversized_revision_is_fragmented(watching):
+def test_only_an_oversized_revision_is_fragmented(harness):
     for keys in (b"ab", b"cdefg", b"h"):
-        watching.put(*[bytes((key,)) for key in keys], value=b"x" * 15)
-    watching.watch(b"a", b"z", start_revision=2, fragment=True)
-    assert [events for _, events in watching.heard()] == [
+        harness.put(*[bytes((key,)) for key in keys], value=b"x" * 15)
+    harness.watch(b"a", b"z", start_revision=2, fragment=True)
+    assert [events for _, events in harness.take_responses()] == [
         "created",
         "+a2 +b2",
         "+c3 +d3 +e3 ...",
@@ -453,31 +455,31 @@ def test_only_an_oversized_revision_is_fragmented(watching):
     ]
 
 
-def test_catch_up_responses_stay_below_4_mib(watching):
+def test_catch_up_responses_stay_below_4_mib(harness):
     """The limit must hold even with ``prev_kv``."""
     for _ in range(8):
-        watching.put(b"a", value=b"x" * 700_000)
+        harness.put(b"a", value=b"x" * 700_000)
     sizes = []
-    watching.outlet.send = lambda response: sizes.append(encoded_size(response))
-    watching.watch(start_revision=2, prev_kv=True)
-    watching.turn()
+    harness.outlet.send = lambda response: sizes.append(encoded_size(response))
+    harness.watch(start_revision=2, prev_kv=True)
+    harness.turn()
     assert sum(sizes) > 15 * 700_000
     assert max(sizes) < 4 << 20
 
 
-def test_large_prev_kv_values_are_sent_in_valid_chunks(watching):
+def test_large_prev_kv_values_are_sent_in_valid_chunks(harness):
     """Deleting large values must not copy them for each watcher."""
     value = b"x" * 300_000
-    watching.put(b"a", value=value)
-    watching.put(b"b", value=value)
+    harness.put(b"a", value=value)
+    harness.put(b"b", value=value)
     messages = []
-    watching.outlet.send = messages.append
+    harness.outlet.send = messages.append
     for _ in range(2):
-        watching.watch(b"a", b"\0", prev_kv=True)
-    watching.delete(b"a", b"\0")
-    watching.turn()
+        harness.watch(b"a", b"\0", prev_kv=True)
+    harness.delete(b"a", b"\0")
+    harness.turn()
     responses = messages[-2:]
-    assert all(isinstance(each, ChunkedMessage) for each in responses)
+    assert all(isinstance(item, ChunkedMessage) for item in responses)
     for response in responses:
         pieces = list(response.chunks)
         assert sum(map(len, pieces)) == response.size
@@ -488,21 +490,21 @@ def test_large_prev_kv_values_are_sent_in_valid_chunks(watching):
             pb.WatchResponse.FromString(piece)
 
 
-def test_large_records_are_shared_between_watchers(watching):
+def test_large_records_are_shared_between_watchers(harness):
     """Each of 20 watchers receives eight deletions with ``prev_kv``."""
     keys = [b"a%d" % number for number in range(SHORT_PREVIOUS)]
     for key in keys:
-        watching.put(key, value=b"x" * 300_000)
+        harness.put(key, value=b"x" * 300_000)
     for _ in range(20):
-        watching.watch(b"a", b"b", prev_kv=True)
+        harness.watch(b"a", b"b", prev_kv=True)
     sent = []
-    watching.outlet.send = sent.append
-    watching.delete(b"a", b"b")
+    harness.outlet.send = sent.append
+    harness.delete(b"a", b"b")
     tracemalloc.start()
     try:
-        watching.turn()
+        harness.turn()
         waiting, _ = tracemalloc.get_traced_memory()
-        being_sent = [[next(each.chunks), next(each.chunks)] for each in sent]
+        being_sent = [[next(item.chunks), next(item.chunks)] for item in sent]
         begun, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -511,27 +513,27 @@ def test_large_records_are_shared_between_watchers(watching):
     assert begun < 2 * 300_000
 
 
-def test_single_large_event_is_never_fragmented(watching):
-    watching.watch(fragment=True)
-    watching.put(b"a", value=b"x" * 10_000)
-    assert watching.heard() == [(0, "created"), (0, "+a2")]
+def test_single_large_event_is_never_fragmented(harness):
+    harness.watch(fragment=True)
+    harness.put(b"a", value=b"x" * 10_000)
+    assert harness.take_responses() == [(0, "created"), (0, "+a2")]
 
 
 @pytest.mark.usefixtures("_long_revisions")
-def test_later_responses_wait_for_a_large_revision_to_be_encoded(watching):
-    watching.watch(b"a", b"\0")
-    watching.heard()
-    watching.put(b"a", b"b", b"c")
-    while watching.v3.publish():
+def test_later_responses_wait_for_a_large_revision_to_be_encoded(harness):
+    harness.watch(b"a", b"\0")
+    harness.take_responses()
+    harness.put(b"a", b"b", b"c")
+    while harness.v3.publish():
         pass
-    watching.put(b"a")
-    while watching.v3.publish():
+    harness.put(b"a")
+    while harness.v3.publish():
         pass
-    watching.queue_progress_request()
-    assert watching.outlet.told == []
-    heard = watching.heard()
-    watching.clock.advance(PROGRESS_SECONDS)
-    assert heard + watching.heard() == [
+    harness.queue_progress_request()
+    assert harness.outlet.told == []
+    heard = harness.take_responses()
+    harness.clock.advance(PROGRESS_SECONDS)
+    assert heard + harness.take_responses() == [
         (0, "+a2 +b2 +c2"),
         (0, "+a3"),
         (-1, "progress 3"),
@@ -539,179 +541,179 @@ def test_later_responses_wait_for_a_large_revision_to_be_encoded(watching):
 
 
 @pytest.mark.usefixtures("_long_revisions")
-def test_large_revision_is_filtered_incrementally(watching, monkeypatch):
-    looks = []
+def test_large_revision_is_filtered_incrementally(harness, monkeypatch):
+    checks = []
     monkeypatch.setattr(
-        watches, "is_deletion", lambda each: looks.append(each) or is_deletion(each)
+        watches, "is_deletion", lambda item: checks.append(item) or is_deletion(item)
     )
-    watching.watch(b"a", b"\0", filters=["NOPUT"])
-    watching.watch(b"a", b"\0", filters=["NODELETE"])
-    watching.heard()
-    watching.put(b"a", b"b", b"c")
-    while watching.v3.publish():
+    harness.watch(b"a", b"\0", filters=["NOPUT"])
+    harness.watch(b"a", b"\0", filters=["NODELETE"])
+    harness.take_responses()
+    harness.put(b"a", b"b", b"c")
+    while harness.v3.publish():
         pass
-    assert not looks
-    assert watching.heard() == [(1, "+a2 +b2 +c2")]
-    assert len(looks) == 6
+    assert not checks
+    assert harness.take_responses() == [(1, "+a2 +b2 +c2")]
+    assert len(checks) == 6
 
 
 @pytest.mark.usefixtures("_long_revisions")
-def test_watcher_canceled_during_encoding_gets_no_events(watching):
-    watching.watch(b"a", b"\0")
-    watching.heard()
-    watching.put(b"a", b"b", b"c")
-    while watching.v3.publish():
+def test_watcher_canceled_during_encoding_gets_no_events(harness):
+    harness.watch(b"a", b"\0")
+    harness.take_responses()
+    harness.put(b"a", b"b", b"c")
+    while harness.v3.publish():
         pass
-    watching.cancel(0)
-    assert watching.heard() == [(0, "canceled ")]
+    harness.cancel(0)
+    assert harness.take_responses() == [(0, "canceled ")]
 
 
 @pytest.mark.usefixtures("_long_revisions")
-def test_client_blocked_during_encoding_still_gets_all_events(watching):
-    watching.watch(b"a", b"\0")
-    watching.heard()
-    watching.put(b"a", b"b", b"c")
-    while watching.v3.publish():
+def test_client_blocked_during_encoding_still_gets_all_events(harness):
+    harness.watch(b"a", b"\0")
+    harness.take_responses()
+    harness.put(b"a", b"b", b"c")
+    while harness.v3.publish():
         pass
-    watching.put(b"a")
-    while watching.v3.publish():
+    harness.put(b"a")
+    while harness.v3.publish():
         pass
-    watching.call.resume()  # during the encoding
-    watching.outlet.blocked = True
-    assert watching.heard() == [(0, "+a2 +b2 +c2")]
-    watching.outlet.blocked = False
-    watching.call.resume()
-    assert watching.heard() == [(0, "+a3")]
+    harness.call.resume()  # during the encoding
+    harness.outlet.blocked = True
+    assert harness.take_responses() == [(0, "+a2 +b2 +c2")]
+    harness.outlet.blocked = False
+    harness.call.resume()
+    assert harness.take_responses() == [(0, "+a3")]
 
 
-def test_blocked_client_cannot_send_further_watch_requests(watching):
+def test_blocked_client_cannot_send_further_watch_requests(harness):
     """Otherwise every response would be buffered without limit."""
-    watching.outlet.blocked = True
-    next_ = watching.queue_progress_request()
+    harness.outlet.blocked = True
+    next_ = harness.queue_progress_request()
     assert not next_.called
-    watching.outlet.blocked = False
-    watching.call.resume()
+    harness.outlet.blocked = False
+    harness.call.resume()
     assert next_.called
-    assert watching.queue_progress_request() is None
+    assert harness.queue_progress_request() is None
 
 
 def test_watcher_count_and_total_key_size_are_limited(monkeypatch):
     monkeypatch.setattr(watches, "INTERVAL_BYTES_MAX", 6_000)
-    watching = Watching()
+    harness = WatchHarness()
     for _ in range(600):
-        watching.watch()
-    watching.watch()
+        harness.watch()
+    harness.watch()
     too_many = (-1, "canceled etcdserver: too many watchers")
-    assert watching.heard()[-2:] == [(599, "created"), too_many]
-    watching.cancel(5)
-    watching.watch(b"x" * 5_000)
-    watching.watch()
-    assert watching.heard() == [(5, "canceled "), too_many, (600, "created")]
+    assert harness.take_responses()[-2:] == [(599, "created"), too_many]
+    harness.cancel(5)
+    harness.watch(b"x" * 5_000)
+    harness.watch()
+    assert harness.take_responses() == [(5, "canceled "), too_many, (600, "created")]
 
 
-def test_one_address_can_take_only_half_of_the_free_watcher_slots(watching):
+def test_one_address_can_take_only_half_of_the_free_watcher_slots(harness):
     for address, count in (("a", 300), ("b", 150), ("a", 0)):
         outlet = Outlet()
-        call = watching.service.watch(Caller(Client(address)), outlet)
+        call = harness.service.watch(Caller(Client(address)), outlet)
         create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))
         for _ in range(400):
             call.received(create)
-        created = sum(not each.canceled for each in outlet.told)
+        created = sum(not item.canceled for item in outlet.told)
         assert created == count
         if not count:
             break
-    watching.watch()  # from another address
-    assert watching.heard() == [(0, "created")]
+    harness.watch()  # from another address
+    assert harness.take_responses() == [(0, "created")]
 
 
-def test_the_end_of_a_call_frees_its_watchers(watching):
-    watching.watch(progress_notify=True)
-    watching.watch()
-    watching.put(b"b")
-    watching.queue_progress_request()
-    watching.call.stop()
-    assert watching.service.watcher_count == 0
-    watching.put(b"a")
-    watching.clock.advance(1000)
-    assert watching.heard() == [(0, "created"), (1, "created")]
-    assert not watching.clock.getDelayedCalls()
+def test_the_end_of_a_call_frees_its_watchers(harness):
+    harness.watch(progress_notify=True)
+    harness.watch()
+    harness.put(b"b")
+    harness.queue_progress_request()
+    harness.call.stop()
+    assert harness.service.watcher_count == 0
+    harness.put(b"a")
+    harness.clock.advance(1000)
+    assert harness.take_responses() == [(0, "created"), (1, "created")]
+    assert not harness.clock.getDelayedCalls()
 
 
-def test_internal_error_ends_only_the_affected_watch_call(watching, logged_failures):
-    other, call = watching.open()
-    watching.watch()
+def test_internal_error_ends_only_the_affected_watch_call(harness, logged_failures):
+    other, call = harness.open()
+    harness.watch()
     call.received(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
-    watching.heard()
-    watching.heard(other)
-    watching.outlet.told = None
-    watching.put(b"a")
-    assert watching.heard(other) == [(0, "+a2")]
-    assert watching.outlet.ended[0].status == rpc_errors.Status.INTERNAL
-    assert watching.service.watcher_count == 1
+    harness.take_responses()
+    harness.take_responses(other)
+    harness.outlet.told = None
+    harness.put(b"a")
+    assert harness.take_responses(other) == [(0, "+a2")]
+    assert harness.outlet.ended[0].status == rpc_errors.Status.INTERNAL
+    assert harness.service.watcher_count == 1
     logged_failures.clear()
 
 
-def test_repeated_internal_error_does_not_crash_the_member(watching, logged_failures):
-    watching.watch()
-    watching.heard()
-    watching.outlet.told = watching.outlet.ended = None
-    watching.put(b"a")
-    watching.turn()
-    assert watching.service.watcher_count == 0
+def test_repeated_internal_error_does_not_crash_the_member(harness, logged_failures):
+    harness.watch()
+    harness.take_responses()
+    harness.outlet.told = harness.outlet.ended = None
+    harness.put(b"a")
+    harness.turn()
+    assert harness.service.watcher_count == 0
     assert len(logged_failures) == 2
     logged_failures.clear()
 
 
 def test_internal_error_during_catch_up_ends_the_affected_calls(
-    watching, logged_failures, monkeypatch
+    harness, logged_failures, monkeypatch
 ):
     """
     Their clients can resume from their last revision, so no event is silently lost.
     """
-    other, call = watching.open()
-    watching.put(b"a")
-    watching.turn()
-    watching.watch()
+    other, call = harness.open()
+    harness.put(b"a")
+    harness.turn()
+    harness.watch()
     with monkeypatch.context() as broken:
         broken.setattr(WatcherGroup, "_collect_changes", lambda *_: 1 // 0)
-        watching.watch(start_revision=2)
-        watching.watch(start_revision=2)
-        watching.turn()
-    assert [each.status for each in watching.outlet.ended] == [
+        harness.watch(start_revision=2)
+        harness.watch(start_revision=2)
+        harness.turn()
+    assert [item.status for item in harness.outlet.ended] == [
         rpc_errors.Status.INTERNAL
     ]
-    assert watching.service.watcher_count == 0
+    assert harness.service.watcher_count == 0
     (failure,) = logged_failures
     assert failure.check(WatchersFailed)
     logged_failures.clear()
     create = pb.WatchCreateRequest(key=b"a", start_revision=2)
     call.received(pb.WatchRequest(create_request=create))
-    assert watching.heard(other) == [(0, "created"), (0, "+a2")]
+    assert harness.take_responses(other) == [(0, "created"), (0, "+a2")]
 
 
-def test_stopping_the_watch_service_cancels_its_timers(watching):
-    watching.watch(progress_notify=True, start_revision=9)
-    watching.heard()
-    watching.queue_progress_request()
-    watching.service.stop()
-    watching.service.stop()
-    assert not watching.clock.getDelayedCalls()
+def test_stopping_the_watch_service_cancels_its_timers(harness):
+    harness.watch(progress_notify=True, start_revision=9)
+    harness.take_responses()
+    harness.queue_progress_request()
+    harness.service.stop()
+    harness.service.stop()
+    assert not harness.clock.getDelayedCalls()
 
 
-def test_a_long_revision_is_not_copied_for_each_watcher(watching):
+def test_a_long_revision_is_not_copied_for_each_watcher(harness):
     """Each of 20 slow watchers receives 3,000 deletions."""
     for number in range(3000):
-        watching.put(b"%0100d" % number)
-    watching.turn()
-    outlet = watching.outlet
+        harness.put(b"%0100d" % number)
+    harness.turn()
+    outlet = harness.outlet
     for _ in range(20):
-        watching.watch(b"0", b"1", prev_kv=True)
+        harness.watch(b"0", b"1", prev_kv=True)
     sent = []
     outlet.send = sent.append
-    watching.delete(b"0", b"1")
+    harness.delete(b"0", b"1")
     tracemalloc.start()
     try:
-        watching.turn()
+        harness.turn()
         kept, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -724,7 +726,7 @@ def test_a_long_revision_is_not_copied_for_each_watcher(watching):
 
 
 @pytest.fixture
-def looks(monkeypatch):
+def checks(monkeypatch):
     """Lower the batch size to two watchers, and record each check of a watcher."""
     monkeypatch.setattr(watches, "WATCHER_BATCH_MAX", 2)
     monkeypatch.setattr(watches, "FEW_WATCHERS", 2)
@@ -739,74 +741,74 @@ def looks(monkeypatch):
     return counted
 
 
-def test_progress_requests_for_many_watchers_share_one_response(watching, looks):
+def test_progress_requests_for_many_watchers_share_one_response(harness, checks):
     for _ in range(10):
-        watching.watch()
-    watching.clock.advance(PROGRESS_SECONDS)
-    watching.heard()
+        harness.watch()
+    harness.clock.advance(PROGRESS_SECONDS)
+    harness.take_responses()
     for _ in range(100):
-        watching.queue_progress_request()
-    assert not looks
+        harness.queue_progress_request()
+    assert not checks
     for _ in range(5):
-        watching.clock.advance(PROGRESS_SECONDS)
-    assert watching.heard() == [(-1, "progress 1")]
-    assert len(looks) == 11
+        harness.clock.advance(PROGRESS_SECONDS)
+    assert harness.take_responses() == [(-1, "progress 1")]
+    assert len(checks) == 11
 
 
-def test_progress_waits_for_a_confirmed_watcher_that_falls_behind(watching, looks):
+def test_progress_waits_for_a_confirmed_watcher_that_falls_behind(harness, checks):
     for _ in range(6):
-        watching.watch()
-    watching.clock.advance(PROGRESS_SECONDS)
-    watching.heard()
-    watching.queue_progress_request()
-    watching.clock.advance(PROGRESS_SECONDS)
-    assert looks == [5, 4]
-    watching.outlet.blocked = True
-    watching.put(b"a")
-    watching.turn()
-    watching.outlet.blocked = False
+        harness.watch()
+    harness.clock.advance(PROGRESS_SECONDS)
+    harness.take_responses()
+    harness.queue_progress_request()
+    harness.clock.advance(PROGRESS_SECONDS)
+    assert checks == [5, 4]
+    harness.outlet.blocked = True
+    harness.put(b"a")
+    harness.turn()
+    harness.outlet.blocked = False
     for _ in range(9):
-        watching.clock.advance(PROGRESS_SECONDS)
-    assert watching.heard() == []
-    watching.call.resume()
+        harness.clock.advance(PROGRESS_SECONDS)
+    assert harness.take_responses() == []
+    harness.call.resume()
     for _ in range(9):
-        watching.clock.advance(PROGRESS_SECONDS)
-    *events, progress = watching.heard()
-    assert sorted(events) == [(each, "+a2") for each in range(6)]
+        harness.clock.advance(PROGRESS_SECONDS)
+    *events, progress = harness.take_responses()
+    assert sorted(events) == [(item, "+a2") for item in range(6)]
     assert progress == (-1, "progress 2")
 
 
-def test_progress_check_polls_only_the_future_revision_watcher(watching, looks):
+def test_progress_check_polls_only_the_future_revision_watcher(harness, checks):
     for revision in (0, 0, 0, 0, 9):
-        watching.watch(start_revision=revision)
-    watching.clock.advance(PROGRESS_SECONDS)
-    watching.queue_progress_request()
+        harness.watch(start_revision=revision)
+    harness.clock.advance(PROGRESS_SECONDS)
+    harness.queue_progress_request()
     for _ in range(10):
-        watching.clock.advance(PROGRESS_SECONDS)
-    assert looks == [4] * 10
+        harness.clock.advance(PROGRESS_SECONDS)
+    assert checks == [4] * 10
 
 
-def test_many_watchers_are_canceled_in_batches(watching, looks):
+def test_many_watchers_are_canceled_in_batches(harness, checks):
     for _ in range(5):
-        watching.watch()
-    watching.call.stop()
-    assert watching.service.watcher_count == 3
-    watching.turn()
-    assert watching.service.watcher_count == 0
+        harness.watch()
+    harness.call.stop()
+    assert harness.service.watcher_count == 3
+    harness.turn()
+    assert harness.service.watcher_count == 0
 
 
-def test_progress_notifications_are_sent_in_batches(watching, looks, monkeypatch):
+def test_progress_notifications_are_sent_in_batches(harness, checks, monkeypatch):
     for _ in range(5):
-        watching.watch(progress_notify=True)
-    watching.heard()
-    watching.clock.advance(590)
+        harness.watch(progress_notify=True)
+    harness.take_responses()
+    harness.clock.advance(590)
     told = []
-    call_later = watching.clock.callLater
+    call_later = harness.clock.callLater
 
     def count(*call):
-        told.append(len(watching.outlet.told))
+        told.append(len(harness.outlet.told))
         return call_later(*call)
 
-    monkeypatch.setattr(watching.clock, "callLater", count)
-    watching.clock.advance(60)
+    monkeypatch.setattr(harness.clock, "callLater", count)
+    harness.clock.advance(60)
     assert told == [2, 4, 5]

@@ -15,7 +15,7 @@ from kvd.net.http.resources import default_errors, endpoint, parsed
 from tests.audit_lines import AuditLines
 from tests.client_port import Port, read_answers
 from tests.embedding.test_mounted import MountedMember
-from tests.frontend.v3.test_gateway import LOCK, Service, post
+from tests.frontend.v3.test_gateway import LOCK, FakeUnaryHandler, post
 
 
 class Example:
@@ -148,7 +148,7 @@ def test_mounted_requests_are_audited_once(tmp_path):
 
 
 def test_draining_cancels_a_mounted_lock_request_and_responds():
-    service = Service()
+    service = FakeUnaryHandler()
     service.wait()
     outer = MountedMember(rpcs={LOCK: Rpc(LOCK, unary=service)})
     channel, transport = outer.connect()

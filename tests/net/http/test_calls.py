@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import Call, CallRequest, header_lines
-from tests.frontend.v2.accounts import basic, guard
+from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 
 
 class Client:
@@ -56,8 +56,8 @@ def test_call_can_be_canceled_while_its_response_is_being_written(port):
 
 
 def test_stream_that_starts_during_drain_ends_immediately(port):
-    guard(port)  # the password check is asynchronous
-    name, _, value = basic("root").encode().partition(b": ")
+    enable_auth(port)  # the password check is asynchronous
+    name, _, value = basic_auth_header("root").encode().partition(b": ")
     client = Client(b"/v2/keys/a?wait=true&stream=true", fields=[(name, value)])
     port.site.submit(client.call)
     drained = port.site.drain(5)

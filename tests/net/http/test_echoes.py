@@ -7,7 +7,7 @@ import pytest
 from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.accounts import PutRole, PutUser
 from kvd.store.v2.permissions import Permissions
-from tests.frontend.v2.accounts import HASH, change
+from tests.frontend.v2.accounts import HASH, apply_auth_change
 from tests.reactor_timing import TURN_MAX_MS, Turn, longest_turn_ms
 
 KIB = 1 << 10
@@ -81,9 +81,11 @@ def test_listing_huge_users_and_roles_does_not_block_the_reactor(make_port):
 
     def add(port) -> None:
         for number in range(5):
-            change(port, PutRole(f"r{number}", Permissions(patterns, patterns)))
+            apply_auth_change(
+                port, PutRole(f"r{number}", Permissions(patterns, patterns))
+            )
             roles = tuple(f"r{each}" for each in range(number + 1))
-            change(port, PutUser(f"u{number}", HASH, roles=roles))
+            apply_auth_change(port, PutUser(f"u{number}", HASH, roles=roles))
 
     for target in (b"/v2/auth/roles", b"/v2/auth/users", b"/v2/auth/users/u4"):
         assert longest(make_port, get(target), add) < TURN_MAX_MS

@@ -13,7 +13,7 @@ from typing import Self
 
 import pytest
 
-from tests.frontend.v2.accounts import guard
+from tests.frontend.v2.accounts import enable_auth
 from tests.reactor_timing import TURN_MAX_MS, Turn, longest_turn_ms, turn_ms
 
 READ = 64 << 10  # the size of one transport read
@@ -44,7 +44,7 @@ def longest(
     def run(turn: Turn) -> None:
         port = make_port()
         if guarded:
-            guard(port)
+            enable_auth(port)
         client = port.connect()
         client.wire.written = written = Beginning()
         for at in range(0, len(data), READ):
@@ -170,7 +170,7 @@ def test_huge_credentials_do_not_block_the_reactor(make_port, value):
 
 
 def test_long_user_name_is_truncated_in_failed_login_records(port):
-    guard(port)
+    enable_auth(port)
     name = b64encode(b"a" * 100_000 + b":pw")
     port.ask(get(b"/v2/keys/a", b"Authorization: Basic " + name + b"\r\n"))
     suspects = port.site._keys._authorization._authentication._checks._suspects

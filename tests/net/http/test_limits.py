@@ -10,7 +10,7 @@ import pytest
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.net.http.port import REJECTIONS_MAX
 from kvd.server.options.table import OPTIONS
-from tests.frontend.v2.accounts import basic, guard
+from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 HOST = "Host: kvd\r\n"
@@ -65,9 +65,9 @@ def many_levels(port):
 
 
 def too_many_passwords(port):
-    guard(port)
+    enable_auth(port)
     for number in range(4):  # two password checks run concurrently
-        field = f"{basic('ann', str(number))}\r\n"
+        field = f"{basic_auth_header('ann', str(number))}\r\n"
         client = port.connect().send(get("/v2/keys/a", field))
     return client.said, client.end
 
