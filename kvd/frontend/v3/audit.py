@@ -203,15 +203,18 @@ def _format_key_lists(put: list[str], deleted: list[str]) -> str:
 
 class AuditedCall(Caller):
     """
-    The caller of one call that is carried out, and the notes on it that are made meanwhile.
+    The caller of one audited call, together with the state of its audit record.
 
-    It is a copy, since all calls of a connection may share their caller; and its own ``audit_record``
-    until its line is written, since a second object would make each put dearer.
+    This is a copy of the original caller, which all calls on a connection may share. It
+    serves as its own ``audit_record`` until the record is written, because allocating a
+    second object would slow down every put.
 
-    :ivar proposal_reports_failure: whether the proposal of a put reports a failure itself.
-    :ivar request_fields: fields with what it asks for.
-    :ivar may_write: whether it may change something; other calls are written if they are refused.
-    :ivar user: name of the user who was found for it; empty: none.
+    :ivar proposal_reports_failure: whether the proposal of a put reports its own
+        failure.
+    :ivar request_fields: JSON fields that describe the request.
+    :ivar may_write: whether the call may change state. Other calls are recorded only if
+        they are denied.
+    :ivar user: name of the authenticated user, or empty if there is none.
     """
 
     def __init__(self, audit: Audit, method: Method, caller: Caller) -> None:

@@ -81,12 +81,13 @@ class BadBodyError(RequestRejected):
 
 class Caller:
     """
-    The client of a call, and what it sent beside its request.
+    The client of a call, and the gRPC metadata that it sent.
 
-    :ivar metadata: lower-case names, without those of HTTP/2 and gRPC themselves; values
-        of names that end in ``-bin`` are decoded.
-    :ivar principal: the user, once it was found; None: none, or nobody has looked.
-    :ivar audit_record: the notes on this call for the audit log; None: there is no such log.
+    :ivar metadata: values by lowercase name, without reserved HTTP/2 and gRPC headers.
+        The values of ``-bin`` names are already decoded.
+    :ivar principal: the authenticated user, or None if there is none or it has not been
+        looked up yet.
+    :ivar audit_record: this call's audit record, or None if auditing is disabled.
     """
 
     def __init__(
@@ -110,14 +111,15 @@ class Caller:
 
 class ChunkedMessage(NamedTuple):
     """
-    An encoded message that is too long to be made or sent in one turn.
+    An encoded message that is too large to build or send in one reactor iteration.
 
-    :ivar size: bytes of all pieces together.
-    :ivar chunks: made lazily, each in a bounded time and of at most 64 KiB or one record;
-        each begins and ends between two fields of the message, so that it is a message
+    :ivar size: total size of all chunks in bytes.
+    :ivar chunks: generated lazily, each in bounded time and of at most 64 KiB or one
+        record. Chunks are split at field boundaries, so each is a valid message by
         itself.
-    :ivar is_nested: a field is long itself: only all pieces together are a message.
-    :ivar written_revision: the revision that its transaction created; 0: none.
+    :ivar is_nested: a single field spans chunks, so only their concatenation is a valid
+        message.
+    :ivar written_revision: the revision that the transaction created, or 0 if none.
     """
 
     size: int
@@ -267,10 +269,10 @@ StreamHandler: TypeAlias = Callable[[Caller, ResponseOutlet], RequestStream]
 
 class Rpc:
     """
-    A method with the function that carries it out: one of both.
+    An RPC method and its handler. Exactly one of the two handlers is set.
 
-    :ivar unary: the function of a method with one request and one response.
-    :ivar open: the function of a method with a stream of requests, of responses, or both.
+    :ivar unary: the handler of a unary method.
+    :ivar open: the handler of a streaming method.
     """
 
     def __init__(

@@ -48,15 +48,16 @@ _REQUESTS_MAX: Final = 100  # handled per reactor iteration
 
 class GatewayStream:
     """
-    One streaming call, between its service and the client's connection.
+    Connects one streaming RPC to the client's HTTP connection.
 
-    Each response is a line of its own and, up to 8 MiB, one chunk: some clients read chunk by chunk. The
-    head leaves with the first one, since an error before it has a status of its own. ::
+    Each response is one line of JSON and, up to 8 MiB, one HTTP chunk, because some
+    clients parse chunk by chunk. The headers are sent with the first response, since an
+    earlier error gets its own HTTP status. ::
 
-        service --send--> waiting --> written, a slice at a time when long --> outlet
-                                 `--> the end: with nothing more, or an error's line
+        service --send--> queue --> rendered, in time slices if large --> outlet
+                                `--> end of the body, with an error line if the call failed
 
-    :ivar http_response: fires with the response, once something is there to be sent.
+    :ivar http_response: fires with the HTTP response once there is something to send.
     """
 
     def __init__(self, method: Method, headers: bytes, slices: SliceQueue) -> None:

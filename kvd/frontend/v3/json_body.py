@@ -265,9 +265,9 @@ class _Field(NamedTuple):
 
 class _MessageBuilder:
     """
-    Fills one message from a JSON value.
+    Populates a protobuf message from a parsed JSON value.
 
-    :ivar extracted: the fields whose values were cut out, and these.
+    :ivar extracted: the fields whose strings were extracted, with those strings.
     """
 
     def __init__(self) -> None:
