@@ -121,7 +121,7 @@ class Audit:
         """
         Record the response to a write or a denied request, unless it was applied.
 
-        :param response: None: its client has left.
+        :param response: None if the client has disconnected.
         """
         if request.on_applied is None:
             return

@@ -65,13 +65,15 @@ class _PendingCheck:
 
 class Authentication:
     """
-    Finds the user of an ``Authorization`` field. A cached result counts as long as the
-    user has the hash that was matched; see ``docs/design/auth.rst``.
+    Authenticates ``Authorization`` headers, and caches the results.
 
-    :param secret: random bytes of this process; fields are remembered under a hash keyed
-        with it.
-    :param hash_of: finds the password hash of a user; empty when there is no such user.
-    :param auth_index: gives the auth index with which a proof is dated; 0: it counts for one request.
+    A cached result is valid until the user's password hash changes; see
+    ``docs/design/auth.rst``.
+
+    :param secret: a per-process random key for hashing the cached headers.
+    :param hash_of: returns a user's password hash, or ``""`` if there is no such user.
+    :param auth_index: returns the auth index to record in an authenticated principal.
+        With 0, the principal is valid for only one request.
     """
 
     def __init__(

@@ -47,7 +47,7 @@ _NO_VALUE_ACTIONS: Final = frozenset(("set", "create", "update", "compareAndSwap
 
 
 class _KeysRequest(ValueClass):
-    """A parsed keys request; ``started_at`` in the clock's seconds."""
+    """A parsed ``/v2/keys`` request, with its start time in clock seconds."""
 
     __slots__ = ("method", "path", "params", "started_at")
 

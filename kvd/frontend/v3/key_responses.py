@@ -104,10 +104,11 @@ def list_response(
     content: Callable[[Any], bytes] | None = None,
 ) -> Generator[None, None, Encoded]:
     """
-    Encode a response with one repeated field; a long one is put together as it is sent.
+    Encode a response with one repeated field. A large one is assembled as it is sent.
 
-    :param prefix: the fields before those of the list; ``tail``: those behind.
-    :param content: encodes what the field of an item holds; None: the item itself.
+    :param prefix: the encoded fields before the list.
+    :param tail: the encoded fields after the list.
+    :param content: encodes one item, or None if the items are already encoded.
     """
     if len(items) <= SHORT_RECORDS:
         batch = _encode_items(items, content)

@@ -129,11 +129,11 @@ def _check_compare(compare: pb.Compare) -> None:
 
 class _ChangedKeys:
     """
-    The keys that some operations put, and those that they delete; all lists ascend.
+    The keys that a set of operations puts, and the intervals that it deletes.
 
-    :ivar puts: no key twice.
-    :ivar boundaries: beginnings and ends of the deleted intervals, in turn; the last one may
-        have no end. They neither overlap nor touch.
+    :ivar puts: sorted, without duplicates.
+    :ivar boundaries: alternating starts and ends of the deleted intervals, sorted. The
+        last interval may be unbounded. Intervals neither overlap nor touch.
     """
 
     def __init__(self, puts: list[bytes]) -> None:

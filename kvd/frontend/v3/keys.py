@@ -440,9 +440,11 @@ class Keys:
         """
         Encode a TxnResponse.
 
-        :param operation_headers: headers of operations: before the first change, and from it on.
-        :param range_steps: results of the ranges that are not encoded yet.
-        :raises Refused: it gets longer than it may.
+        :param operation_headers: the headers for operations before the first write, and
+            from that write on.
+        :param range_steps: the evaluations of the ranges that have not been encoded
+            yet.
+        :raises RequestRejected: the response exceeds ``bytes_max``.
         """
         prefix = header + b"\x10\x01" if result.succeeded else header
         fields: list[Encoded] = [prefix]
@@ -522,12 +524,12 @@ class Keys:
 
 class _Proposal(PendingResponse):
     """
-    A request on its way through the log, and its response on the way back.
+    A KV request in flight through Raft, which delivers the response once it is applied.
 
-    :param cost: bytes that are taken of the quota while the request is on its way, whether its
-        client waits or not; as long it keeps the ``permit``.
-    :param audit_record: the audit record of a put, which is notified of a failure. None if
-        there is no record, or if it learns of failures from the response.
+    :param cost: bytes of quota that are reserved while the request is in flight, even
+        if the client stops waiting. ``permit`` is held for the same time.
+    :param audit_record: the audit record of a put, which is notified of a failure. None
+        if there is no record, or if it learns of failures from the response.
     """
 
     def __init__(

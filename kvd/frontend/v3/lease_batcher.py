@@ -51,13 +51,14 @@ def decode_numbers(data: bytes) -> list[int]:
 
 class LeaseRequestBatcher:
     """
-    Asks the leader for a number for each of many leases.
+    Sends batches of lease IDs to the leader, which returns one integer for each lease.
 
-    What comes in one turn, or while a question is under way, travels together: a client
-    keeps all its leases alive at once.
+    Requests that arrive in the same reactor iteration, or while an RPC is in flight,
+    share the next batch. This matters because a client renews all of its leases at
+    once.
 
-    :param kind: kind of the questions, see ``Node.call_leader``.
-    :ivar sent_at: clock time at which the last question was sent.
+    :param kind: the type of the leader request.
+    :ivar sent_at: the clock time at which the last batch was sent.
     """
 
     def __init__(self, context: ServiceContext, kind: str) -> None:

@@ -42,7 +42,7 @@ PENDING_MAX: Final = 200
 """Maximum number of keep-alives on one stream that are waiting for a response."""
 
 RETRY_SECONDS: Final = 0.1
-"""Time after which a keep-alive asks again that the leader could not answer; see ``RETRY_LATER``."""
+"""Delay before retrying a keep-alive for which the leader returned ``RETRY_LATER``."""
 
 WARNING_SECONDS: Final = 10.0
 """Minimum time between two warnings about failed keep-alives."""
@@ -196,11 +196,12 @@ class Leases:
 
 class _KeepAlive:
     """
-    A keep-alive on its way.
+    A keep-alive request in flight.
 
-    :ivar revision: the store's revision before the lease was renewed: it lived then.
-    :ivar ttl: None until there is an answer.
-    :ivar sent_at: the moment from which on it counts.
+    :ivar revision: the store's revision before the renewal, at which the lease was
+        alive.
+    :ivar ttl: the renewed TTL, or None until the leader has responded.
+    :ivar sent_at: the time from which the TTL counts.
     """
 
     def __init__(self, lease_id: int, *, revision: int, started_at: float) -> None:

@@ -91,15 +91,17 @@ def change_responses(
     fragment_bytes_max: float,
 ) -> Generator[None, None, list[Encoded]]:
     """
-    Make responses of many or long changes, in steps: find out how long they are; see
-    :class:`_ResponseSplitter`.
+    Split a large list of changes into watch responses, yielding between steps.
 
-    Their events are encoded as the client takes them. So what a thousand watchers hear of a
-    million deletions is not there a thousand times.
+    Only the sizes are computed here. Events are encoded as the client reads them, so a
+    million deletions sent to a thousand watchers are not held in memory a thousand
+    times.
 
     :param encode_prefix: encodes the fields before the events, given a revision.
-    :param revision: up to which the watcher has heard everything with the last response.
-    :param record_before: finds the record before a change; None: the client does not want it.
+    :param revision: the revision up to which the watcher is synced after the last
+        response.
+    :param record_before: looks up ``prev_kv``, or None if the client did not request
+        it.
     """
     before: list[bytes | None] = []
     splitter = _ResponseSplitter(fragment_bytes_max)

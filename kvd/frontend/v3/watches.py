@@ -161,9 +161,10 @@ class Watches:
 
     def encode_events(self, changes: list[bytes], *, previous: bool) -> bytes | None:
         """
-        Encode changes as fields ``encode_events``; None: they are too many or too long to do it now.
+        Encode changes as ``events`` fields, or return None if they are too large for
+        one step.
 
-        :param previous: true if the records before them are encoded, too.
+        :param previous: whether to include ``prev_kv``.
         """
         if len(changes) == 1 and not previous and len(changes[0]) <= SHORT_BYTES:
             if changes[0] is not self._last_change:
