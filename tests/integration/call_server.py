@@ -1,8 +1,8 @@
 """
-A client port on a socket, with three methods of the v3 API that are made for tests.
+A standalone gRPC server with three stub v3 methods, for HTTP/2 client tests.
 
-Range answers with as many records of 8 KB as ``limit`` says; a key ``slow`` is never
-answered. Watch sends a response every ten milliseconds, with the time as its revision.
+Range returns ``limit`` records of 8 KB each, and never responds for the key ``slow``.
+Watch sends a response every 10 ms, with the current time as its revision.
 """
 
 from __future__ import annotations
@@ -48,7 +48,9 @@ def answer_range(
 
 
 class Watch:
-    """Ticks from the first request on, also after the last."""
+    """
+    A stub watch stream that sends responses from the first request until it is stopped.
+    """
 
     def __init__(self, _caller: Caller, outlet: ResponseOutlet) -> None:
         self._outlet = outlet

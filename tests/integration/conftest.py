@@ -1,8 +1,8 @@
 """
-Real processes and real clients; nothing of a test outlives it.
+Fixtures that run real server and client processes, and clean them up.
 
-``KVD_INTEGRATION_SUBJECT=etcd`` puts etcd in kvd's place where a test asks nothing of
-kvd's own, which is how the expectations themselves are checked.
+Set ``KVD_INTEGRATION_SUBJECT=etcd`` to run the tests that are not kvd-specific against
+etcd, which validates their expectations.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ COMMAND_SECONDS = 30
 
 
 def require(condition: bool, what: str) -> None:
-    """Skip without it, unless this is CI: there it is an error."""
+    """Skip the test if a prerequisite is missing, or fail it if running in CI."""
     if condition:
         return
     if os.environ.get("CI") == "true":
@@ -39,7 +39,7 @@ def etcdctl_installed() -> None:
 
 @pytest.fixture(scope="session")
 def newer_etcd() -> Path:
-    """The folder with the programs of etcd 3.5, which ``make tools`` downloads."""
+    """The directory with the etcd 3.5 binaries, which ``make tools`` downloads."""
     folder = ROOT / "build" / "etcd-3.5"
     require((folder / "etcd").exists(), "etcd 3.5 (make tools)")
     return folder
@@ -52,7 +52,7 @@ def curl_installed() -> None:
 
 @pytest.fixture
 def make_cluster(tmp_path) -> Iterator[Callable[..., list[Server]]]:
-    """Make clusters of this test's own, started; all end with it."""
+    """A factory for started clusters, which are killed after the test."""
     made: list[Server] = []
 
     def make(size: int, **options: object) -> list[Server]:
@@ -67,7 +67,9 @@ def make_cluster(tmp_path) -> Iterator[Callable[..., list[Server]]]:
 
 @pytest.fixture(scope="module", params=[1, 3], ids=["one", "three"])
 def shared_cluster(request, tmp_path_factory) -> Iterator[list[Server]]:
-    """A cluster for tests that leave it running; each uses keys of its own."""
+    """
+    A cluster shared within a module. Tests must leave it running and use distinct keys.
+    """
     servers = cluster(SUBJECT, tmp_path_factory.mktemp("shared"), request.param)
     try:
         start_all(servers)
@@ -78,14 +80,14 @@ def shared_cluster(request, tmp_path_factory) -> Iterator[list[Server]]:
 
 @pytest.fixture
 def reader(tmp_path) -> Iterator[Reader]:
-    """A reader, who types the commands of a document."""
+    """A runner that executes the commands in a documentation page."""
     made = Reader(tmp_path)
     yield made
     made.kill()
 
 
 def run(*command: str, **environment: str) -> subprocess.CompletedProcess[str]:
-    """A client program, to its end."""
+    """Run a command to completion and capture its output."""
     return subprocess.run(
         command,
         env={**os.environ, **environment},
@@ -110,12 +112,12 @@ def etcdctl(etcdctl_installed, shared_cluster):
 
 
 def watchers(*servers: Server) -> int:
-    """Count the watchers of v2 that wait at some members."""
+    """Return the total number of v2 watchers on the given members."""
     return sum(
         json.loads(each.ask("/v2/stats/store")[2])["watchers"] for each in servers
     )
 
 
 def ends(servers: Sequence[Server]) -> tuple[tuple[str, int], ...]:
-    """Hosts and ports as python-etcd takes them."""
+    """Return the members' (host, port) pairs in the form that python-etcd expects."""
     return tuple(("127.0.0.1", server.port) for server in servers)

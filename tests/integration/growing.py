@@ -1,4 +1,6 @@
-"""Clusters whose members come, move and go, and a writer that keeps book meanwhile."""
+"""
+A cluster with membership changes, and a background writer that records its writes.
+"""
 
 from __future__ import annotations
 
@@ -25,15 +27,15 @@ from tests.servers import (
 )
 
 CHANGE_SECONDS = 30.0
-_PAUSE_SECONDS = 0.02  # of the writer between two writes
+_PAUSE_SECONDS = 0.02  # between two writes of the background writer
 
 
 class Growing:
     """
-    One cluster.
+    A test cluster whose members can be added and removed.
 
-    :ivar servers: by name, the members that belong to it.
-    :ivar serving: those of them that serve clients.
+    :ivar servers: the current members, by name.
+    :ivar serving: the members that are serving clients.
     """
 
     def __init__(self, make: Make, folder: Path, size: int, **options: object) -> None:
@@ -53,15 +55,17 @@ class Growing:
     def kill(self) -> None:
         kill_all([*self.servers.values(), *self.gone])
 
-    # -- what its members say -------------------------------------------------------------
+    # -- Queries -----------------------------------------------------------------------
 
     def members(self, by: Server | None = None) -> dict[str, dict]:
-        """By id, from this server or from any."""
+        """
+        Return the member list keyed by ID, from the given server or any running one.
+        """
         _, _, body = (by or self.anybody()).ask("/v2/members")
         return {each["id"]: each for each in json.loads(body)["members"]}
 
     def anybody(self, but: Sequence[Server] = ()) -> Server:
-        """Some server that runs."""
+        """Return any running server that is not in ``but``."""
         return next(
             each for each in self.servers.values() if each.running and each not in but
         )
@@ -89,7 +93,7 @@ class Growing:
         leader = self.leader()
         return [server for server in self.servers.values() if server is not leader]
 
-    # -- changes --------------------------------------------------------------------------
+    # -- Membership changes ------------------------------------------------------------
 
     def change(
         self,
@@ -99,12 +103,12 @@ class Growing:
         but: Sequence[Server] = (),
     ) -> tuple[int, dict]:
         """
-        Ask until it is not refused.
+        Request a membership change, retrying on status 500 as an operator would.
 
-        While another change is under way, as a promotion may be, a change is refused
-        with 500, and an operator asks again.
+        A change is rejected with 500 while another one, such as a promotion, is in
+        progress.
         """
-        # What is passed on to a leader that is just going is waited for in vain.
+        # A request forwarded to a departing leader would only time out.
         self.leader()
         answers: list[tuple[int, dict]] = []
 
@@ -131,9 +135,9 @@ class Growing:
 
         def added() -> bool:
             wanted = {"peerURLs": [own], "isLearner": True}
-            # The same that lists the members then: others may know of it a moment later.
+            # Use the member that lists members next, since others may lag behind.
             told.update(ask_v3(self.anybody(), "cluster/member/add", **wanted))
-            return "member" in told  # etcd refuses it in the first seconds
+            return "member" in told  # etcd rejects changes just after startup
 
         until(added, f"{name} as a learner")
         assert told["member"]["isLearner"]
@@ -143,7 +147,7 @@ class Growing:
         return ServerLocation(self._folder / name, *free_ports(2))
 
     def _added(self, name: str, location: ServerLocation, member_id: str) -> Server:
-        """The server of a member that was just added."""
+        """Create the unstarted server for a member that was just added."""
         client_port, own = location.client_port, f"http://{HOST}:{location.peer_port}"
         known = [
             f"{member['name'] or name}={url}"
@@ -179,7 +183,7 @@ class Growing:
         return server
 
     def remove(self, name: str) -> Server:
-        """Take a member out; whether it stops by itself is for the caller to see."""
+        """Remove a member from the cluster, without stopping its process."""
         server = self.servers[name]
         member_id = self.id_of(name)
         if server in self.serving:
@@ -194,7 +198,9 @@ class Growing:
 def ask_change(
     server: Server, method: str, path: str, urls: Sequence[str] = ()
 ) -> tuple[int, dict]:
-    """Status and document; 500 without an answer."""
+    """
+    Send a v2 membership request. Return its status (500 if no response) and JSON body.
+    """
     body = json.dumps({"peerURLs": urls}) if urls else None
     kind = {"Content-Type": "application/json"} if urls else {}
     connection = HTTPConnection(HOST, server.port, timeout=CHANGE_SECONDS)
@@ -221,20 +227,20 @@ def ask_v3(server: Server, path: str, **request: object) -> dict:
 
 
 def votes(server: Server) -> bool:
-    """True if the member is no learner any more."""
+    """Return whether the member is a voter rather than a learner."""
     _, _, body = server.ask("/metrics")
     return b"\netcd_server_is_learner 0" in body
 
 
 def exit_status(server: Server, seconds: float = CHANGE_SECONDS) -> int:
-    """Of a member that ends by itself."""
+    """Wait for a member to exit by itself, and return its exit status."""
     assert server._process is not None
     return server._process.wait(seconds)
 
 
 @attrs.define
 class Written:
-    """Answers that a writer got: acknowledged values by key, and every status."""
+    """A writer's acknowledged values by key, and its count of each HTTP status."""
 
     values: dict[str, str] = attrs.Factory(dict)
     statuses: dict[int, int] = attrs.Factory(dict)
@@ -243,9 +249,9 @@ class Written:
 @contextlib.contextmanager
 def writing(servers: Sequence[Server]) -> Iterator[Written]:
     """
-    One key after the other, at one server after the other, until the block ends.
+    Write keys to the servers in round-robin order for the duration of the block.
 
-    :param servers: may change meanwhile, but is never empty.
+    :param servers: may be modified concurrently, but must never be empty.
     """
     written = Written()
     stop = threading.Event()
@@ -260,7 +266,7 @@ def writing(servers: Sequence[Server]) -> Iterator[Written]:
             if status in {200, 201}:
                 written.values[key] = value
             else:
-                written.values.pop(key, None)  # nobody knows which one is there
+                written.values.pop(key, None)  # the write's outcome is unknown
             number += 1
             time.sleep(_PAUSE_SECONDS)
 
@@ -274,7 +280,7 @@ def writing(servers: Sequence[Server]) -> Iterator[Written]:
 
 
 def check_all_there(written: Written, server: Server) -> None:
-    """Everything that was acknowledged, by a linearized read."""
+    """Check with a linearizable read that every acknowledged write is present."""
     status, _, body = server.ask("/v2/keys/w?quorum=true")
     assert status == 200
     nodes = json.loads(body)["node"]["nodes"]
@@ -282,5 +288,6 @@ def check_all_there(written: Written, server: Server) -> None:
     lost = {k: v for k, v in written.values.items() if there.get(k) != v}
     assert not lost
     assert len(written.values) > 20
-    # 500: nobody led for a moment; 0: a member that died did not answer.
+    # 500 means a brief lack of a leader, and 0 means that a dead member did not
+    # respond.
     assert not set(written.statuses) - {0, 200, 201, 500}, written.statuses

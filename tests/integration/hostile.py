@@ -1,8 +1,8 @@
 """
-Hostile and broken clients: each attacks one port, again and again.
+Malicious and broken clients that repeatedly attack a member's ports.
 
-An attack returns its outcome, one word for the counts. The server's answer must be HTTP
-with a status of 200 to 499 (or 501, 503, 505), an AMP or TLS refusal, or nothing.
+Each attack returns a short outcome for the statistics. The server must respond with an
+HTTP status below 500 (or 501, 503, 505), an AMP or TLS rejection, or nothing.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Attack = Callable[["Visit"], str]
 
 
 class Visit:
-    """One connection to a port, with a source of chance."""
+    """One attacking connection and its random generator."""
 
     def __init__(self, port: int, chance: random.Random, seconds: float = 3.0) -> None:
         self.chance = chance
@@ -50,7 +50,7 @@ class Visit:
         return heard
 
     def answer(self) -> str:
-        """Receive an HTTP answer, and check its status."""
+        """Receive an HTTP response, and check that its status is acceptable."""
         heard = self.hear()
         for status in map(int, _STATUS.findall(heard)):
             if status not in _FINE:
@@ -59,7 +59,7 @@ class Visit:
         return found[1].decode() if found else "closed"
 
 
-# -- the clients' port ------------------------------------------------------------------
+# -- Attacks on the client port --------------------------------------------------------
 
 
 def random_bytes(visit: Visit) -> str:
@@ -123,7 +123,7 @@ def endless_headers(visit: Visit) -> str:
 
 
 def slow_header(visit: Visit) -> str:
-    """A byte now and then, past the deadline; the socket's time-out ends it."""
+    """Send a request one byte at a time, and expect the server's header timeout."""
     try:
         for byte in LINE * 3:
             visit.say(bytes([byte]))
@@ -165,7 +165,7 @@ def deep_json(visit: Visit) -> str:
 
 
 def pipelined(visit: Visit) -> str:
-    """Many requests, and no wish to read what they bring."""
+    """Pipeline many requests without reading the responses."""
     try:
         for _ in range(50):
             visit.say(GET * 40)
@@ -182,7 +182,7 @@ def wrong_password(visit: Visit) -> str:
     return visit.answer()
 
 
-# -- the port with TLS ------------------------------------------------------------------
+# -- Attacks on the TLS port -----------------------------------------------------------
 
 
 def no_handshake(visit: Visit) -> str:
@@ -200,7 +200,7 @@ def half_a_hello(visit: Visit) -> str:
     return "closed"
 
 
-# -- the members' port ------------------------------------------------------------------
+# -- Attacks on the peer port ----------------------------------------------------------
 
 
 def _box(**values: bytes) -> bytes:
@@ -260,7 +260,7 @@ PEER: tuple[Attack, ...] = (strange_box, no_handshake)
 
 
 class Attacker(threading.Thread):
-    """Visits a port with the given attacks until it is told to end."""
+    """A thread that runs random attacks against a port until it is stopped."""
 
     def __init__(self, port: int, attacks: tuple[Attack, ...], seed: int) -> None:
         super().__init__()

@@ -1,5 +1,5 @@
 """
-A small network of its own: three hosts at one switch, in network namespaces.
+A virtual LAN of three hosts and a switch, built from network namespaces.
 
 ::
 
@@ -9,7 +9,7 @@ A small network of its own: three hosts at one switch, in network namespaces.
     ns <name>-1     ns <name>-2     ns <name>-3
     10.10.0.1       10.10.0.2       10.10.0.3
 
-Nothing of it exists outside of these namespaces, and deleting them deletes all of it.
+Deleting the namespaces removes the whole network.
 """
 
 from __future__ import annotations
@@ -33,7 +33,9 @@ def ip(*arguments: str) -> None:
 
 
 class Lan:
-    """Make it with :meth:`up`, and call :meth:`down` whatever happens."""
+    """
+    The virtual LAN. Create it with :meth:`up`, and always call :meth:`down` afterward.
+    """
 
     def __init__(self) -> None:
         self.name = f"kvdt-{os.getpid()}"
@@ -71,7 +73,7 @@ class Lan:
                 ip("netns", "del", name)
 
     def pull_cable(self, number: int) -> None:
-        """Cut the host off from all others; connections get no error."""
+        """Partition a host from all others, without resetting its connections."""
         ip("-n", self.switch, "link", "set", f"port{number}", "down")
 
     def plug_in(self, number: int) -> None:
@@ -94,7 +96,9 @@ class Lan:
             )
 
     def stop(self, number: int, how: signal.Signals = signal.SIGTERM) -> int:
-        """``ip netns exec`` became the server itself, so this is its status."""
+        """
+        Signal a host's server and return its exit status (``ip netns exec`` execs it).
+        """
         process = self._processes.pop(number)
         process.send_signal(how)
         try:
@@ -106,7 +110,7 @@ class Lan:
     def run(
         self, where: str, *command: str, seconds: float = 20.0
     ) -> subprocess.CompletedProcess[str]:
-        """A client program in a namespace, to its end."""
+        """Run a command to completion in a network namespace."""
         return subprocess.run(
             ["ip", "netns", "exec", where, *command],
             capture_output=True,
@@ -117,7 +121,7 @@ class Lan:
         )
 
     def curl(self, where: str, url: str, *options: str) -> tuple[int, str]:
-        """Status and body; status 0 without an answer in time."""
+        """Fetch a URL with curl, and return the status (0 on timeout) and body."""
         done = self.run(
             where, "curl", "-s", "-m", "12", "-w", "\n%{http_code}", *options, url
         )

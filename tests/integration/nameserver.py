@@ -1,12 +1,12 @@
 """
-An authoritative name server of one domain, as a process of its own.
+An authoritative DNS server for one domain, run as a separate process.
 
 ::
 
     python nameserver.py PORT DOMAIN NAME=HOST:PORT NAME=ADDRESS ...
 
-Each NAME (``_etcd-server._tcp``) gets SRV records, or one with an IPv4 address; the first
-line of its output is the port, once it answers on 127.0.0.1.
+Each NAME (such as ``_etcd-server._tcp``) gets an SRV record or an A record. The process
+prints its port once it is listening on 127.0.0.1.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.servers import free_ports
 
 
 class Zone(FileAuthority):
-    """Records from the command line in place of a file."""
+    """A DNS zone built from command-line arguments instead of a file."""
 
     def __init__(self, domain: str, services: list[str]) -> None:
         self._services = services
@@ -59,8 +59,8 @@ def serve(port: int, domain: str, services: list[str]) -> None:
 
 @contextmanager
 def name_server(domain: str, *services: str) -> Iterator[str]:
-    """Its address and port, while it runs."""
-    # The system would give UDP a port that a connection may have taken for TCP.
+    """Run a DNS server for the duration of the block, and yield its host:port."""
+    # An ephemeral UDP port might already be in use for TCP.
     (port,) = free_ports(1)
     process = subprocess.Popen(
         [sys.executable, __file__, str(port), domain, *services],

@@ -1,25 +1,24 @@
 """
-Pages of the documentation, as the steps that their reader takes.
+Parses documentation pages into steps that tests can execute.
 
-A ``console`` block is typed line by line into one terminal, and what is shown below a
-line must come of it (see ``Shown``). A ``code-block`` with a caption is a file that the
-reader writes. Comments before a block say what is not to be seen:
+The commands of a ``console`` block run one by one in the same shell, and each must
+produce the output shown below it (see ``Line``). A ``code-block`` with a caption is
+saved as a file. Comments before a block give further instructions:
 
 ``.. test: servers``
-    each line has a terminal of its own, and goes on; nothing else is typed before all
-    of them are ready to serve
+    Run each line in the background, and wait until all members are ready to serve.
 ``.. test: runs``
-    the same of other programs; nothing else is typed before what is shown is there
+    Run each line in the background, and wait for the output shown.
 ``.. test: waits``
-    the same of a program that waits for an event; what is shown comes later
+    Run a watch in the background. Its output is checked later.
 ``.. test: file NAME``
-    the block is a file that the reader writes; for the README, where hosting platforms
-    do not accept Sphinx's captions
+    Save the block as a file. The README uses this, because hosting platforms do not
+    accept Sphinx's captions.
 ``.. test: seen WORD``
-    where the text says so, it has come; no block belongs to this
+    Wait for the output of the background command that contains WORD. No block follows.
 ``.. test: ended WORD``, ``.. test: killed WORD``
-    where the text says so, Ctrl-C or ``kill -9`` end what was started in a terminal of
-    its own by a line with the word in it, or all of it
+    Send Ctrl-C or ``kill -9`` to the background commands that contain WORD, or to all
+    of them if WORD is omitted.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ from docutils.parsers.rst import Directive, directives
 ROOT = Path(__file__).parent.parent.parent
 
 _LONG = "measures, for minutes"
-# Every line that looks like a command and is not typed by a test, and why.
+# Documented commands that no test runs, each with the reason.
 NOT_TYPED: dict[tuple[str, str], str] = {
     ("docs/benchmark.rst", "make soak"): _LONG,
     (
@@ -81,7 +80,7 @@ _COMMAND = re.compile(
     r"(\$ )?(sudo |exec )?(\S*/)?"
     r"(curl|etcdctl|kvctl|kvd (-|backup)|twistd|make|python3?|pip|pytest|trial) ?"
 )
-# What is shown, and what may come for it.
+# Pairs of a pattern in the documented output and the regex that it stands for.
 _WILD = (
     (r"\.\.\.", r".*"),
     (r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z", r"[-0-9T:.]+Z"),
@@ -95,11 +94,10 @@ _ANY_WILD = re.compile("|".join(f"({shown})" for shown, _ in _WILD))
 @attrs.frozen
 class Line:
     """
-    A command and what is shown below it.
+    A documented command and its expected output.
 
-    In what is shown ``...`` stands for anything in its line, and alone in a line for
-    any number of lines. Times, ids and remaining seconds are those of somebody else's
-    day, so any others may come in their place.
+    In the output, ``...`` matches anything within a line, or any number of lines if it
+    stands alone. Timestamps, IDs and remaining TTLs match any value of the same form.
     """
 
     command: str
@@ -123,7 +121,7 @@ def _pattern(line: str) -> str:
 
 @attrs.frozen
 class Commands:
-    """A block; ``how`` is typed, servers, runs or waits."""
+    """A console block. ``how`` is ``typed``, ``servers``, ``runs`` or ``waits``."""
 
     chapter: str
     how: str
@@ -132,7 +130,7 @@ class Commands:
 
 @attrs.frozen
 class File:
-    """A file that the reader saves under a name."""
+    """A code block that is saved as a file."""
 
     chapter: str
     name: str
@@ -141,7 +139,9 @@ class File:
 
 @attrs.frozen
 class Told:
-    """Of what a line with the word has started; ``how`` is seen, ended or killed."""
+    """
+    An action (seen, ended or killed) on the background commands that contain ``word``.
+    """
 
     chapter: str
     how: str
@@ -173,7 +173,9 @@ directives.register_directive("code-block", _Code)
 
 
 def lines_of(text: str) -> tuple[Line, ...]:
-    """A line that ends with a backslash goes on in the next one."""
+    """
+    Parse a console block into commands and output, joining backslash continuations.
+    """
     found: list[Line] = []
     for line in text.splitlines():
         if line.startswith("$ "):
@@ -186,12 +188,12 @@ def lines_of(text: str) -> tuple[Line, ...]:
 
 
 def _blocks(document: str) -> Iterator[tuple[str, nodes.comment | nodes.literal_block]]:
-    """Comments and blocks, each with the chapter that it stands in."""
+    """Yield a page's comments and code blocks, each with its chapter title."""
     tree = publish_doctree(
         (ROOT / document).read_text(encoding="utf-8"),
         settings_overrides={
             "doctitle_xform": False,
-            # Roles and directives of Sphinx alone: Sphinx looks at them.
+            # Ignore errors about Sphinx-only markup, which the docs build checks.
             "report_level": 5,
             "halt_level": 5,
         },
@@ -259,7 +261,7 @@ def commands(document: str) -> list[tuple[str, str]]:
 
 
 def stray_commands(document: str) -> list[str]:
-    """Lines that look like commands in blocks that no test types."""
+    """Return lines that look like commands but are outside ``console`` blocks."""
     return [
         line
         for _, node in _blocks(document)

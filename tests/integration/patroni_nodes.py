@@ -1,8 +1,8 @@
 """
-Nodes of a PostgreSQL cluster as Patroni's own client has them, without PostgreSQL.
+Drives Patroni's own etcd v3 client, without PostgreSQL.
 
-Reads a line for each step, ``NODE STEP``, and prints what came of it. The first argument
-are the endpoints.
+The first argument lists the endpoints. The script reads ``NODE STEP`` lines from
+standard input, and prints each step's result as JSON.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Callable
 from types import ModuleType
 from unittest.mock import MagicMock
 
-# The database's driver: nothing here speaks to a database.
+# Stub out the database driver, which is never used.
 for name in ("psycopg2", "psycopg2.extensions"):
     driver = MagicMock(spec=ModuleType, __version__="2.9.10")
     driver.connect = driver.adapt = driver.quote_ident = None

@@ -1,4 +1,4 @@
-"""The reactor of Twisted programs that run beside a test: one, in a thread of its own."""
+"""Runs Twisted code from blocking tests, using one reactor in a background thread."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ _running = False
 
 
 def _start() -> None:
-    """A reactor cannot be started twice, so it runs until the process ends."""
+    """
+    Start the reactor thread once. It runs until exit, since it cannot be restarted.
+    """
     global _running  # noqa: PLW0603
     with _started:
         if _running:
@@ -32,7 +34,9 @@ def _start() -> None:
 
 
 def react(program: Callable[..., Awaitable[T]], *arguments: object) -> T:
-    """Run ``program(reactor, *arguments)`` to its end; its outcome."""
+    """
+    Run ``program(reactor, *arguments)`` in the reactor thread, and return its result.
+    """
     _start()
 
     def begin() -> Deferred[T]:

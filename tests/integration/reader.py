@@ -1,4 +1,4 @@
-"""A reader, who follows a page step by step, on other ports and folders."""
+"""Executes documentation pages step by step, using temporary ports and directories."""
 
 from __future__ import annotations
 
@@ -31,17 +31,19 @@ _WATCHES = re.compile(
     r'grpc_server_msg_received_total\{.*grpc_method="Watch".*\}) (\S+)',
     re.MULTILINE,
 )
-# Without options these take the usual ports, so the environment has to say others. The
-# folder of the test is no copy of the project, so there is nothing to install in it.
+# These commands use the default ports, so the environment must override them. The test
+# directory is not a checkout, so make's install step is skipped.
 _ON_DEFAULTS = {"make run": "make run -o .venv/server.stamp"}
 
 
 class Reader:
-    """Follows pages step by step; ports and folders are the test's."""
+    """
+    Executes documented commands in a temporary directory, with the ports remapped.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        # In the same order: some answers are sorted.
+        # Keep the ports in the same order, because some output is sorted by URL.
         ports = map(str, sorted(free_ports(len(PORTS))))
         self.ports = dict(zip(PORTS, ports, strict=True))
         self.servers: list[Running] = []
@@ -60,17 +62,17 @@ class Reader:
             # As after ". .venv/bin/activate".
             "PATH": f"{ROOT / '.venv' / 'bin'}:{os.environ['PATH']}",
             "PYTHONUNBUFFERED": "1",
-            # Where clients look for a member when they are not told.
+            # The default endpoint for clients.
             "ETCDCTL_ENDPOINTS": f"http://{HOST}:{self.ports['2379']}",
-            # On a busy machine no leader is lost while a command is typed.
+            # Avoid spurious elections on a busy machine.
             "KVD_ELECTION_TIMEOUT": "2000",
-            # Nor do clients wait for passwords longer than they do, on a busy machine.
+            # Keep password checks within client timeouts on a busy machine.
             "KVD_BCRYPT_COST": "4",
         }
         self.terminal = Terminal(folder, self.environment, self._log(), self.shell())
 
     def shell(self) -> list[str]:
-        """The command that starts a shell in the reader's folder."""
+        """Return the command that starts the shell for documented commands."""
         return ["bash"]
 
     def _log(self) -> Path:
@@ -80,7 +82,9 @@ class Reader:
         return _PORT.sub(lambda found: self.ports[found[0]], text)
 
     def follow(self, all_steps: Iterable[Step]) -> None:
-        """All of them, and what was waited for has come."""
+        """
+        Execute all steps, then wait for the expected output of background commands.
+        """
         for step in all_steps:
             self.do(step)
         for running in self.waiting:
@@ -112,9 +116,10 @@ class Reader:
 
     def type(self, lines: Iterable[Line]) -> None:
         """
-        One after the other in the first terminal.
+        Run commands in the main shell, and check their output.
 
-        A status that is not 0 must be looked at by the next line (``echo $?``).
+        A nonzero exit status is allowed only if the next command inspects it
+        (``echo $?``).
         """
         for line in map(self._here, lines):
             assert self.terminal.status == 0 or "$?" in line.command, line
@@ -125,7 +130,7 @@ class Reader:
         assert self.terminal.status == 0, lines
 
     def start(self, command: str, **environment: str) -> Running:
-        """A member, in a terminal of its own."""
+        """Start a member in the background."""
         if command in _ON_DEFAULTS:
             command = _ON_DEFAULTS[command]
             peer = f"localhost:{self.ports['2380']}"
@@ -138,7 +143,7 @@ class Reader:
             }
         line = self._here(Line(command))
         words = shlex.split(line.command.replace("\\\n", ""))
-        # Where many tests run, starts are cheap: see tests/servers.py.
+        # In parallel runs, fork members to start them faster (see tests/servers.py).
         if Path(words[0]).name == "kvd" and "PYTEST_XDIST_WORKER" in os.environ:
             log = self._log()
             merged = {**self.environment, **environment}
@@ -150,7 +155,7 @@ class Reader:
         return running
 
     def run(self, line: Line) -> Running:
-        """Another program, in a terminal of its own."""
+        """Start a program other than a member in the background."""
         running = self._run(self._here(line), {})
         self.waiting.append(running)
         return running
@@ -194,7 +199,9 @@ class Reader:
             running.wait_said("ready to serve")
 
     def end(self, word: str, how: signal.Signals = signal.SIGINT) -> None:
-        """Those with the word in their line, as from the keyboard."""
+        """
+        Signal the background commands that contain ``word``, and wait for them to exit.
+        """
         waiting = self._named(self.waiting, word)
         servers = self._named(self.servers, word)
         assert waiting or servers, word
@@ -208,9 +215,9 @@ class Reader:
         for running in servers:
             status = running.process.wait(PATIENCE_SECONDS)
             self.servers.remove(running)
-            # Make says of its own end that it was interrupted.
+            # make reports its own interruption with a nonzero status.
             if how is signal.SIGINT and not running.line.command.startswith("make"):
-                # Somebody else's program ends as Twisted lets it: by the signal.
+                # An application run by twistd -y dies from the signal.
                 theirs = " -y " in running.line.command
                 assert status == (-how if theirs else 0), running.said()
 
@@ -219,17 +226,17 @@ class Reader:
         return [each for each in programs if word in each.line.command]
 
     def stop(self) -> list[int]:
-        """SIGTERM to all; their exit statuses."""
+        """Send SIGTERM to all members, and return their exit statuses."""
         return [self.end_one(running) for running in list(self.servers)]
 
     def end_one(self, running: Running, how: signal.Signals = signal.SIGTERM) -> int:
-        """One of them; its exit status."""
+        """Signal one member and return its exit status."""
         self.servers.remove(running)
         running.process.send_signal(how)
         return running.process.wait(PATIENCE_SECONDS)
 
     def three(self) -> list[Running]:
-        """The members of conf/cluster, ready."""
+        """Start the three members of conf/cluster, and wait until they are ready."""
         for number in (1, 2, 3):
             self.start(f"kvd --config conf/cluster/etcd-{number}.yml")
         self.wait_ready()
@@ -242,18 +249,22 @@ class Reader:
 
 
 class Chapter:
-    """Steps that a test takes one by one, to look around in between."""
+    """
+    A chapter's steps, executed one at a time so that a test can add checks in between.
+    """
 
     def __init__(self, reader: Reader, document: str, chapter: str = "") -> None:
         self.left = steps(document, chapter)
         self._reader = reader
 
     def type(self, word: str) -> None:
-        """The next block, which has the word in a command."""
+        """
+        Execute the next block, checking that one of its commands contains ``word``.
+        """
         self._reader.do(self._next(word))
 
     def start(self, word: str) -> Running:
-        """The next block, which starts one member; when that is ready."""
+        """Start the member in the next block, and wait until it is ready."""
         (line,) = self._next(word).lines
         running = self._reader.start(line.command)
         running.wait_said("ready to serve")

@@ -1,4 +1,4 @@
-"""Members with TLS on both ports, and clients that talk to them over it."""
+"""Helpers for members with TLS on both ports, and for their HTTPS clients."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.servers import HOST, Make, Server, cluster, free_ports
 
 
 class Folder:
-    """An authority and what it vouches for."""
+    """A directory with a test CA and the certificates that it has issued."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -38,7 +38,7 @@ class Folder:
         return made
 
     def options(self, **others: object) -> dict[str, object]:
-        """Of a member whose ports are both secured."""
+        """Return member options that enable mutual TLS on the client and peer ports."""
         return {
             "client-transport-security": {
                 "cert-file": self.file("server.pem"),
@@ -62,9 +62,9 @@ def secured(
     folder: Path, files: Folder, size: int, make: Make = Make.KVD
 ) -> list[Server]:
     """
-    Members whose URLs are https.
+    Create unstarted members with https URLs.
 
-    Each has a second client port without TLS, on which the tests look after it.
+    Each also has a plain HTTP client port, which the tests use for monitoring.
     """
     servers = cluster(make, folder, size)
     ports = free_ports(size)
@@ -89,7 +89,7 @@ def secure_port(server: Server) -> int:
 
 
 class Client:
-    """One client's connection; a new one for each request unless ``keep``."""
+    """An HTTPS client that opens a new connection for each request, unless ``keep``."""
 
     def __init__(self, server: Server, context: ssl.SSLContext, *, keep: bool) -> None:
         self._context = context
@@ -100,7 +100,11 @@ class Client:
     def ask(
         self, path: str, method: str = "GET", form: str | None = None, **headers: str
     ) -> tuple[int, object]:
-        """:raises OSError: the handshake or the connection failed."""
+        """
+        Send a request, and return its status and JSON body.
+
+        :raises OSError: if the handshake or the connection fails.
+        """
         connection = self._connection or http.client.HTTPSConnection(
             HOST, self._port, timeout=PATIENCE_SECONDS, context=self._context
         )
@@ -125,7 +129,9 @@ class Client:
 
 
 class Busy(threading.Thread):
-    """Writes and reads again and again; every answer must be a good one."""
+    """
+    A thread that repeatedly writes and reads a key, and records unexpected responses.
+    """
 
     def __init__(self, client: Client, key: str) -> None:
         super().__init__()
@@ -147,7 +153,7 @@ class Busy(threading.Thread):
                 break
             seen = event["node"]["value"] if read == 200 else ""
             if {wrote, read} & {500, 503}:
-                continue  # a busy machine was without a leader for a moment
+                continue  # brief loss of the leader on a busy machine
             if wrote not in {200, 201} or seen != str(self.done):
                 self.trouble.append(f"{wrote} {read} {seen} after {self.done}")
             self.done += 1

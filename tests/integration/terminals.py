@@ -1,4 +1,4 @@
-"""Terminals: one that is typed into, and programs that go on in theirs."""
+"""A persistent shell and background processes for running documented commands."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.polling import until
 
 @attrs.define
 class Running:
-    """A process that a line has started in a terminal of its own."""
+    """A documented command that runs in the background, and its log file."""
 
     line: Line
     process: subprocess.Popen[bytes] | ForkedMember
@@ -29,7 +29,7 @@ class Running:
         return self.log.read_text(encoding="utf-8")
 
     def wait_said(self, text: str) -> None:
-        """Return once it has said so; it must not end before."""
+        """Wait until the output contains ``text``. Fail if the process exits first."""
 
         def said() -> bool:
             ended = self.process.poll() is not None
@@ -40,7 +40,7 @@ class Running:
         until(said, self.said)
 
     def wait_shown(self) -> None:
-        """Return once there is what the page shows."""
+        """Wait until the output matches the documented output."""
         pattern = self.line.pattern()
         until(
             lambda: pattern.fullmatch(trimmed(self.said())) is not None,
@@ -49,16 +49,18 @@ class Running:
 
 
 def trimmed(text: str) -> str:
-    """Without blanks at the ends of lines and empty lines at both ends."""
+    """
+    Strip trailing whitespace from each line, and leading and trailing blank lines.
+    """
     lines = "\n".join(line.rstrip() for line in text.splitlines()).strip("\n")
     return f"{lines}\n" if lines else ""
 
 
 class Terminal:
     """
-    One shell: what is exported, defined and entered stays so for later lines.
+    A shell whose variables, functions and working directory persist between commands.
 
-    :param shell: the command that starts it.
+    :param shell: the command that starts the shell.
     """
 
     def __init__(
@@ -84,7 +86,7 @@ class Terminal:
             )
 
     def type(self, command: str) -> str:
-        """Run it to its end; what it said. Its exit status is kept."""
+        """Run a command to completion, save its exit status, and return its output."""
         mark = f"end of line {next(self._numbers)}"
         assert self.process.stdin is not None
         self.process.stdin.write(
@@ -105,7 +107,7 @@ class Terminal:
         return said[: found.start()]
 
     def close(self) -> None:
-        """With whatever was left running in the background."""
+        """Kill the shell and its background jobs."""
         assert self.process.stdin is not None
         kill(self.process)
         self.process.stdin.close()

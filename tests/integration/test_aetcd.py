@@ -1,4 +1,4 @@
-"""aetcd, an asyncio client by other people, over gRPC."""
+"""Tests with aetcd, a third-party asyncio gRPC client."""
 
 import asyncio
 
@@ -12,7 +12,7 @@ EVENT_SECONDS = 10
 @pytest.fixture
 def with_client(shared_cluster):
     """Run a coroutine function with a client that knows all members."""
-    # The client takes one address; what it makes of this one is a list for gRPC.
+    # aetcd takes one host and port, so disguise a gRPC address list as one.
     ends = [f"127.0.0.1:{server.port}" for server in shared_cluster]
     host, _, port = f"ipv4:{','.join(ends)}".rpartition(":")
 
@@ -50,7 +50,7 @@ def test_keys_and_transactions(with_client):
     with_client(story)
 
 
-def test_a_watch_calls_back_and_ends(with_client):
+def test_watch_delivers_events_and_can_be_canceled(with_client):
     async def story(client):
         first = await client.put(b"w/0", b"old")
         watch = await client.watch_prefix(

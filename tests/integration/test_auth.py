@@ -1,4 +1,6 @@
-"""Authentication on real members: what one has acknowledged counts on all of them."""
+"""
+Tests that acknowledged v2 auth changes take effect on all members of a real cluster.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,9 @@ READER = {
 
 
 def ask(server, method, target, body=None, user=""):
-    """Status and body; ``user`` has a password after a colon."""
+    """
+    Send a request as ``user`` (``name:password``), and return the status and body.
+    """
     connection = HTTPConnection(HOST, server.port, timeout=PATIENCE_SECONDS)
     headers = {}
     if user:
@@ -36,7 +40,7 @@ def ask(server, method, target, body=None, user=""):
 
 
 def put(server, kind, account, user="root:pw"):
-    """A user or a role."""
+    """Create or update a user or role, and return the HTTP status."""
     target = f"/v2/auth/{kind}/{account[kind[:-1]]}"
     return ask(server, "PUT", target, account, user)[0]
 
@@ -50,13 +54,13 @@ def turn_on(server):
 
 @pytest.fixture
 def members(make_cluster):
-    """Three, with cheap passwords, users, and the switch on."""
+    """Three members with users, a low bcrypt cost, and authentication enabled."""
     servers = make_cluster(3, **{"bcrypt-cost": 4})
     turn_on(servers[0])
     return servers
 
 
-def test_what_is_taken_away_is_gone_on_every_member(members):
+def test_revoked_role_and_old_password_are_rejected_by_every_member(members):
     quorum = "/v2/keys/mine/k?quorum=true"
     for server in members:
         assert ask(server, "GET", quorum, user="ann:pw")[0] in {200, 404}
@@ -80,7 +84,7 @@ def test_what_is_taken_away_is_gone_on_every_member(members):
     assert value == "1"
 
 
-def test_users_and_the_switch_survive_restarts_and_snapshots(make_cluster):
+def test_users_and_auth_setting_survive_restarts_and_snapshots(make_cluster):
     (server,) = make_cluster(1, **{"bcrypt-cost": 4, "snapshot-count": 20})
     turn_on(server)
     guest = {"role": "guest", "revoke": {"kv": {"write": ["/*"]}}}
@@ -93,7 +97,7 @@ def test_users_and_the_switch_survive_restarts_and_snapshots(make_cluster):
         end()
         server.start()
         server.wait_ready(index)
-        index += 1  # it publishes itself
+        index += 1  # each start publishes the member's attributes
         assert ask(server, "PUT", "/v2/keys/mine/k", "value=1")[0] == 401
         assert ask(server, "PUT", "/v2/keys/mine/k", "value=1", "ann:no")[0] == 401
         assert ask(server, "PUT", "/v2/keys/mine/k", "value=1", "ann:pw")[0] == 200
@@ -101,7 +105,9 @@ def test_users_and_the_switch_survive_restarts_and_snapshots(make_cluster):
 
 
 def test_a_flood_of_wrong_passwords_delays_no_other_client(make_cluster):
-    """Known users wait for no check; others wait behind one or two."""
+    """
+    Cached credentials need no bcrypt check, so they do not queue behind the flood.
+    """
     (server,) = make_cluster(1, **{"bcrypt-cost": 10})
     turn_on(server)
     assert ask(server, "GET", "/v2/keys/mine/k", user="ann:pw")[0] == 404
@@ -123,7 +129,7 @@ def test_a_flood_of_wrong_passwords_delays_no_other_client(make_cluster):
         for _ in range(50):
             assert ask(server, "GET", "/v2/keys/mine/k", user="ann:pw")[0] == 404
             assert ask(server, "GET", "/health")[0] == 200
-        # Each of them would have had to wait for a check or two.
+        # Otherwise, each of these requests would have waited for one or two checks.
         assert len(answers) - before < 100
     finally:
         over.set()
@@ -132,7 +138,7 @@ def test_a_flood_of_wrong_passwords_delays_no_other_client(make_cluster):
     assert set(answers) == {401}
 
 
-def test_no_secret_is_in_what_a_member_says_or_keeps(make_cluster):
+def test_passwords_never_appear_in_logs_or_data_files(make_cluster):
     (server,) = make_cluster(1, **{"snapshot-count": 10, "log-level": "debug"})
     secret = "correct-horse-battery"
     put(server, "users", {"user": "root", "password": secret})

@@ -1,4 +1,4 @@
-"""Clusters of three that are found: by a discovery service, or in the DNS."""
+"""Tests for bootstrapping a cluster with a discovery service or DNS SRV records."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def service(tmp_path_factory) -> Iterator[Server]:
 
 @pytest.fixture
 def started(tmp_path) -> Iterator[Callable[..., list[Server]]]:
-    """Start members; all end with the test."""
+    """A factory that starts members, which are killed after the test."""
     made: list[Server] = []
 
     def start(count: int, make: Make = Make.KVD, **options: object) -> list[Server]:
@@ -65,7 +65,7 @@ def started(tmp_path) -> Iterator[Callable[..., list[Server]]]:
 
 
 def founders(make: Make, folder: Path, count: int, **options: object) -> list[Server]:
-    """Members that do not know each other."""
+    """Create unstarted members without an ``initial-cluster`` option."""
     members = cluster(make, folder, count, **{**FAST, **options})
     for each in members:
         del each.options["initial-cluster"]
@@ -73,7 +73,7 @@ def founders(make: Make, folder: Path, count: int, **options: object) -> list[Se
 
 
 def token(service: Server, size: object = 3) -> str:
-    """The URL of a new one."""
+    """Create a discovery token and return its URL."""
     path = f"/v2/keys/_etcd/registry/token{next(_tokens)}"
     if size is not None:
         status, _, _ = service.ask(f"{path}/_config/size", "PUT", f"value={size}")
@@ -82,7 +82,7 @@ def token(service: Server, size: object = 3) -> str:
 
 
 def all_serve(members: list[Server]) -> None:
-    """They are one cluster: what one takes, the others have."""
+    """Check that the members form one cluster and replicate a write."""
     for each in members:
         each.wait_ready(index=2 * len(members) + 1)
     assert len({each.cluster_id() for each in members}) == 1
@@ -100,14 +100,14 @@ def log_of(server: Server) -> str:
 
 
 def ends(server: Server) -> str:
-    """The log of a start that is refused."""
+    """Wait for a member to exit with status 1, and return its log."""
     assert server._process.wait(PATIENCE_SECONDS) == 1
     return log_of(server)
 
 
 @pytest.fixture(scope="module")
 def found(service, tmp_path_factory) -> Iterator[list[Server]]:
-    """Three that found each other through kvd: one came late, one came twice."""
+    """Three members bootstrapped by discovery. One joined late, and one restarted."""
     members = founders(Make.KVD, tmp_path_factory.mktemp("found"), 3)
     status, _, body = service.ask("/new?size=3")
     assert status == 200
@@ -120,7 +120,7 @@ def found(service, tmp_path_factory) -> Iterator[list[Server]]:
             each.start()
         text = "2 of 3 members have registered; waiting for 1 more"
         until(lambda: text in log_of(members[0]), members[0].log_tail)
-        members[1].kill()  # it goes on where it was
+        members[1].kill()  # discovery resumes after the restart
         members[1].start()
         members[2].start()
         all_serve(members)
@@ -130,7 +130,7 @@ def found(service, tmp_path_factory) -> Iterator[list[Server]]:
 
 
 def check_entries(service: Server, members: list[Server]) -> None:
-    """Each registered its name and URL under its id, which follows from URL and token."""
+    """Check that each member registered its name and peer URL under the expected ID."""
     url = str(members[0].options["discovery"])
     _, _, body = service.ask(url.removeprefix(service.url))
     nodes = json.loads(body)["node"]["nodes"]
@@ -141,11 +141,11 @@ def check_entries(service: Server, members: list[Server]) -> None:
     }
 
 
-def test_members_find_each_other_through_kvd(found, service):
+def test_cluster_bootstraps_with_kvd_as_discovery_service(found, service):
     check_entries(service, found)
 
 
-def test_a_full_cluster_takes_no_more_members(found, started):
+def test_discovery_rejects_member_when_cluster_is_full(found, started):
     url = found[0].options["discovery"]
     (late,) = started(1, discovery=url, name="late", **{"discovery-fallback": "exit"})
     log = ends(late)
@@ -153,7 +153,7 @@ def test_a_full_cluster_takes_no_more_members(found, started):
     assert f"discovery token {url} was used, but failed to bootstrap the cluster" in log
 
 
-def test_a_member_too_many_becomes_a_proxy(found, started):
+def test_extra_member_falls_back_to_proxy_mode(found, started):
     url = found[0].options["discovery"]
     (late,) = started(1, discovery=url, name="late")
     (asked_to,) = started(1, discovery=url, name="asked", proxy="on")
@@ -164,12 +164,12 @@ def test_a_member_too_many_becomes_a_proxy(found, started):
         assert b'"value":"yes"' in proxy.ask("/v2/keys/found")[2]
         assert "running as a proxy for the cluster at peer URLs" in log_of(proxy)
     assert late.stop() == 0
-    late.start()  # its folder is a proxy's now
+    late.start()  # its data directory now marks it as a proxy
     late.wait_ready()
     assert log_of(late).count("falling back to proxy") == 1
 
 
-def test_a_founder_without_its_data_is_a_duplicate(found, tmp_path):
+def test_initial_member_without_its_data_is_rejected_as_duplicate(found, tmp_path):
     first = found[0]
     (ports,) = [free_ports(2)]
     options = {
@@ -214,19 +214,19 @@ def etcd(tmp_path_factory) -> Iterator[Server]:
 
 
 @pytest.mark.oracle
-def test_members_find_each_other_through_etcd(etcd, started):
+def test_cluster_bootstraps_with_etcd_as_discovery_service(etcd, started):
     all_serve(started(3, discovery=token(etcd)))
 
 
 @pytest.mark.oracle
-def test_members_of_etcd_find_each_other_through_kvd(etcd, service, started):
+def test_etcd_cluster_bootstraps_with_kvd_as_discovery_service(etcd, service, started):
     members = started(3, Make.ETCD, discovery=token(service))
     all_serve(members)
     check_entries(service, members)
 
 
 def srv(server: str) -> dict[str, object]:
-    """Options of a member that asks this name server."""
+    """Return the options for SRV discovery with the given DNS server."""
     return {
         "discovery-srv": "cluster.example",
         "discovery-srv-name": "blue",
@@ -234,7 +234,7 @@ def srv(server: str) -> dict[str, object]:
     }
 
 
-def test_members_are_found_in_the_dns(started, tmp_path):
+def test_cluster_bootstraps_from_dns_srv_records(started, tmp_path):
     members = founders(Make.KVD, tmp_path / "srv", 3)
     ports = [each.location.peer_port for each in members]
     services = [f"_etcd-server-blue._tcp=localhost:{port}" for port in ports]
@@ -255,12 +255,14 @@ def test_members_are_found_in_the_dns(started, tmp_path):
     ("size", "text"),
     [(None, "discovery: size key not found"), ("three", "discovery: size key is bad")],
 )
-def test_a_token_without_a_proper_size_founds_nothing(service, started, size, text):
+def test_discovery_fails_if_token_size_is_missing_or_invalid(
+    service, started, size, text
+):
     (member,) = started(1, discovery=token(service, size))
     assert f"failed to join discovery cluster ({text}" in ends(member)
 
 
-def test_two_of_one_name_found_nothing(service, started):
+def test_discovery_fails_for_duplicate_member_names(service, started):
     url = token(service, 2)
     for each in [*started(1, discovery=url), *started(1, discovery=url)]:
         log = ends(each)
@@ -300,7 +302,7 @@ class Forwarding(BaseHTTPRequestHandler):
         pass
 
 
-def test_a_service_that_comes_later_is_waited_for_through_a_proxy(started, tmp_path):
+def test_discovery_retries_through_http_proxy_until_service_is_up(started, tmp_path):
     late = lone_member(Make.KVD, tmp_path / "late")
     proxy = ThreadingHTTPServer((HOST, 0), Forwarding)
     threading.Thread(target=proxy.serve_forever).start()
@@ -324,7 +326,7 @@ def test_a_service_that_comes_later_is_waited_for_through_a_proxy(started, tmp_p
         late.kill()
 
 
-def test_a_member_that_waits_for_a_silent_service_can_be_stopped(started):
+def test_member_can_be_stopped_while_discovery_service_is_unresponsive(started):
     with socket.create_server((HOST, 0)) as silent:
         url = f"http://{HOST}:{silent.getsockname()[1]}/token"
         (member,) = started(1, discovery=url)
@@ -338,7 +340,7 @@ def test_a_member_that_waits_for_a_silent_service_can_be_stopped(started):
 
 @contextmanager
 def silent_address():
-    """Host and port that take no connection and refuse none: the queue is full."""
+    """Yield an address where connection attempts hang, because the backlog is full."""
     with ExitStack() as stack:
         silent = stack.enter_context(socket.create_server((HOST, 0), backlog=0))
         while True:
@@ -351,7 +353,7 @@ def silent_address():
         yield f"{HOST}:{silent.getsockname()[1]}"
 
 
-def test_a_member_that_dials_a_silent_address_can_be_stopped(started):
+def test_member_can_be_stopped_while_connecting_to_discovery_service(started):
     with silent_address() as address:
         (member,) = started(1, discovery=f"http://{address}/token")
         until(

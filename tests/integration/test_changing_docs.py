@@ -1,4 +1,4 @@
-"""The steps of "Changing the members" in docs/clusters.rst, typed as they stand."""
+"""Runs the commands of "Changing the members" in docs/clusters.rst."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.servers import HOST
 
 
 def wait_removed(reader: Reader, member: Running) -> None:
-    """Wait for the end of a member that was removed."""
+    """Wait for a removed member to exit."""
     reader.servers.remove(member)
     assert member.process.wait(PATIENCE_SECONDS) == 1
     assert "stopping this member permanently" in member.said()
@@ -27,7 +27,7 @@ def is_healthy(port: str) -> bool:
         return False
 
 
-def test_changing_the_members(reader):
+def test_documented_membership_changes_work(reader):
     needs_clients()
     chapter = Chapter(reader, "docs/clusters.rst", "Changing the members")
     one, two, three = reader.three()
@@ -62,7 +62,7 @@ def test_changing_the_members(reader):
     chapter.type("member remove")
     chapter.type("member add etcd-3")
     three = chapter.start("etcd-3.yml")
-    # At the first start, when the fourth left twice, and now that the new third votes.
+    # Logged at the first start, after both removals of etcd-4, and for the new etcd-3.
     until(lambda: one.said().count("voters=3 learners=0") == 4, "its vote")
 
     chapter.type("member update")

@@ -1,4 +1,4 @@
-"""kvd.client against real members of either make."""
+"""Tests for the v2 client against real kvd and etcd members."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def make(request):
 
 @pytest.fixture(scope="module")
 def alone(make, tmp_path_factory):
-    """A member for tests that leave it as it is."""
+    """A single member shared by tests that do not stop or reconfigure it."""
     server = lone_member(make, tmp_path_factory.mktemp("alone"))
     try:
         start_all([server])
@@ -156,7 +156,7 @@ async def what_the_server_says_of_itself(reactor, url):
     assert (await client.stats())["name"] == "alone"
     assert (await client.stats("leader"))["leader"] == member.id
     assert (await client.stats("store"))["getsSuccess"] >= 0
-    # Its advertised URL leads nowhere, and does no harm.
+    # The advertised URL is unreachable, which must not break the client.
     assert len(await client.sync()) == 2
     await client.set("/said", "1")
     assert (await client.get("/said", quorum=True)).endpoint == client.endpoints[0]
@@ -175,7 +175,7 @@ async def users_that_exist_already(reactor, url):
     assert (problem.status, "exist" in problem.message) == (404, True)
     await auth.change_password("bob", "second")
     await auth.enable()
-    root = Client(reactor, [url], auth=("root", "first"))  # it has stayed
+    root = Client(reactor, [url], auth=("root", "first"))  # the password is unchanged
     await root.auth.remove_user("bob")
     assert [each.name for each in await root.auth.users()] == ["root"]
     await root.auth.disable()
@@ -199,7 +199,7 @@ def test_members_health_version_and_statistics(alone):
     react(what_the_server_says_of_itself, alone.url)
 
 
-def test_without_a_connection_nothing_was_changed():
+def test_connection_refused_raises_no_response():
     (port,) = free_ports(1)
 
     async def ask(reactor):
@@ -222,7 +222,7 @@ async def write_until_it_counts(reactor, client, key, value):
             return await client.get(key, quorum=True)
 
 
-def test_a_client_goes_on_when_the_member_that_serves_is_killed(three):
+def test_client_fails_over_when_its_member_is_killed(three):
     by_url = {each.url: each for each in three}
 
     async def work(reactor):
@@ -249,7 +249,7 @@ def test_a_client_goes_on_when_the_member_that_serves_is_killed(three):
     react(work)
 
 
-def test_a_watch_goes_on_across_a_restart_and_says_what_it_lost(make, tmp_path):
+def test_watch_resumes_after_restart_and_relists_lost_history(make, tmp_path):
     server = lone_member(make, tmp_path / "again")
     start_all([server])
 
@@ -295,7 +295,7 @@ def test_a_watch_goes_on_across_a_restart_and_says_what_it_lost(make, tmp_path):
         ]
         assert isinstance(relisted, Relisted)
         assert [each.key for each in relisted.node.walk()] == ["/again/0"]
-        # The first watch may have lost history, too, and then has to say so.
+        # The first watch may also have lost history, in which case it must relist.
         assert later[1] == written.event
         assert later[0] == written.event or isinstance(later[0], Relisted)
     finally:
@@ -306,7 +306,7 @@ async def another(reactor, url):
     return Client(reactor, [url])
 
 
-def test_a_certificate_and_a_password(make, tmp_path):
+def test_client_works_with_mutual_tls_and_password_auth(make, tmp_path):
     files = Folder(tmp_path / "files")
     (server,) = secured(tmp_path / "secured", files, 1, make)
     if make is Make.ETCD:

@@ -1,4 +1,4 @@
-"""Every example of docs/client.rst and docs/recipes.rst, run as it stands but on another port."""
+"""Runs every example in docs/client.rst and docs/recipes.rst, with the port changed."""
 
 from __future__ import annotations
 
@@ -49,12 +49,12 @@ def example(word):
     return found
 
 
-def test_every_example_is_run_here():
+def test_every_documented_example_is_covered():
     assert len(EXAMPLES) == len(SAID) + 1
 
 
 @pytest.mark.parametrize("word", SAID)
-def test_an_example_prints_what_it_says(alone, word):
+def test_example_prints_expected_output(alone, word):
     program = example(word).replace("http://127.0.0.1:2379", alone.url)
     done = subprocess.run(
         [sys.executable, "-c", program],
@@ -68,7 +68,7 @@ def test_an_example_prints_what_it_says(alone, word):
     assert done.stdout == SAID[word].format(version=version[1].decode())
 
 
-def test_the_secured_client_takes_the_files_that_kvd_makes(tmp_path, monkeypatch):
+def test_tls_example_accepts_generated_certificates(tmp_path, monkeypatch):
     make_certificates([str(tmp_path), "--client", "ann"])
     monkeypatch.chdir(tmp_path)
     (program,) = [each for each in EXAMPLES if "TLS.from_files" in each]

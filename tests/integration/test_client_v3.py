@@ -1,4 +1,4 @@
-"""kvd.client.v3 against real members of either make."""
+"""Tests for the v3 client against real kvd and etcd members."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from tests.servers import (
     start_all,
 )
 
-GATEWAY = {"enable-grpc-gateway": True}  # etcd 3.4 has none if it reads a file
+GATEWAY = {"enable-grpc-gateway": True}  # off in etcd 3.4 with a config file
 TTL = 6
 
 
@@ -51,7 +51,7 @@ def make(request):
 
 @pytest.fixture(scope="module")
 def alone(make, tmp_path_factory):
-    """A member for tests that leave it as it is, each with keys of its own."""
+    """A single member shared by tests that leave it running and use distinct keys."""
     server = lone_member(make, tmp_path_factory.mktemp("alone"), **GATEWAY)
     try:
         start_all([server])
@@ -140,7 +140,7 @@ async def what_a_compaction_took(reactor, url):
 
 
 async def a_large_transaction(reactor, url):
-    """Its events come in fragments, and are one change all the same."""
+    """Check that a transaction's fragmented events are delivered as one change."""
     client = Client(reactor, [url])
     before = await client.put("/large", "")
     for number in range(40):
@@ -166,7 +166,7 @@ async def users_with_tokens(reactor, url):
         await stranger.call("auth/role/grant", {"name": "reader", "perm": permission})
     root = Client(reactor, [url], auth=("root", "secret"))
     ann = Client(reactor, [url], auth=("ann", "secret"))
-    await root.put("/users/a", "1")  # there are no users yet
+    await root.put("/users/a", "1")  # authentication is still disabled
     assert (await ann.get("/users/a")).text == "1"
     await root.call("auth/enable", {})
     revision = await root.put("/users/a", "2")
@@ -179,7 +179,7 @@ async def users_with_tokens(reactor, url):
     await fails(PermissionDenied, Lock(ann, "/locks").acquire())
     wrong = Client(reactor, [url], auth=("ann", "wrong"))
     await fails(AuthenticationFailed, wrong.get("/users/a"))
-    # A new password ends the tokens of its user, not the watch.
+    # Changing a password invalidates the user's tokens, but the watch continues.
     await root.call("auth/user/changepw", {"name": "root", "password": "secret"})
     lease = await root.lease(TTL)
     await root.put("/users/a", "3", lease=lease)
@@ -191,24 +191,26 @@ async def users_with_tokens(reactor, url):
     await gatherResults([each.close() for each in (stranger, root, ann, wrong)])
 
 
-def test_every_operation(alone):
+def test_all_key_value_operations_work(alone):
     react(every_operation, alone.url)
 
 
-def test_a_watch_shows_what_a_compaction_has_left(alone):
+def test_watch_relists_after_compaction(alone):
     react(what_a_compaction_took, alone.url)
 
 
-def test_a_watch_has_large_transactions_whole(alone):
+def test_watch_delivers_large_transaction_as_one_change(alone):
     react(a_large_transaction, alone.url)
 
 
-def test_users_have_their_rights_and_new_tokens(alone):
+def test_permissions_are_enforced_and_tokens_are_renewed(alone):
     react(users_with_tokens, alone.url)
 
 
 async def write_until_it_counts(reactor, client, number):
-    """Write three keys at once; whether a write without an answer counts is read."""
+    """
+    Write three keys in a guarded transaction, retrying until the outcome is known.
+    """
     keys = [f"/over/{number}/{part}" for part in "abc"]
     while True:
         try:

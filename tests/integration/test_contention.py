@@ -1,7 +1,8 @@
 """
-Processes that contend, on members that are killed: every recipe keeps its promises.
+Checks the recipes' guarantees with contending processes under fault injection.
 
-``KVD_CONTENTION_SEED`` repeats a run, ``KVD_CONTENTION_SECONDS`` makes it longer.
+Set ``KVD_CONTENTION_SEED`` to repeat a run, and ``KVD_CONTENTION_SECONDS`` to lengthen
+it.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ WORKERS = 4
 
 @pytest.fixture(scope="module")
 def members(tmp_path_factory):
-    # The history is what beliefs are judged by; etcd always keeps a thousand events.
+    # The checkers need the full event history. etcd always keeps 1000 events.
     options = {"event-history": 1_000_000} if SUBJECT is Make.KVD else {}
     servers = cluster(SUBJECT, tmp_path_factory.mktemp("members"), 3, **options)
     try:
@@ -61,13 +62,13 @@ def members(tmp_path_factory):
 
 
 def everybody(record, *marks):
-    """True if all present processes have noted each of these."""
+    """Return whether every surviving process has logged each of these events."""
     alive = {note.who for note in record.of("begun")} - set(record.killed)
     return all(alive <= {note.who for note in record.of(mark)} for mark in marks)
 
 
 def enough(record):
-    """True if so much was done that a fault would have shown."""
+    """Return whether enough work was done to expose a violation."""
     return (
         everybody(record, "held", "saw", "added", "blocked", "passed", "put", "worked")
         and record.count("held", of="lock") >= 12
@@ -82,7 +83,7 @@ def enough(record):
 
 
 def node_of(members, key):
-    """The node of a key by a quorum read; patient, since members may be slow."""
+    """Read a node with a quorum read, retrying while members are unavailable."""
 
     def read():
         for member in members:
@@ -99,12 +100,14 @@ def listed(members, directory):
 
 
 def number_of(members, name):
-    """The value of a counter at the end."""
+    """Return a counter's final value."""
     return int(node_of(members, name)["value"].split()[0])
 
 
 class Judgement:
-    """One storm over all recipes: what each judge finds broken."""
+    """
+    Runs all recipes under fault injection, and collects each checker's violations.
+    """
 
     def __init__(self, members, folder):
         root = "/storm"
@@ -142,7 +145,7 @@ class Judgement:
         }
 
     def failed(self):
-        """The items that were set aside, with their attempts."""
+        """Return the dead-lettered queue items with their attempt counts."""
         nodes = listed(self.members, f"{self.root}/queue/failed")
         values = [node["value"].split() for node in nodes]
         return {value[-1]: int(value[0]) for value in values}
@@ -168,7 +171,7 @@ JUDGES = (
 
 @pytest.fixture(scope="module")
 def stormy(members, tmp_path_factory):
-    """One storm over all recipes."""
+    """The checked result of one fault-injection run."""
     print(AGAIN)
     folder = tmp_path_factory.mktemp("storm")
     judgement = Judgement(members, folder)
@@ -178,20 +181,20 @@ def stormy(members, tmp_path_factory):
 
 
 @pytest.mark.parametrize("judge", JUDGES)
-def test_in_a_storm_promises_are_kept(stormy, judge):
-    """One holds a lock, one leads, nobody passes a blocked barrier: see the judges."""
+def test_recipes_keep_their_guarantees_under_faults(stormy, judge):
+    """Each checker verifies one recipe, for example that a lock has a single holder."""
     problems = stormy.problems[judge]
     assert not problems, "\n".join([*problems[:10], AGAIN])
 
 
-def test_a_named_addition_is_certain_except_of_killed_processes(stormy):
+def test_named_additions_are_acknowledged_unless_process_is_killed(stormy):
     record = stormy.record
     unsure = record.count("adding", of="named") - record.count("added", of="named")
-    # Everybody may have been killed, or ended, in the middle of one.
+    # Each process may have been killed or stopped during one addition.
     assert unsure <= record.count("begun"), AGAIN
 
 
-def test_items_that_kill_their_workers_are_set_aside(stormy):
+def test_poison_queue_items_are_dead_lettered(stormy):
     put = {note["text"] for note in stormy.record.of("put")}
     poison = {text for text in put if text.endswith(POISON)}
     assert poison <= set(stormy.failed()), AGAIN

@@ -95,7 +95,7 @@ def test_a_zeroed_last_record_is_rejected_once_it_is_sealed(make_cluster):
     assert "the WAL is corrupt or truncated" in log
 
 
-def test_only_records_after_the_snapshot_block_a_start(make_cluster, tmp_path):
+def test_only_corruption_after_the_snapshot_prevents_startup(make_cluster, tmp_path):
     (server,) = make_cluster(1, **{"snapshot-count": 30})
     put(server, range(40))
     until(lambda: any(member_directory(server).glob("snap/*.snap")), "a snapshot")
@@ -114,7 +114,7 @@ def test_only_records_after_the_snapshot_block_a_start(make_cluster, tmp_path):
     assert stored(server) == [*range(37), 38, 39]
 
 
-def test_an_older_copy_of_a_member_stays_out_under_any_leader(make_cluster, tmp_path):
+def test_member_restored_from_stale_copy_is_quarantined(make_cluster, tmp_path):
     servers = make_cluster(3)
     leader = next(server for server in servers if server.leader_name() == server.name)
     stale, other = (server for server in servers if server is not leader)

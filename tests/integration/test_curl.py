@@ -1,4 +1,4 @@
-"""The commands of etcd's v2 documentation, as people type them."""
+"""Runs the curl commands from etcd's v2 API documentation."""
 
 import json
 import subprocess
@@ -16,7 +16,7 @@ def curl(curl_installed, shared_cluster):
         url = shared_cluster[-1].url + path
         done = run("curl", "-s", "-i", "-m", "10", *options, url)
         assert done.returncode == 0, done
-        # Text mode made line feeds of the line ends.
+        # Text mode has converted CRLF to LF.
         head, _, body = done.stdout.partition("\n\n")
         if head.startswith("HTTP/1.1 100"):
             head, _, body = body.partition("\n\n")
@@ -33,7 +33,7 @@ def answer(result):
     return status, json.loads(body)
 
 
-def test_the_first_steps_of_the_guide(curl):
+def test_set_get_and_delete_a_key(curl):
     status, body = answer(curl("/v2/keys/message", "-XPUT", "-d", "value=Hello world"))
     assert status in (200, 201)
     assert body["action"] == "set"
@@ -78,7 +78,7 @@ def test_a_watch_waits_for_its_change(curl, shared_cluster):
     assert json.loads(output)["node"]["value"] == "2"
 
 
-def test_a_value_from_a_file_and_one_of_a_megabyte(curl, tmp_path):
+def test_one_megabyte_value_can_be_set_from_a_file(curl, tmp_path):
     file = tmp_path / "value"
     file.write_text("x" * (1 << 20))
     status, body = answer(

@@ -1,8 +1,8 @@
 """
-Data of earlier releases, opened by this one.
+Tests that data directories written by earlier releases can be opened.
 
-``data/0.1.tar.gz`` was written by commit 2da07360, the last one that called itself 0.1.0 and had no
-users of the v3 API: a snapshot and the log behind it.
+``data/0.1.tar.gz`` holds a snapshot and the WAL after it. It was written by commit
+2da07360, the last 0.1.0 commit without v3 users.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def value(member: MemberProcess, key: bytes, **question: object) -> bytes:
 
 
 @pytest.mark.parametrize("release", ["0.1"])
-def test_data_of_an_earlier_release_are_all_there(tmp_path, release):
+def test_data_from_earlier_release_is_fully_readable(tmp_path, release):
     unpack = ["tar", "-xz", "--no-same-owner", "-C", tmp_path, "-f"]
     subprocess.run([*unpack, DATA / f"{release}.tar.gz"], check=True)
 

@@ -1,4 +1,4 @@
-"""Several members in one process, and the process's own ways to them."""
+"""Tests for several members embedded in one process, with in-process clients."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.servers import HOST, free_ports
 
 
 def configurations(folder):
-    """Of three members on loopback."""
+    """Return the configurations of a three-member cluster on loopback."""
     ports = free_ports(6)
     names = ("one", "two", "three")
     peers = {
@@ -65,7 +65,7 @@ class Program(MultiService):
 
 
 async def puts(reactor, member):
-    """The number of sets on a member's own page of metrics."""
+    """Return the PUT request count from a member's metrics."""
     http = InProcess(member.calls, clock=reactor)
     response = await http.request("GET", "http://localhost:80/metrics")
     page = (await readBody(response)).decode()
@@ -100,7 +100,9 @@ def test_three_members_in_one_process_are_a_cluster(tmp_path):
 
 
 async def restart(program, members, clients, reactor):
-    """One stops; the others go on; a new service of the same member catches up."""
+    """
+    Stop one member, write through the others, and check that it catches up on restart.
+    """
     watch = clients[1].watch("/while", recursive=True)
     await watch.start()
     change = watch.next()
@@ -120,7 +122,7 @@ async def restart(program, members, clients, reactor):
     await held.release()
 
 
-def test_a_site_has_a_member_below_it(tmp_path):
+def test_member_can_be_mounted_as_a_resource_in_a_twisted_site(tmp_path):
     (config, *_) = configurations(tmp_path)
     alone = attrs.evolve(config, initial_cluster=config.initial_cluster[:1])
     (port,) = free_ports(1)

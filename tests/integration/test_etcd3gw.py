@@ -13,7 +13,7 @@ def client(make_cluster):
     return etcd3gw.client(host="127.0.0.1", port=server.port)
 
 
-def test_keys(client):
+def test_etcd3gw_key_operations(client):
     assert client.put("a", "1") is True
     assert client.get("a") == [b"1"]
     assert client.replace("a", "1", "2")
@@ -46,7 +46,7 @@ def test_leases_and_locks(client):
         client.put("leased", "1", lease=lease)
 
 
-def test_watches(client):
+def test_etcd3gw_watch_receives_events(client):
     revision = int(client.status()["header"]["revision"])
     events, cancel = client.watch("w", start_revision=revision + 1)
     writing = threading.Timer(0.3, lambda: [client.put("w", each) for each in "123"])

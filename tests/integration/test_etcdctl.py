@@ -1,4 +1,4 @@
-"""etcd's own v2 client does its work against one member and against three."""
+"""Tests with etcdctl's v2 commands, against one member and against three."""
 
 import os
 import subprocess
@@ -11,7 +11,7 @@ from tests.polling import until
 
 @pytest.fixture
 def key(request):
-    """A key of the test's own."""
+    """A key that is unique to the test."""
     return "/" + request.node.name.replace("[", "-").strip("]")
 
 
@@ -35,7 +35,7 @@ def test_mk_makes_a_key_only_once(etcdctl, key):
     assert lines(etcdctl("get", key)) == ["one"]
 
 
-def test_mk_in_order_sorts_as_it_was_made(etcdctl, key):
+def test_mk_in_order_keys_sort_by_creation(etcdctl, key):
     for value in ("first", "second", "third"):
         etcdctl("mk", "--in-order", key, value)
     names = lines(etcdctl("ls", "--sort", key))
@@ -74,7 +74,7 @@ def test_directories(etcdctl, key):
 
 def test_ttl_on_keys_and_directories(etcdctl, key):
     etcdctl("set", f"{key}/short", "v", "--ttl", "1")
-    etcdctl("setdir", f"{key}/room", "--ttl", "5")  # it is filled until then
+    etcdctl("setdir", f"{key}/room", "--ttl", "5")  # long enough to add a key
     etcdctl("set", f"{key}/room/inside", "v")
     etcdctl("set", f"{key}/long", "v", "--ttl", "500")
     shown = etcdctl("-o", "extended", "get", f"{key}/long")
@@ -83,7 +83,7 @@ def test_ttl_on_keys_and_directories(etcdctl, key):
     assert "100:" in etcdctl("get", f"{key}/room/inside", fails=True)
 
 
-def test_watch_hears_of_a_change(etcdctl, shared_cluster, key):
+def test_watch_receives_changes(etcdctl, shared_cluster, key):
     etcdctl("set", key, "before")
     until(lambda: not watchers(*shared_cluster), "the end of other watches")
     watcher = subprocess.Popen(
@@ -136,7 +136,7 @@ def test_cluster_health_finds_every_member_healthy(etcdctl, shared_cluster):
     assert len(healthy) == len(shared_cluster)
 
 
-def test_every_member_answers_for_what_another_one_took(etcdctl, shared_cluster, key):
+def test_write_to_one_member_is_readable_on_all_members(etcdctl, shared_cluster, key):
     for number, server in enumerate(shared_cluster):
         status, _, _ = server.ask(f"/v2/keys{key}/{number}", "PUT", f"value={number}")
         assert status == 201

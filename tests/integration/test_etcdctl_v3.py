@@ -1,4 +1,4 @@
-"""``etcdctl`` 3.4 with ``ETCDCTL_API=3``, every command that needs no users."""
+"""Tests with etcdctl 3.4's v3 commands, except those for authentication."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def environment(servers) -> dict[str, str]:
 
 @pytest.fixture
 def ctl(shared_cluster) -> Callable[..., str]:
-    """Run a command; its output, or what it says of its failure."""
+    """Run etcdctl and return its output, or its last error line if it should fail."""
 
     def run(*words: str, text: str = "", fails: bool = False) -> str:
         done = subprocess.run(
@@ -48,7 +48,7 @@ def ctl(shared_cluster) -> Callable[..., str]:
 
 @pytest.fixture
 def begin(shared_cluster) -> Iterator[Callable[..., subprocess.Popen[str]]]:
-    """Begin a command that goes on."""
+    """Start a long-running etcdctl command, which is killed after the test."""
     running: list[subprocess.Popen[str]] = []
 
     def start(*words: str) -> subprocess.Popen[str]:
@@ -69,7 +69,7 @@ def begin(shared_cluster) -> Iterator[Callable[..., subprocess.Popen[str]]]:
 
 
 def lines(process: subprocess.Popen[str], count: int, but: str = "\n") -> list[str]:
-    """The next lines, without empty ones and those that begin otherwise than wanted."""
+    """Read ``count`` lines, skipping blank lines and lines that start with ``but``."""
     assert process.stdout is not None
     found: list[str] = []
     while len(found) < count:
@@ -87,7 +87,7 @@ def modified(ctl: Callable[..., str], key: str) -> int:
     return int(found[1])
 
 
-def test_keys(ctl):
+def test_put_get_and_del(ctl):
     for key, value in (("k/1", "one"), ("k/2", "two"), ("k/3", "")):
         assert ctl("put", key, value) == "OK\n"
     assert ctl("put", "k/1", "eins", "--prev-kv") == "OK\nk/1\none\n"
@@ -122,7 +122,7 @@ def test_transactions(ctl):
     assert ctl("txn", text=asked) == "FAILURE\n\nOK\n\nt\n2\n"
 
 
-def test_watches(ctl, begin):
+def test_watch_prints_history_and_new_events(ctl, begin):
     ctl("put", "w/1", "old")
     since = modified(ctl, "w/1")
     watch = begin("watch", "--prefix", "w/", "--prev-kv", "--rev", str(since))
@@ -140,7 +140,7 @@ def test_many_watchers_on_one_stream(ctl, begin):
         watch.stdin.write(f"watch {key}\n")
     watch.stdin.write("progress\n")
     watch.stdin.flush()
-    progress = "progress notify: "  # comes to each of them
+    progress = "progress notify: "  # printed once per watcher
     assert lines(watch, 1)[0].startswith(progress)
     for key in ("i/3", "i/1", "i/2"):
         ctl("put", key, key)
@@ -190,7 +190,7 @@ def test_locks_and_elections(ctl, begin):
     assert lines(observer, 2)[1] == "second"
 
 
-def test_the_cluster(ctl, shared_cluster):
+def test_member_endpoint_and_maintenance_commands(ctl, shared_cluster):
     count = len(shared_cluster)
     assert len(ctl("member", "list").splitlines()) == count
     health = subprocess.run(
@@ -212,7 +212,7 @@ def test_the_cluster(ctl, shared_cluster):
     assert "3.4" in ctl("version")
 
 
-def test_a_mirror(ctl, begin, shared_cluster):
+def test_make_mirror_copies_keys(ctl, begin, shared_cluster):
     ctl("put", "m/1", "1")
     port = shared_cluster[0].port
     to = ("--prefix", "m/", "--dest-prefix", "copy/", "--dest-insecure-transport")

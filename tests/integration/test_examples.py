@@ -1,4 +1,4 @@
-"""The programs of docs/examples, each as processes of its own."""
+"""Runs the programs in docs/examples as separate processes."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import HOST, Make, free_ports, kill_all, lone_member, start_all
 
 EXAMPLES = ROOT / "docs" / "examples"
-# Of a leadership, and how much of it is for stopping: a machine under load may let a
-# process wait for a second.
+# The leadership TTL and the part reserved for stopping. Both allow for a one-second
+# scheduling delay on a loaded machine.
 TTL = 6
 MARGIN = 2
 
 
 class Programs:
-    """Of one test; nothing of them outlives it."""
+    """The example processes of one test, which are killed when it finishes."""
 
     def __init__(self, folder):
         self.folder = folder
@@ -55,7 +55,7 @@ class Programs:
         self.running.pop(name).wait()
 
     def end(self, name):
-        """As an operator ends it; its exit status."""
+        """Stop a process with SIGTERM, and return its exit status."""
         process = self.running.pop(name)
         process.send_signal(signal.SIGTERM)
         return process.wait(PATIENCE_SECONDS)
@@ -86,7 +86,7 @@ def alone(tmp_path_factory):
 
 
 def ask(port):
-    """Status and headers of one visit."""
+    """Send one GET request, and return its status and headers."""
     connection = HTTPConnection(HOST, port, timeout=PATIENCE_SECONDS)
     with contextlib.closing(connection):
         connection.request("GET", "/")
@@ -113,14 +113,14 @@ def test_three_instances_share_a_rate_limit(programs):
             "--seconds=600",
         )
     webs = ports[6:]
-    # Whoever is first waits for the cluster.
+    # The first instance waits for the cluster to form.
     until(lambda: all(map(_listens, webs)), programs.all_said)
     with ThreadPoolExecutor(12) as visitors:
         answers = list(visitors.map(ask, webs * 12))
     assert Counter(status for status, _ in answers) == {200: 7, 429: 29}
     refused = [headers for status, headers in answers if status == 429]
     assert all(0 < int(each["Retry-After"]) <= 600 for each in refused)
-    # What was counted outlives an instance.
+    # The request count survives the loss of an instance.
     programs.kill("one")
     status = until(
         lambda: {ask(port)[0] for port in webs[1:]} - {503} or None,
@@ -144,7 +144,7 @@ def _listens(port):
 
 
 def tree(server, path):
-    """Names and values below a directory, or trees of them."""
+    """Return a directory's contents as nested dicts."""
     status, _, body = server.ask(f"/v2/keys{path}?recursive=true&quorum=true")
     return _tree(json.loads(body)["node"]) if status == 200 else {}
 
@@ -157,7 +157,7 @@ def _tree(node):
     }
 
 
-def test_a_pool_of_workers_goes_on_when_its_leader_dies(programs, alone):
+def test_worker_pool_continues_when_its_leader_dies(programs, alone):
     names = ("w1", "w2", "w3")
     for name in names:
         programs.start(
@@ -171,7 +171,7 @@ def test_a_pool_of_workers_goes_on_when_its_leader_dies(programs, alone):
     for text in texts:
         form = f"value={text.replace(' ', '+')}"
         assert alone.ask("/v2/keys/pool/tasks", "POST", form)[0] == 201
-    # All of them have work, and have not done it all.
+    # Wait until every worker has completed a task, while tasks still remain.
     until(lambda: workers(alone) == {*names}, programs.all_said)
     programs.kill(until(lambda: leader_of(programs), programs.all_said))
     until(lambda: len(tree(alone, "/pool/done")) == len(texts), programs.all_said)
@@ -197,7 +197,7 @@ def leader_of(programs):
     return leaders[0] if len(leaders) == 1 else None
 
 
-# -- a service on the leader alone --------------------------------------------------------
+# -- A service that runs only on the leader --------------------------------------------
 
 
 @pytest.fixture
@@ -223,7 +223,7 @@ def reporters(programs, alone):
 
 
 def report(programs):
-    """Token, process and word of each line."""
+    """Return the (token, PID, event) fields of each line in the report file."""
     file = programs.folder / "report"
     lines = file.read_text().splitlines() if file.exists() else []
     return [line.split() for line in lines]
@@ -234,7 +234,7 @@ def began(programs):
 
 
 def led_by(programs, count):
-    """Wait for so many beginnings; whose the last one was."""
+    """Wait for ``count`` service starts, and return the name of the latest leader."""
     found = until(
         lambda: (lines := began(programs)) and len(lines) >= count and lines,
         programs.all_said,
@@ -243,20 +243,18 @@ def led_by(programs, count):
     return pids[found[-1][1]]
 
 
-def test_a_service_runs_on_the_leader_and_moves_when_that_ends_or_dies(
-    programs, reporters
-):
+def test_service_fails_over_when_leader_stops_or_dies(programs, reporters):
     tac = str(EXAMPLES / "reporter.tac")
     reporters("a", "--", tac)
     assert led_by(programs, 1) == "a"
     reporters("b", "--", tac)
     until(lambda: "current leader: a" in programs.said("b"), programs.all_said)
-    # Ended: the next one begins once this one has stopped.
+    # After SIGTERM, the next leader starts once this one has stopped.
     assert programs.end("a") in {0, -signal.SIGTERM}
     assert led_by(programs, 2) == "b"
     lines = [line[2] for line in report(programs) if line[2] != "works"]
     assert lines == ["begins", "ends", "begins"]
-    # Killed: the next one begins once the leadership has run out.
+    # After SIGKILL, the next leader starts once the leadership has expired.
     reporters("c", "--", tac)
     until(lambda: "current leader: b" in programs.said("c"), programs.all_said)
     programs.kill("b")
@@ -264,7 +262,7 @@ def test_a_service_runs_on_the_leader_and_moves_when_that_ends_or_dies(
     tokens = [int(line[0]) for line in report(programs)]
     assert tokens == sorted(tokens)
     assert len(set(tokens)) == 3
-    # Stopped for too long: it does nothing more when it goes on.
+    # After a long SIGSTOP, the watchdog kills the process before it does more work.
     process = programs.running["c"]
     process.send_signal(signal.SIGSTOP)
     time.sleep(MARGIN)
@@ -293,9 +291,7 @@ Stuck().setServiceParent(application)
 """
 
 
-def test_a_process_that_stands_still_is_ended_before_another_one_leads(
-    programs, reporters
-):
+def test_blocked_leader_is_killed_before_another_is_elected(programs, reporters):
     stuck = programs.folder / "stuck.tac"
     stuck.write_text(STUCK)
     reporters("a", "--", str(stuck))
@@ -308,7 +304,7 @@ def test_a_process_that_stands_still_is_ended_before_another_one_leads(
     assert led_by(programs, 1) == "b"
 
 
-def test_a_plugin_of_twistds_runs_on_the_leader(programs, reporters):
+def test_twistd_plugin_runs_on_the_leader(programs, reporters):
     (port,) = free_ports(1)
     (programs.folder / "index.html").write_text("here")
     web = (

@@ -1,8 +1,8 @@
 """
-Mistakes of the first minute: one line names the option and what to do.
+Tests that common startup mistakes print one line with the option and the fix.
 
-All rows run at once, each as the process that an operator starts; etcd runs beside, and
-where it ends, too, the exit status is the same.
+All cases run concurrently as real processes. Where etcd also fails, kvd must exit with
+the same status.
 """
 
 from __future__ import annotations
@@ -24,10 +24,13 @@ SECONDS = 120
 @attrs.frozen
 class Row:
     """
-    :ivar flags: ``{folder}``, ``{taken}`` (a port in use), ``{free}`` are filled in.
-    :ivar line: how the one line begins, without the folder.
-    :ivar fix: what it says should be done, or what was expected.
-    :ivar etcd: whether etcd 3.4 ends as well.
+    One startup mistake and its expected error message.
+
+    :ivar flags: the command line. ``{folder}``, ``{taken}`` (a port in use) and
+        ``{free}`` are substituted.
+    :ivar line: the start of the error message.
+    :ivar fix: the part of the message that gives the fix or the expected value.
+    :ivar etcd: True if etcd 3.4 also exits with an error.
     """
 
     name: str
@@ -146,7 +149,7 @@ ROWS = (
 
 @pytest.fixture(scope="module")
 def table(tmp_path_factory):
-    """Output of every row's processes, by name: kvd's and etcd's."""
+    """Run kvd and etcd for every case, and return their exit statuses and output."""
     folder = tmp_path_factory.mktemp("first")
     (folder / "binary").write_bytes(b"name: \xff")
     (folder / "wrong.yml").write_text("name: m1\nsnapshot-count: many\n")
@@ -174,7 +177,7 @@ def table(tmp_path_factory):
             }
             for command in (KVD, *((name,) for name in etcd if row.etcd)):
                 is_etcd = command[0] == "etcd"
-                # Neither takes the other's data.
+                # kvd and etcd cannot share a data directory.
                 data = folder / ("etcd" if is_etcd else "kvd")
                 arguments = row.flags.format(**place, data=data).split()
                 running[row.name, is_etcd] = subprocess.Popen(
@@ -199,7 +202,7 @@ def table(tmp_path_factory):
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
-def test_common_mistakes_at_the_first_start_are_one_line(table, row):
+def test_startup_mistake_prints_one_actionable_line(table, row):
     places, said = table
     status, text = said[row.name, False]
     assert status == row.status, text

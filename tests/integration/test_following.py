@@ -1,8 +1,8 @@
 """
-Processes that are found, heard and configured, on members that are killed: everybody
-who follows comes to the truth, and to nothing else on the way.
+Checks the registry, topic and configuration recipes under fault injection.
 
-``KVD_CONTENTION_SEED`` repeats a run, ``KVD_CONTENTION_SECONDS`` makes it longer.
+Every subscriber must converge on the correct state, and never see a wrong one. Set
+``KVD_CONTENTION_SEED`` to repeat a run, and ``KVD_CONTENTION_SECONDS`` to lengthen it.
 """
 
 from __future__ import annotations
@@ -40,7 +40,9 @@ ROLES = (
 WORKERS = 3
 NAMES = {f"w{number}" for number in range(WORKERS)}
 HISTORY = 50
-"""Events that members remember: so few that who sleeps has lost some when it wakes."""
+"""
+Size of the members' event history, small enough that a frozen worker loses events.
+"""
 
 
 @pytest.fixture(scope="module")
@@ -56,14 +58,14 @@ def members(tmp_path_factory):
 
 
 def enough(record):
-    """True if so much was done that a fault would have shown."""
+    """Return whether enough work was done to expose a violation."""
     return (
         everybody(record, "found", "list", "said", "heard", "finished", "config")
         and record.count("said", of=KEPT) >= 100
         and record.count("heard") >= 300
         and record.count("finished") >= 50
         and record.count("set") >= 50
-        # Those who doze lose history, if members do not remember more than that.
+        # With kvd's short history, paused subscribers must have missed messages.
         and (SUBJECT is Make.ETCD or record.count("missed") > 0)
     )
 
@@ -92,7 +94,9 @@ def configuration(members, root):
 
 
 class Judgement:
-    """One storm over all recipes: what each judge finds broken."""
+    """
+    Runs the recipes under fault injection, and collects each checker's violations.
+    """
 
     def __init__(self, members, folder):
         root = "/storm"
@@ -103,7 +107,7 @@ class Judgement:
             root=root,
             roles=[f"{HERE}.following:{each}" for each in ROLES],
             workers=WORKERS,
-            seconds=SECONDS / 2,  # and until every kind of harm was done
+            seconds=SECONDS / 2,  # or until every kind of fault has occurred
         )
         self.record = record = self.storm.run(enough, at_rest)
         self.tree = configuration(members, root)
@@ -127,7 +131,7 @@ JUDGES = ("each", "one", "kept", "short", "nothing missed", "durable", "config")
 
 @pytest.fixture(scope="module")
 def stormy(members, tmp_path_factory):
-    """One storm over all recipes."""
+    """The checked result of one fault-injection run."""
     print(AGAIN)
     folder = tmp_path_factory.mktemp("storm")
     judgement = Judgement(members, folder)
@@ -136,12 +140,12 @@ def stormy(members, tmp_path_factory):
 
 
 @pytest.mark.parametrize("judge", JUDGES)
-def test_in_a_storm_followers_see_the_truth(stormy, judge):
-    """Lists, messages and values: see the judges."""
+def test_subscribers_see_correct_state_under_faults(stormy, judge):
+    """The checkers cover instance lists, topic messages and configuration values."""
     problems = stormy.problems[judge]
     assert not problems, "\n".join([*problems[:10], AGAIN])
 
 
-def test_after_a_storm_all_processes_have_the_present_configuration(stormy):
+def test_all_processes_have_the_final_configuration_after_faults(stormy):
     for who in living(stormy.record):
         assert last_config(stormy.record, who) == stormy.tree, AGAIN

@@ -1,4 +1,4 @@
-"""The judges of followers: they accept what may happen, and find the rest."""
+"""Tests that the registry, topic and configuration checkers detect only violations."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TTL = 3
 
 
 class Following(Told):
-    """A record in the making; what follows is a second later each time."""
+    """Builds a worker log in which each entry is one second after the previous one."""
 
     def __init__(self, *alive):
         super().__init__()
@@ -78,7 +78,7 @@ def told():
 # Lists
 
 
-def test_lists_may_grow_and_lose_instances_that_know_of_their_loss(told):
+def test_instance_may_leave_list_if_it_knows_its_registration_was_lost(told):
     told.found("a")
     told.list("a", "a")
     told.found("b")
@@ -86,12 +86,12 @@ def test_lists_may_grow_and_lose_instances_that_know_of_their_loss(told):
     told.list("b", "a", "b")
     told.found("b", "lost")
     told.found("b")
-    told.list("a", "a")  # a has heard of it late
+    told.list("a", "a")  # a sees the loss late
     told.list("a", "a", "b")
     assert told.lists() == []
 
 
-def test_a_list_without_an_instance_that_believes_to_be_in_it_is_noticed(told):
+def test_registered_instance_missing_from_list_is_detected(told):
     told.found("b")
     told.list("a", "a", "b")
     told.list("a", "a")
@@ -100,7 +100,7 @@ def test_a_list_without_an_instance_that_believes_to_be_in_it_is_noticed(told):
     assert "does not know it" in told.lists()[0]
 
 
-def test_suspended_leaving_and_dead_instances_may_be_gone(told):
+def test_suspended_leaving_and_dead_instances_may_be_missing(told):
     told.found("a")
     told.found("b")
     told.list("a", "a", "b", "c", "d")
@@ -116,7 +116,7 @@ def test_suspended_leaving_and_dead_instances_may_be_gone(told):
     assert not any("does not know" in each for each in told.lists())
 
 
-def test_an_instance_long_dead_and_still_in_a_list_is_noticed(told):
+def test_dead_instance_that_stays_in_list_is_detected(told):
     told.list("b", "a", "b", "c")
     told.kill("c", told.now)
     told.now += TTL + 11
@@ -129,7 +129,7 @@ def test_an_instance_long_dead_and_still_in_a_list_is_noticed(told):
     assert "c is dead, and a saw it" in told.lists()[0]
 
 
-def test_a_list_that_is_told_twice_or_is_wrong_at_the_end_is_noticed(told):
+def test_duplicate_or_wrong_final_list_is_detected(told):
     told.list("a", "a", "b")
     assert not converged(told.record, "each")
     told.list("b", "a", "b")
@@ -147,7 +147,7 @@ def test_a_list_that_is_told_twice_or_is_wrong_at_the_end_is_noticed(told):
 # Messages
 
 
-def test_messages_may_be_heard_from_anywhere_on(told):
+def test_subscription_may_start_at_any_offset(told):
     for each in (5, 7, 9):
         told.say(each)
     told.tell("s", "saying", of="t", text="who knows")
@@ -162,14 +162,14 @@ def test_messages_may_be_heard_from_anywhere_on(told):
 @pytest.mark.parametrize(
     ("after", "offsets"), [(4, (5, 9)), (4, (5, 9, 7)), (4, (5, 7, 7, 9)), (0, (5, 9))]
 )
-def test_skipped_or_repeated_messages_are_noticed(told, after, offsets):
+def test_skipped_or_repeated_messages_are_detected(told, after, offsets):
     for each in (5, 7, 9):
         told.say(each)
     told.listen("a", after, *offsets)
     assert "hear" in told.messages()[0]
 
 
-def test_messages_that_were_not_published_are_noticed(told):
+def test_unpublished_messages_are_detected(told):
     told.say(5)
     told.listen("a", 4)
     told.hear("a", 5, "m6")
@@ -177,7 +177,7 @@ def test_messages_that_were_not_published_are_noticed(told):
     assert len(told.messages()) == 2
 
 
-def test_a_message_that_was_skipped_outside_of_what_was_missed_is_noticed(told):
+def test_message_skipped_outside_reported_gap_is_detected(told):
     for each in (5, 7, 9):
         told.say(each)
     told.listen("a", 4)
@@ -186,7 +186,7 @@ def test_a_message_that_was_skipped_outside_of_what_was_missed_is_noticed(told):
     assert "did not hear [5]" in told.messages()[0]
 
 
-def test_where_nothing_is_removed_nothing_is_missed(told):
+def test_gap_in_fully_retained_topic_is_detected(told):
     told.miss("a", 3, 5)
     told.say(5)
     assert judge_nothing_missed(told.record, "t") == []
@@ -194,7 +194,7 @@ def test_where_nothing_is_removed_nothing_is_missed(told):
     assert len(judge_nothing_missed(told.record, "t")) == 1
 
 
-def test_all_is_heard_when_all_processes_have_reached_the_last_message(told):
+def test_topic_converges_when_all_subscribers_reach_last_message(told):
     told.say(5)
     told.say(7)
     told.listen("a", 4, 5, 7)
@@ -219,7 +219,7 @@ def consumed(told, resumed, *, heard=(9,)):
     return judge_durable(told.record, "t", "n")
 
 
-def test_a_name_may_go_on_after_what_was_or_may_have_been_done(told):
+def test_durable_subscription_may_resume_after_saved_or_pending_position(told):
     assert consumed(told, 7) == []
     assert consumed(Following(), 5, heard=(7, 9)) == []
 
@@ -227,11 +227,13 @@ def test_a_name_may_go_on_after_what_was_or_may_have_been_done(told):
 @pytest.mark.parametrize(
     ("resumed", "said"), [(9, "skips"), (4, "goes back"), (8, "skips")]
 )
-def test_a_name_that_goes_on_elsewhere_is_noticed(told, resumed, said):
+def test_durable_subscription_resuming_at_wrong_position_is_detected(
+    told, resumed, said
+):
     assert said in consumed(told, resumed)[0]
 
 
-def test_a_message_missed_by_a_durable_subscription_is_noticed(told):
+def test_message_missed_by_durable_subscription_is_detected(told):
     told.say(5)
     told.say(7)
     told.listen("a", 4, 7, by="n")
@@ -241,7 +243,7 @@ def test_a_message_missed_by_a_durable_subscription_is_noticed(told):
 # Configurations
 
 
-def test_values_of_their_index_are_accepted(told):
+def test_config_values_matching_their_index_are_accepted(told):
     told.set("k", "1", 5)
     told.set("k", "2", 0)
     told.set("k", None, 7)
@@ -257,23 +259,23 @@ def test_values_of_their_index_are_accepted(told):
 @pytest.mark.parametrize(
     ("index", "values"), [(4, {"k": "1"}), (5, {}), (8, {"k": "1"}), (9, {"x": "1"})]
 )
-def test_values_of_another_index_are_noticed(told, index, values):
+def test_config_values_from_another_index_are_detected(told, index, values):
     told.set("k", "1", 5)
     told.set("k", None, 7)
     told.config("a", index, **values)
     assert len(judge_config(told.record)) == 1
 
 
-def test_an_index_that_goes_back_is_noticed(told):
+def test_non_increasing_config_index_is_detected(told):
     told.config("a", 5)
     told.config("b", 4)
     told.config("a", 5)
     assert "went from 5 to 5" in judge_config(told.record)[0]
 
 
-def test_a_configuration_is_reached_when_all_processes_are_past_the_last_write(told):
+def test_config_converges_when_all_processes_pass_the_last_write(told):
     told.set("k", "1", 5)
-    told.set("k", None, 9)  # it was not there, at whatever index
+    told.set("k", None, 9)  # a delete of a missing key, which creates no event
     told.tell("a", "config reached", index=5)
     assert not config_reached(told.record)
     told.tell("b", "config reached", index=6)

@@ -1,7 +1,7 @@
 """
-Hostile input on all ports of a real member, while others are served.
+Sends hostile input to all ports of a real member while it serves a normal client.
 
-``KVD_FUZZ_SECONDS`` and ``KVD_FUZZ_SEED`` make it longer, or the same again.
+Set ``KVD_FUZZ_SECONDS`` to lengthen a run, and ``KVD_FUZZ_SEED`` to repeat it.
 """
 
 from __future__ import annotations
@@ -87,8 +87,10 @@ def log_of(member):
     return (member.location.directory / "log").read_text(errors="replace")
 
 
-def test_thousands_of_idle_watchers_and_a_flood_of_connections(member):
-    """More connections than there is room for: those within are served."""
+def test_idle_watchers_survive_a_connection_flood(member):
+    """
+    Connections beyond the limit are rejected, and those within it are still served.
+    """
     watchers = [
         socket.create_connection((HOST, member.port), timeout=PATIENCE_SECONDS)
         for _ in range(WATCHERS)
@@ -106,11 +108,11 @@ def test_thousands_of_idle_watchers_and_a_flood_of_connections(member):
         for each in flood:
             try:
                 each.sendall(GET)
-                said = each.recv(4096)  # nothing, beyond those who are told
+                said = each.recv(4096)  # empty if closed without a 503
                 refused += not said or said.startswith(b"HTTP/1.1 503")
             except ConnectionError:
                 refused += 1
-        # Only now: a place that is free again goes to whoever was not accepted yet.
+        # Close them only now, because a freed slot would go to a waiting connection.
         for each in flood:
             each.close()
         assert refused >= 200

@@ -1,4 +1,4 @@
-"""Clients of HTTP/2 and gRPC by other people."""
+"""Tests with third-party HTTP/2 and gRPC clients."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ UNLIMITED = [
     ("grpc.max_send_message_length", -1),
 ]
 ANNA = ("client-anna.pem", "client-anna.key")
-# Of long answers that may pass an event: what the buffers of both ends hold.
+# Maximum bytes of large responses that may overtake an event (both ends' buffers).
 PASSED_BYTES_MAX = 20 << 20
 
 
 @pytest.fixture(scope="module")
 def call_port():
-    """The port of a server with a few methods."""
+    """Run the stub gRPC server, and yield its port."""
     (port,) = free_ports(1)
     root = Path(__file__).parent.parent.parent
     command = [sys.executable, "-m", "tests.integration.call_server", str(port)]
@@ -73,7 +73,7 @@ def watch(channel, requests):
     return call(requests)
 
 
-def test_grpcio_calls_one_after_the_other_and_at_once(channel):
+def test_grpcio_sequential_and_concurrent_calls_succeed(channel):
     put = unary(channel, PUT)
     assert put(pb.PutRequest(value=b"abc")).header.revision == 3
     assert put(pb.PutRequest(value=b"x" * 1_900_000)).header.revision == 1_900_000
@@ -81,7 +81,7 @@ def test_grpcio_calls_one_after_the_other_and_at_once(channel):
     assert [call.result().header.revision for call in calls] == list(range(500))
 
 
-def test_grpcio_understands_refusals_and_deadlines(channel):
+def test_grpcio_receives_error_codes_and_deadlines(channel):
     def refused(path, request, **options):
         with pytest.raises(grpc.RpcError) as error:
             unary(channel, path)(request, **options)
@@ -99,7 +99,7 @@ def test_grpcio_understands_refusals_and_deadlines(channel):
     assert code == grpc.StatusCode.DEADLINE_EXCEEDED
 
 
-def test_a_client_that_has_half_closed_still_listens(channel):
+def test_half_closed_stream_still_receives_responses(channel):
     events = watch(channel, iter([pb.WatchRequest()]))
     times = [next(events).header.revision for _ in range(5)]
     assert times == sorted(times)
@@ -108,8 +108,10 @@ def test_a_client_that_has_half_closed_still_listens(channel):
 
 class BulkReader:
     """
-    Reads long answers and events on one connection, without a look at the former: a
-    library would hold them all, and the events up.
+    A raw HTTP/2 client that reads large responses and watch events on one connection.
+
+    It discards the large responses. A gRPC library would buffer them and delay the
+    events.
     """
 
     def __init__(self, port: int, tls: ssl.SSLContext | None = None) -> None:
@@ -170,7 +172,7 @@ class BulkReader:
         self._socket.close()
 
 
-def test_a_long_answer_delays_no_event(call_port):
+def test_large_responses_do_not_delay_watch_events(call_port):
     reader = BulkReader(call_port)
     reader.call(1, WATCH, pb.WatchRequest(), last=False)
     long_ones = {3, 5, 7}
@@ -188,7 +190,9 @@ def test_a_long_answer_delays_no_event(call_port):
 
 
 def messages(body: bytes, kind: object) -> tuple[list, bytes]:
-    """Take the complete messages off a body; returns them and the rest."""
+    """
+    Parse the complete gRPC messages in a body, and return them with the remainder.
+    """
     found = []
     while len(body) >= 5 and len(body) >= 5 + int.from_bytes(body[1:5]):
         size = int.from_bytes(body[1:5])
@@ -197,7 +201,7 @@ def messages(body: bytes, kind: object) -> tuple[list, bytes]:
     return found, body
 
 
-def test_t17_an_event_passes_ten_long_answers_over_tls(secure_member):
+def test_t17_watch_event_overtakes_ten_large_responses_over_tls(secure_member):
     # etcd #15402, #17529
     member, files = secure_member
     port = secure_port(member)
@@ -235,7 +239,7 @@ def test_t17_an_event_passes_ten_long_answers_over_tls(secure_member):
     assert max(passed) < PASSED_BYTES_MAX
 
 
-def test_h2load_gets_all_its_answers(call_port, tmp_path):
+def test_h2load_requests_all_succeed(call_port, tmp_path):
     require(not missing_tools("h2load"), "h2load (Debian: nghttp2-client)")
     body = tmp_path / "body"
     body.write_bytes(b"\0" + bytes(4))
@@ -248,7 +252,7 @@ def test_h2load_gets_all_its_answers(call_port, tmp_path):
 
 @pytest.fixture(scope="module")
 def secure_member(tmp_path_factory):
-    """A member that asks its clients for certificates, and its files."""
+    """A member that requires client certificates, and its certificate directory."""
     files = Folder(tmp_path_factory.mktemp("tls"))
     members = secured(tmp_path_factory.mktemp("members"), files, 1, Make.KVD)
     try:
@@ -296,7 +300,7 @@ def test_curl_speaks_http2_over_tls_without_a_flag(curl):
         assert '"action":"set"' in watcher.communicate(timeout=PATIENCE_SECONDS)[0]
 
 
-def test_a_certificate_names_the_user_over_http2(curl):
+def test_client_certificate_identifies_user_over_http2(curl):
     def status(path, *options, **others):
         return run(*curl(path, *options, **others)).stdout.rpartition(" ")[2]
 

@@ -1,4 +1,4 @@
-"""``initial-cluster-state: existing`` with real processes, etcd's words included."""
+"""Tests for ``initial-cluster-state: existing``, including etcd's error messages."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.servers import HOST, Server, ServerLocation, free_ports, lone_member
 
 @pytest.fixture
 def first(tmp_path) -> Iterator[Server]:
-    """A cluster of one, whose URLs are its own."""
+    """A running single-member cluster that advertises its real URLs."""
     made = lone_member(SUBJECT, tmp_path / "one", **{"snapshot-count": 20})
     own = made.options["listen-peer-urls"]
     made.options |= {
@@ -33,7 +33,7 @@ def first(tmp_path) -> Iterator[Server]:
 
 @pytest.fixture
 def second(first, tmp_path) -> Iterator[Server]:
-    """One that would join it."""
+    """An unstarted member that is configured to join the first one."""
     made = joiner(first, tmp_path / "two")
     yield made
     made.kill()
@@ -59,7 +59,7 @@ def joiner(first: Server, folder: Path) -> Server:
 
 
 def add(first: Server, second: Server) -> str:
-    """Ask the cluster to take it in; its id."""
+    """Add the second member to the cluster, and return its ID."""
     connection = HTTPConnection(HOST, first.port, timeout=PATIENCE_SECONDS)
     body = json.dumps({"peerURLs": [second.options["listen-peer-urls"]]})
     kind = {"Content-Type": "application/json"}
@@ -72,7 +72,7 @@ def add(first: Server, second: Server) -> str:
 
 
 def test_a_new_member_joins_and_catches_up(first, second):
-    for number in range(100):  # more than the log keeps
+    for number in range(100):  # enough to require a snapshot
         assert first.ask(f"/v2/keys/{number}", "PUT", "value=x")[0] == 201
     member_id = add(first, second)
     second.start()
@@ -81,7 +81,7 @@ def test_a_new_member_joins_and_catches_up(first, second):
     members = json.loads(first.ask("/v2/members")[2])["members"]
     assert {each["name"]: each["id"] for each in members}["second"] == member_id
     assert second.cluster_id() == first.cluster_id()
-    # From now on its own folder says who it is, whatever the options say.
+    # After a restart, its identity comes from the data directory, not the options.
     second.kill()
     second.start()
     second.wait_ready()

@@ -1,6 +1,4 @@
-"""
-The judges of contending processes: they accept what may happen, and find the rest.
-"""
+"""Tests that the contention checkers accept valid logs and detect violations."""
 
 from __future__ import annotations
 
@@ -22,7 +20,7 @@ TTL = 3
 
 
 class Told:
-    """A record in the making."""
+    """Builds a worker log by hand."""
 
     def __init__(self):
         self.notes = []
@@ -67,7 +65,7 @@ def turns(told):
     return judge_turns(told.record, "lock", TTL)
 
 
-def test_holders_one_after_the_other_are_accepted(told):
+def test_consecutive_lock_holders_are_accepted(told):
     told.hold("a", 5, 1.0, 2.0)
     told.hold("b", 7, 2.0, 3.0, why="the TTL could not be renewed in time")
     told.hold("c", 9, 3.5, None)
@@ -77,32 +75,32 @@ def test_holders_one_after_the_other_are_accepted(told):
     assert turns(told) == []
 
 
-def test_two_holders_at_once_are_noticed(told):
+def test_overlapping_lock_holders_are_detected(told):
     told.hold("a", 5, 1.0, 2.0)
     told.hold("b", 7, 1.9, 3.0)
     assert "held it while" in turns(told)[0]
 
 
-def test_a_killed_process_held_it_until_then(told):
+def test_killed_process_counts_as_holder_until_its_death(told):
     told.hold("a", 5, 1.0, None)
     told.kill("a", 2.0)
     told.hold("b", 7, 1.9, 3.0)
     assert "held it while" in turns(told)[0]
 
 
-def test_a_later_holder_with_an_older_token_is_noticed(told):
+def test_decreasing_fencing_token_is_detected(told):
     told.hold("a", 7, 1.0, 2.0)
     told.hold("b", 5, 3.0, 4.0)
     assert "held it while" in turns(told)[0]
 
 
-def test_a_token_that_comes_twice_is_noticed(told):
+def test_duplicate_fencing_token_is_detected(told):
     told.hold("a", 5, 1.0, 2.0)
     told.hold("b", 5, 3.0, 4.0)
     assert "one token" in turns(told)[0]
 
 
-def test_a_suspended_process_still_believes_to_hold_it(told):
+def test_overlap_with_suspended_holder_is_accepted(told):
     told.hold("a", 5, 1.0, 9.0, why="the TTL could not be renewed in time")
     told.stall("a", 2.0, 9.0)
     told.hold("b", 7, 6.0, 8.0)
@@ -110,7 +108,7 @@ def test_a_suspended_process_still_believes_to_hold_it(told):
     assert turns(told) == []
 
 
-def test_a_process_killed_as_it_resumes_believed_to_hold_it(told):
+def test_overlap_with_holder_killed_on_resume_is_accepted(told):
     told.hold("a", 5, 1.0, None)
     told.note("a", 5.0, "stalled", since=2.0)
     told.kill("a", 5.1)
@@ -118,20 +116,20 @@ def test_a_process_killed_as_it_resumes_believed_to_hold_it(told):
     assert turns(told) == []
 
 
-def test_a_resumed_process_that_goes_on_as_holder_is_noticed(told):
+def test_resumed_process_that_keeps_holding_is_detected(told):
     told.hold("a", 5, 1.0, 9.5, why="the TTL could not be renewed in time")
     told.stall("a", 2.0, 9.0)
     told.hold("b", 7, 6.0, 8.0)
     assert "held it while" in turns(told)[0]
 
 
-def test_a_process_suspended_for_longer_than_the_key_lives_must_notice(told):
+def test_unnoticed_loss_after_long_suspension_is_detected(told):
     told.hold("a", 5, 1.0, 7.0)
     told.stall("a", 1.5, 6.0)
     assert "did not notice" in turns(told)[0]
 
 
-def test_a_hold_that_never_ends_is_noticed(told):
+def test_hold_that_never_ends_is_detected(told):
     told.hold("a", 5, 1.0, None)
     assert "never ended" in turns(told)[0]
 
@@ -150,25 +148,25 @@ HISTORY = [
 ]
 
 
-def test_the_leaders_are_in_the_history():
+def test_leader_sequence_is_derived_from_event_history():
     assert leaders(HISTORY, "/e") == [0, 3, 4, 0, 8]
 
 
 @pytest.mark.parametrize("seen", [[], [0], [0, 3, 4, 0, 8], [4, 0], [8]])
-def test_an_observer_may_begin_and_end_anywhere(told, seen):
+def test_observer_may_see_any_consecutive_run_of_leaders(told, seen):
     for at, token in enumerate(seen):
         told.note("a", at, "saw", token=token, name="b")
     assert judge_observers(told.record, HISTORY, "/e") == []
 
 
 @pytest.mark.parametrize("seen", [[3, 8], [4, 3], [3, 3], [0, 3, 4, 8], [5]])
-def test_an_observer_that_misses_a_leader_is_noticed(told, seen):
+def test_observer_that_misses_a_leader_is_detected(told, seen):
     for at, token in enumerate(seen):
         told.note("a", at, "saw", token=token, name="b")
     assert judge_observers(told.record, HISTORY, "/e")
 
 
-def test_an_observer_that_gets_a_wrong_name_is_noticed(told):
+def test_observer_with_wrong_leader_name_is_detected(told):
     told.hold("a", 3, 1.0, 2.0, of="election")
     told.note("b", 1.5, "saw", token=3, name="a")
     assert judge_observers(told.record, HISTORY, "/e") == []
@@ -184,7 +182,7 @@ def add(told, who, begun, over=None, number=None, what="added"):
 
 
 @pytest.mark.parametrize("final", [2, 3])
-def test_a_doubtful_addition_counts_or_not(told, final):
+def test_addition_with_unknown_outcome_may_or_may_not_count(told, final):
     add(told, "a", 1, 2, 1)
     add(told, "b", 1, 3, 2)
     add(told, "c", 1, 2, what="who knows")
@@ -193,20 +191,20 @@ def test_a_doubtful_addition_counts_or_not(told, final):
 
 
 @pytest.mark.parametrize("final", [1, 4])
-def test_an_addition_lost_or_made_twice_is_noticed(told, final):
+def test_lost_or_duplicated_addition_is_detected(told, final):
     add(told, "a", 1, 2)
     add(told, "b", 1, 3)
     add(told, "c", 1, 2, what="who knows")
     assert "additions" in judge_counter(told.record, "c", final)[0]
 
 
-def test_one_number_for_two_additions_is_noticed(told):
+def test_duplicate_counter_value_is_detected(told):
     add(told, "a", 1, 2, 1)
     add(told, "b", 1, 3, 1)
     assert "1 for b and a" in judge_counter(told.record, "c", 2)[0]
 
 
-def test_a_number_that_does_not_rise_is_noticed(told):
+def test_non_increasing_counter_value_is_detected(told):
     add(told, "a", 1, 2, 2)
     add(told, "b", 3, 4, 1)
     assert "1 for b after 2" in judge_counter(told.record, "c", 2)[0]
@@ -220,7 +218,7 @@ def pass_gates(told, *notes):
 @pytest.mark.parametrize(
     "notes",
     [
-        # Before it is blocked for certain, and after its release was asked for.
+        # Waiting may succeed before a block is confirmed or after a release starts.
         ["a waiting", "g blocking", "a passed"],
         ["a waiting", "g blocked", "a passed"],
         ["g blocked", "g releasing", "a waiting", "a passed"],
@@ -240,19 +238,19 @@ def test_passing_a_released_barrier_is_accepted(told, notes):
         ["g releasing", "g blocked", "a waiting", "a passed", "g releasing"],
     ],
 )
-def test_passing_a_blocked_barrier_is_noticed(told, notes):
+def test_passing_a_blocked_barrier_is_detected(told, notes):
     pass_gates(told, *(note.split() for note in notes))
     assert "it is blocked" in judge_barriers(told.record)[0]
 
 
-def test_never_passing_is_noticed_except_of_killed_processes(told):
+def test_never_passing_a_barrier_is_detected_unless_killed(told):
     pass_gates(told, ("a", "waiting"), ("b", "waiting"))
     told.kill("b", 5)
     assert judge_barriers(told.record) == ["a never passed g"]
 
 
 class Worked(Told):
-    """A queue in which two items were put and done, one of them in two tries."""
+    """The log of a queue with two completed items, one of which took two attempts."""
 
     def __init__(self):
         super().__init__()
@@ -299,7 +297,7 @@ def test_a_queue_whose_items_were_done_is_accepted():
     assert Worked().judged() == []
 
 
-def test_what_is_set_aside_need_not_be_done():
+def test_dead_lettered_item_need_not_be_completed():
     told = Worked()
     told.forget("worked", "b")
     told.failed["b"] = 3
@@ -323,7 +321,7 @@ def test_what_is_set_aside_need_not_be_done():
         (lambda told: told.failed.update(b=2), "set aside after 2"),
     ],
 )
-def test_a_queue_that_breaks_its_promise_is_noticed(breach, said):
+def test_queue_violations_are_detected(breach, said):
     told = Worked()
     breach(told)
     assert any(said in problem for problem in told.judged())
@@ -367,25 +365,25 @@ def test_processes_enter_and_leave_a_double_barrier_together(told):
     assert meetings(told) == []
 
 
-def test_a_third_process_in_a_round_of_two_is_noticed(told):
+def test_overfull_double_barrier_round_is_detected(told):
     met(told)
     meet(told, "c", 2.0, 3.0, 5.0)
     assert "3 met" in meetings(told)[0]
 
 
-def test_going_on_before_the_other_process_came_is_noticed(told):
+def test_entering_double_barrier_early_is_detected(told):
     meet(told, "a", 1.0, 3.0, 5.0)
     meet(told, "b", 3.1, 3.5, 5.0)
     assert "went on before b" in meetings(told)[0]
 
 
-def test_leaving_before_the_other_process_left_is_noticed(told):
+def test_leaving_double_barrier_early_is_detected(told):
     meet(told, "a", 1.0, 3.0, 5.0, 5.5)
     meet(told, "b", 2.0, 3.5, 5.9)
     assert "a left" in meetings(told)[0]
 
 
-def test_notes_are_read_up_to_the_last_whole_line(tmp_path):
+def test_partial_last_line_of_worker_log_is_ignored(tmp_path):
     (tmp_path / "w0.0.notes").write_text('["w0.0", 2.5, "begun", {}]\n["w0.0", 3')
     record = Record.read(tmp_path, {})
     assert record.notes == [Note("w0.0", 2.5, "begun", {})]

@@ -1,4 +1,6 @@
-"""kvctl as a program: its signals, pipes, bytes and children, beside etcdctl's."""
+"""
+Compares the kvctl process with etcdctl: signals, pipes, raw bytes and subprocesses.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,9 @@ def server(tmp_path_factory):
 
 @pytest.fixture(params=PROGRAMS)
 def program(request):
-    """The words that start it; what it does may differ from the other's in no test."""
+    """
+    The command that starts kvctl or etcdctl. Tests expect the same behavior from both.
+    """
     if request.param == "etcdctl":
         require(not missing_tools("etcdctl"), "etcdctl 3.4 (Debian 12: etcd-client)")
     return PROGRAMS[request.param]
@@ -46,7 +50,7 @@ def program(request):
 
 @pytest.fixture
 def key(request):
-    """A key of the test's own."""
+    """A key that is unique to the test."""
     return "/" + request.node.name.replace("[", "-").strip("]")
 
 
@@ -80,7 +84,7 @@ def put(server, key, value):
     assert server.ask(f"/v2/keys{key}", "PUT", f"value={value}")[0] in {200, 201}
 
 
-def test_a_watch_shows_each_change_at_once_and_ends_well_with_ctrl_c(
+def test_watch_prints_changes_immediately_and_exits_zero_on_ctrl_c(
     program, server, key
 ):
     with started(program, server, "watch", "-f", "-r", key) as watch:
@@ -128,8 +132,8 @@ def test_exec_watch_runs_its_command_for_each_change(program, server, key):
     ["{key} sh -c", "{key} -- sh -c", "-- {key} sh -c", "--after-index=1 {key} sh -c"],
     ids=["bare", "inner", "before", "flag"],
 )
-def test_exec_watch_takes_its_words_as_its_help_says(server, key, words):
-    """etcdctl 3.4.23 takes the last one for the key here."""
+def test_exec_watch_accepts_documented_argument_orders(server, key, words):
+    """etcdctl 3.4.23 differs here: it treats the last word as the key."""
     words = [*words.format(key=key).split(), SHOW]
     with started(PROGRAMS["kvctl"], server, "exec-watch", *words) as watch:
         try:
@@ -142,7 +146,7 @@ def test_exec_watch_takes_its_words_as_its_help_says(server, key, words):
     wait_watchers(server, 0)
 
 
-def test_a_command_that_is_not_there_ends_exec_watch(program, server, key):
+def test_exec_watch_fails_if_command_is_not_found(program, server, key):
     put(server, key, "1")
     after = f"--after-index={server.etcd_index() - 1}"
     done = run(program, server, "exec-watch", after, "-r", key, "--", "no-such-program")
@@ -151,14 +155,14 @@ def test_a_command_that_is_not_there_ends_exec_watch(program, server, key):
     assert done.stderr.strip() == text
 
 
-def test_ctrl_c_ends_a_command_that_waits_without_a_word():
+def test_ctrl_c_interrupts_a_waiting_command():
     words = ["--timeout", "0", "--total-timeout", "1h", "--no-sync", "get", "/a"]
     with (
         misbehaving_server() as url,
         started(PROGRAMS["kvctl"], _At(f"{url}/never"), *words) as get,
     ):
         try:
-            time.sleep(0.5)  # it is no matter how far it has come, even not at all
+            time.sleep(0.5)  # the process may be at any stage
             while get.poll() is None:
                 get.send_signal(signal.SIGINT)
                 time.sleep(0.1)
@@ -168,13 +172,13 @@ def test_ctrl_c_ends_a_command_that_waits_without_a_word():
 
 
 class _At:
-    """Something with a URL."""
+    """A stand-in for a server that has only a URL."""
 
     def __init__(self, url):
         self.url = url
 
 
-def test_a_closed_pipe_ends_it_without_a_message(program, server, key):
+def test_closed_pipe_exits_silently_with_sigpipe(program, server, key):
     for number in range(50):
         put(server, f"{key}/{number}/{'long' * 50}/{'x' * 200}", "1")
     for words in (["ls", "-r", key], ["-o", "json", "ls", "-r", key]):
@@ -191,7 +195,7 @@ def test_a_closed_pipe_ends_it_without_a_message(program, server, key):
             assert listing.stderr.read() == b""
 
 
-def test_bytes_that_are_no_utf8_arrive_as_they_are(program, server, key):
+def test_non_utf8_values_are_sent_unchanged(program, server, key):
     odd = b"\xff\xfe \xc3"
     for stdin, words in ((b"", [key, odd]), (odd, [key])):
         assert run(program, server, "set", *words, stdin=stdin).returncode == 0
@@ -201,14 +205,14 @@ def test_bytes_that_are_no_utf8_arrive_as_they_are(program, server, key):
         assert (right.returncode, right.stdout) == (0, b"text\n")
 
 
-def test_keys_may_be_bytes_that_are_no_utf8(program, server, key):
+def test_non_utf8_keys_are_supported(program, server, key):
     odd = key.encode() + b"/\xff"
     assert run(program, server, "set", odd, "1").returncode == 0
     assert run(program, server, "get", odd).stdout == b"1\n"
     assert run(program, server, "ls", key).stdout == key.encode() + "/\ufffd\n".encode()
 
 
-def test_an_answer_that_is_too_long_is_an_error_and_no_more(server, key):
+def test_oversized_response_is_a_clean_error(server, key):
     put(server, key, "x" * 2000)
     done = run(PROGRAMS["kvctl"], server, "--response-bytes-max", "1000", "get", key)
     assert done.returncode == 4
@@ -219,14 +223,14 @@ def test_an_answer_that_is_too_long_is_an_error_and_no_more(server, key):
     )
 
 
-def test_a_limit_that_no_answer_could_keep_is_refused(server):
+def test_non_positive_response_limit_is_rejected(server):
     for number in ("0", "-5"):
         done = run(PROGRAMS["kvctl"], server, "--response-bytes-max", number, "ls")
         assert done.returncode == 1
         assert b"--response-bytes-max must be greater than 0" in done.stderr
 
 
-def test_a_socket_in_the_file_system_is_an_endpoint(program, server, key):
+def test_unix_socket_endpoint_works(program, server, key):
     words = [*LONG_TIMEOUTS, "--no-sync", "--endpoints", "unix://localhost:2379"]
     for more, shown in ((["set", key, "1"], b"1\n"), (["get", key], b"1\n")):
         done = subprocess.run(
@@ -241,7 +245,7 @@ def test_a_socket_in_the_file_system_is_an_endpoint(program, server, key):
 
 
 def shell(server, line):
-    """A line of a shell, in which ``kvctl`` is the program at this server."""
+    """Run a bash command line in which ``kvctl`` targets this server."""
     kvctl = f"{PROGRAMS['kvctl'][0]} {' '.join(LONG_TIMEOUTS)} --endpoints {server.url}"
     return subprocess.run(
         ["bash", "-c", line.replace("kvctl", kvctl)],
@@ -252,13 +256,13 @@ def shell(server, line):
     )
 
 
-def test_what_cannot_be_written_is_an_error_and_no_traceback(server, key):
+def test_output_write_error_has_no_traceback(server, key):
     put(server, key, "1")
     done = shell(server, f"kvctl get {key} > /dev/full")
     assert (done.returncode, done.stderr) == (1, "Error:  No space left on device\n")
 
 
-def test_closed_streams_are_no_traceback(server, key):
+def test_closed_standard_streams_cause_no_traceback(server, key):
     put(server, key, "1")
     done = shell(server, f"kvctl get {key} <&-")
     assert (done.returncode, done.stdout, done.stderr) == (0, "1\n", "")
@@ -270,10 +274,10 @@ def test_closed_streams_are_no_traceback(server, key):
     assert (done.returncode, done.stdout) == (4, "")
 
 
-def test_ctrl_c_in_a_loop_of_commands_is_never_a_traceback(server, key):
+def test_ctrl_c_during_startup_never_prints_a_traceback(server, key):
     for delay in range(0, 200, 20):
         with started(PROGRAMS["kvctl"], server, "watch", key) as watch:
-            time.sleep(delay / 1000)  # somewhere on its way
+            time.sleep(delay / 1000)  # interrupt at different stages
             while watch.poll() is None:
                 watch.send_signal(signal.SIGINT)
                 time.sleep(0.02)
@@ -281,8 +285,8 @@ def test_ctrl_c_in_a_loop_of_commands_is_never_a_traceback(server, key):
             assert watch.returncode in {0, 1, 130, -signal.SIGINT}
 
 
-def test_members_that_are_down_are_passed_over(make_cluster):
-    """Each of them was given, or was found by asking another one."""
+def test_dead_members_are_skipped(make_cluster):
+    """This applies to both configured and discovered endpoints."""
     require(not missing_tools("etcdctl"), "etcdctl 3.4 (Debian 12: etcd-client)")
     servers = make_cluster(3)
     servers.sort(key=lambda each: each.name == each.leader_name())
@@ -297,7 +301,7 @@ def test_members_that_are_down_are_passed_over(make_cluster):
         assert run(program, other, "get", "--quorum", key).stdout == b"2\n"
     other.kill()
     for key, program in PROGRAMS.items():
-        # What the last one has can be read; what a majority has cannot.
+        # The last member serves local reads, but not quorum reads.
         assert run(program, leader, "get", key).stdout == b"2\n"
         done = run(program, leader, "--timeout", "500ms", "get", "--quorum", key)
         assert (done.returncode, done.stdout) == (4, b"")

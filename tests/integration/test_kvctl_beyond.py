@@ -1,4 +1,6 @@
-"""Commands that only kvctl has, with three members, with etcd, and over TLS."""
+"""
+Tests for the kvctl commands that etcdctl lacks, against kvd, etcd and TLS members.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +53,7 @@ def etcd(etcdctl_installed, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def sealed(tmp_path_factory):
-    """A member behind TLS, and the files of its clients."""
+    """A TLS member and its certificate directory."""
     files = Folder(tmp_path_factory.mktemp("files"))
     with started(secured(tmp_path_factory.mktemp("sealed"), files, 1)) as (server,):
         yield server, files
@@ -63,7 +65,9 @@ def servers(request):
 
 
 def at(servers):
-    """Flags that lead to them; a lone member publishes a URL that leads nowhere."""
+    """
+    Return endpoint flags. A lone member advertises an unreachable URL, so skip sync.
+    """
     flags = ["--endpoints", ",".join(server.url for server in servers)]
     return flags if len(servers) > 1 else [*flags, "--no-sync"]
 
@@ -75,7 +79,9 @@ def well(servers, *words, **more):
 
 
 def found(servers, *words, flags=()):
-    """Findings of a check: level and text by what they are about; and the status."""
+    """
+    Run ``kvctl check``, and return its findings as (check, level, message) tuples.
+    """
     ended = run_kvctl(*at(servers), *flags, "-o", "json", "check", *words)
     findings = json.loads(ended.out)
     bad = any(each["level"] == "problem" for each in findings)
@@ -100,7 +106,7 @@ def remove(servers, *keys):
         well(servers, "rm", "--recursive", key)
 
 
-def test_a_tree_is_drawn(servers):
+def test_ls_tree_draws_the_key_hierarchy(servers):
     for key in ("/draw/a/b", "/draw/c"):
         well(servers, "set", key, "v")
     well(servers, "mkdir", "/draw/d")
@@ -126,13 +132,13 @@ def test_top_shows_every_member(three):
         assert "-" not in {row[name] for name in ("APPLIED", "LAG", "READS/S", "INDEX")}
 
 
-def test_top_shows_what_etcd_tells(etcd):
+def test_top_shows_metrics_that_etcd_provides(etcd):
     row = cells(etcd)["alone"]
     assert (row["STATE"], row["LAG"], row["WATCHES"]) == ("leader", "0", "0")
     assert row["INDEX"] == row["SNAPSHOT"] == "-"
 
 
-def test_a_healthy_cluster_has_no_problem_of_its_own(three):
+def test_check_passes_on_a_healthy_cluster(three):
     findings = found(three)
     for about in ("quorum", "leader", "version", "clock"):
         assert levels(findings, about) == {"ok"}
@@ -140,14 +146,14 @@ def test_a_healthy_cluster_has_no_problem_of_its_own(three):
     assert {about for about, level, _ in findings if level == "problem"} <= {"disk"}
 
 
-def test_etcd_is_checked_too(etcd):
+def test_check_works_against_etcd(etcd):
     findings = found(etcd)
     assert levels(findings, "size") == {"warning"}
     for about in ("quorum", "leader", "version", "clock", "names"):
         assert levels(findings, about) == {"ok"}
 
 
-def test_a_cluster_that_is_half_dead_is_looked_at_all_the_same(three):
+def test_top_and_check_work_with_members_down(three):
     away = three[2]
     away.kill()
     try:
@@ -208,7 +214,7 @@ def flags_of(files, client="anna", ca="ca.pem"):
     ]
 
 
-def test_certificates_are_checked_as_members_show_them(sealed, tmp_path):
+def test_check_verifies_certificates_presented_by_members(sealed, tmp_path):
     server, files = sealed
     url = f"https://127.0.0.1:{secure_port(server)}"
     trusted = ["--endpoints", url, *flags_of(files), "-o", "json", "check"]
@@ -234,7 +240,7 @@ def test_certificates_are_checked_as_members_show_them(sealed, tmp_path):
 
 
 def exported(servers, *words):
-    """Records by key, without what changes from moment to moment."""
+    """Export and return the records by key, with volatile fields normalized."""
     lines = well(servers, "export", "-", *words).out.splitlines()
     header, *records, end = map(json.loads, lines)
     assert header["format"] == "kvd-export"
@@ -281,7 +287,7 @@ def below(prefix):
 
 
 @pytest.mark.parametrize("back", [False, True])
-def test_a_tree_goes_from_kvd_to_etcd_and_back(three, etcd, tmp_path, back):
+def test_export_and_import_work_between_kvd_and_etcd(three, etcd, tmp_path, back):
     source, target = (etcd, three) if back else (three, etcd)
     fill(source)
     file = str(tmp_path / "tree.jsonl")
@@ -304,7 +310,7 @@ def test_a_tree_goes_from_kvd_to_etcd_and_back(three, etcd, tmp_path, back):
     remove(target, "/copy")
 
 
-def test_what_is_there_stays_unless_it_is_to_be_replaced(servers, tmp_path):
+def test_import_keeps_existing_keys_unless_overwrite_is_given(servers, tmp_path):
     fill(servers)
     file = str(tmp_path / "tree.jsonl")
     well(servers, "export", "--prefix", "/tree", file)
@@ -321,7 +327,7 @@ def test_what_is_there_stays_unless_it_is_to_be_replaced(servers, tmp_path):
     assert well(servers, "get", "/tree/b/c").out == "mine\n"
     done = well(servers, "import", "--overwrite", file).out
     assert done == "1 replaced, 7 unchanged; 8 in the file\n"
-    # A directory that was to expire, and does not.
+    # The exported directory has a TTL, but the existing one does not.
     remove(servers, "/tree/short")
     well(servers, "mkdir", "/tree/short")
     assert ", 1 skipped; " in well(servers, "import", "--skip", file).out
@@ -330,7 +336,7 @@ def test_what_is_there_stays_unless_it_is_to_be_replaced(servers, tmp_path):
     remove(servers, "/tree")
 
 
-def test_bytes_that_are_no_utf8_are_told_and_not_made_worse(servers):
+def test_non_utf8_values_are_marked_lossy_and_not_overwritten(servers):
     server = servers[0]
     assert server.ask("/v2/keys/raw/bytes", "PUT", "value=%ff%fe")[0] == 201
     ended = run_kvctl(*at(servers), "export", "-", "--prefix", "/raw")
@@ -347,14 +353,14 @@ def test_bytes_that_are_no_utf8_are_told_and_not_made_worse(servers):
     )
     assert again.status == 1
     assert again.out == "1 left out; 1 in the file\n"
-    # Raw bytes in a file arrive as they are: the server compares them with what it has.
+    # Raw bytes in a file are sent unchanged, and the server compares them.
     lines = ended.out.replace('"value":"\ufffd\ufffd","lossy":true', '"value64":"//4="')
     done = well(servers, "import", "-", stdin=lines.encode()).out
     assert done == "1 unchanged; 1 in the file\n"
     remove(servers, "/raw")
 
 
-def test_a_broken_file_is_told_by_line_and_changes_nothing(servers, tmp_path):
+def test_invalid_import_file_is_reported_by_line_and_changes_nothing(servers, tmp_path):
     file = tmp_path / "broken.jsonl"
     file.write_text(f'{HEADER}\n{{"key":"/broken/a","value":"1"}}\n{{"key":"/bro')
     ended = run_kvctl(*at(servers), "import", str(file))
@@ -394,7 +400,7 @@ def ended_by(process, number):
     return process.returncode, out, err
 
 
-def test_an_import_that_is_interrupted_goes_on_where_it_was(three, tmp_path):
+def test_interrupted_import_can_be_resumed(three, tmp_path):
     count = 20_000
     file = tmp_path / "long.jsonl"
     lines = [HEADER]
@@ -410,7 +416,7 @@ def test_an_import_that_is_interrupted_goes_on_where_it_was(three, tmp_path):
     assert three[0].ask(f"/v2/keys/long/{far - 2}?quorum=true")[0] == 200
     done = int(out.split()[0])
     assert far - 1 <= done < count
-    # The same file, cut after what has come and a little more, is taken on.
+    # Resume with the same file, shortened to 50 records beyond the imported part.
     shorter = lines[: far + 50]
     file.write_text("\n".join([*shorter, f'{{"end":{len(shorter) - 1}}}', ""]))
     again = well(three, "import", str(file)).out
@@ -431,12 +437,12 @@ def keys_of(server):
 
 
 def measured(servers, *words):
-    """The figures of a bench without failures."""
+    """Run a benchmark and return its report, or None if any request failed."""
     process = begun(servers, "--total-timeout", "1m", "-o", "json", "bench", *words)
     out, err = process.communicate(timeout=PATIENCE_SECONDS)
     assert "saturates the cluster" in err
     figures = json.loads(out)
-    # An election, which a busy machine may see, costs requests, and only so many.
+    # An election on a busy machine may fail requests, but all must be counted.
     assert figures["answered"] + sum(figures["errors"].values()) == 300, out
     assert process.returncode == (4 if figures["errors"] else 0), (out, err)
     return figures if not figures["errors"] else None
@@ -454,7 +460,7 @@ def test_a_bench_measures_and_cleans_up(servers):
     assert keys_of(servers[0]) == before
 
 
-def test_a_bench_goes_over_tls(sealed):
+def test_bench_works_over_tls(sealed):
     server, files = sealed
     url = f"https://127.0.0.1:{secure_port(server)}"
     few = ["--total", "50", "--keys", "5", "--clients", "2"]
@@ -471,7 +477,7 @@ def test_a_bench_goes_over_tls(sealed):
     assert "errors      0" in done.stdout
 
 
-def test_a_bench_that_is_interrupted_tells_what_it_has_and_cleans_up(three):
+def test_interrupted_bench_reports_partial_results_and_cleans_up(three):
     before = keys_of(three[0])
     process = begun(three, "bench", "put", "--seconds", "300s", "--keys", "10")
     until(lambda: keys_of(three[0]) != before, "its keys")
@@ -492,7 +498,7 @@ def test_a_bench_that_is_interrupted_tells_what_it_has_and_cleans_up(three):
         (["--seconds", "-1s"], "bench: --seconds must be between 0s and 86400s"),
     ],
 )
-def test_a_bench_has_bounds(words, said):
+def test_bench_rejects_invalid_arguments(words, said):
     assert run_kvctl("bench", *words) == (1, "", f"{said}\n")
 
 
@@ -500,10 +506,12 @@ def test_a_bench_has_bounds(words, said):
 
 
 @pytest.mark.parametrize("command", ["top", "check"])
-def test_ctrl_c_does_not_wait_for_a_member_that_is_silent(command):
+def test_ctrl_c_does_not_wait_for_unresponsive_member(command):
     """
-    The signal goes to another thread than the one that waits, and so does not interrupt the
-    wait. Neither does one that comes just as the wait begins, which no test can aim at.
+    The signal is sent to a worker thread, so it does not interrupt the main thread's
+    wait.
+
+    This imitates a signal that arrives just as a wait starts, which a test cannot time.
     """
     with socket.create_server((HOST, 0)) as silent:
         flags = ("--timeout", "5m", "--total-timeout", "5m")
@@ -523,7 +531,7 @@ def test_ctrl_c_does_not_wait_for_a_member_that_is_silent(command):
     assert b"Traceback" not in said
 
 
-def test_a_second_ctrl_c_does_not_wait_for_the_cleaning_up():
+def test_second_ctrl_c_skips_cleanup():
     program = """
 import os, signal
 from kvd.cli.kvctl import __main__, program
@@ -548,7 +556,7 @@ __main__.main()
     assert done.returncode == -signal.SIGINT
 
 
-def test_top_on_a_terminal_goes_on_until_it_is_interrupted(three):
+def test_top_on_a_terminal_refreshes_until_interrupted(three):
     master, slave = pty.openpty()
     process = subprocess.Popen(
         [*KVCTL, *at(three), "top", "--interval", "100ms"],
@@ -561,7 +569,7 @@ def test_top_on_a_terminal_goes_on_until_it_is_interrupted(three):
     os.close(slave)
     shown = b""
     deadline = time.monotonic() + PATIENCE_SECONDS
-    while shown.count(b"MEMBER") < 3:  # drawn anew twice
+    while shown.count(b"MEMBER") < 3:  # the first table and two refreshes
         assert time.monotonic() < deadline, shown
         if select.select([master], [], [], 0.5)[0]:
             shown += os.read(master, 65536)
@@ -579,7 +587,7 @@ def test_top_on_a_terminal_goes_on_until_it_is_interrupted(three):
     assert b"leader" in shown
 
 
-def test_bash_completes_keys_that_are_there(three, tmp_path):
+def test_bash_completes_existing_keys(three, tmp_path):
     well(three, "set", "/complete/me/now", "1")
     program = tmp_path / "kvctl"
     program.write_text(f'#!/bin/sh\nexec {" ".join(KVCTL)} "$@"\n')
@@ -608,6 +616,6 @@ def test_bash_completes_keys_that_are_there(three, tmp_path):
         assert done.stderr == ""
         return done.stdout
 
-    # It gives up after a second, which a busy machine may need.
+    # Completion times out after one second, so retry on a busy machine.
     until(lambda: completed() == "/complete/me/\n", "the key")
     remove(three, "/complete")

@@ -1,4 +1,4 @@
-"""Endpoints from the DNS: in a network where there is a name server at its usual port."""
+"""Tests for kvctl's SRV discovery, in a network namespace with DNS on port 53."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Inside(Server):
 
 @pytest.fixture(scope="module")
 def namespace(tmp_path_factory):
-    """With a name server, and a member at the port that is asked by default."""
+    """A network namespace with a DNS server and a member on the default port."""
     require(namespaces_possible(), "root, iproute2 and network namespaces")
     require(not missing_tools("etcdctl"), "etcdctl 3.4 (Debian 12: etcd-client)")
     name = f"kvdt-dns-{os.getpid()}"
@@ -84,7 +84,7 @@ def namespace(tmp_path_factory):
             dns.stdout.close()
         subprocess.run(["ip", "netns", "del", name], check=False, capture_output=True)
         resolving.unlink(missing_ok=True)
-        with suppress(OSError):  # somebody else's are there, too
+        with suppress(OSError):  # other namespaces may use /etc/netns
             resolving.parent.rmdir()
             resolving.parent.parent.rmdir()
 
@@ -119,7 +119,7 @@ def typed(namespace, program, line, **environ):
         (0, "--insecure-discovery --discovery-srv plain.{domain} get /a", {}),
         (0, "--insecure-discovery --no-sync -D plain.{domain} get /a", {}),
         (0, "--debug --insecure-discovery -D plain.{domain} get /a", {}),
-        (0, "-D plain.{domain} get /a", {}),  # ignored, and the default taken
+        (0, "-D plain.{domain} get /a", {}),  # ignored; falls back to the default
         (0, "--no-sync --insecure-discovery -D both.{domain} get /a", {}),
         (2, "-D both.{domain} get /a", {}),
         (4, "--no-sync --insecure-discovery -D sealed.{domain} get /a", {}),
@@ -135,7 +135,7 @@ def typed(namespace, program, line, **environ):
         ),
     ],
 )
-def test_endpoints_are_found_in_the_dns(namespace, status, line, environ):
+def test_srv_discovery_matches_etcdctl(namespace, status, line, environ):
     line = line.format(domain=DOMAIN)
     environ = {name: text.format(domain=DOMAIN) for name, text in environ.items()}
     told = typed(namespace, "etcdctl", line, **environ)
@@ -144,7 +144,7 @@ def test_endpoints_are_found_in_the_dns(namespace, status, line, environ):
 
 
 def test_more_records_than_fit_into_a_datagram_are_found(namespace):
-    """The name server cuts such an answer off in a place that Go cannot read."""
+    """The server truncates this response in a way that Go's resolver cannot parse."""
     line = f"--debug --no-sync --insecure-discovery -D many.{DOMAIN} get /a"
     status, out, err = typed(namespace, "kvctl", line)
     assert (status, out) == (0, "found\n")

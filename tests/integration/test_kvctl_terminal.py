@@ -1,4 +1,4 @@
-"""Questions for a password at a terminal, by kvctl and by etcdctl."""
+"""Tests for the password prompts of kvctl and etcdctl on a terminal."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ KVCTL = [sys.executable, "-m", "kvd.cli.kvctl"]
 
 
 class Terminal:
-    """A terminal, and one program that was started at it."""
+    """A program running on a pseudo-terminal."""
 
     def __init__(self, words):
         self.shown = ""
@@ -36,7 +36,7 @@ class Terminal:
         os.close(theirs)
 
     def wait_shown(self, text):
-        """Until this is there, or the program has ended."""
+        """Wait for ``text`` to appear. Fail if the program exits first."""
         deadline = time.monotonic() + END_SECONDS
         while text not in self.shown:
             assert time.monotonic() < deadline, self.shown
@@ -45,7 +45,7 @@ class Terminal:
         assert text in self.shown, self.shown
 
     def wait_hidden(self):
-        """Until what is typed is not shown."""
+        """Wait until terminal echo is disabled."""
         deadline = time.monotonic() + END_SECONDS
         while self.shows_what_is_typed():
             assert time.monotonic() < deadline, self.shown
@@ -58,7 +58,7 @@ class Terminal:
         os.write(self._file, text.encode())
 
     def end(self):
-        """Everything that was shown, and the exit status; the terminal stays open."""
+        """Wait for the program to exit, and return its output and exit status."""
         deadline = time.monotonic() + END_SECONDS
         while self._read(1.0):
             assert time.monotonic() < deadline, self.shown
@@ -68,12 +68,12 @@ class Terminal:
         return self
 
     def __exit__(self, *_):
-        self._process.kill()  # unless it has ended
+        self._process.kill()  # a no-op if it has exited
         self._process.wait()
         os.close(self._file)
 
     def _read(self, seconds):
-        """Read output, for at most so many seconds; false at its end."""
+        """Read output for up to ``seconds``. Return False on EOF."""
         if not select.select([self._file], [], [], seconds)[0]:
             return True
         try:
@@ -95,13 +95,13 @@ def server(tmp_path_factory):
 
 
 def at(server, program, line):
-    # etcdctl counts the time at a question, too.
+    # etcdctl's timeout includes the time spent at a prompt.
     flags = ["--timeout", "20s", "--total-timeout", "50s", "--endpoints", server.url]
     return Terminal([*program, *flags, "--no-sync", *line.split()])
 
 
 def answered(server, program, line, *answers):
-    """Output and exit status, once each prompt has its answer."""
+    """Run a command, respond to each prompt, and return the output and exit status."""
     with at(server, program, line) as terminal:
         for question, answer in answers:
             terminal.wait_shown(question)
@@ -111,7 +111,7 @@ def answered(server, program, line, *answers):
 
 
 @pytest.mark.parametrize("program", [ETCDCTL, KVCTL], ids=["etcdctl", "kvctl"])
-def test_passwords_are_asked_for_and_not_shown(server, program):
+def test_password_prompts_do_not_echo_input(server, program):
     if program is ETCDCTL:
         require(not missing_tools("etcdctl"), "etcdctl 3.4 (Debian 12: etcd-client)")
     new = ("New password: ", "öffne dich")
@@ -127,7 +127,7 @@ def test_passwords_are_asked_for_and_not_shown(server, program):
     assert shown == ("Password: \r\nNew password: \r\nUser ann created\r\n", 0)
     shown = answered(server, program, "-u root user list", ("Password: ", "wrong"))
     said = "Password: \r\nInsufficient credentials\r\n"
-    if program is KVCTL:  # it may say more at a terminal, and there alone
+    if program is KVCTL:  # kvctl adds a hint, but only on a terminal
         said += "hint: use --username to authenticate as a user with the root role\r\n"
     assert shown == (said, 1)
     assert answered(server, program, "-u root auth disable", own)[1] == 0
@@ -135,7 +135,7 @@ def test_passwords_are_asked_for_and_not_shown(server, program):
         assert answered(server, program, f"user remove {name}")[1] == 0
 
 
-def test_a_terminal_that_was_left_with_ctrl_c_shows_what_is_typed_again(server):
+def test_ctrl_c_at_password_prompt_restores_echo(server):
     with at(server, KVCTL, "user add ann") as terminal:
         terminal.wait_shown("New password: ")
         terminal.wait_hidden()

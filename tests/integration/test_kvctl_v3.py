@@ -1,4 +1,6 @@
-"""``kvctl --api 3`` beside ``ETCDCTL_API=3 etcdctl``: the same lines, output and statuses."""
+"""
+Compares the output and exit statuses of ``kvctl --api 3`` and etcdctl's v3 commands.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +23,14 @@ from tests.integration.conftest import COMMAND_SECONDS
 from tests.servers import Make, kill_all, lone_member, start_all
 
 pytestmark = pytest.mark.usefixtures("etcdctl_installed")
-# What one more write changes, and what etcdctl logs beside its error.
+# Patterns for output that differs between runs: revisions, TTLs and etcdctl's log.
 _REVISION = re.compile(r'("(?:\w+_)?revision":)\d+')
 _LEFT = re.compile(r"(?<=remaining\()\d+|(?<=\"ttl\":)\d+")
 _LOG = re.compile(r'^\{"level":.*\n', re.MULTILINE)
 
 
 class Typed(NamedTuple):
-    """A row: what is typed, the exit status, and what is sent to it."""
+    """A command line with its expected exit status and its standard input."""
 
     line: str
     status: int = 0
@@ -72,7 +74,9 @@ def kvctl(member, *words, stdin=""):
 
 
 def told(program, member, rows):
-    """The answers of a program to the rows, at a member without keys in the beginning."""
+    """
+    Delete all keys, run each command with ``program``, and yield normalized results.
+    """
     etcdctl(member, "del", "--from-key", "")
     for row in rows:
         said = program(member, *shlex.split(row.line), stdin=row.stdin)
@@ -88,7 +92,7 @@ def agree(member, rows):
         assert ours[0] == str(row.status), row.line
 
 
-def test_keys(member):
+def test_key_commands_match_etcdctl(member):
     agree(
         member,
         [
@@ -133,7 +137,7 @@ def test_old_values_are_read_by_their_revision(member):
 
 
 def history(member, *words):
-    """The changes of a key, as the table has them, without their times."""
+    """Return the rows of ``kvctl history`` for a key, without the time column."""
     status, out, problems = kvctl(member, *words[:-1], "history", words[-1])
     assert (status, problems) == (0, "")
     heading, *rows = [line.split(maxsplit=4) for line in out.splitlines()]
@@ -141,7 +145,7 @@ def history(member, *words):
     return [[revision, *row] for revision, _, *row in rows]
 
 
-def test_a_deleted_key_has_a_history_and_is_put_back(member):
+def test_deleted_key_has_history_and_can_be_restored(member):
     kvctl(member, "put", "/h", "old\n")
     kvctl(member, "put", "/h", "x" * 20_000)
     kvctl(member, "del", "/h")
@@ -157,13 +161,15 @@ def test_a_deleted_key_has_a_history_and_is_put_back(member):
     assert kvctl(member, "put", "/h", "value", "--from-revision", "2")[0] == 128
 
 
-def test_leases(member):
+def test_lease_commands_match_etcdctl(member):
     def lease(program):
         granted = program(member, "lease", "grant", "1000", "-w", "json")
         return f"{json.loads(granted[1])['ID']:016x}"
 
     def rows(program):
-        """The ids of leases differ; they are told as one."""
+        """
+        Yield each lease command's result, with the lease ID replaced by a placeholder.
+        """
         lease_id = lease(program)
         for line in (
             "put /l/1 x --lease {id}",
@@ -198,8 +204,8 @@ def test_leases(member):
     assert list(rows(kvctl)) == list(rows(etcdctl))
 
 
-def test_a_watch_shows_what_etcdctl_shows(member):
-    """Both end at a revision that was compacted, and before that tell what has happened."""
+def test_watch_output_matches_etcdctl(member):
+    """Both must print past events, and fail at a compacted revision."""
     written = json.loads(kvctl(member, "put", "/w/1", "x", "-w", "json")[1])
     first = str(written["header"]["revision"])
     kvctl(member, "put", "/w/2", "y")
@@ -222,7 +228,7 @@ def test_a_watch_shows_what_etcdctl_shows(member):
 
 
 def first_lines(member, program, words, count):
-    """The first lines of a watch, which goes on."""
+    """Start a watch, and return its first ``count`` lines of output."""
     with subprocess.Popen(
         [*program, *words],
         env=os.environ | environment(member),
@@ -235,7 +241,7 @@ def first_lines(member, program, words, count):
             watch.kill()
 
 
-def test_keys_are_listed_by_their_slashes(member):
+def test_ls_treats_slashes_as_directories(member):
     etcdctl(member, "del", "--from-key", "")
     for key in ("/a", "/a-b", "/a/b", "/a/c/d", "/a/c/e", "x/y"):
         kvctl(member, "put", key, "1")
@@ -246,7 +252,7 @@ def test_keys_are_listed_by_their_slashes(member):
     assert kvctl(member, "ls", "--values", "/a") == (0, drawn, "")
 
 
-def test_an_export_holds_keys_and_leases_and_an_import_makes_them_anew(member):
+def test_export_and_import_preserve_keys_and_leases(member):
     etcdctl(member, "del", "--from-key", "")
     granted = json.loads(kvctl(member, "lease", "grant", "1000", "-w", "json")[1])
     lease = f"{granted['ID']:016x}"
@@ -284,7 +290,7 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_a_terminal_is_told_that_the_other_api_has_a_missing_key(member):
+def test_missing_key_hints_at_other_api_on_a_terminal(member):
     assert kvctl(member, "put", "/hint/three", "3")[0] == 0
     assert member.ask("/v2/keys/hint/two", "PUT", "value=2")[0] == 201
     for api, key, other in (("2", "/hint/three", "3"), ("3", "/hint/two", "2")):
@@ -313,7 +319,7 @@ def test_keys_of_the_chosen_api_are_completed(member):
         assert kvctl(member, *words)[1].startswith(first)
 
 
-def test_users(member):
+def test_authentication_matches_etcdctl(member):
     for line in (
         "user add root:pw",
         "user grant-role root root",
@@ -339,7 +345,7 @@ def test_users(member):
         kvctl(member, "--user", "ann:pw", "put", "/ann/2", "x")
         (by_ann,) = history(member, "--user", "root:pw", "/ann/2")
         assert by_ann[1:] == ["put", "ann", "from 127.0.0.1  x"]
-        # The user has no right to other keys than those that are exported.
+        # This user has permission only for the exported prefix.
         words = ("--user", "ann:pw", "export", "-", "--prefix", "/ann/")
         assert kvctl(member, *words)[0] == 0
     finally:

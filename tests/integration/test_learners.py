@@ -1,4 +1,4 @@
-"""Members that stay learners until somebody promotes them."""
+"""Tests for members that remain learners until they are promoted explicitly."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_a_learner_copies_the_data_and_votes_once_it_is_promoted(growing):
     learner = growing.add_learner("m3")
     member_id = str(int(growing.id_of(""), 16))
     promotion = {"ID": member_id}
-    # One that never started could not vote (T35).
+    # A learner that has never started cannot be promoted (T35).
     refused = ask_v3(growing.leader(), "cluster/member/promote", **promotion)
     assert refused["error"] == NOT_READY
     second_one = {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True}
@@ -62,7 +62,7 @@ def test_a_learner_copies_the_data_and_votes_once_it_is_promoted(growing):
     until(lambda: votes(learner), "the vote")
     assert "error" not in ask_v3(learner, "kv/put", key=KEY, value=KEY)
 
-    # It stays a voter whatever is started again (T34).
+    # The promotion survives a restart of all members (T34).
     for server in growing.servers.values():
         server.stop()
     start_all(list(growing.servers.values()))

@@ -1,4 +1,6 @@
-"""HAProxy and nginx before three members, with the files of ``docs/load-balancers.rst``."""
+"""
+Tests HAProxy and nginx in front of three members, per ``docs/load-balancers.rst``.
+"""
 
 from __future__ import annotations
 
@@ -26,12 +28,12 @@ def installed() -> None:
     require(not missing_tools(*tools), f"all of {', '.join(tools)}")
 
 
-def test_what_the_page_shows_is_what_happens(reader):
+def test_documented_load_balancer_commands_work(reader):
     reader.follow(steps(PAGE))
 
 
 class Follower(threading.Thread):
-    """A client of the v2 API that hears of a key by one long poll after the other."""
+    """A thread that follows a v2 key with consecutive long polls."""
 
     def __init__(self, port: str) -> None:
         super().__init__(daemon=True)
@@ -50,7 +52,7 @@ class Follower(threading.Thread):
 
 
 def ask(port: str, method: str, path: str, body: str | None = None) -> tuple[int, str]:
-    """Ask a proxy; status 0 if the connection broke off."""
+    """Send a request to a proxy, and return the status (0 on failure) and body."""
     connection = HTTPConnection(HOST, int(port), timeout=PATIENCE_SECONDS)
     try:
         connection.request(method, path, body, FORM if body else {})
@@ -63,12 +65,12 @@ def ask(port: str, method: str, path: str, body: str | None = None) -> tuple[int
 
 
 def etcdctl(number: str, words: str) -> str:
-    """Its command line, for one of the proxies' ports."""
+    """Return an etcdctl command line for one of the proxies' ports."""
     return f"env ETCDCTL_API=3 ETCDCTL_ENDPOINTS=http://{HOST}:{number} etcdctl {words}"
 
 
 def write(reader, value: str) -> None:
-    """Write to both APIs through both proxies; again where it may not have happened."""
+    """Write to both APIs through both proxies, retrying until each write succeeds."""
 
     def has_put(number: str) -> bool:
         answer = ask(reader.ports[number], "PUT", "/v2/keys/seen", f"value={value}")
@@ -84,8 +86,10 @@ def write(reader, value: str) -> None:
         until(lambda: has_put_by_grpc(number), lambda: f"no put of {value} by {number}")
 
 
-def test_clients_behind_them_go_on_when_a_member_dies(reader):
-    """Each hears each change, in order; only writes under way may have to be repeated."""
+def test_clients_behind_load_balancers_survive_member_failure(reader):
+    """
+    Every watcher receives every change in order. Only in-flight writes need a retry.
+    """
     for step in steps(PAGE):
         if isinstance(step, File):
             reader.do(step)
@@ -108,7 +112,7 @@ def test_clients_behind_them_go_on_when_a_member_dies(reader):
     followers = [Follower(reader.ports[number]) for number in (HAPROXY, NGINX)]
     for follower in followers:
         follower.start()
-    assert "code: 400" not in haproxy.said()  # the answer to a check that names no host
+    assert "code: 400" not in haproxy.said()  # a health check lacking Host gets 400
 
     reader.end_one(members[0], how=signal.SIGKILL)
     write(reader, "second")
@@ -126,6 +130,6 @@ def test_clients_behind_them_go_on_when_a_member_dies(reader):
 
 
 def in_order(words: list[str]) -> bool:
-    """True if all that was written was heard, in its order; some of it was repeated."""
+    """Return whether all written values were received in order, ignoring duplicates."""
     values = [each for each in words if each in {"first", "second", "end"}]
     return list(dict.fromkeys(values)) == ["first", "second", "end"]

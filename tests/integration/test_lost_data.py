@@ -1,4 +1,4 @@
-"""A member of three comes back with an empty disk; it must not begin a second time."""
+"""Tests that a member that restarts with an empty disk does not bootstrap again."""
 
 import os
 import shutil
@@ -14,7 +14,7 @@ WAITS = "waiting for initial members"
 
 
 def start_that_ends(server: Server) -> tuple[int, str]:
-    """Status and log of a start that is refused."""
+    """Start a member that is expected to exit, and return its exit status and log."""
     server.start()
     status = server._process.wait(PATIENCE_SECONDS)
     return status, (server.location.directory / "log").read_text(encoding="utf-8")
@@ -24,15 +24,15 @@ def values(servers, key):
     return [server.ask(f"/v2/keys{key}?quorum=true")[2] for server in servers]
 
 
-def test_a_member_that_lost_its_data_is_kept_out(make_cluster):
-    # Under the same id it would vote twice in one term, and count for
-    # what it has forgotten.
+def test_member_that_lost_its_data_cannot_rejoin(make_cluster):
+    # With the same ID, it could vote twice in one term, and count toward the quorum for
+    # entries that it has lost.
     servers = make_cluster(3)
     first, second, third = servers
     assert first.ask("/v2/keys/kept", "PUT", "value=1")[0] == 201
     first.kill()
     shutil.rmtree(first.options["data-dir"])
-    for _ in range(2):  # it left nothing that the second start could take for data
+    for _ in range(2):  # the failed start must not leave usable data behind
         status, log = start_that_ends(first)
         assert status == 1
         assert BOOTSTRAPPED in log
@@ -48,7 +48,7 @@ def test_a_member_that_lost_its_data_is_kept_out(make_cluster):
     assert all(b'"value":"2"' in said for said in values([second, third], "/kept"))
 
 
-def test_a_whole_cluster_without_data_begins_anew(make_cluster):
+def test_cluster_without_any_data_bootstraps_again(make_cluster):
     servers = make_cluster(3)
     assert servers[0].ask("/v2/keys/gone", "PUT", "value=1")[0] == 201
     for server in servers:
@@ -67,7 +67,11 @@ def log_of(server: Server) -> str:
 
 
 def with_a_write_that_second_has_not(make_cluster) -> list[Server]:
-    """Three, of which the last has lost its data; all are down but the first."""
+    """
+    Return three members, with only the first running.
+
+    The second has missed a committed write, and the third has lost its data.
+    """
     servers = make_cluster(3)
     first, second, third = servers
     second.kill()
@@ -87,8 +91,8 @@ def has_precious(*servers: Server) -> None:
         assert (status, b'"value":"1"' in body) == (200, True), body
 
 
-def test_an_empty_member_waits_for_founders_that_are_down(make_cluster):
-    # The power goes, one disk is not mounted, and its machine is the first to boot.
+def test_empty_member_waits_for_stopped_initial_members(make_cluster):
+    # After a power failure, the first machine to boot has not mounted its disk.
     first, second, third = with_a_write_that_second_has_not(make_cluster)
     first.kill()
     third.start()
@@ -100,8 +104,8 @@ def test_an_empty_member_waits_for_founders_that_are_down(make_cluster):
     has_precious(first, second)
 
 
-def test_an_empty_member_waits_for_founders_that_are_silent(make_cluster):
-    # Their machines are moved, or a firewall is not open yet.
+def test_empty_member_waits_for_unresponsive_initial_members(make_cluster):
+    # For example, their VMs are being migrated, or a firewall is not open yet.
     first, second, third = with_a_write_that_second_has_not(make_cluster)
     os.kill(first.pid, signal.SIGSTOP)
     second.start()

@@ -1,4 +1,4 @@
-"""Members that come, move, are lost and go, with real processes."""
+"""Tests for adding, moving, replacing and removing members of a real cluster."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from tests.servers import HOST, Server, free_ports
 
 pytestmark = pytest.mark.slow
 
-# A test waits for several elections.
+# Use short timeouts, because each test waits for several elections.
 ELECTION = {"heartbeat-interval": 50, "election-timeout": 500}
 
 
 @pytest.fixture(scope="module")
 def grow(tmp_path_factory) -> Iterator[Callable[..., Growing]]:
-    """Make a started cluster of so many members."""
+    """A factory for running clusters of a given size."""
     made: list[Growing] = []
 
     def make(size: int) -> Growing:
@@ -45,12 +45,14 @@ def grow(tmp_path_factory) -> Iterator[Callable[..., Growing]]:
 
 @pytest.fixture(scope="module")
 def three(grow) -> Growing:
-    """A cluster of three, which each test leaves with three that serve."""
+    """A shared cluster. Each test must leave it with three serving members."""
     return grow(3)
 
 
 def it_is_needed(growing: Growing, server: Server) -> None:
-    """One of the others is missing, and without this one there would be no majority."""
+    """
+    Check that ``server`` counts toward the quorum, by writing while another is down.
+    """
     others = [each for each in growing.followers() if each is not server]
     missing = others[0] if others else growing.leader()
     missing.kill()
@@ -74,7 +76,7 @@ def test_a_cluster_grows_to_five_and_shrinks_to_one_under_writes(grow) -> None:
             growing.join(name)
         assert len(growing.members()) == 5
         survivor = growing.followers()[0]
-        # The leader goes first.
+        # Remove the leader first.
         going = [growing.leader().name]
         going += [
             name for name in growing.servers if name not in {survivor.name, *going}
@@ -90,7 +92,7 @@ def test_a_cluster_grows_to_five_and_shrinks_to_one_under_writes(grow) -> None:
         log = log_of(removed)
         assert "stopping this member permanently" in log
         assert "Traceback" not in log
-    # What was removed does not come back with what it has.
+    # A removed member cannot rejoin with its old data.
     growing.gone[0].start()
     assert exit_status(growing.gone[0]) == 1
     assert log_of(growing.gone[0]).count("stopping this member permanently") == 2
@@ -115,7 +117,9 @@ def test_a_dead_member_is_replaced(three) -> None:
 
 
 @pytest.mark.parametrize("milliseconds", [1, 5, 12])
-def test_a_leader_may_be_removed_and_stopped_in_one_line(grow, milliseconds) -> None:
+def test_cluster_survives_leader_stopping_during_its_own_removal(
+    grow, milliseconds
+) -> None:
     growing = grow(2)
     leader = growing.leader()
     (other,) = growing.followers()
@@ -129,7 +133,7 @@ def test_a_leader_may_be_removed_and_stopped_in_one_line(grow, milliseconds) -> 
     leader.stop()
     asking.join()
     if answers == [204]:
-        shutil.rmtree(leader.options["data-dir"])  # it may be gone for good
+        shutil.rmtree(leader.options["data-dir"])  # the removed member is gone for good
     else:
         leader.start()
     other.kill()
@@ -140,7 +144,7 @@ def test_a_leader_may_be_removed_and_stopped_in_one_line(grow, milliseconds) -> 
     )
 
 
-def test_a_member_that_is_forced_does_not_end_the_majority(grow) -> None:
+def test_force_new_cluster_on_one_member_does_not_disrupt_the_others(grow) -> None:
     growing = grow(3)
     forced = growing.followers()[0]
     rest = [server for server in growing.servers.values() if server is not forced]
@@ -155,7 +159,7 @@ def test_a_member_that_is_forced_does_not_end_the_majority(grow) -> None:
             lambda: all("Two clusters share one ID" in log_of(s) for s in rest),
             "an operator is told",
         )
-        # Nor does it when there is no leader for a moment.
+        # The others also survive a brief period without a leader.
         rest[0].kill()
         rest[0].start()
         rest[0].wait_ready()
@@ -165,8 +169,10 @@ def test_a_member_that_is_forced_does_not_end_the_majority(grow) -> None:
         check_all_there(written, server)
 
 
-def test_a_member_joins_one_that_was_forced_and_sends_a_long_log(grow) -> None:
-    """The log tells of the data folder that the forced member had before."""
+def test_member_joins_forced_cluster_with_a_long_log(grow) -> None:
+    """
+    The replicated log still mentions the forced member's earlier data directory ID.
+    """
     growing = grow(1)
     (forced,) = growing.servers.values()
     for number in range(30):
@@ -183,7 +189,7 @@ def test_a_member_joins_one_that_was_forced_and_sends_a_long_log(grow) -> None:
 
 
 def test_a_member_moves_to_another_address(three) -> None:
-    """M18"""
+    """Covers scenario M18, a change of peer URL."""
     growing = three
     moving = growing.followers()[0]
     member_id = growing.id_of(moving.name)
@@ -206,7 +212,9 @@ WRONG = [
 ]  # fmt: skip
 
 
-def test_a_wrong_url_harms_nobody(grow, three) -> None:
+def test_adding_member_with_wrong_peer_url_does_not_harm_the_cluster(
+    grow, three
+) -> None:
     growing = three
     other = grow(1)
     (stranger,) = other.servers.values()
@@ -219,7 +227,7 @@ def test_a_wrong_url_harms_nobody(grow, three) -> None:
             assert status == 201, told
             time.sleep(0.7)
             path = f"/v2/members/{told['id']}"
-            # Whoever it is that answers there, it has not become a member.
+            # Whatever listens at that URL must not have joined the cluster.
             assert growing.members()[told["id"]]["name"] == ""
             assert growing.change("DELETE", path)[0] == 204
     for server in growing.servers.values():

@@ -1,4 +1,4 @@
-"""Memory of real members stays in proportion to what they store, whatever was written."""
+"""Tests that a real member's memory use stays proportional to its stored data."""
 
 from __future__ import annotations
 
@@ -16,8 +16,10 @@ from tests.servers import HOST, Server, start_all
 MIB = 1 << 20
 SECONDS = 60
 ALLOWED_BYTES = 128 * MIB
-"""For the newest entries of the log, the history of events (both have limits of their
-own, in bytes), and free pieces that the C library keeps."""
+"""
+Allowed growth, for the Raft log tail, the event history (each has its own byte limit),
+and free memory that the C library retains.
+"""
 
 
 @pytest.fixture
@@ -42,15 +44,15 @@ def write(server: Server, key: str, value: bytes, times: int) -> None:
     [("\N{GRINNING FACE}", 9.9, 6), ("", 1, 150)],
     ids=["some of the largest", "many large ones"],
 )
-def test_a_key_that_is_overwritten_takes_its_memory_once(
+def test_overwriting_a_key_does_not_accumulate_memory(
     member, letters, mebibytes, times
 ):
     value = letters.encode().ljust(int(mebibytes * MIB), b"a")
     allowed = member.resident_bytes() + ALLOWED_BYTES
-    # As text the first one takes four bytes for each letter.
+    # As a Python str, the value with an emoji takes four bytes per character.
     assert times * sys.getsizeof(value.decode()) > 1.1 * ALLOWED_BYTES
     write(member, "/k", value, times)
-    # The last snapshot may still be on its way.
+    # The last snapshot may still be in progress.
     until(lambda: member.resident_bytes() < allowed, "little memory")
     member.stop()
     start_all([member])
@@ -58,21 +60,21 @@ def test_a_key_that_is_overwritten_takes_its_memory_once(
 
 
 class Hostile:
-    """Clients that send, or ask for, much, and neither finish nor read; they stay."""
+    """Connections that send large or incomplete requests, and never read or close."""
 
     def __init__(self, port: int) -> None:
         self._port = port
         self._clients: list[tuple[socket.socket, memoryview]] = []
 
     def connect(self, count: int, data: bytes) -> None:
-        """So many connections that each send this, as far as it is taken."""
+        """Open ``count`` connections that will each send ``data``."""
         for _ in range(count):
             client = socket.create_connection((HOST, self._port))
             client.setblocking(False)
             self._clients.append((client, memoryview(data)))
 
     def go_on(self) -> None:
-        """Send what is taken by now; nothing is ever read."""
+        """Send as much pending data as the sockets accept, without reading."""
         for place, (client, data) in enumerate(self._clients):
             left = data
             with contextlib.suppress(BlockingIOError, ConnectionError):
@@ -85,8 +87,8 @@ class Hostile:
             client.close()
 
 
-def test_clients_that_neither_finish_nor_read_cost_little_memory(member):
-    value = b"\x01" * (4 * MIB)  # six times as long in an answer
+def test_stalled_clients_use_bounded_memory(member):
+    value = b"\x01" * (4 * MIB)  # six times larger when JSON-escaped
     write(member, "/long", value, 1)
     write(member, "/watched", b"1", 1)
     allowed = member.resident_bytes() + ALLOWED_BYTES

@@ -1,4 +1,4 @@
-"""A live cluster of etcd's, moved to kvd and back while it is written to and members are killed."""
+"""Migrates a live etcd cluster to kvd and back, with writes and member failures."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.servers import HOST, Make, cluster, free_ports, kill_all, start_all
 pytestmark = pytest.mark.slow
 
 KVCTL = [sys.executable, "-m", "kvd.cli.kvctl", "--no-sync"]
-# By release of etcd: more keys than a move compares at its end, and fewer.
+# Key counts by etcd release: one above and one below the small-store threshold.
 KEYS = {"3.4": SMALL_STORE_KEYS + 2000, "3.5": 1000}
 GATEWAY = {"enable-grpc-gateway": True}
 
@@ -32,7 +32,9 @@ def urls(servers):
 
 
 def switch(process, log, writer):
-    """Press Enter, stop the writer when the move says so, and wait for its good end."""
+    """
+    Press Enter, stop the writer when prompted, and wait for the migration to succeed.
+    """
     process.stdin.write(b"\n")
     process.stdin.flush()
     until(lambda: "stop all clients" in log() or process.poll() is not None, log)
@@ -43,7 +45,7 @@ def switch(process, log, writer):
 
 @contextmanager
 def moving(folder, source, target, *flags):
-    """A move between two clusters, which waits for Enter; gives its process and its log."""
+    """Run ``kvctl move``, and yield its process and a function that reads its log."""
     log = folder / "log"
     with open(log, "wb") as output:
         process = subprocess.Popen(
@@ -60,7 +62,9 @@ def moving(folder, source, target, *flags):
 
 
 def etcd_cluster(folder, size, programs):
-    """Members of etcd that serve both APIs over HTTP; ``programs`` None: the installed 3.4."""
+    """
+    Create etcd members that serve both APIs, using etcd 3.4 if ``programs`` is None.
+    """
     servers = cluster(Make.ETCD, folder, size, **GATEWAY)
     for server in servers:
         server.program = str(programs / "etcd") if programs else "etcd"
@@ -77,7 +81,9 @@ def kill_and_start_the_leader(servers, writer):
 
 
 def check_revisions(source, target):
-    """kvd has the same revisions and etcd the same order; both end higher."""
+    """
+    Check that kvd keeps the revisions, etcd keeps their order, and both end higher.
+    """
     for api in (2, 3):
         (seen, before), (now, after) = revisions(source, api), revisions(target, api)
         assert now > seen
@@ -96,13 +102,15 @@ def check_revisions(source, target):
 
 
 @pytest.mark.parametrize("release", KEYS)
-def test_a_live_cluster_is_moved_there_and_back_with_members_killed_on_both_sides(
+def test_live_cluster_migrates_both_ways_while_leaders_are_killed(
     etcdctl_installed, request, tmp_path, release
 ):
     """
-    The writers wait for what was written lately, not for all keys. ``pytest -s`` shows for how
-    long; ``tests/cli/kvctl/move`` has the bound, in simulated time. ``KVD_MOVE_KEYS=100000``, as before
-    a release, takes some minutes.
+    The switchover must recheck only recently written keys, not all keys.
+
+    ``pytest -s`` prints its duration, and ``tests/cli/kvctl/move`` asserts a bound in
+    simulated time. Before a release, run this with ``KVD_MOVE_KEYS=100000``, which
+    takes a few minutes.
     """
     programs = request.getfixturevalue("newer_etcd") if release == "3.5" else None
     count = int(os.environ.get("KVD_MOVE_KEYS", KEYS[release]))
@@ -143,7 +151,7 @@ def etcdctl(server, *words, typed=""):
 
 
 def with_tls(server, folder):
-    """Give a member a client port with an authority of its own; returns its URL and that file."""
+    """Add a TLS client port with its own CA, and return its URL and the CA file."""
     files, url = Folder(folder), f"https://{HOST}:{free_ports(1)[0]}"
     server.options |= {
         "auth-token-ttl": 1,
@@ -157,10 +165,12 @@ def with_tls(server, folder):
     return url, files.file("ca.pem")
 
 
-def test_a_move_after_a_snapshot_keeps_passwords_with_tls_and_users_on_both_sides(
+def test_migration_after_restore_keeps_passwords_with_tls_and_auth(
     etcdctl_installed, newer_etcd, tmp_path
 ):
-    """Each side has its own authority and root, and tokens end while the move waits."""
+    """
+    Each cluster has its own CA and root password, and tokens expire during the move.
+    """
     (old,) = etcd_cluster(tmp_path / "old", 1, newer_etcd)
     (new,) = cluster(Make.KVD, tmp_path / "new", 1, **{"force-new-cluster": True})
     sides = {
@@ -198,7 +208,7 @@ def test_a_move_after_a_snapshot_keeps_passwords_with_tls_and_users_on_both_side
         kill_all([old, new])
 
 
-def test_a_url_at_which_nobody_has_ever_answered_ends_a_move():
+def test_migration_fails_if_url_never_responds():
     url = "http://127.0.0.1:1"
     command = [*KVCTL, "move", "--from", url, "--to", url]
     ended = subprocess.run(

@@ -1,6 +1,4 @@
-"""
-Three members from the guide's own files, at their very addresses; a cable is pulled.
-"""
+"""Network partition tests, with three members at the addresses used in the guide."""
 
 import json
 import os
@@ -17,8 +15,8 @@ from tests.integration.lan import HOSTS, Lan
 from tests.polling import until
 from tests.servers import missing_tools
 
-# As in the guide, but for the data folder: it must not be in the host's root. And on a busy
-# machine no leader may be lost that none of the tests has cut off.
+# The guide's configuration, with a temporary data directory and a longer election
+# timeout to avoid spurious elections on a busy machine.
 FILE = """\
 name: etcd-{number}
 data-dir: {folder}/data/etcd-{number}
@@ -51,7 +49,7 @@ def namespaces_possible() -> bool:
 
 
 class Cluster:
-    """The three members on their hosts, and what clients see of them."""
+    """Three members on separate virtual hosts, with client helpers."""
 
     def __init__(self, lan: Lan, folder: Path) -> None:
         self.lan = lan
@@ -88,7 +86,9 @@ class Cluster:
         return json.loads(body)["node"]["value"] if status == 200 else status
 
     def leader_seen_by(self, number):
-        """The number of the leader as this member's own host sees it; 0: none."""
+        """
+        Return the leader's number according to this member, or 0 if it has no leader.
+        """
         status, body = self.lan.curl(
             self.lan.host(number), "http://127.0.0.1:2379/v2/members/leader"
         )
@@ -133,7 +133,7 @@ def term_seen_by(guide, number):
     return next(line for line in body.splitlines() if "X-Raft-Term" in line)
 
 
-def test_the_three_files_of_the_guide_bring_a_cluster_up(guide):
+def test_guide_configuration_starts_a_working_cluster(guide):
     listed = guide.etcdctl("member", "list").stdout.splitlines()
     for number in HOSTS:
         (line,) = (line for line in listed if f" name=etcd-{number} " in line)
@@ -143,7 +143,7 @@ def test_the_three_files_of_the_guide_bring_a_cluster_up(guide):
             f"http://10.10.0.{number}:2379",
             "http://127.0.0.1:2379",
         ]
-        # Every key of the file is understood.
+        # No option in the file causes a warning.
         assert not re.search(r"kvd\.(service|options|tap).*#warn", guide.log(number))
     assert guide.etcdctl("set", "/from/guide", "works").returncode == 0
     for number in HOSTS:
@@ -158,7 +158,7 @@ def test_the_three_files_of_the_guide_bring_a_cluster_up(guide):
     assert guide.get(2, "/from/guide", quorum=True) == "works"
 
 
-def test_a_leader_without_its_cable_is_replaced_and_catches_up(guide):
+def test_partitioned_leader_is_replaced_and_catches_up(guide):
     leader = guide.leader_seen_by(1)
     assert leader in HOSTS
     others = [number for number in HOSTS if number != leader]
@@ -170,11 +170,11 @@ def test_a_leader_without_its_cable_is_replaced_and_catches_up(guide):
         return {guide.leader_seen_by(each) for each in others} < {*others}
 
     until(led_by_another, "the others have a leader")
-    # The two go on, whatever the third believes.
+    # The majority keeps serving reads and writes.
     for number in others:
         assert guide.put(number, f"/during/{number}", "2") == 201
         assert guide.get(number, "/before", quorum=True) == "1"
-    # The one behind the pulled cable serves old reads, and promises nothing.
+    # The isolated member serves stale reads, but no writes or quorum reads.
     assert guide.get(leader, "/before", where=here) == "1"
     assert guide.put(leader, "/lost", "x", where=here) in (500, 503)
     assert guide.get(leader, "/before", where=here, quorum=True) in (500, 503)
@@ -187,34 +187,34 @@ def test_a_leader_without_its_cable_is_replaced_and_catches_up(guide):
     terms = set()
     for number in HOSTS:
         assert guide.get(number, "/after", quorum=True) == "3"
-        # What was never acknowledged is there on all members or on none.
+        # An unacknowledged write is present on all members or on none.
         terms.add(guide.get(number, "/lost", quorum=True))
     assert len(terms) == 1
 
 
-def test_a_follower_without_its_cable_disturbs_nobody_when_it_returns(guide):
+def test_partitioned_follower_rejoins_without_causing_an_election(guide):
     leader = guide.leader_seen_by(1)
     follower = next(number for number in HOSTS if number != leader)
     term = term_seen_by(guide, leader)
     guide.lan.pull_cable(follower)
     for each in range(5):
         assert guide.put(leader, f"/while/{each}", each) == 201
-        time.sleep(1)  # together more than two of its election time-outs
+        time.sleep(1)  # more than two election timeouts in total
     guide.lan.plug_in(follower)
     until(guide.healthy, "all are healthy")
     for each in range(5):
         assert guide.get(follower, f"/while/{each}", quorum=True) == str(each)
-    # Pre-vote: it moved no term, and the leader still leads.
+    # Thanks to pre-vote, the term and the leader are unchanged.
     assert guide.leader_seen_by(follower) == leader
     assert term_seen_by(guide, leader) == term
 
 
-def test_megabytes_on_a_slow_line_cost_no_leader(guide):
+def test_large_write_on_slow_link_does_not_cause_an_election(guide):
     require(not missing_tools("tc"), "tc (iproute2)")
     leader = guide.leader_seen_by(1)
     host = guide.lan.host(leader)
     term = term_seen_by(guide, leader)
-    # Four megabytes to each of two followers take 8 s; heartbeats must not wait so long.
+    # Sending 4 MB to two followers takes 8 s, which must not delay heartbeats.
     shape = ("tbf", "rate", "8mbit", "burst", "64kb", "latency", "100ms")
     slowed = guide.lan.run(host, "tc", "qdisc", "add", "dev", "eth0", "root", *shape)
     assert slowed.returncode == 0, slowed

@@ -1,4 +1,4 @@
-"""A member's memory of changes, for its web page, over a restart."""
+"""Tests that the web UI's change history survives a member restart."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def put(member: Server, path: str, value: str) -> None:
 
 
 def remembered(member: Server) -> list[object]:
-    """The past of a key, and all changes with how far they reach."""
+    """Return the web UI's history of one key and its list of all recent changes."""
     key, events = (
         json.loads(member.ask(f"/ui/api/{question}")[2])
         for question in ("key?path=/config/a", "events?below=/")
@@ -27,7 +27,7 @@ def remembered(member: Server) -> list[object]:
     ]
 
 
-def test_a_member_that_restarts_remembers_the_same_changes(make_cluster):
+def test_web_ui_change_history_survives_restart(make_cluster):
     (member,) = make_cluster(1, **{"snapshot-count": 150})
     for number in range(200):
         put(member, f"/queue/{number % 10}", str(number))

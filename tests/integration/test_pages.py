@@ -1,4 +1,4 @@
-"""Every command line of the pages for users, typed as it stands."""
+"""Runs every command in the user documentation, and checks its output."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.integration.reader import needs_clients
 pytestmark = pytest.mark.slow
 
 DOCS = ROOT / "docs"
-# Chapters of pages ("" is all of one) that are followed from the first step to the last.
+# The (page, chapter) pairs that are run from start to finish. "" means the whole page.
 FOLLOWED = (
     ("README.rst", ""),
     ("docs/quickstart.rst", ""),
@@ -46,7 +46,7 @@ FOLLOWED = (
     ("docs/embedding.rst", ""),
     ("docs/recipes.rst", "Sharing a lock with Go and etcdctl"),
 )
-# And those whose steps are taken by a test that looks at more than is shown.
+# Chapters that other tests run, with additional checks.
 ELSEWHERE = (
     ("docs/clusters.rst", "Changing the members"),  # test_changing_docs.py
     ("docs/clusters.rst", "Moving a member to another host"),  # test_recovery.py
@@ -59,7 +59,7 @@ ELSEWHERE = (
 PAGES = ("README.rst", *(f"docs/{each.name}" for each in sorted(DOCS.glob("*.rst"))))
 
 
-def test_a_line_that_ends_with_a_backslash_goes_on():
+def test_backslash_continues_a_command_line():
     text = "$ one \\\n  two\nsaid\nmore\n$ three\n"
     assert lines_of(text) == (
         Line("one \\\n  two", "said\nmore\n"),
@@ -86,7 +86,7 @@ def test_a_line_that_ends_with_a_backslash_goes_on():
         ('{"ttl":30,"a":1}', '{"ttl":30,"a":2}', False),
     ],
 )
-def test_what_is_shown_stands_for_what_may_come(shown, said, same):
+def test_documented_output_wildcards_match_actual_output(shown, said, same):
     found = Line("", f"{shown}\n").pattern().fullmatch(f"{said}\n")
     assert (found is not None) == same
 
@@ -101,12 +101,12 @@ def test_what_is_shown_stands_for_what_may_come(shown, said, same):
         [Line("false")],
     ],
 )
-def test_what_does_not_come_as_it_is_shown_is_noticed(reader, lines):
+def test_unexpected_output_or_exit_status_is_detected(reader, lines):
     with pytest.raises(AssertionError):
         reader.type(lines)
 
 
-def test_a_terminal_keeps_what_is_set_in_it(reader):
+def test_shell_state_persists_between_commands(reader):
     reader.type([Line("export A=1"), Line("cd conf"), Line("f() { echo f$1; }")])
     reader.type(
         [Line("echo $A; f 2", "1\nf2\n"), Line("ls single.yml", "single.yml\n")]
@@ -115,7 +115,7 @@ def test_a_terminal_keeps_what_is_set_in_it(reader):
 
 
 @pytest.mark.parametrize("document", PAGES)
-def test_every_command_of_a_page_is_typed_by_a_test(document):
+def test_every_documented_command_is_run_by_a_test(document):
     typed = {chapter for page, chapter in (*FOLLOWED, *ELSEWHERE) if page == document}
     missing = [
         command for chapter, command in commands(document) if not typed & {"", chapter}
@@ -127,13 +127,13 @@ def test_every_command_of_a_page_is_typed_by_a_test(document):
     ] == []
 
 
-def test_what_is_not_typed_stands_on_its_page():
+def test_every_exempted_command_still_appears_in_its_page():
     for document, command in NOT_TYPED:
         lines = [each for _, each in commands(document)] + stray_commands(document)
         assert command in lines
 
 
-def test_the_suite_is_a_target_of_make():
+def test_make_test_runs_all_stages():
     done = subprocess.run(
         ["make", "test", "--dry-run"],
         cwd=ROOT,
@@ -146,12 +146,12 @@ def test_the_suite_is_a_target_of_make():
 
 
 @pytest.mark.parametrize(("document", "chapter"), FOLLOWED)
-def test_what_a_page_shows_is_what_happens(reader, document, chapter):
+def test_documented_commands_produce_documented_output(reader, document, chapter):
     needs_clients()
     reader.follow(steps(document, chapter))
 
 
-def test_the_steps_of_a_migration_are_the_same_with_etcd_3_5(reader, newer_etcd):
+def test_migration_guide_works_with_etcd_3_5(reader, newer_etcd):
     needs_clients()
     reader.environment["PATH"] = f"{newer_etcd}:{reader.environment['PATH']}"
     reader.terminal.type(f"PATH={newer_etcd}:$PATH")
@@ -161,9 +161,9 @@ def test_the_steps_of_a_migration_are_the_same_with_etcd_3_5(reader, newer_etcd)
     )
 
 
-def test_etcdctl_may_be_typed_for_kvctl(reader):
+def test_authentication_guide_works_with_etcdctl_instead_of_kvctl(reader):
     needs_clients()
-    patient = "etcdctl --timeout 60s"  # a second, otherwise
+    patient = "etcdctl --timeout 60s"  # the default is 1 s
     replaced = 0
     for step in steps("docs/authentication.rst"):
         if step.chapter == "Using both APIs":  # etcdctl has no "check" for v2
@@ -179,7 +179,7 @@ def test_etcdctl_may_be_typed_for_kvctl(reader):
     assert replaced > 2
 
 
-def test_two_starts_of_the_single_example(reader):
+def test_single_member_example_starts_twice_with_pid_file(reader):
     """``twistd -n kvd --config conf/single.yml``, with a PID file."""
     for _ in range(2):
         running = reader.start("twistd -n kvd --config conf/single.yml")

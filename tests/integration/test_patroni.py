@@ -1,4 +1,4 @@
-"""Patroni elects its leader through the JSON gateway, whichever member dies."""
+"""Tests that Patroni's leader election works over the JSON gateway as members fail."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SCRIPT = Path(__file__).parent / "patroni_nodes.py"
 
 
 class Nodes:
-    """Two processes, each with a node, that do one step after the other."""
+    """Two Patroni node processes that execute steps on request."""
 
     def __init__(self, endpoints: str, log: Path) -> None:
         with log.open("ab") as errors:
@@ -79,5 +79,5 @@ def test_patroni_has_one_leader_and_keeps_it_when_a_member_dies(servers, nodes):
     assert nodes("a", "resigns") is True
     assert waiting() is True, "the watch tells it"
     assert nodes("b", "campaigns") is True
-    # Patroni reads from what its watch has told it so far.
+    # Patroni reads from a cache that its watch updates.
     until(lambda: nodes("a", "leader") == "b", "the new leader")

@@ -1,4 +1,4 @@
-"""Starts and ends of a member's process, restarts and refused starts."""
+"""Tests for a member process's startup, shutdown, restart and startup failures."""
 
 import contextlib
 import json
@@ -27,7 +27,7 @@ KVD = [sys.executable, "-c", "from kvd.cli.command import main; main()"]
 
 @pytest.fixture
 def started():
-    """Servers to end with the test."""
+    """A list of servers that are killed after the test."""
     made = []
     yield made
     kill_all(made)
@@ -81,7 +81,7 @@ def test_sigterm_ends_with_status_0_and_a_second_start_recovers(started, tmp_pat
     cluster_id = server.cluster_id()
     assert server.stop() == 0
     start_all([server])
-    assert server.etcd_index() >= index  # it published itself again, as etcd does
+    assert server.etcd_index() >= index  # like etcd, it republishes its attributes
     assert value_of(server, "/kept/19") == "19"
     assert server.cluster_id() == cluster_id
     server.kill()
@@ -109,9 +109,12 @@ def test_sigterm_during_a_snapshot_finishes_it_for_the_next_start(started, tmp_p
     assert "Traceback" not in text_of(server)
 
 
-def test_sigterm_transfers_and_flushes(started, tmp_path):
-    # T04: the leader hands over, answers what is in flight, and exits 0; writers
-    # through the others hardly notice. An election by time-out would take 3 s at least.
+def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
+    started, tmp_path
+):
+    # T04: the leader transfers leadership, completes in-flight requests and exits 0.
+    # Writes through other members barely pause, whereas an election would take 3 s or
+    # more.
     servers = cluster(Make.KVD, tmp_path, 3, **{"election-timeout": 3000})
     started.extend(servers)
     start_all(servers)
@@ -129,7 +132,7 @@ def test_sigterm_transfers_and_flushes(started, tmp_path):
             results.append((name, key, status))
             time.sleep(0.01)
             if status == 0 and server is leader:
-                return  # it is gone: the port refuses
+                return  # the leader has exited
 
     threads = [
         threading.Thread(target=write, args=(server, f"{server.name}-{each}"))
@@ -155,12 +158,12 @@ def test_sigterm_transfers_and_flushes(started, tmp_path):
     for server in others:
         listed = server.ask("/v2/keys/flow?recursive=true&quorum=true")[2].decode()
         assert set(taken) <= set(re.findall(r'"key":"([^"]+)","value":"x"', listed))
-    # What a follower had just forwarded may be lost with its leader; nobody may send it
-    # twice, so its writer waits in vain: one request at most of each.
+    # A request that a follower has just forwarded may be lost, and cannot be resent
+    # safely. Each writer therefore loses at most one request.
     through_others = [each for each in results if not each[0].startswith(leader.name)]
     lost = [name for name, _, status in through_others if status != 201]
     assert len(lost) == len(set(lost)) <= 4
-    # What was in flight at the leader was answered; only then did the port close.
+    # The leader responded to in-flight requests before closing its port.
     at_leader = [status for name, _, status in results if name[:2] == leader.name]
     assert set(at_leader) <= {201, 503, 0}
     assert at_leader.count(0) <= 2
@@ -170,8 +173,8 @@ def test_sigterm_transfers_and_flushes(started, tmp_path):
     assert value_of(leader, taken[-1]) == "x"
 
 
-def test_data_dir_lock(started, tmp_path):
-    # S16: the second process on the same folder says why and exits non-zero.
+def test_second_process_on_same_data_dir_exits_with_error(started, tmp_path):
+    # S16: a second process on the same data directory logs the reason and exits 1.
     server = lone_member(Make.KVD, tmp_path)
     started.append(server)
     start_all([server])
@@ -200,7 +203,7 @@ def run_kvd(*arguments, cwd, **environment):
     )
 
 
-def test_every_mistake_of_a_configuration_is_told_at_once(tmp_path):
+def test_all_configuration_errors_are_reported_together(tmp_path):
     file = tmp_path / "bad.yml"
     file.write_text(
         "name: x\nlisten-client-urls: nonsense\nheartbeat-interval: -5\n"
@@ -221,7 +224,7 @@ def test_every_mistake_of_a_configuration_is_told_at_once(tmp_path):
     assert not list(tmp_path.glob("*.kvd"))
 
 
-def test_a_port_in_use_is_one_line_and_a_status(started, tmp_path):
+def test_port_in_use_fails_startup_without_traceback(started, tmp_path):
     server = lone_member(Make.KVD, tmp_path / "first")
     started.append(server)
     start_all([server])
@@ -235,7 +238,7 @@ def test_a_port_in_use_is_one_line_and_a_status(started, tmp_path):
     assert "Traceback" not in said
 
 
-def test_environment_speaks_for_the_file_and_flags_for_both(tmp_path):
+def test_flags_override_environment_which_overrides_file(tmp_path):
     client_port, other_port, peer_port = free_ports(3)
     file = tmp_path / "config.yml"
     peer = f"http://127.0.0.1:{peer_port}"
@@ -276,7 +279,7 @@ def test_environment_speaks_for_the_file_and_flags_for_both(tmp_path):
         process.wait()
 
 
-def test_garbage_on_the_peer_port_costs_one_connection(started, tmp_path):
+def test_garbage_on_peer_port_closes_only_that_connection(started, tmp_path):
     server = lone_member(Make.KVD, tmp_path)
     started.append(server)
     start_all([server])
@@ -292,7 +295,7 @@ def test_garbage_on_the_peer_port_costs_one_connection(started, tmp_path):
     assert "Traceback" not in text_of(server)
 
 
-def test_three_members_that_lose_one_and_then_two(started, tmp_path):
+def test_cluster_survives_one_failure_and_recovers_from_two(started, tmp_path):
     servers = cluster(Make.KVD, tmp_path, 3, **{"election-timeout": 1000})
     started.extend(servers)
     start_all(servers)
@@ -311,7 +314,9 @@ def test_three_members_that_lose_one_and_then_two(started, tmp_path):
 
 
 def ask_slowly(server):
-    """A write without a quorum: the status after etcd's time-out."""
+    """
+    Send a write without a quorum, and return the status after the request timeout.
+    """
     connection = HTTPConnection("127.0.0.1", server.port, timeout=PATIENCE_SECONDS)
     try:
         connection.request(
@@ -325,22 +330,20 @@ def ask_slowly(server):
         connection.close()
 
 
-def test_a_flood_of_connections_does_not_take_the_descriptors_of_the_log(
-    started, tmp_path
-):
+def test_connection_flood_leaves_file_descriptors_for_the_wal(started, tmp_path):
     server = lone_member(
         Make.KVD, tmp_path, **{"connections-max": 20, "segment-bytes": 65_536}
     )
     started.append(server)
     start_all([server])
-    # As many as it asks for, and not one more.
+    # Allow exactly the number of descriptors that the member requests.
     resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (520, 520))
     form = {"Content-Type": "application/x-www-form-urlencoded"}
     value = "value=" + "x" * 20_000
     with contextlib.ExitStack() as stack:
         writer = HTTPConnection("127.0.0.1", server.port, timeout=PATIENCE_SECONDS)
         stack.callback(writer.close)
-        writer.request("GET", "/version")  # it is let in
+        writer.request("GET", "/version")  # connect before the flood
         writer.getresponse().read()
         for number in range(12):
             for _ in range(60):
@@ -355,8 +358,8 @@ def test_a_flood_of_connections_does_not_take_the_descriptors_of_the_log(
     assert "Traceback" not in text_of(server)
 
 
-def test_a_low_limit_of_descriptors_leaves_room_for_clients(started, tmp_path):
-    # With 256 of them etcd answers 100 clients, and not 150.
+def test_low_descriptor_limit_still_allows_128_clients(started, tmp_path):
+    # With 256 descriptors, etcd serves 100 clients but not 150.
     server = lone_member(Make.KVD, tmp_path, **{"segment-bytes": 65_536})
     started.append(server)
     server.start()
@@ -372,7 +375,7 @@ def test_a_low_limit_of_descriptors_leaves_room_for_clients(started, tmp_path):
             client.request("GET", "/version")
             assert client.getresponse().read(), number
             clients.append(client)
-        for _ in range(300):  # whoever comes now does not take those of the log
+        for _ in range(300):  # these must not use up the WAL's descriptors
             one = stack.enter_context(socket.socket())
             one.setblocking(False)
             one.connect_ex(("127.0.0.1", server.port))
@@ -383,7 +386,7 @@ def test_a_low_limit_of_descriptors_leaves_room_for_clients(started, tmp_path):
 
 
 class Beginning:
-    """A member that reads its configuration, and is not given the end of it."""
+    """A starting member that is blocked on reading its configuration from a FIFO."""
 
     def __init__(self, folder, *before):
         file = folder / "kvd.yml"
@@ -394,11 +397,12 @@ class Beginning:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
         )
-        self.writing = file.open("wb")  # once the member reads
+        self.writing = file.open("wb")  # blocks until the member opens it
 
     def ended(self):
         """Output and exit status of a process that ended."""
-        # A signal that comes just as the member begins to read is handled when that ends.
+        # A signal that arrives just as the read starts is handled only after it
+        # returns.
         with contextlib.suppress(subprocess.TimeoutExpired):
             self.process.wait(timeout=5)
         self.writing.close()
@@ -410,16 +414,16 @@ class Beginning:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_at_the_very_beginning_ends_it_without_a_word(tmp_path, number):
+def test_signal_during_early_startup_exits_silently(tmp_path, number):
     beginning = Beginning(tmp_path)
-    beginning.process.send_signal(signal.SIGHUP)  # it will read its files anyway
+    beginning.process.send_signal(signal.SIGHUP)  # ignored during startup
     beginning.process.send_signal(number)
     assert beginning.ended() == (b"", 0)
 
 
 @pytest.mark.netns
-def test_the_first_process_of_a_container_heeds_signals_from_the_beginning(tmp_path):
-    # The kernel drops what such a process does not handle.
+def test_pid_1_handles_signals_during_early_startup(tmp_path):
+    # The kernel drops signals that PID 1 does not handle.
     require(os.geteuid() == 0, "root")
     beginning = Beginning(tmp_path, "unshare", "--pid", "--kill-child", "--mount-proc")
     unshare = beginning.process.pid

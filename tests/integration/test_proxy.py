@@ -1,4 +1,4 @@
-"""A proxy before real members: forwarding, changes of the members, and starts."""
+"""Tests for a proxy in front of real members: forwarding, membership and startup."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ SMALL = {"heartbeat-interval": 50, "election-timeout": 500}
 
 @pytest.fixture
 def started() -> Iterator[list[Server]]:
-    """Servers to end with the test."""
+    """A list of servers that are killed after the test."""
     made: list[Server] = []
     yield made
     kill_all(made)
@@ -45,7 +45,7 @@ def peers(servers) -> list[str]:
 
 
 def run_proxy(started, server: Server, endpoints: int) -> Server:
-    """Start it, and wait until it has so many endpoints."""
+    """Start a proxy, and wait until it has the given number of endpoints."""
     started.append(server)
     server.start()
     until(lambda: has(server, endpoints), server.log_tail)
@@ -53,7 +53,7 @@ def run_proxy(started, server: Server, endpoints: int) -> Server:
 
 
 def has(server: Server, endpoints: int) -> bool:
-    """True if the proxy answers, and has so many endpoints."""
+    """Return whether the proxy responds and has the given number of endpoints."""
     found = server.endpoints()
     return found is not None and len(found) == endpoints
 
@@ -102,12 +102,14 @@ def value_of(chunk: bytes) -> str:
     return value
 
 
-def test_watches_and_streams_pass_through_as_they_come(started, open_watch, tmp_path):
+def test_proxy_forwards_watches_and_streams_without_buffering(
+    started, open_watch, tmp_path
+):
     member = lone_member(Make.KVD, tmp_path / "member")
     member.options["advertise-client-urls"] = member.url
     started.append(member)
     start_all([member])
-    # The member's advertised peer URL leads nowhere: the list is asked for once.
+    # The advertised peer URL is unreachable, so the list is fetched only once.
     proxy = proxy_before(Make.KVD, tmp_path / "proxy", peers([member]))
     run_proxy(started, proxy, 1)
     watch = open_watch(proxy, "/v2/keys/a?wait=true")
@@ -120,10 +122,10 @@ def test_watches_and_streams_pass_through_as_they_come(started, open_watch, tmp_
         assert put(proxy, "/a", number) in {200, 201}
         assert value_of(stream.read_chunk()) == str(number)
     assert value_of(watch.read_chunk()) == "0"
-    assert watch.read_chunk() == b""  # it has ended, and the connection goes on
+    assert watch.read_chunk() == b""  # end of response; the connection stays open
     watch.send(get("/v2/keys/a"))
     assert watch.read_response().code == 200
-    # The end of the proxy is a proper end of the stream.
+    # Stopping the proxy terminates the stream cleanly.
     assert proxy.stop() == 0
     assert stream.read_chunk() == b""
     with pytest.raises(ConnectionClosed):
@@ -132,9 +134,7 @@ def test_watches_and_streams_pass_through_as_they_come(started, open_watch, tmp_
     assert "Traceback" not in log_of(proxy)
 
 
-def test_members_die_one_after_the_other_and_the_proxy_finds_the_rest(
-    started, open_watch, tmp_path
-):
+def test_proxy_fails_over_to_surviving_members(started, open_watch, tmp_path):
     servers = cluster(Make.KVD, tmp_path, 3, **SMALL)
     started.extend(servers)
     start_all(servers)
@@ -147,7 +147,7 @@ def test_members_die_one_after_the_other_and_the_proxy_finds_the_rest(
     )
     run_proxy(started, proxy, 3)
     assert put(proxy, "/a", 1) == 201
-    # Whose watch is it? The one who serves dies; the client's connection breaks.
+    # Kill the member that serves the watch, which breaks the client's connection.
     stream = open_watch(proxy, "/v2/keys/a?wait=true&stream=true")
     assert put(proxy, "/a", 2) == 200
     assert value_of(stream.read_chunk()) == "2"
@@ -158,11 +158,11 @@ def test_members_die_one_after_the_other_and_the_proxy_finds_the_rest(
     rest = [each for each in servers if each is not serving]
 
     def is_left_out() -> bool:
-        # Each refresh brings the members into another order: it may be another's turn first.
+        # Each refresh shuffles the members, so the dead one may not be tried at once.
         assert proxy.ask("/v2/keys/a")[0] == 200
         return proxy.endpoints() == sorted(each.url for each in rest)
 
-    # No read fails, and no write for long: there is an election at most.
+    # Reads never fail, and writes fail only during an election.
     until(is_left_out, proxy.log_tail)
     until(lambda: put(proxy, "/b", 2) in {200, 201}, proxy.log_tail)
     index = json.loads(proxy.ask("/v2/keys/b")[2])["node"]["modifiedIndex"]
@@ -171,7 +171,7 @@ def test_members_die_one_after_the_other_and_the_proxy_finds_the_rest(
     assert "Traceback" not in log_of(proxy)
 
 
-def test_it_follows_a_cluster_that_grows_and_starts_again_without_being_told(
+def test_proxy_tracks_new_members_and_restarts_from_its_data_dir(
     started, connect, tmp_path
 ):
     (first,) = servers = cluster(Make.KVD, tmp_path, 1, **SMALL)
@@ -203,7 +203,7 @@ def test_it_follows_a_cluster_that_grows_and_starts_again_without_being_told(
     second.start()
     until(lambda: has(proxy, 2), proxy.log_tail)
     until(lambda: peer_url in kept.read_text(), proxy.log_tail)
-    # Started again with nothing but its folder, it is a proxy for the same cluster.
+    # With only its data directory, it restarts as a proxy for the same cluster.
     assert proxy.stop() == 0
     del proxy.options["proxy"]
     proxy.options["initial-cluster"] = "elsewhere=http://127.0.0.1:1"
@@ -225,7 +225,7 @@ def post_member(connection: Connection, peer_url: str) -> tuple[int, bytes]:
     return answer.code, answer.body
 
 
-def test_a_member_that_stands_still_is_given_up(started, connect, tmp_path):
+def test_proxy_times_out_on_frozen_member(started, connect, tmp_path):
     member = lone_member(Make.KVD, tmp_path / "member")
     member.options["advertise-client-urls"] = member.url
     started.append(member)
@@ -240,7 +240,7 @@ def test_a_member_that_stands_still_is_given_up(started, connect, tmp_path):
     os.kill(member.pid, signal.SIGSTOP)
     try:
         connection = connect(proxy)
-        length = 8 << 20  # more than two sockets hold
+        length = 8 << 20  # more than both socket buffers
         connection.send(
             b"PUT /v2/keys/big HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
             % length
@@ -254,7 +254,7 @@ def test_a_member_that_stands_still_is_given_up(started, connect, tmp_path):
     until(lambda: put(proxy, "/small", 1) in {200, 201}, proxy.log_tail)
 
 
-def test_a_proxy_of_kvds_before_a_member_of_etcds(started, tmp_path):
+def test_kvd_proxy_works_in_front_of_etcd(started, tmp_path):
     require(not missing_tools("etcd"), "etcd 3.4 (Debian 12: etcd-server)")
     require(not missing_tools("etcdctl"), "etcdctl 3.4 (Debian 12: etcd-client)")
     (member,) = cluster(Make.ETCD, tmp_path, 1)
@@ -275,7 +275,7 @@ def test_a_proxy_of_kvds_before_a_member_of_etcds(started, tmp_path):
     assert "cluster is healthy" in etcdctl("cluster-health")
 
 
-def test_with_tls_on_every_side(started, tmp_path, curl_installed):
+def test_proxy_works_with_tls_to_clients_and_members(started, tmp_path, curl_installed):
     certs = tmp_path / "certs"
     make_certificates([str(certs)])
     authority = str(certs / "ca.pem")
@@ -299,7 +299,7 @@ def test_with_tls_on_every_side(started, tmp_path, curl_installed):
     secure, plain = f"https://127.0.0.1:{proxy.port}", f"http://127.0.0.1:{plain_port}"
     proxy.options |= {
         "listen-client-urls": f"{secure},{plain}",
-        "cert-file": str(certs / "peer.pem"),  # it is shown to members, too
+        "cert-file": str(certs / "peer.pem"),  # also presented to members
         "key-file": str(certs / "peer.key"),
         "trusted-ca-file": authority,
     }
@@ -318,7 +318,7 @@ def test_with_tls_on_every_side(started, tmp_path, curl_installed):
     assert json.loads(put_there)["node"]["value"] == "1"
     assert json.loads(curl(f"{plain}/v2/keys/a"))["node"]["value"] == "1"
     assert curl(f"{plain}{LOCAL}") == f'{{"endpoints":["{advertised(member)}"]}}\n'
-    assert run("curl", "-sS", "-k", url).returncode != 0  # no certificate is shown
+    assert run("curl", "-sS", "-k", url).returncode != 0  # no client certificate
     assert "Traceback" not in log_of(proxy)
 
 
@@ -326,8 +326,8 @@ def advertised(server: Server) -> str:
     return str(server.options["advertise-client-urls"])
 
 
-def test_data_dir_lock(started, tmp_path):
-    # S16: no kvd starts in a folder that a proxy uses.
+def test_second_process_on_proxy_data_dir_exits_with_error(started, tmp_path):
+    # S16: kvd does not start on a data directory that a proxy is using.
     proxy = proxy_before(Make.KVD, tmp_path / "proxy", ["http://127.0.0.1:1"])
     run_proxy(started, proxy, 0)
     second = proxy_before(
@@ -343,7 +343,9 @@ def test_data_dir_lock(started, tmp_path):
     assert "Traceback" not in log_of(second)
 
 
-def test_a_members_folder_stays_a_members_and_one_of_both_is_refused(started, tmp_path):
+def test_member_data_dir_ignores_proxy_option_and_mixed_dir_is_rejected(
+    started, tmp_path
+):
     member = lone_member(Make.KVD, tmp_path)
     started.append(member)
     start_all([member])

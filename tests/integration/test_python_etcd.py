@@ -33,7 +33,7 @@ def test_write_read_update_delete(client):
         client.read("/pe/key")
 
 
-def test_values_of_any_text(client):
+def test_arbitrary_text_values_round_trip(client):
     for text in ("", " ", "a=b&c", "%zz", "Grüße, 世界", "line\nbreak", "x" * 100_000):
         client.write("/pe/text", text)
         assert client.read("/pe/text").value == text
@@ -62,7 +62,7 @@ def test_in_order_keys(client):
     assert indexes == sorted(set(indexes))
 
 
-def test_ttl_runs_out(client):
+def test_key_expires_after_ttl(client):
     client.write("/pe/ttl", "x", ttl=1000)
     assert 900 < client.read("/pe/ttl").ttl <= 1000
     client.refresh("/pe/ttl", ttl=1)
@@ -98,7 +98,7 @@ def test_machines_leader_and_members(client, shared_cluster):
     assert client.stats["name"] in names
 
 
-def test_the_rest_is_found_from_one_member(shared_cluster):
+def test_client_discovers_other_members_from_one(shared_cluster):
     first = shared_cluster[0]
     client = etcd.Client(host="127.0.0.1", port=first.port, allow_reconnect=True)
     known = {client.base_uri, *client._machines_cache}
@@ -106,7 +106,7 @@ def test_the_rest_is_found_from_one_member(shared_cluster):
     client.http.clear()
 
 
-def test_a_lock_is_held_by_one(client, shared_cluster):
+def test_lock_has_a_single_holder(client, shared_cluster):
     other = etcd.Client(host=ends(shared_cluster), allow_reconnect=True)
     first, second = etcd.Lock(client, "pe-lock"), etcd.Lock(other, "pe-lock")
     assert first.acquire(blocking=True, lock_ttl=30)
@@ -117,14 +117,14 @@ def test_a_lock_is_held_by_one(client, shared_cluster):
     other.http.clear()
 
 
-def test_a_client_goes_on_when_its_member_is_killed(make_cluster):
+def test_client_fails_over_when_its_member_is_killed(make_cluster):
     servers = make_cluster(3)
     client = etcd.Client(host=ends(servers), allow_reconnect=True, read_timeout=5)
     client.write("/before", "1")
     used = next(each for each in servers if each.url == client.base_uri)
     used.kill()
     end = time.monotonic() + PATIENCE_SECONDS
-    while True:  # a write may fail while the leader is found; the client says so
+    while True:  # writes may fail during the election
         try:
             client.write("/after", "2")
             break

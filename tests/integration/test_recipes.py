@@ -1,4 +1,4 @@
-"""The recipes on members of both makes; ``test_contention`` has the storm."""
+"""Tests for the recipes on kvd and etcd. ``test_contention`` adds fault injection."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ from tests.integration.conftest import require
 from tests.integration.reacting import react
 from tests.servers import Make, kill_all, lone_member, missing_tools, start_all
 
-TTL = 5  # of what is kept alive, also by a machine that is busy for two seconds
+TTL = 5  # long enough for a machine that stalls for two seconds
 
 
 @pytest.fixture(scope="module", params=list(Make), ids=lambda make: make.value)
 def server(request, tmp_path_factory):
     if request.param is Make.ETCD:
         require(not missing_tools("etcd"), "etcd 3.4 (Debian 12: etcd-server)")
-    # etcd 3.4 has no gateway if it reads a file.
+    # etcd 3.4 disables the gateway by default when it reads a configuration file.
     options = {"enable-grpc-gateway": True}
     server = lone_member(request.param, tmp_path_factory.mktemp("alone"), **options)
     try:
@@ -46,7 +46,7 @@ def server(request, tmp_path_factory):
 
 @pytest.fixture
 def begin(etcdctl_installed, server):
-    """Begin a command of etcdctl's v3 client that goes on."""
+    """Start a long-running etcdctl v3 command, which is killed after the test."""
     running = []
 
     def start(*words):
@@ -65,7 +65,7 @@ def begin(etcdctl_installed, server):
         process.communicate()
 
 
-def test_a_lock_passes_from_one_to_the_next(server):
+def test_lock_passes_to_next_waiter_on_release_or_expiry(server):
     async def work(reactor):
         first, second, third = (Client(reactor, [server.url]) for _ in range(3))
         held = await Lock(first, "/locks/a", ttl=TTL).acquire()
@@ -79,14 +79,14 @@ def test_a_lock_passes_from_one_to_the_next(server):
         assert await lost == "released by this client"
         next_held = await waiting
         assert next_held.token > held.token
-        # One that is gone without a word is passed over.
+        # A holder that disappears without releasing loses the lock.
         later = Lock(third, "/locks/a", ttl=TTL).acquire()
         died = next_held.when_lost()
         await second.close()
         last = await later
         assert died.called, "the holder was told before the next one had it"
         assert last.token > next_held.token
-        # One whose key somebody removes is told.
+        # A holder whose key is deleted is notified.
         (node,) = await first.ls("/locks/a")
         gone = last.when_lost()
         await first.delete(node.key)
@@ -96,7 +96,7 @@ def test_a_lock_passes_from_one_to_the_next(server):
     react(work)
 
 
-def test_items_come_in_order_and_again_when_their_worker_is_gone(server):
+def test_queue_delivers_in_order_and_redelivers_after_worker_loss(server):
     async def work(reactor):
         first, second = (Client(reactor, [server.url]) for _ in range(2))
         times = {"ttl": TTL, "margin_seconds": 0.3, "attempts_max": 2}
@@ -109,13 +109,13 @@ def test_items_come_in_order_and_again_when_their_worker_is_gone(server):
         next_one = await queue.take()
         assert next_one.item.text == "b b"
         await next_one.done()
-        # Longer than the ttl: it is kept alive, and not taken by anybody else.
+        # The claim is kept alive beyond its TTL, so no other worker gets the item.
         third = await queue.take()
         waiting = queue.take()
         await deferLater(reactor, 1.2 * TTL)
         assert claimed.is_held
         assert not waiting.called
-        # One that is gone without a word is passed over, and its item comes again.
+        # When a worker disappears, its item is redelivered.
         died = claimed.when_lost()
         await second.close()
         again = await waiting
@@ -123,7 +123,7 @@ def test_items_come_in_order_and_again_when_their_worker_is_gone(server):
         assert (again.item.text, again.item.attempts) == ("a", 2)
         assert again.token > claimed.token
         await again.release()
-        # Twice is as often as it may be tried.
+        # After two attempts, the item is dead-lettered.
         waiting = queue.take()
         while not await queue.failed():
             await deferLater(reactor, 0.02)
@@ -133,7 +133,7 @@ def test_items_come_in_order_and_again_when_their_worker_is_gone(server):
         assert (poison.text, poison.attempts) == ("a", 2)
         await queue.discard(poison)
         assert not await queue.failed()
-        # Somebody else claims what is not held any more; the first one hears of it.
+        # Once a released item is claimed again, the old claim cannot complete it.
         await third.release()
         last = await queue.take()
         assert last.item.text == "c\n"
@@ -146,7 +146,7 @@ def test_items_come_in_order_and_again_when_their_worker_is_gone(server):
     react(work)
 
 
-def test_a_counter_counts_and_barriers_hold(server):
+def test_counter_and_barriers_work_with_two_clients(server):
     async def work(reactor):
         first, second = (Client(reactor, [server.url]) for _ in range(2))
         counters = [Counter(each, "/counter") for each in (first, second)]
@@ -205,13 +205,13 @@ def test_leaders_are_observed_in_order(server):
 
 
 async def come(reactor, client, path, count):
-    """Wait until so many wait for a lock or an election, its holder among them."""
+    """Wait until a lock or election has ``count`` contenders, including its holder."""
     while (await client.range(prefix(f"{path}/"))).count < count:
         await deferLater(reactor, 0.02)
 
 
-def test_a_lock_of_the_v3_api_is_that_of_etcdctl(server, begin):
-    path = "/my-lock/"  # with a slash at its end, as in the example of Go's package
+def test_v3_lock_interoperates_with_etcdctl_lock(server, begin):
+    path = "/my-lock/"  # trailing slash, as in the Go package's example
 
     async def work(reactor):
         client = V3Client(reactor, [server.url])
@@ -230,7 +230,7 @@ def test_a_lock_of_the_v3_api_is_that_of_etcdctl(server, begin):
         etcdctl.send_signal(signal.SIGINT)
         last = await waiting
         assert last.token > theirs.create_revision
-        # One whose key somebody removes is told, though its lease lives on.
+        # A holder whose key is deleted is notified, even though its lease is alive.
         lost = last.when_lost()
         await client.delete(prefix(f"{path}/"))
         assert await lost == "the key expired or was deleted"
@@ -239,7 +239,7 @@ def test_a_lock_of_the_v3_api_is_that_of_etcdctl(server, begin):
     react(work)
 
 
-def test_an_election_of_the_v3_api_is_that_of_etcdctl(server, begin):
+def test_v3_election_interoperates_with_etcdctl_elect(server, begin):
     async def work(reactor):
         client = V3Client(reactor, [server.url])
         election = Election(client, "/boss", ttl=TTL)

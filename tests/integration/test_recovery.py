@@ -27,7 +27,7 @@ FORCE = "force-new-cluster: "
 
 
 class Operator(Reader):
-    """An operator, who follows the page and checks what is in the stores."""
+    """A documentation runner that can also query the members over HTTP."""
 
     def ask(self, port, path, method="GET", form=None):
         connection = HTTPConnection(
@@ -50,14 +50,14 @@ def operator(tmp_path):
 
 
 class Writer:
-    """Writes on and on; what is acknowledged is remembered."""
+    """A background writer that records its acknowledged values."""
 
     def __init__(self, operator, port):
         self.operator = operator
         self.port = port
         self.acknowledged = []
         self.stopping = False
-        # A test that fails does not stop it.
+        # Use a daemon thread, since a failing test does not stop it.
         self.thread = threading.Thread(target=self.run, daemon=True)
         self.thread.start()
 
@@ -103,7 +103,7 @@ def cluster_id(operator, port):
 
 
 def add_one(chapter, first, voters):
-    """Step 4 or 5: added, started, caught up."""
+    """Run the documented steps that add a member, and wait until it is a voter."""
     chapter.type("member add")
     added = chapter.start("--initial-cluster-state existing")
     first.wait_said(f"voters={voters} learners=0")
@@ -132,7 +132,7 @@ def kvctl_backup(arguments):
         (["-data-dir=nowhere", "-backup-dir=b", "-wal-dir=w", "-with-v3"], "nowhere"),
     ],
 )
-def test_flags_and_statuses_are_etcdctls(
+def test_backup_flags_and_exit_statuses_match_etcdctl(
     tmp_path, monkeypatch, etcdctl_installed, arguments, words, type_backup
 ):
     (tmp_path / "theirs").mkdir()
@@ -157,7 +157,7 @@ def test_flags_and_statuses_are_etcdctls(
         assert [flag for flag in flags if f"  {flag}" not in said] == []
 
 
-def test_backup_restore_lost_majority_and_moving(operator):
+def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     page = Chapter(operator, "docs/backup.rst")
     page.left += steps("docs/clusters.rst", "Moving a member to another host")
     page.left += steps("docs/recovery.rst")
@@ -165,7 +165,7 @@ def test_backup_restore_lost_majority_and_moving(operator):
     put = operator.ask
     assert put("12379", "/v2/keys/motto", "PUT", "value=two+of+three")[0] == 201
     assert put("22379", "/v2/keys/soon", "PUT", "value=1&ttl=3600")[0] == 201
-    # A backup of a member that is at work.
+    # Back up a running member.
     writer = Writer(operator, "12379")
     while len(writer.acknowledged) < 50:
         time.sleep(0.01)
@@ -177,7 +177,7 @@ def test_backup_restore_lost_majority_and_moving(operator):
     old_cluster = cluster_id(operator, "12379")
     assert operator.stop() == [0, 0, 0]
 
-    # All of it from the backup.
+    # Restore the whole cluster from the backup.
     page.type("mv etcd-1.kvd")
     page.type("cp -a backups/monday")
     forced = page.start("--force-new-cluster")
@@ -198,7 +198,7 @@ def test_backup_restore_lost_majority_and_moving(operator):
     first = page.start("etcd-1.yml")
     assert FORCE not in first.said()
 
-    # A member of the old cluster disturbs nobody.
+    # A member of the old cluster cannot disrupt the new one.
     ghost = operator.start(
         "kvd --config conf/cluster/etcd-2.yml --data-dir old/etcd-2.kvd"
     )
@@ -213,13 +213,13 @@ def test_backup_restore_lost_majority_and_moving(operator):
     new_cluster = cluster_id(operator, "12379")
     assert new_cluster != old_cluster
 
-    # To another machine, which is another port here.
+    # Move a member to another host, simulated by another port.
     assert operator.end_one(third) == 0
     page.type("member update")
     third = page.start("--data-dir moved.kvd")
     assert content(operator, "42379") == content(operator, "12379")
 
-    # Two of three are lost; what was acknowledged last is not.
+    # Lose two of three members. The last acknowledged writes must survive.
     writer = Writer(operator, "12379")
     while len(writer.acknowledged) < 50:
         time.sleep(0.01)
@@ -237,7 +237,7 @@ def test_backup_restore_lost_majority_and_moving(operator):
     assert operator.end_one(survivor) == 0
     page.left = again
     first = page.start("etcd-1.yml")
-    # A member that was removed is told so; one voice of three does not end it.
+    # A removed member is notified, but one member's report is not enough to stop it.
     ghost = operator.start("kvd --config conf/cluster/etcd-2.yml --data-dir ghost.kvd")
     ghost.wait_said(
         "reports that this member was removed from the cluster; 2 of 3 voting members"

@@ -1,4 +1,6 @@
-"""A registry, its agent, a topic and a configuration, on servers of either make."""
+"""
+Tests for the registry, service agent, topic and configuration recipes on kvd and etcd.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +57,7 @@ def ids(instances):
     return [each.id for each in instances.now]
 
 
-def test_a_list_comes_back_after_the_server_and_tells_its_age(server):
+def test_instance_list_survives_server_restart_and_reports_its_age(server):
     told = []
 
     async def work(reactor):
@@ -68,7 +70,8 @@ def test_a_list_comes_back_after_the_server_and_tells_its_age(server):
         await until(reactor, lambda: ids(instances) == ["web-1", "web-2"])
         lost = second.when_lost()
         await deferToThread(server.kill)
-        # The list outlives those who are on it, and says so.
+        # The cached list outlives the registrations, and its age shows that it is
+        # stale.
         await lost
         await until(reactor, lambda: instances.age_seconds > 0.5)
         assert ids(instances) == ["web-1", "web-2"]
@@ -76,7 +79,7 @@ def test_a_list_comes_back_after_the_server_and_tells_its_age(server):
         await gatherResults([each.when_registered() for each in (first, second)])
         await until(reactor, lambda: instances.age_seconds < 1)
         await until(reactor, lambda: ids(instances) == ["web-1", "web-2"])
-        # Whoever comes with the same id takes its place.
+        # A new registration with the same ID replaces the old one.
         again = await registry.register("web", "web-1", "10.0.0.3:80")
         await until(reactor, lambda: instances.now[0].address == "10.0.0.3:80")
         with pytest.raises(Replaced):
@@ -97,7 +100,7 @@ def test_a_list_comes_back_after_the_server_and_tells_its_age(server):
 
 
 class Named(Resource):
-    """A page that names its server."""
+    """A web resource whose response includes its server's name."""
 
     isLeaf = True
 
@@ -131,7 +134,8 @@ def test_requests_go_to_running_instances(server):
         assert {await say("1"), await say("1")} == {"a POST 1", "b POST 1"}
         await ports["a"].stopListening()
         await pool.closeCachedConnections()
-        # It is registered, but there is nobody: not one request is lost by that.
+        # Instance a is still registered but down, and no request may fail because of
+        # it.
         assert [await say("2") for _ in range(4)] == ["b POST 2"] * 4
         await ports["b"].stopListening()
         agent.close()
@@ -141,7 +145,7 @@ def test_requests_go_to_running_instances(server):
     react(work)
 
 
-def test_messages_are_kept_and_what_is_gone_is_said(server):
+def test_topic_retains_recent_messages_and_reports_missed_ones(server):
     async def work(reactor):
         client = Client(reactor, [server.url], limits=LIMITS)
         topic = Topic(client, "/topic", retain_seconds=None, retain_max=20)
@@ -151,7 +155,7 @@ def test_messages_are_kept_and_what_is_gone_is_said(server):
         assert first == Message(offsets[0], "ü 0")
         await early.done(first)
         early.close()
-        # More than are kept, and more than any server remembers.
+        # Exceed both the topic's retention and the server's event history.
         for _ in range(11):
             await gatherResults([client.set("/noise", "x") for _ in range(100)])
         offsets += [await topic.publish(f"ü {number}") for number in range(15, 45)]
@@ -186,7 +190,7 @@ def test_a_configuration_follows_what_is_set_and_removed(server):
         await config.start()
         await client.set("/config/d/a", "1")
         await client.set("/config/d/b", '{"x": 2}')
-        await client.set("/config/e", "3", ttl=5)  # it is seen until then
+        await client.set("/config/e", "3", ttl=5)  # long enough to be observed
         await until(
             reactor, lambda: dict(config) == {"d/a": 1, "d/b": {"x": 2}, "e": 3}
         )

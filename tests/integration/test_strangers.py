@@ -1,4 +1,4 @@
-"""Attacks on a peer port without TLS, and their lasting effects: none."""
+"""Tests that attacks on a peer port without TLS have no lasting effect."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Stranger:
 
 
 def folder_id(server: Server) -> int:
-    """Of a member's data folder, which only members know."""
+    """Return the ID of a member's data directory, which only members know."""
     with open(f"{server.options['data-dir']}/member/folder", encoding="ascii") as file:
         return int(re.search(r"^folder (\w+)$", file.read(), re.MULTILINE)[1], 16)
 
@@ -58,7 +58,7 @@ def writes(servers: list[Server], value: str) -> None:
     assert status in {200, 201}
 
 
-def test_an_attacker_on_the_peer_port_leaves_nothing_behind(make_cluster):
+def test_peer_port_attacker_causes_no_lasting_damage(make_cluster):
     servers = make_cluster(3)
     first, second, _ = servers
     versions = {"newest": PROTOCOL_VERSION, "oldest": PROTOCOL_VERSION}
@@ -79,7 +79,7 @@ def test_an_attacker_on_the_peer_port_leaves_nothing_behind(make_cluster):
     for folder in (None, 1):
         with Stranger(first) as stranger:
             assert stranger.ask(Hello, **hello, folder=folder)["refusal"]
-    # One who has seen more than he should gets in, and still cannot end the terms.
+    # An attacker who knows the directory ID gets in, but cannot exhaust the terms.
     with Stranger(first) as insider:
         assert not insider.ask(Hello, **hello, folder=folder_id(second))["refusal"]
         vote = RequestVote(you, me, LAST_TERM, LAST_TERM, LAST_TERM, False, True)

@@ -1,4 +1,6 @@
-"""Real members with TLS: identity, rotation under load, refused clients."""
+"""
+Tests for real members with TLS: identity, rotation under load and rejected clients.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +55,7 @@ def members(files, tmp_path):
 
 
 def refused(server, context):
-    """True if a client with this certificate, or without one, is refused."""
+    """Return whether a client with this TLS context is rejected."""
     try:
         Client(server, context, keep=False).ask("/v2/keys/")
     except OSError:
@@ -61,7 +63,9 @@ def refused(server, context):
     return False
 
 
-def test_rotation_and_revocation_under_load_disturb_nobody_else(files, members):
+def test_certificate_rotation_and_revocation_do_not_disrupt_other_clients(
+    files, members
+):
     servers = members(3)
     anna = files.context("anna")
     busy = [
@@ -81,7 +85,7 @@ def test_rotation_and_revocation_under_load_disturb_nobody_else(files, members):
         "new certificates are shown",
     )
     until(lambda: all(refused(server, bert) for server in servers), "bert is refused")
-    # Between members, too, new connections use the new files.
+    # New peer connections also use the new files.
     follower = next(server for server in servers if not leads(server))
     follower.kill()
     done = [each.done for each in busy]
@@ -107,7 +111,7 @@ def test_rotation_and_revocation_under_load_disturb_nobody_else(files, members):
 
 
 @pytest.mark.parametrize("make", [Make.KVD, Make.ETCD], ids=lambda make: make.value)
-def test_http_and_https_may_have_one_address(files, tmp_path, make):
+def test_http_and_https_can_share_one_address(files, tmp_path, make):
     if make is Make.ETCD:
         require(not missing_tools("etcd"), "etcd 3.4 (Debian 12: etcd-server)")
     (server,) = cluster(make, tmp_path, 1)
@@ -115,14 +119,14 @@ def test_http_and_https_may_have_one_address(files, tmp_path, make):
     server.options |= files.options()
     server.options["listen-client-urls"] = f"{secure},{server.url}"
     try:
-        start_all([server])  # it is asked without TLS
+        start_all([server])  # the readiness check uses plain HTTP
         assert not refused(server, files.context("anna"))
         assert refused(server, files.context())
     finally:
         server.kill()
 
 
-def test_a_member_starts_with_what_k3s_writes_for_an_etcd(files, tmp_path):
+def test_member_starts_with_k3s_etcd_configuration(files, tmp_path):
     """The other configurations: tests/server/options/test_third_party_configurations.py."""
     (server,) = secured(tmp_path, files, 1)
     (port,) = free_ports(1)
@@ -148,7 +152,7 @@ def test_a_member_starts_with_what_k3s_writes_for_an_etcd(files, tmp_path):
         server.kill()
 
 
-def test_python_etcd_comes_in_with_a_certificate(files, members):
+def test_python_etcd_connects_with_client_certificate(files, members):
     (server,) = members(1)
     client = etcd.Client(
         host=HOST,
@@ -212,7 +216,7 @@ def test_the_common_name_is_the_user(files, members, make):
     assert write(anna, "/b") == 401
     assert write(nobody, "/a") == 401
     assert write(root, "/b") == 201
-    # A header decides, right or wrong.
+    # An Authorization header overrides the certificate, even if it is wrong.
     right = "Basic " + base64.b64encode(b"root:r").decode()
     wrong = "Basic " + base64.b64encode(b"root:x").decode()
     assert write(anna, "/b", Authorization=right) == 200
@@ -238,14 +242,16 @@ def test_a_stop_does_not_wait_for_hanging_clients(files, members):
         passive.sendall(b"GET /version HTTP/1.1\r\nHost: kvd\r\n\r\n")
         assert passive.recv(4096).startswith(b"HTTP/1.1 200 OK\r\n")
         assert server.stop() == 0
-        assert passive.recv(1) == b""  # a goodbye; who is cut off gets an error
+        assert passive.recv(1) == b""  # a clean TLS shutdown, not a reset
         with contextlib.suppress(ConnectionResetError):
             assert silent.recv(1) == b""
     assert "rejected" not in server.log_tail()
     assert "Traceback" not in server.log_tail()
 
 
-def test_a_plain_or_foreign_member_is_no_peer(files, members, tmp_path):
+def test_peer_port_rejects_plaintext_and_untrusted_certificates(
+    files, members, tmp_path
+):
     servers = members(1)
     (server,) = servers
     port = server.location.peer_port
@@ -270,7 +276,7 @@ def test_a_plain_or_foreign_member_is_no_peer(files, members, tmp_path):
     assert server.healthy()
 
 
-def test_certificates_of_our_own_making_do_for_trying(tmp_path):
+def test_cluster_works_with_peer_auto_tls(tmp_path):
     servers = cluster(Make.KVD, tmp_path, 3)
     for server in servers:
         for name in (
@@ -288,7 +294,7 @@ def test_certificates_of_our_own_making_do_for_trying(tmp_path):
         kill_all(servers)
 
 
-def test_a_start_with_bad_files_is_a_line_for_each(files, tmp_path):
+def test_invalid_tls_files_are_each_reported_at_startup(files, tmp_path):
     (server,) = secured(tmp_path, files, 1)
     for name in ("server.key", "peer.pem"):
         (files.path / name).write_text("rubbish")

@@ -1,4 +1,4 @@
-"""Members are killed with -9 and frozen, the leader often, while clients write."""
+"""Kills and freezes members, mostly the leader, while clients write."""
 
 import os
 import random
@@ -12,11 +12,11 @@ SEED = int(os.environ.get("KVD_TORTURE_SEED", random.randrange(1 << 32)))
 
 
 @pytest.mark.slow
-def test_members_killed_under_writers_keep_every_promise(make_cluster):
+def test_acknowledged_writes_survive_member_kills_and_freezes(make_cluster):
     servers = make_cluster(
         3,
         **{
-            # Snapshots are made and installed all the time.
+            # Create and install snapshots frequently.
             "snapshot-count": 300,
             "snapshot-catchup-entries": 50,
             "event-history": 1_000_000,
@@ -50,7 +50,7 @@ def leaf(key, value, index):
 
 
 def kept():
-    """A book, and the tree that keeps it."""
+    """Return a client history, and a final tree that is consistent with it."""
     book = Book()
     book.tried = {"/torture/w0/1": "0-1", "/torture/w0/2": "0-2", "/torture/w1/1": "x"}
     book.writes = {"/torture/w0/1": ("0-1", 5), "/torture/w0/2": ("0-2", 6)}
@@ -72,7 +72,7 @@ def kept():
     return book, {each["key"]: each for each in leaves}
 
 
-def test_the_judge_accepts_kept_promises():
+def test_checker_accepts_consistent_history():
     assert broken_promises(*kept()) == []
 
 
@@ -94,7 +94,7 @@ def test_the_judge_accepts_kept_promises():
         lambda book, leaves: book.problem("seen while it ran"),
     ],
 )
-def test_the_judge_notices_broken_promises(breach):
+def test_checker_detects_inconsistent_history(breach):
     book, leaves = kept()
     breach(book, leaves)
     assert broken_promises(book, leaves)

@@ -1,4 +1,4 @@
-"""Clients over a socket in the file system."""
+"""Tests for clients that connect over a Unix socket."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.servers import Make, kill_all, lone_member, start_all
 
 
 class UnixConnection(HTTPConnection):
-    """HTTP over the socket of a path."""
+    """An HTTP connection over a Unix socket."""
 
     def __init__(self, path):
         super().__init__("localhost", timeout=PATIENCE_SECONDS)
@@ -42,7 +42,7 @@ def ask(path, method, target, form=None):
 
 @pytest.fixture
 def server(tmp_path):
-    # The folder of a test may be too long for a socket's name: etcd's form is relative.
+    # Use etcd's relative form, since an absolute socket path could be too long.
     made = lone_member(Make.KVD, tmp_path)
     made.options["listen-client-urls"] += ",unix://localhost:2379"
     made.options["advertise-client-urls"] += ",unix://localhost:2379"
@@ -50,7 +50,7 @@ def server(tmp_path):
     kill_all([made])
 
 
-def test_a_socket_in_the_file_system_serves_and_leaves_nothing(server, monkeypatch):
+def test_unix_socket_serves_requests_and_is_removed_on_stop(server, monkeypatch):
     monkeypatch.chdir(server.location.directory)
     path = server.location.directory / "localhost:2379"
     start_all([server])
@@ -60,12 +60,12 @@ def test_a_socket_in_the_file_system_serves_and_leaves_nothing(server, monkeypat
     assert ask(path.name, "GET", "/v2/keys/a") == event | {"action": "get"}
     (member,) = ask(path.name, "GET", "/v2/members")["members"]
     assert member["clientURLs"][1] == "unix://localhost:2379"
-    # Killed, it leaves the file behind; that is no obstacle.
+    # A stale socket file left by SIGKILL does not prevent a restart.
     server.kill()
     assert path.exists()
     start_all([server])
     assert ask(path.name, "GET", "/v2/keys/a")["node"]["value"][0] == "x"
-    # Somebody who lives is one.
+    # A socket that is in use does prevent a second member from starting.
     other = lone_member(Make.KVD, server.location.directory)
     other.options["listen-client-urls"] += ",unix://localhost:2379"
     other.options["data-dir"] += "2"
@@ -74,7 +74,7 @@ def test_a_socket_in_the_file_system_serves_and_leaves_nothing(server, monkeypat
         other.wait_ready()
     assert server.stop() == 0
     assert not path.exists()
-    # Nor is it one that somebody removes the file meanwhile.
+    # Shutdown also succeeds if the socket file was already deleted.
     start_all([server])
     path.unlink()
     assert server.stop() == 0
@@ -83,8 +83,8 @@ def test_a_socket_in_the_file_system_serves_and_leaves_nothing(server, monkeypat
 
 
 @pytest.mark.parametrize("name", ["notify", "@kvd-notify"])
-def test_systemd_is_told_once_clients_are_answered(reader, name):
-    # A path would be too long for a socket, so it is one of the current folder.
+def test_systemd_is_notified_when_ready_to_serve(reader, name):
+    # Use a relative socket path, since an absolute one would be too long.
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
         mine = f"{name}-{reader.ports['2379']}"
         with contextlib.chdir(reader.folder):
@@ -97,7 +97,7 @@ def test_systemd_is_told_once_clients_are_answered(reader, name):
     assert reader.end_one(running) == 0
 
 
-def test_grpc_comes_over_a_unix_socket(server, monkeypatch):
+def test_grpc_works_over_unix_socket(server, monkeypatch):
     monkeypatch.chdir(server.location.directory)
     start_all([server])
     with grpc.insecure_channel("unix:localhost:2379") as channel:

@@ -1,6 +1,8 @@
 """
-One leader after the other is killed under clients of v3: nothing acknowledged is lost,
-nothing is told twice, and a lock has one holder.
+Kills successive leaders while v3 clients write, watch and lock.
+
+No acknowledged write may be lost, no event may be duplicated, and a lock must have one
+holder.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ CALL_SECONDS = 3.0
 LAST = b"last"
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 WATCH = "/etcdserverpb.Watch/Watch"
-# The call may have had an effect, or not.
+# Status codes after which a call's outcome is unknown.
 UNKNOWN = {
     grpc.StatusCode.CANCELLED,
     grpc.StatusCode.DEADLINE_EXCEEDED,
@@ -36,7 +38,7 @@ UNKNOWN = {
 
 
 class Client:
-    """One client's calls, each to the next member that it reaches."""
+    """A gRPC client that sends calls to the reachable members in round-robin order."""
 
     def __init__(self, servers) -> None:
         ends = ",".join(f"{HOST}:{server.port}" for server in servers)
@@ -54,7 +56,9 @@ class Client:
         self._channel.close()
 
     def call(self, path, **fields):
-        """:return: None if it is not known what has become of the call."""
+        """
+        Call a unary method, and return its response, or None if the outcome is unknown.
+        """
         method = pb.METHODS[path]
         ask = self._channel.unary_unary(
             path,
@@ -69,18 +73,22 @@ class Client:
             raise
 
     def insist(self, path, **fields):
-        """Call until there is an answer."""
+        """Retry a call until it gets a response."""
         while (response := self.call(path, **fields)) is None:
             time.sleep(0.05)
         return response
 
     def revoke(self, lease_id):
-        """End a lease, unless an attempt without an answer has done it."""
+        """
+        Revoke a lease, ignoring the error if an earlier attempt already succeeded.
+        """
         with contextlib.suppress(grpc.RpcError):
             self.insist("/etcdserverpb.Lease/LeaseRevoke", ID=lease_id)
 
     def watch(self, revision):
-        """:return: the events of each response, until the member is gone."""
+        """
+        Yield the events of each watch response, until the member becomes unavailable.
+        """
         create = pb.WatchCreateRequest(start_revision=revision, **EVERYTHING)
         responses = self._channel.stream_stream(
             WATCH,
@@ -99,7 +107,9 @@ class Client:
 
 
 class Clients:
-    """Clients that go on until they are told to end, and what they have seen."""
+    """
+    Writer, watcher and lock workloads that run until stopped, and their observations.
+    """
 
     def __init__(self, servers, chance) -> None:
         self._servers = servers
@@ -128,7 +138,7 @@ class Clients:
                 time.sleep(0.01)
 
     def watch(self):
-        """Hear of all changes, and go to another member now and then."""
+        """Record all events, occasionally resuming the watch on another member."""
         with Client(self._servers) as client:
             while not self.heard_last.is_set():
                 revision = self.events[-1][0] + 1 if self.events else 1
@@ -142,7 +152,7 @@ class Clients:
                 self.resumed += 1
 
     def hold(self):
-        """Take the lock for a while, again and again."""
+        """Repeatedly acquire the lock, and check that there is no other holder."""
         with Client(self._servers) as client:
             while not self.ending.is_set():
                 lease_id = client.insist("/etcdserverpb.Lease/LeaseGrant", TTL=60).ID
@@ -202,7 +212,8 @@ def test_nothing_is_lost_while_leaders_are_killed(make_cluster):
     hashes = set()
     for server in servers:
         with Client([server]) as client:
-            client.insist("/etcdserverpb.KV/Range", key=LAST)  # it has applied all
+            # wait until it has caught up
+            client.insist("/etcdserverpb.KV/Range", key=LAST)
             path = "/etcdserverpb.Maintenance/HashKV"
             hashes.add(client.insist(path, revision=revisions[-1]).hash)
     assert len(hashes) == 1

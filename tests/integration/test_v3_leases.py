@@ -14,7 +14,7 @@ from tests.integration.conftest import require, run
 from tests.polling import until
 
 pytestmark = pytest.mark.slow
-TTL = 8  # several starts of etcdctl on a busy machine
+TTL = 8  # allows several etcdctl runs on a busy machine
 
 
 @pytest.fixture

@@ -1,9 +1,12 @@
 """
-Members that are killed and frozen under writers, and the book of what was promised.
+Kills and freezes members under client load, and checks the clients' history.
 
-Every promise is kept: an acknowledged write is there on every member at the end, at the
-index that its answer named; an acknowledged compare-and-swap happened once; a quorum
-read after an acknowledged write sees it; a watch misses nothing.
+The guarantees checked are:
+
+* Every member ends up with each acknowledged write, at the acknowledged index.
+* An acknowledged compare-and-swap happened exactly once.
+* A quorum read sees all earlier acknowledged writes.
+* A watch misses no event.
 """
 
 from __future__ import annotations
@@ -26,12 +29,12 @@ from tests.polling import PATIENCE_SECONDS
 from tests.servers import HOST, Server
 
 ANSWER_SECONDS = 4.0
-PAUSE_SECONDS = 0.01  # of each writer between two requests
+PAUSE_SECONDS = 0.01  # between two requests of one client
 
 
 @attrs.frozen
 class Answer:
-    """An answer; status 0 when it is unknown whether the request was carried out."""
+    """An HTTP response. Status 0 means that the request's outcome is unknown."""
 
     status: int
     etcd_index: int
@@ -43,7 +46,7 @@ class Answer:
 
 
 class Client:
-    """One keep-alive connection at a time, hopping to another member on trouble."""
+    """A keep-alive HTTP client that switches to a random member after an error."""
 
     def __init__(self, ports: Sequence[int], chance: random.Random) -> None:
         self._ports = list(ports)
@@ -63,7 +66,7 @@ class Client:
     def ask(
         self, method: str, path: str, seconds: float = ANSWER_SECONDS, **form: object
     ) -> Answer:
-        """One try; never a second one, which could do a write twice."""
+        """Send a request once, without retries, which could duplicate a write."""
         body = "&".join(f"{name}={quote(str(form[name]))}" for name in form) or None
         if self._connection is None:
             self._connection = HTTPConnection(HOST, self._port, timeout=seconds)
@@ -82,7 +85,9 @@ class Client:
 
 
 class Book:
-    """Promises of the servers, the clients that got them, and those found broken."""
+    """
+    The operations that clients attempted and had acknowledged, and any violations.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -103,7 +108,9 @@ class Book:
             change(self)
 
     def has_enough(self) -> bool:
-        """True if so much was done, and suffered, that a broken promise would have shown."""
+        """
+        Return whether there were enough operations and faults to expose a violation.
+        """
         streamed = sum(len(seen) for _, seen in self.streams)
         return (
             self.kills + self.freezes >= 5
@@ -117,9 +124,11 @@ class Book:
 
 class Torture:
     """
-    :param servers: a started cluster, with ``event-history`` large enough for all.
-    :param seed: of everything that is chosen; what the threads make of it is the
-        machine's.
+    Runs client workloads while killing and freezing members.
+
+    :param servers: a running cluster whose ``event-history`` is large enough for the
+        run.
+    :param seed: seeds all random choices. Thread scheduling is not deterministic.
     """
 
     def __init__(self, servers: Sequence[Server], *, seed: int, seconds: float) -> None:
@@ -135,7 +144,9 @@ class Torture:
         return random.Random(f"{self.seed} {role}")
 
     def run(self) -> Book:
-        """Everything; returns when the members are whole and quiet again."""
+        """
+        Run the workloads and faults, and return the history once all members are ready.
+        """
         roles: list[tuple[str, Callable[[random.Random], None]]] = [
             *((f"writer{number}", self._write(number)) for number in range(4)),
             ("swapper0", self._swap),
@@ -167,11 +178,11 @@ class Torture:
         except Exception as problem:
             self.book.problem(f"{name} broke: {problem!r}")
 
-    # -- what is done to the members -----------------------------------------------
+    # -- Fault injection ---------------------------------------------------------------
 
     def _disturb(self, chance: random.Random) -> None:
         end = time.monotonic() + self.seconds
-        latest = end + PATIENCE_SECONDS  # on a machine with other things to do
+        latest = end + PATIENCE_SECONDS  # extra time for a busy machine
         while not self.book.problems and (
             time.monotonic() < end
             or (time.monotonic() < latest and not self.book.has_enough())
@@ -195,7 +206,7 @@ class Torture:
             time.sleep(chance.uniform(0.0, 1.5))
             for victim in victims[:count]:
                 victim.start()
-            # Most of the time until it serves, now and then not: killed while it starts.
+            # Sometimes skip the wait, so that a member can be killed during startup.
             if chance.random() < 0.8:
                 for victim in victims[:count]:
                     victim.wait_ready()
@@ -203,7 +214,9 @@ class Torture:
             server.wait_ready()
 
     def _freeze(self, victim: Server, seconds: float) -> None:
-        """Stop the process as a hypervisor does; it wakes with an old view."""
+        """
+        Suspend a member as a hypervisor might, so that it resumes with stale state.
+        """
         os.kill(victim.pid, signal.SIGSTOP)
         try:
             time.sleep(seconds)
@@ -211,7 +224,7 @@ class Torture:
             os.kill(victim.pid, signal.SIGCONT)
         self.book.freezes += 1
 
-    # -- what clients do -----------------------------------------------------------
+    # -- Client workloads --------------------------------------------------------------
 
     def _client(self, chance: random.Random) -> Client:
         self._clients.append(Client(self._ports, chance))
@@ -289,7 +302,7 @@ class Torture:
                 self.book.note(note)
 
     def _watch(self, chance: random.Random) -> None:
-        """Follow one writer by long polls, on whichever member answers."""
+        """Watch one writer's keys with long polls, on any member that responds."""
         client = self._client(chance)
         wanted = 1
         while not self._over.is_set():
@@ -311,7 +324,9 @@ class Torture:
             wanted = index + 1
 
     def _stream(self, chance: random.Random) -> None:
-        """Follow another writer by streams; a new one begins at the present."""
+        """
+        Watch another writer's keys with streams, each starting at the current index.
+        """
         path = "/v2/keys/torture/w1?wait=true&recursive=true&stream=true"
         while not self._over.wait(PAUSE_SECONDS):
             connection = HTTPConnection(HOST, chance.choice(self._ports), timeout=2)
@@ -351,7 +366,9 @@ def tree(server: Server) -> tuple[int, dict[str, dict]]:
 def settled(
     servers: Sequence[Server], seconds: float = PATIENCE_SECONDS
 ) -> list[tuple[int, dict[str, dict]]]:
-    """The trees of all members once they are equal; as they are when time is up."""
+    """
+    Wait until all members' trees are equal or the timeout expires, and return them.
+    """
     end = time.monotonic() + seconds
     while True:
         trees = [tree(server) for server in servers]
@@ -361,7 +378,9 @@ def settled(
 
 
 def broken_promises(book: Book, leaves: dict[str, dict]) -> list[str]:
-    """Differences between the book and the tree."""
+    """
+    Return the violations found by comparing the client history with the final tree.
+    """
     problems = list(book.problems)
     for key, (value, index) in [*book.writes.items(), *book.posts.items()]:
         node = leaves.get(key)

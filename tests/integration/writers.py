@@ -1,4 +1,4 @@
-"""Programs that write to both APIs while a cluster is moved, and many keys of any kind."""
+"""A background writer and test data for live migration tests."""
 
 from __future__ import annotations
 
@@ -15,12 +15,14 @@ _OPERATIONS_MAX = 128
 
 
 def text(data):
-    """Bytes in a message."""
+    """Encode bytes as base64 for a JSON gateway message."""
     return b64encode(data).decode()
 
 
 class Writer:
-    """A program that writes until it is stopped; some of its keys are about to end."""
+    """
+    A thread that writes v2 and v3 keys, some with short TTLs, until it is stopped.
+    """
 
     def __init__(self, servers):
         self._servers = servers
@@ -53,7 +55,7 @@ class Writer:
                 self._brief(f"/brief/{self.done}")
 
     def _ask(self, *request):
-        """Write until it is answered; each write may be carried out twice."""
+        """Send an idempotent write, trying each member until one responds."""
         for server in cycle(self._servers):
             status = server.ask(*request)[0]
             if 0 < status < 500:
@@ -64,7 +66,7 @@ class Writer:
         self._ask(f"/v2/keys{name}", method, form)
 
     def _v3(self, name, value):
-        """Change a key and its twin in one transaction."""
+        """Put or delete a key and its binary-named twin in one transaction."""
         operations = []
         for key in (name.encode() + b"\xff", name.encode()):
             fields = {"key": text(key)}
@@ -77,7 +79,7 @@ class Writer:
         self._ask("/v3/kv/txn", "POST", json.dumps({"success": operations}))
 
     def _brief(self, name):
-        """Write a key that ends in some seconds, with a lease of its own."""
+        """Write a key with its own two-second lease."""
         lease = self.done + 1
         self._ask("/v3/lease/grant", "POST", json.dumps({"ID": lease, "TTL": 2}))
         put = {"key": text(name.encode()), "lease": lease}
@@ -85,7 +87,7 @@ class Writer:
 
 
 def fill(server, number):
-    """Write so many keys of the v3 API: names and values of any bytes, and some leases."""
+    """Write ``number`` v3 keys with binary names and values, some with leases."""
     for lease in range(10**9, 10**9 + 10):
         grant = json.dumps({"ID": lease, "TTL": 3600})
         assert server.ask("/v3/lease/grant", "POST", grant)[0] == 200
@@ -107,7 +109,7 @@ def fill(server, number):
 
 
 def held(server):
-    """All keys of both APIs that a cluster holds, except those that are about to end."""
+    """Return a cluster's v2 and v3 test keys, except the short-lived ones."""
 
     def told(*request):
         return json.loads(until(lambda: server.ask(*request)[2], "an answer"))

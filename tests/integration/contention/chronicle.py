@@ -1,4 +1,4 @@
-"""The cluster's own history, by which the processes' notes are judged."""
+"""Records the cluster's event history, against which the workers' logs are checked."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.servers import Server
 
 @attrs.frozen
 class Happened:
-    """An event."""
+    """One v2 watch event."""
 
     index: int
     action: str
@@ -31,10 +31,10 @@ class Happened:
 
 class Chronicle:
     """
-    Everything that happens below a directory, read by long polls in a thread.
+    Records all events under a directory, using long polls in a thread.
 
-    :ivar events: what was read so far.
-    :param servers: started, with an ``event-history`` that is long enough.
+    :ivar events: the events read so far.
+    :param servers: running members whose ``event-history`` is large enough for the run.
     """
 
     def __init__(self, servers: Sequence[Server], directory: str, seed: int) -> None:
@@ -56,7 +56,7 @@ class Chronicle:
         self._thread.join(END_SECONDS)
 
     def finish(self) -> list[Happened]:
-        """All events up to now; a last one is made, which is known to be the last."""
+        """Write a sentinel key, wait for its event, and return all events before it."""
         client = Client(self._ports, self._chance)
         deadline = time.monotonic() + END_SECONDS
         while not any(each.key == self._last for each in self.events):

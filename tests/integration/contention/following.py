@@ -1,4 +1,4 @@
-"""Roles of a contending process for registry, topic and configuration."""
+"""Worker roles that exercise the service registry, topic and configuration recipes."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ from tests.integration.contention.program import Work
 from tests.integration.contention.roles import TIMES
 
 KEPT = "kept"
-"""A topic from which nothing is removed."""
+"""Name of the topic that retains all messages."""
 
 SHORT = "short"
-"""One in which only the newest are kept."""
+"""Name of the topic that retains only the newest messages."""
 
 RETAINED = {
     KEPT: {"retain_seconds": 900, "retain_max": None},
     SHORT: {"retain_seconds": None, "retain_max": 12},
 }
 BEFORE_RESUMING = 8
-"""Messages after which a durable subscriber begins anew."""
+"""Number of messages after which a durable subscriber resubscribes."""
 _relisted = Watch._relist
 
 
@@ -47,7 +47,7 @@ def topic_of(work: Work, of: str) -> Topic:
 
 
 async def be_found(work: Work, of: str, registration: Registration) -> None:
-    """Until the end: whether it believes that it can be found."""
+    """Log each time the registration is established or lost, until the worker stops."""
     try:
         while True:
             work.note("found", of=of)
@@ -60,21 +60,21 @@ async def be_found(work: Work, of: str, registration: Registration) -> None:
 
 
 async def serve(work: Work) -> None:
-    """Each process is another instance."""
+    """Register this process as its own service instance."""
     facts = {"who": work.who}
     registering = registry_of(work).register("each", work.who, "10.0.0.1:80", facts)
     await be_found(work, "each", await work.until_over(registering))
 
 
 async def succeed(work: Work) -> None:
-    """Each process takes the place of the one with its name before it."""
+    """Register under the worker's name, replacing the previous process of that name."""
     facts = {"who": work.who}
     registering = registry_of(work).register("one", work.name, "10.0.0.1:80", facts)
     await be_found(work, "one", await work.until_over(registering))
 
 
 async def look_for(work: Work, of: str) -> None:
-    """Note the instances in the list, each time that it changes."""
+    """Log the service's instance list each time it changes."""
 
     def hear(now: tuple[Instance, ...]) -> None:
         work.note("list", of=of, there=[each.metadata["who"] for each in now])
@@ -100,7 +100,7 @@ async def look_by_name(work: Work) -> None:
 
 
 async def say(work: Work) -> None:
-    """Publish in both topics until it is calm, the last time with success."""
+    """Publish to both topics until the faults stop and a final publish succeeds."""
     topics = {of: topic_of(work, of) for of in RETAINED}
     serial = 0
     last: set[str] = set()
@@ -130,9 +130,10 @@ def noted(work: Work, of: str, item: Message | Missed, **facts: object) -> None:
 
 async def until_removed(work: Work, of: str, offset: int) -> None:
     """
-    Wait until the topic retains no message up to ``offset``, or the storm is over.
+    Wait until the topic retains no message up to ``offset``, or the faults stop.
 
-    A fixed pause is not enough to miss messages: a busy machine publishes too few.
+    A fixed pause is not enough to miss messages, because a busy machine publishes too
+    few.
     """
     while not work.calm:
         with closing(topic_of(work, of).subscribe(after=0)) as retained:
@@ -146,7 +147,10 @@ async def hear_all(
     work: Work, of: str, subscription: Subscription, *, dozes: float
 ) -> None:
     """
-    :param dozes: after how many of all items it is not awake for a while.
+    Log every message and gap that a subscription delivers.
+
+    :param dozes: the probability of pausing after an item until messages have been
+        missed.
     """
     try:
         begun = await work.until_over(subscription.start())
@@ -161,7 +165,7 @@ async def hear_all(
 
 
 async def hear(work: Work) -> None:
-    """From now on, whatever is said; and how often anybody here lost history."""
+    """Subscribe to new messages, and log each time any watch loses history."""
 
     async def relisted(watch: Watch) -> Change | None:
         work.note("lost history", index=watch.index)
@@ -172,13 +176,16 @@ async def hear(work: Work) -> None:
 
 
 async def hear_late(work: Work) -> None:
-    """The newest that are kept, and what is said after them; some of it is gone."""
+    """
+    Subscribe to the short-retention topic, pausing sometimes so that messages are
+    missed.
+    """
     subscription = topic_of(work, SHORT).subscribe(after=0)
     await hear_all(work, SHORT, subscription, dozes=0.03)
 
 
 async def consume(work: Work) -> None:
-    """Go on where the last one with this name was; begin anew now and then."""
+    """Consume a durable subscription, periodically resuming from its saved position."""
     topic = topic_of(work, KEPT)
     while True:
         subscription = topic.durable(work.name)
@@ -204,7 +211,9 @@ KEYS = ("a", "b", "dir/c", "dir/d")
 async def write(
     work: Work, key: str, value: str | None, ask: Callable[[], Awaitable[Response]]
 ) -> bool:
-    """One write, which is noted before and after; whether it is known to be done."""
+    """
+    Perform a write, logging before and after. Return whether its outcome is known.
+    """
     work.note("setting", key=key, value=value)
     try:
         response = await ask()
@@ -218,7 +227,9 @@ async def write(
 
 
 async def configure(work: Work) -> None:
-    """Set and remove one's own keys; at last, set each of them."""
+    """
+    Randomly set and delete this worker's configuration keys, and finally set them all.
+    """
     serial = 0
     left = set(KEYS)
     while left:
@@ -243,7 +254,7 @@ async def configure(work: Work) -> None:
 
 
 async def obey(work: Work) -> None:
-    """All values, as of each index at which one of them changed."""
+    """Log the whole configuration each time it changes, with its index."""
 
     def hear(settings: Settings[str], _: object) -> None:
         work.note("config", index=settings.index, values=dict(settings.values))

@@ -1,7 +1,7 @@
 """
-Judges of the notes of processes that follow lists, messages and configurations.
+Checkers for the logs of workers that follow registries, topics and configuration.
 
-Each judge returns what it finds broken, one sentence for each.
+Each checker returns one message per violation.
 """
 
 from __future__ import annotations
@@ -16,11 +16,13 @@ import attrs
 from tests.integration.contention.record import Note, Record
 
 EXPIRED_SECONDS = 12.0
-"""At most so long after its ttl a key is gone, and everybody who is awake knows it."""
+"""
+Maximum time after a key's TTL until every running process sees that it has expired.
+"""
 
 
 def living(record: Record) -> set[str]:
-    """The processes that began and were not killed."""
+    """Return the processes that started and were not killed."""
     return {note.who for note in record.of("begun")} - set(record.killed)
 
 
@@ -28,7 +30,7 @@ def living(record: Record) -> set[str]:
 
 
 def lists_of(record: Record, of: str) -> dict[str, list[Note]]:
-    """The lists that each process got, in that order."""
+    """Return the instance lists that each process received, in order."""
     lists: dict[str, list[Note]] = defaultdict(list)
     for note in record.of("list", of=of):
         lists[note.who].append(note)
@@ -50,9 +52,10 @@ def converged(record: Record, of: str) -> bool:
 
 def may_be_gone(record: Record, who: str, of: str, at: float) -> bool:
     """
-    True if the key of a process may have been gone, by its own notes.
+    Return whether a process's own log shows that its key may have been absent at
+    ``at``.
 
-    Followers may learn of that late, when the key is already there again.
+    Other processes may see the absence late, after the key has been recreated.
     """
     since = at - EXPIRED_SECONDS
     if who in record.killed and record.killed[who] <= at:
@@ -65,9 +68,11 @@ def may_be_gone(record: Record, who: str, of: str, at: float) -> bool:
 
 def judge_lists(record: Record, of: str, ttl: float) -> list[str]:
     """
-    Dead processes leave every list in time; those that believe to be in it are.
+    Check the instance lists that the processes received.
 
-    No process gets the same list twice; at the end all lists are equal, and right.
+    Dead processes must disappear in time, and processes that believe they are
+    registered must be listed. No list may be delivered twice in a row, and all final
+    lists must be correct.
     """
     problems = []
     for who, lists in lists_of(record, of).items():
@@ -89,7 +94,9 @@ def judge_lists(record: Record, of: str, ttl: float) -> list[str]:
 def _too_late(
     record: Record, of: str, who: str, lists: list[Note], ttl: float
 ) -> Iterator[str]:
-    """Dead instances that are in a list for longer than a key lives."""
+    """
+    Yield a message for each dead instance that stayed in a list well beyond its TTL.
+    """
     for place, note in enumerate(lists):
         later = lists[place + 1 : place + 2]
         over = later[0].at if later else record.end_of(who)
@@ -104,7 +111,7 @@ def _too_late(
 
 @attrs.define
 class Heard:
-    """One subscription, from its beginning to its end."""
+    """The messages and gaps that one subscription delivered."""
 
     who: str
     of: str
@@ -114,14 +121,16 @@ class Heard:
     reached: int = 0
 
     def was_told(self, offset: int) -> bool:
-        """Of it, or that it may be gone."""
+        """Return whether the message was delivered, or covered by a reported gap."""
         return offset in self.offsets or any(
             after < offset < before for after, before in self.missed
         )
 
 
 def subscriptions(record: Record, of: str, by: str | None = "") -> Iterator[Heard]:
-    """All of a topic, by whom they were noted and when; durable ones by their name."""
+    """
+    Reconstruct a topic's subscriptions from the log. ``by`` selects a durable name.
+    """
     open_now: dict[tuple[str, str], Heard] = {}
     for note in record.of("listens", "heard", "missed", of=of):
         if by is not None and note["by"] != by:
@@ -147,7 +156,9 @@ def said(record: Record, of: str) -> dict[int, str]:
 
 
 def all_heard(record: Record, of: str, names: set[str]) -> bool:
-    """True if every process, and every name, has got the last message."""
+    """
+    Return whether every process and durable subscription received the last message.
+    """
     last = max(said(record, of), default=0)
     reached: dict[str, int] = defaultdict(int)
     for each in subscriptions(record, of):
@@ -160,8 +171,9 @@ def all_heard(record: Record, of: str, names: set[str]) -> bool:
 
 def judge_messages(record: Record, of: str) -> list[str]:
     """
-    Every subscription hears all that was published after it began, once and in order,
-    but for what it is told that it may have missed; and nothing that nobody said.
+    Check that subscriptions receive every later message exactly once and in order.
+
+    Messages in a reported gap may be missing. Unpublished messages must never appear.
     """
     known = said(record, of)
     tried = {note["text"] for note in record.of("saying", of=of)}
@@ -186,7 +198,7 @@ def judge_messages(record: Record, of: str) -> list[str]:
 
 
 def _skipped_since_oldest(each: Heard, skipped: list[int]) -> Iterator[str]:
-    """One that began with the oldest that were kept hears all from the first one on."""
+    """Check that a subscription from the oldest message skips none after its first."""
     first = min(each.offsets, default=0)
     late = [offset for offset in skipped if offset > first]
     if not each.after and late:
@@ -195,7 +207,7 @@ def _skipped_since_oldest(each: Heard, skipped: list[int]) -> Iterator[str]:
 
 def judge_nothing_missed(record: Record, of: str) -> list[str]:
     """
-    No process is told of missed messages where none was removed, once there are some.
+    Check that a topic that retains everything reports no gaps after its first message.
     """
     first = min(said(record, of), default=0)
     return [
@@ -207,8 +219,9 @@ def judge_nothing_missed(record: Record, of: str) -> list[str]:
 
 def judge_durable(record: Record, of: str, name: str) -> list[str]:
     """
-    A subscription goes on where the one before it under this name was done: not later,
-    and not before the position that is known to be saved.
+    Check that a durable subscription resumes at the right position.
+
+    It must not skip unfinished messages, or go back before the last saved position.
     """
     problems = []
     finishing = finished = None
@@ -238,7 +251,9 @@ def judge_durable(record: Record, of: str, name: str) -> list[str]:
 
 
 def judge_config(record: Record) -> list[str]:
-    """Indexes go up; all values of a state are those of its index."""
+    """
+    Check that configuration indexes increase, and that the values match each index.
+    """
     writes: dict[str, list[tuple[int, str | None]]] = defaultdict(list)
     doubts: dict[str, Counter[str | None]] = defaultdict(Counter)
     for note in record.of("setting"):
@@ -256,7 +271,7 @@ def judge_config(record: Record) -> list[str]:
         last[note.who] = note["index"]
         for key in writes.keys() | note["values"].keys():
             done = [value for at, value in writes[key] if at <= note["index"]]
-            # Of what may have been done, nobody knows when.
+            # A write with an unknown outcome may take effect at any index.
             right = {done[-1] if done else None, *+doubts[key]}
             if note["values"].get(key) not in right:
                 problems.append(f"{note.who} saw {key} as none of {right} in {note}")
@@ -264,12 +279,12 @@ def judge_config(record: Record) -> list[str]:
 
 
 def last_config(record: Record, who: str) -> dict[str, str]:
-    """The last state that a process got."""
+    """Return the last configuration that a process received."""
     return [note for note in record.of("config") if note.who == who][-1]["values"]
 
 
 def config_reached(record: Record) -> bool:
-    """True if every process has a state as new as the last known write."""
+    """Return whether every process has seen the last acknowledged write."""
     newest = max(
         (note["index"] for note in record.of("set") if note["value"]), default=0
     )

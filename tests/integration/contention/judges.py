@@ -1,7 +1,7 @@
 """
-Judges of the processes' notes: do the recipes keep their guarantees?
+Checkers that verify the recipes' guarantees against the workers' logs.
 
-Each judge returns what it finds broken, one sentence for each.
+Each checker returns one message per violation.
 """
 
 from __future__ import annotations
@@ -18,10 +18,11 @@ from tests.integration.contention.record import Record
 @attrs.frozen
 class Hold:
     """
-    A time in which a process believed that it held something.
+    An interval during which a process believed that it held a lock, leadership or
+    claim.
 
-    :ivar over: when that ended: it was notified, or released it, or was killed.
-    :ivar why: as it was told; empty if it was killed first.
+    :ivar over: when the process was notified of the loss, released it, or was killed.
+    :ivar why: the reported reason, or empty if the process was killed first.
     """
 
     who: str
@@ -33,7 +34,7 @@ class Hold:
 
 
 def holds(record: Record, of: str) -> list[Hold]:
-    """All holds of one thing, by token."""
+    """Return all holds of one resource, sorted by fencing token."""
     ends = {
         (note.who, note["token"]): (note.at, note["why"])
         for note in record.of("over", of=of)
@@ -52,7 +53,7 @@ def holds(record: Record, of: str) -> list[Hold]:
 
 
 def at_once(record: Record, of: str) -> Iterator[str]:
-    """Two holders at one time, the first of which was not suspended."""
+    """Yield a message for each pair of overlapping holds, ignoring suspended time."""
     found = holds(record, of)
     for place, first in enumerate(found):
         for second in found[place + 1 :]:
@@ -63,9 +64,7 @@ def at_once(record: Record, of: str) -> Iterator[str]:
 
 
 def not_told(record: Record, of: str, ttl: float) -> Iterator[str]:
-    """
-    Holders that were suspended longer than the key lives, and released it as theirs.
-    """
+    """Find holders that were suspended beyond the TTL but did not notice the loss."""
     for hold in holds(record, of):
         for stall in record.stalls_of(hold.who):
             asleep = min(stall.over, hold.over) - max(stall.begun, hold.begun)
@@ -75,9 +74,10 @@ def not_told(record: Record, of: str, ttl: float) -> Iterator[str]:
 
 def judge_turns(record: Record, of: str, ttl: float) -> list[str]:
     """
-    A lock, or leading.
+    Check a lock or an election.
 
-    No two who are run hold it at one time; tokens rise; who lost it is told.
+    Running processes must never hold it at the same time, fencing tokens must increase,
+    and a holder must be notified when it loses it.
     """
     problems = [*at_once(record, of), *not_told(record, of, ttl)]
     for hold in holds(record, of):
@@ -87,7 +87,9 @@ def judge_turns(record: Record, of: str, ttl: float) -> list[str]:
 
 
 def leaders(history: Sequence[Happened], directory: str) -> list[int]:
-    """The tokens of the leaders in turn, 0 for none, by the cluster's history."""
+    """
+    Return the successive leaders' tokens from the event history, with 0 for no leader.
+    """
     candidates: dict[str, int] = {}
     led = [0]
     for event in history:
@@ -107,8 +109,7 @@ def judge_observers(
     record: Record, history: Sequence[Happened], directory: str
 ) -> list[str]:
     """
-    Each saw every leader from the one it began with, in the order of history, and by
-    the name that the leader gave.
+    Check that each observer saw consecutive leaders, in order and with the right names.
     """
     led = leaders(history, directory)
     names = {hold.token: hold.who for hold in holds(record, "election")}
@@ -130,10 +131,11 @@ def judge_observers(
 
 def judge_counter(record: Record, of: str, final: int) -> list[str]:
     """
-    The counter has all confirmed additions, perhaps unconfirmed ones, and no others.
+    Check a counter's final value and the numbers that it returned.
 
-    Each process gets another number than all others, and a greater one than any that
-    was given out before it asked.
+    The value must include all acknowledged additions, and may include those with an
+    unknown outcome. Each returned number must be unique, and greater than any number
+    returned before that addition started.
     """
     added = record.count("added", of=of)
     unsure = record.count("adding", of=of) - added - record.count("not added", of=of)
@@ -162,10 +164,10 @@ def judge_counter(record: Record, of: str, final: int) -> list[str]:
 
 def judge_barriers(record: Record) -> list[str]:
     """
-    No process passes a blocked barrier, and all pass in the end.
+    Check that no process passes a blocked barrier, and that all pass eventually.
 
-    It is blocked from the moment when a process knew it to the moment when one asked
-    for its release.
+    A barrier counts as blocked from the acknowledgment of the block until a release is
+    requested.
     """
     problems = []
     waiting: dict[str, tuple[str, int]] = {}
@@ -198,13 +200,13 @@ def judge_queue(
     attempts_max: int,
 ) -> list[str]:
     """
-    Each item is worked on by one process at a time, and not any more once it is done.
+    Check that each queue item has one worker at a time, and none after it is done.
 
-    By history, items are claimed for the first time in the order in which they were
-    put, and none is gone without having been worked on.
+    In the event history, items must first be claimed in insertion order, and no item
+    may be deleted without being processed.
 
-    :param failed: items that were set aside, with their attempts, which have to be too
-        many.
+    :param failed: the attempt counts of dead-lettered items, which must equal
+        ``attempts_max``.
     """
     problems = [
         f"{text} was set aside after {attempts} attempts"
@@ -253,10 +255,11 @@ def _in_order(
 
 def judge_meetings(record: Record, size: int) -> list[str]:
     """
-    No process is in before all have come, and none is out before all have left.
+    Check that processes enter and leave a double barrier together.
 
-    A process is out once it has left, was killed, or was told that it counts as gone; a
-    suspended one is told late.
+    No process may enter before all have arrived, or exit before all have left. A
+    process also counts as having left if it was killed or notified of its expiry. A
+    suspended process is notified late.
     """
     rounds: dict[int, list[Hold]] = defaultdict(list)
     for hold in holds(record, "meeting"):

@@ -1,7 +1,7 @@
 """
-A process that contends with others: ``python -m ...program SETTINGS``.
+The worker process of the contention tests: ``python -m ...program SETTINGS``.
 
-It plays each of its roles until it is told to end (SIGTERM), and exits.
+It runs all of its roles concurrently until it receives SIGTERM.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ from tests.integration.contention.record import PULSE_SECONDS, STALL_SECONDS, Bo
 T = TypeVar("T")
 LIMITS = Limits(request_seconds=1.5, connect_seconds=1.0)
 CALM = "calm"
-"""The name of a file that is there once no harm is done any more."""
+"""Name of the file whose existence signals that fault injection has stopped."""
 
 
 class Lossy:
     """
-    Requests over which some answers to writes are lost, though the write was carried out.
+    An HTTP client wrapper that drops some responses to writes that were executed.
 
-    :param share: of them all.
+    :param share: the fraction of write responses to drop.
     """
 
     def __init__(self, http, chance: random.Random, share: float) -> None:
@@ -61,18 +61,18 @@ class Lossy:
 
 
 class Over(Exception):
-    """The process is to end: nothing is waited for any more."""
+    """Raised from a wait when the worker is shutting down."""
 
 
 class Work:
     """
-    The arguments of a role.
+    The context passed to each worker role.
 
-    :ivar over: whether it should come to its end.
-    :ivar chance: of its own, from the seed.
-    :ivar who: this process; ``name``, and a number for each time it was started.
-    :ivar peers: names of all processes, its own, too.
-    :ivar root: a directory; below it are all keys.
+    :ivar over: True once the worker is shutting down.
+    :ivar chance: the role's own seeded random generator.
+    :ivar who: the process's ID, made of ``name`` and a restart counter.
+    :ivar peers: the names of all workers, including this one.
+    :ivar root: the directory that contains all keys of the run.
     """
 
     def __init__(self, client: Client, book: Book, settings: dict, role: str) -> None:
@@ -90,7 +90,7 @@ class Work:
 
     @property
     def calm(self) -> bool:
-        """True if the faults are over, so that nothing new should be begun."""
+        """True once fault injection has stopped, so roles should start no new work."""
         return self._calm.exists()
 
     def end(self) -> None:
@@ -100,9 +100,9 @@ class Work:
 
     async def until_over(self, waited: Deferred[T]) -> T:
         """
-        Wait for it, but not longer than for the end.
+        Await a Deferred, canceling it if the worker shuts down.
 
-        :raises Over: then it was cancelled.
+        :raises Over: if the worker is shutting down.
         """
         if self.over:
             waited.cancel()
@@ -125,7 +125,7 @@ Role = Callable[[Work], Awaitable[None]]
 
 
 async def play(name: str, work: Work) -> None:
-    """One role, to its end; what is wrong with it is noted."""
+    """Run one role to completion, and log any unexpected exception."""
     try:
         module, _, function = name.partition(":")
         role: Role = getattr(importlib.import_module(module), function)
@@ -137,7 +137,7 @@ async def play(name: str, work: Work) -> None:
 
 
 class Pulse:
-    """Notices suspensions of the process, and the end of its parent."""
+    """Logs when the process was suspended, and exits if the parent process dies."""
 
     def __init__(self, book: Book) -> None:
         self._book = book

@@ -1,7 +1,7 @@
 """
-Notes of contending processes: lines of JSON, with times, which survive a kill.
+The workers' event logs: timestamped JSON lines that survive a kill.
 
-All of them read one clock, the machine's monotonic one.
+All processes use the host's monotonic clock, so their times are comparable.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from pathlib import Path
 
 import attrs
 
-# A process that was not run for less than this is not called stalled. What recipes
-# promise to one that runs must allow for it: their margin is larger.
+# Shorter pauses do not count as stalls. The recipes' safety margin must be larger than
+# this.
 STALL_SECONDS = 0.35
 PULSE_SECONDS = 0.1
 
 
 @attrs.frozen
 class Note:
-    """One note: process, time, event, and its details."""
+    """One log entry: the process, time, event name and details."""
 
     who: str
     at: float
@@ -34,7 +34,7 @@ class Note:
 
 
 class Book:
-    """A process's own file; each note is with the kernel before anything else is done."""
+    """A process's log file. Writes are unbuffered, so they survive SIGKILL."""
 
     def __init__(self, folder: Path, who: str) -> None:
         self._who = who
@@ -47,7 +47,7 @@ class Book:
 
 @attrs.frozen
 class Stall:
-    """A time in which a process was not run, as far as it knows itself."""
+    """An interval during which a process was suspended, by its own measurement."""
 
     begun: float
     over: float
@@ -55,9 +55,10 @@ class Stall:
 
 class Record:
     """
-    The notes of all processes.
+    The merged logs of all workers.
 
-    :param killed: when whom; its last notes may speak of what did not end.
+    :param killed: the kill time of each killed process, whose log may stop
+        mid-operation.
     """
 
     def __init__(self, notes: list[Note], killed: dict[str, float]) -> None:
@@ -73,7 +74,7 @@ class Record:
         return cls(notes, killed)
 
     def of(self, *whats: str, **facts: object) -> Iterator[Note]:
-        """Notes with one of these words, which say this."""
+        """Yield the entries that have one of these event names and matching details."""
         for note in self.notes:
             if note.what in whats and facts.items() <= note.facts.items():
                 yield note
@@ -82,7 +83,7 @@ class Record:
         return sum(1 for _ in self.of(*whats, **facts))
 
     def holders(self) -> set[str]:
-        """The processes that have noted a hold, and not yet its end."""
+        """Return the processes that have logged the start of a hold but not its end."""
         open_holds: dict[tuple, str] = {}
         for note in self.of("held", "over"):
             hold = (note.who, note["of"], note["token"])
@@ -99,10 +100,10 @@ class Record:
 
     def stalls_of(self, who: str) -> list[Stall]:
         """
-        The times at which a process was not run.
+        Return the intervals during which a process was suspended.
 
-        All that was due meanwhile it finds when it wakes up, in an order of its own, so
-        a stall is over when it has been through that once.
+        A resumed process handles overdue timers in arbitrary order, so a stall lasts
+        until it has processed them all.
         """
         stalls: list[Stall] = []
         begun: float | None = None
@@ -117,7 +118,7 @@ class Record:
         return stalls
 
     def awake(self, who: str, begun: float, over: float) -> float:
-        """The number of these seconds in which a process was run."""
+        """Return how many seconds of an interval a process was not suspended."""
         asleep = 0.0
         reached = begun
         for stall in sorted(self.stalls_of(who), key=lambda each: each.begun):
@@ -128,5 +129,5 @@ class Record:
         return max(0.0, over - begun - asleep)
 
     def broken(self) -> list[str]:
-        """Roles that ended with an error, which no role does."""
+        """Return a message for each role that failed with an unexpected exception."""
         return [f"{note.who}: {note.facts}" for note in self.of("broke")]

@@ -1,4 +1,4 @@
-"""Roles of a contending process: its use of each recipe, and the notes of it."""
+"""Worker roles that exercise the lock, election, counter, barrier and queue recipes."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ TTL = 3
 ATTEMPTS_MAX = 5
 POISON = "poison"
 MEETING = 3
-"""So many meet; there is one more."""
-# Longer than a process may be kept from running without being called stalled.
+"""Size of the double barrier, which is one less than the number of workers."""
+# The margin exceeds the longest pause that does not count as a stall.
 TIMES = {"ttl": TTL, "margin_seconds": 0.8}
 
 
 def noted(work: Work, of: str, held: Held, **facts: object) -> None:
-    """From here on it is held; its end will be noted, too."""
+    """Log the start of a hold, and arrange to log its end."""
     work.note("held", of=of, token=held.token, **facts)
 
     def over(why: str) -> None:
@@ -36,7 +36,7 @@ def noted(work: Work, of: str, held: Held, **facts: object) -> None:
 
 
 async def hold(work: Work, of: str, held: Held) -> None:
-    """Hold it for a while, and let the next one have it."""
+    """Keep a lock or leadership briefly, then release it."""
     noted(work, of, held)
     try:
         await work.pause(0.05, 0.3)
@@ -60,7 +60,7 @@ async def lead(work: Work) -> None:
 
 
 async def observe(work: Work) -> None:
-    """Note what an observer gets: the leader, or a token of 0 when there is none."""
+    """Log each leader that an election observer reports, with token 0 for no leader."""
     observer = Election(work.client, f"{work.root}/election").observe()
     try:
         while True:
@@ -72,7 +72,7 @@ async def observe(work: Work) -> None:
 
 
 async def count(work: Work) -> None:
-    """Add one after the other; each counts once, however it ends."""
+    """Increment the counter repeatedly, never retrying an addition."""
     counter = Counter(work.client, f"{work.root}/counter", retry_seconds=4)
     while True:
         work.note("adding", of="counter")
@@ -88,8 +88,10 @@ async def count(work: Work) -> None:
 
 
 async def count_by_name(work: Work) -> None:
-    """Give each addition a name, and ask for it until it is certain."""
-    # More than others can add while one of us is frozen.
+    """
+    Increment a counter with named operations, retrying each until it is acknowledged.
+    """
+    # The history must cover all additions made while one worker is frozen.
     counter = Counter(
         work.client, f"{work.root}/named", history_max=500, retry_seconds=1
     )
@@ -109,7 +111,7 @@ async def count_by_name(work: Work) -> None:
 
 
 async def gate(work: Work) -> None:
-    """Block and release one's own barrier; leave it open for good."""
+    """Repeatedly block and release this worker's barrier, and finally leave it open."""
     barrier = Barrier(work.client, f"{work.root}/gate/{work.name}")
     while True:
         work.note("releasing", gate=work.name)
@@ -125,7 +127,7 @@ async def gate(work: Work) -> None:
 
 
 async def go(work: Work) -> None:
-    """Wait at everybody's barriers."""
+    """Repeatedly wait at a random worker's barrier."""
     while not work.calm:
         name = work.chance.choice(work.peers)
         barrier = Barrier(work.client, f"{work.root}/gate/{name}")
@@ -137,7 +139,7 @@ async def go(work: Work) -> None:
 
 
 async def put(work: Work) -> None:
-    """Put work into the queue, each piece once, as long as there is room."""
+    """Put unique items into the queue, including some that can never be processed."""
     queue = Queue(work.client, f"{work.root}/queue", size_max=40, retry_seconds=4)
     serial = 0
     while not work.calm:
@@ -158,7 +160,7 @@ async def put(work: Work) -> None:
 
 
 async def take(work: Work) -> None:
-    """Take work, give one in ten back, and poison every time, and do the rest."""
+    """Process queue items, but release all poison items and 10 % of the others."""
     queue = Queue(work.client, f"{work.root}/queue", attempts_max=ATTEMPTS_MAX, **TIMES)
     while True:
         claim = await work.until_over(queue.take())
@@ -178,7 +180,7 @@ async def take(work: Work) -> None:
 
 
 async def meet(work: Work) -> None:
-    """Enter with some of the others, and leave with them."""
+    """Repeatedly enter and leave the double barrier."""
     barrier = DoubleBarrier(work.client, f"{work.root}/meet", MEETING, **TIMES)
     while not work.calm:
         work.note("entering")

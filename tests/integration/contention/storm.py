@@ -1,7 +1,8 @@
 """
-Contending processes on a cluster; both of them are killed and frozen, and answers lost.
+Runs contending workers while injecting faults into them and the cluster.
 
-A seed chooses the faults and their victims; the timing is the machine's.
+Members and workers are killed and frozen, and responses are dropped. A seed chooses the
+faults and their targets, but the timing is not deterministic.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from tests.servers import Server
 BEGIN_SECONDS = 60.0
 SETTLE_SECONDS = 180.0
 LOST_SHARE = 0.03
-"""Of all answers to writes: what was done is done, and nobody is told."""
+"""Fraction of responses to executed writes that are dropped."""
 FAULTS = (
     "kill the leader",
     "kill a follower",
@@ -36,16 +37,16 @@ FAULTS = (
 
 class Storm:
     """
-    One run.
+    One run of workers under fault injection.
 
-    :param servers: a started cluster.
-    :param folder: of this run's notes and logs.
-    :param root: the directory below which all keys are.
-    :param roles: ``module:function``; every process plays all of them.
-    :param seconds: how long harm is done, and until there was every kind of it; 0: none
-        at all.
-    :param frozen_seconds: how long a worker is frozen at most: much longer than a
-        ``ttl``.
+    :param servers: a running cluster.
+    :param folder: directory for the run's logs.
+    :param root: the key directory that contains all keys of the run.
+    :param roles: ``module:function`` names. Every worker runs all of them.
+    :param seconds: minimum duration of fault injection, which continues until every
+        kind of fault has occurred. 0 disables faults.
+    :param frozen_seconds: maximum time that a worker is frozen. It must exceed the
+        recipes' TTL.
     """
 
     def __init__(
@@ -88,12 +89,13 @@ class Storm:
         self, enough: Callable[[Record], bool], at_rest: Callable[[Record], bool]
     ) -> Record:
         """
-        Do harm, let them go on without, let them come to rest, end them.
+        Start the workers, inject faults, wait for the work to finish, and stop the
+        workers.
 
-        :param enough: whether so much was done that it can be judged.
-        :param at_rest: whether all is done that was begun; nothing new is, any more.
-        :return: what they noted.
-        :raises Failed: it does not come to that.
+        :param enough: returns whether enough work has been done to check.
+        :param at_rest: returns whether all started work has finished.
+        :return: the workers' merged logs.
+        :raises Failed: if a worker fails or a condition is not reached in time.
         """
         self._folder.mkdir(parents=True)
         try:
@@ -136,10 +138,12 @@ class Storm:
     def _last_words(record: Record) -> str:
         return "\n".join(str(note) for note in record.notes[-30:])
 
-    # -- what is done to them ------------------------------------------------------
+    # -- Fault injection ---------------------------------------------------------------
 
     def _disturb(self) -> None:
-        """Every kind of fault in some order, and then whatever comes."""
+        """
+        Inject faults in random order until time is up and every kind has occurred.
+        """
         end = time.monotonic() + self._seconds
         waiting: list[str] = []
         while time.monotonic() < end or (self._seconds and self._spared):
@@ -166,7 +170,9 @@ class Storm:
         return set(FAULTS) - set(self.faults)
 
     def _harm_worker(self, how: str) -> None:
-        """A frozen one stays so while other harm is done."""
+        """
+        Kill and restart a random worker, or freeze it while other faults continue.
+        """
         able = [worker for worker in self._workers if worker.thaw_at is None]
         if not able:
             return
@@ -178,7 +184,10 @@ class Storm:
             worker.freeze(self._chance.uniform(0.5, self._frozen_seconds))
 
     def _freeze_holder(self) -> None:
-        """Freeze the holder of something until that is lost; it must notice."""
+        """
+        Freeze a current holder for longer than its TTL, so that it must notice the
+        loss.
+        """
         deadline = time.monotonic() + 1
         while time.monotonic() < deadline:
             holders = self._record().holders()
@@ -209,7 +218,7 @@ class Storm:
                 os.kill(server.pid, signal.SIGCONT)
 
     def _pause(self, least_seconds: float, most_seconds: float) -> None:
-        """And wake up those whose time has come."""
+        """Sleep for a random time, resuming frozen workers as they become due."""
         end = time.monotonic() + self._chance.uniform(least_seconds, most_seconds)
         while (now := time.monotonic()) < end:
             for worker in self._workers:

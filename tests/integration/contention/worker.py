@@ -1,4 +1,4 @@
-"""A contending process, from outside: started, killed, frozen, ended."""
+"""Starts, kills, freezes and stops the worker processes of the contention tests."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ END_SECONDS = 60.0
 
 
 class Failed(Exception):
-    """Raised when the processes did not do their work in a long time."""
+    """A worker failed, or did not finish its work in time."""
 
 
 class Worker:
     """
-    One process after the other, each with another name: ``w1.0``, ``w1.1``, ...
+    A restartable worker whose successive processes are named ``w1.0``, ``w1.1``, ...
 
-    :param settings: what the program is told; ``who`` it is is added.
+    :param settings: passed to the process as JSON, with its name added as ``who``.
     """
 
     def __init__(self, name: str, settings: dict) -> None:
@@ -68,9 +68,9 @@ class Worker:
 
     def wait(self) -> None:
         """
-        Until it has ended by itself.
+        Wait for the process to exit.
 
-        :raises Failed: it does not, or not well.
+        :raises Failed: if it does not exit in time, or exits with an error.
         """
         try:
             status = self._process.wait(END_SECONDS)
@@ -81,7 +81,7 @@ class Worker:
             raise Failed(f"{self.who} ended with {status}: {log.read_text()[-2000:]}")
 
     def sweep(self) -> None:
-        """End it whatever it does."""
+        """Kill the process if it is still running."""
         if self._process is not None and self._process.poll() is None:
             self._process.kill()
             self._process.wait()
