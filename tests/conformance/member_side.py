@@ -14,7 +14,7 @@ import time
 
 import attrs
 
-from tests.conformance.normal_answers import NormalizedResponse
+from tests.conformance.normalization import NormalizedResponse
 from tests.conformance.rows import JsonStep
 from tests.conformance.side_by_side import ComparedServer
 from tests.conformance.wire import WireResponse

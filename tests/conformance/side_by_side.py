@@ -4,7 +4,7 @@ Sends the same requests to two servers, and reports how the responses differ.
 Before each row (:mod:`tests.conformance.rows`), filler writes bring both stores to the
 same index. Indexes, in-order key names and raw bodies can then be compared directly.
 Only times, Raft positions and unsorted listings need normalizing
-(:mod:`tests.conformance.normal_answers`).
+(:mod:`tests.conformance.normalization`).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import json
 import time
 from collections.abc import Iterator, Sequence
 
-from tests.conformance.normal_answers import (
+from tests.conformance.normalization import (
     EXPIRATION,
     LENGTH,
     NormalizedResponse,

@@ -7,8 +7,8 @@ import shlex
 
 import pytest
 
-from tests.conformance.fourfold import BAD_SYNTAX
-from tests.conformance.oddserver import PLAIN, misbehaving_server
+from tests.conformance.cli_matrix import BAD_SYNTAX
+from tests.conformance.misbehaving import PLAIN, misbehaving_server
 from tests.conformance.programs import (
     LONG_TIMEOUTS,
     PROGRAMS,

@@ -10,7 +10,7 @@ import attrs
 import pytest
 
 from tests.conformance.conftest import SUBJECT
-from tests.conformance.normal_answers import mask_error_messages
+from tests.conformance.normalization import mask_error_messages
 from tests.conformance.wire import Connection, ResponseTimeout
 from tests.polling import until
 from tests.servers import Make

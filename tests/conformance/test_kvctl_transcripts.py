@@ -8,8 +8,8 @@ from http.client import HTTPConnection
 
 import pytest
 
-from tests.conformance.fourfold import CliMatrix, CommandCase
-from tests.conformance.oddserver import misbehaving_server
+from tests.conformance.cli_matrix import CliMatrix, CommandCase
+from tests.conformance.misbehaving import misbehaving_server
 from tests.conformance.programs import PROGRAMS, require_etcdctl
 from tests.integration.secure import Folder, secured
 from tests.polling import PATIENCE_SECONDS

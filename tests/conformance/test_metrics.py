@@ -14,7 +14,7 @@ from kvd.frontend.metrics.table import ETCD, PROCESS
 from tests.conformance.conftest import STEADY, SUBJECT
 from tests.conformance.rows import names, row
 from tests.conformance.side_by_side import ComparedServer, ServerPair
-from tests.conformance.test_beside import COUNTED
+from tests.conformance.test_non_key_endpoints import COUNTED
 from tests.polling import PATIENCE_SECONDS, until
 from tests.servers import HOST, Make, free_ports, kill_all, lone_member, start_all
 

@@ -18,10 +18,10 @@ import pytest
 
 from tests.certificates import make_certificates
 from tests.conformance import (
-    test_beside,
     test_gateway,
     test_json,
     test_key_commands_match_etcdctl,
+    test_non_key_endpoints,
     test_watch,
 )
 from tests.conformance.conftest import ALIKE, check
@@ -37,7 +37,12 @@ pytestmark = pytest.mark.oracle
 SKIPPED_STEP = re.compile(r"Raw\(|.*/config/local/log|until |pause |\d+ x ")
 V2_ROWS = [
     row
-    for module in (test_key_commands_match_etcdctl, test_watch, test_beside, test_json)
+    for module in (
+        test_key_commands_match_etcdctl,
+        test_watch,
+        test_non_key_endpoints,
+        test_json,
+    )
     for row in module.ROWS
     if not any(SKIPPED_STEP.match(str(step)) for step in row.steps)
 ]

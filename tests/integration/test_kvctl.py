@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.oddserver import misbehaving_server
+from tests.conformance.misbehaving import misbehaving_server
 from tests.conformance.programs import COMMAND_SECONDS, LONG_TIMEOUTS
 from tests.integration.conftest import require, watchers
 from tests.polling import until

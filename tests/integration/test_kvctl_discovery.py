@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.fourfold import CONNECTION_ERROR
+from tests.conformance.cli_matrix import CONNECTION_ERROR
 from tests.conformance.programs import COMMAND_SECONDS, LONG_TIMEOUTS
 from tests.integration import nameserver
 from tests.integration.conftest import require

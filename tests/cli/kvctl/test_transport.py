@@ -12,7 +12,7 @@ from kvd.cli.kvctl.transport import (
     TransportSettings,
     curl_command,
 )
-from tests.conformance.oddserver import EVENT, misbehaving_server
+from tests.conformance.misbehaving import EVENT, misbehaving_server
 
 
 def make_transport(body_bytes_max=100, **options):

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from tests.conformance.normal_answers import (
+from tests.conformance.normalization import (
     NormalizedResponse,
     describe_difference,
     normalize_body,
