@@ -78,7 +78,7 @@ _kind: Final = _KINDS.__getitem__
 
 
 def _unpack(layout: struct.Struct, data: Data, offset: int) -> tuple[int, ...]:
-    """Read the numbers at ``offset``; truncated data is a PeerError."""
+    """Unpack a struct at ``offset``, raising PeerError if the data is truncated."""
     try:
         found: tuple[int, ...] = layout.unpack_from(data, offset)
     except struct.error as error:

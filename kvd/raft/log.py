@@ -42,12 +42,12 @@ def _entry_term(entry: Entry) -> int:
 
 class Log:
     """
-    The log's entries after ``offset``, which is the last index that was compacted away.
+    The Raft log entries after ``offset``, the last compacted index.
 
-    :ivar changes: indexes of the membership changes among the entries, ascending.
-    :ivar stable: last index that is durable; 0 while a snapshot that has replaced the log
-        is not.
-    :ivar submitted: last index that was given to the disk.
+    :ivar changes: indexes of the membership change entries, in ascending order.
+    :ivar stable: the last durable index. It is 0 while a snapshot that replaced the log
+        is not yet durable.
+    :ivar submitted: the last index that was passed to the driver for writing.
     """
 
     __slots__ = (

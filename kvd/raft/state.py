@@ -55,28 +55,29 @@ class PendingReads:
 
 class State:
     """
-    The state of one member's core; changed by the modules of this package only.
+    One member's Raft state. Only the modules of this package modify it.
 
-    :ivar leaving_at: index of the change that takes this leader's own vote away, or 0.
-    :ivar established: the disks of a majority know which membership changes up to this
-        index are committed; a leader finds out, and tells the others.
-    :ivar delivered_index: last index of the committed entries that were given to the driver.
-    :ivar pending_changes: number of membership changes given to the driver that were neither
-        applied nor skipped.
+    :ivar leaving_at: index of the change that removes or demotes this leader, or 0.
+    :ivar established: the index up to which a majority has recorded on disk that
+        membership changes are committed. The leader computes and announces it.
+    :ivar delivered_index: the last committed index that was delivered to the driver.
+    :ivar pending_changes: the number of delivered membership changes that the driver
+        has neither applied nor skipped.
     :ivar snapshot: the newest durable snapshot.
-    :ivar incoming: a snapshot accepted from a leader and not yet given to the disk.
-    :ivar restore: a durable snapshot from a leader that the driver has not been given yet;
-        ``restoring``: one that it was given and has not reported as restored.
-    :ivar messages: messages for the next Ready; ``after``: those that wait until everything
-        up to now is durable.
-    :ivar confirmed: reads for the next Ready; ``dropped``: contexts of reads given up.
-    :ivar round: the last round of heartbeats that a leader has begun.
-    :ivar writable: our disk has room, and works.
-    :ivar send_wanted: true if a leader may have something to send.
-    :ivar last_rejected_sender: the last member whose term was refused.
-    :ivar persisting: the Persist that the driver has not yet reported as durable.
-    :ivar submitted_state: the hard state that was last given to the disk;
-        ``durable_state``: that is known to be there.
+    :ivar incoming: a snapshot received from the leader that has yet to be persisted.
+    :ivar restore: a durable received snapshot that has yet to be passed to the driver.
+    :ivar restoring: the snapshot that the driver is currently restoring.
+    :ivar messages: messages for the next Ready.
+    :ivar after: messages that must wait until the current state is durable.
+    :ivar confirmed: confirmed reads for the next Ready.
+    :ivar dropped: contexts of dropped reads for the next Ready.
+    :ivar round: the leader's latest heartbeat round.
+    :ivar writable: True if the local disk works and has free space.
+    :ivar send_wanted: True if the leader may have appends to send.
+    :ivar last_rejected_sender: the last member whose term was rejected as too high.
+    :ivar persisting: the disk write that is in flight.
+    :ivar submitted_state: the hard state that was last submitted for writing.
+    :ivar durable_state: the hard state that is known to be on disk.
     """
 
     def __init__(

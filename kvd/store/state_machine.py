@@ -1,4 +1,4 @@
-"""The values that state machines hand to the applier; under every machine."""
+"""The interface between the state machines and the applier."""
 
 from __future__ import annotations
 
@@ -14,28 +14,28 @@ T = TypeVar("T")
 
 RestoreSteps: TypeAlias = Generator[None, None, Callable[[], None]]
 """
-A restore on its way: each step costs a bounded slice of time, about 1 ms.
+A generator that decodes a snapshot in steps of about 1 ms.
 
-Nothing of the state changes meanwhile; what it returns at its end puts the new state in
-the place of the old one, in one short step.
+The steps do not change the state. The generator returns a function that installs the
+new state in one short step.
 """
 
 
 ChecksumSteps: TypeAlias = Generator[None, None, bytes]
 """
-The checksum of a state on its way: each step costs about 1 ms.
+A generator that computes a state checksum in steps of about 1 ms.
 
-It is that of the state at the moment when it was begun, no matter what is applied
-between two steps, and the same on every member with that state.
+The checksum covers the state at the time of the generator's creation, regardless of
+what is applied between steps. It is the same on every member with that state.
 """
 
 
 class IncrementalApply(ValueClass):
     """
-    A request that takes longer than a turn may: what ``apply`` returns instead of a result.
+    Returned by ``apply`` for a request too slow for one reactor iteration.
 
-    The driver takes its steps, about 1 ms each, before it applies anything else; what they
-    return at their end is the result.
+    The driver runs ``steps``, about 1 ms each, before it applies any other entry. The
+    generator's return value is the request's result.
     """
 
     __slots__ = ("steps",)
@@ -45,7 +45,7 @@ class IncrementalApply(ValueClass):
 
 
 def run_to_completion(steps: Generator[None, None, T]) -> T:
-    """Take all steps of something that is short, or for callers with no other work."""
+    """Run a generator to its end without pausing, and return its result."""
     while True:
         try:
             next(steps)
@@ -56,10 +56,11 @@ def run_to_completion(steps: Generator[None, None, T]) -> T:
 @attrs.frozen
 class MissedChanges:
     """
-    Changes that a snapshot has skipped, for parts that are told of each change.
+    Tells a change observer that a snapshot or import skipped a range of changes.
 
-    :ivar machine: name of the state machine.
-    :ivar first: index or revision of the first missing change; ``last``: that of the last.
+    :ivar machine: the name of the state machine.
+    :ivar first: the index or revision of the first skipped change.
+    :ivar last: the index or revision of the last skipped change.
     """
 
     machine: str
@@ -69,15 +70,16 @@ class MissedChanges:
 
 class InternalWrite(NamedTuple):
     """
-    A write of the cluster's own bookkeeping.
+    A write that etcd would make to its v2 store for membership or auth data.
 
-    It costs the v2 store one index and one place in its history, as in etcd: ``key`` is in
-    etcd's own name space, for example ``/0/version``. A get costs nothing but is counted.
+    As in etcd, it consumes one etcd index and one slot of the event history. ``key`` is
+    in etcd's internal namespace, for example ``/0/version``. A get only affects the
+    statistics.
 
-    :ivar ok: false if etcd's store refuses it, which costs no index but is counted.
+    :ivar ok: False if the write would fail in etcd, which only affects the statistics.
     """
 
-    action: str  # create, set, update, delete; get
+    action: str  # One of create, set, update, delete and get.
     key: str
     value: str
     ok: bool = True
@@ -86,12 +88,11 @@ class InternalWrite(NamedTuple):
 @attrs.frozen
 class Section:
     """
-    One machine's part of a snapshot.
+    One state machine's part of a snapshot.
 
-    :ivar version: version of the machine's own encoding, 1..65535.
-    :ivar chunks: made lazily, each call costs a bounded slice of time (about 1 ms, at
-        most 64 KiB), and shows the state at the moment when the section was made, no
-        matter what is applied between two calls.
+    :ivar version: the version of the state machine's encoding, 1..65535.
+    :ivar chunks: lazily encoded chunks of at most 64 KiB, each taking about 1 ms. They
+        show the state at the section's creation, regardless of later changes.
     """
 
     name: str
@@ -101,9 +102,9 @@ class Section:
 
 class ChunkReader:
     """
-    Reads bytes out of chunks with arbitrary borders.
+    Reads a byte stream that is split into chunks at arbitrary boundaries.
 
-    :ivar data: the bytes at hand, which are read up to ``at``.
+    :ivar data: the current buffer, which has been consumed up to offset ``at``.
     """
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
@@ -112,7 +113,7 @@ class ChunkReader:
         self.at = 0
 
     def fill(self, size: int) -> None:
-        """Have ``size`` bytes at ``at``; joins what is left with what is needed."""
+        """Buffer at least ``size`` unread bytes, raising StorageError at the end."""
         parts = [self.data[self.at :]]
         have = len(parts[0])
         while have < size:
@@ -132,21 +133,21 @@ class ChunkReader:
         return self.data[at : at + size]
 
     def has_remaining(self) -> bool:
-        """True if there are bytes left."""
+        """True if any unread bytes remain."""
         return self.at < len(self.data) or any(self._chunks)
 
 
 class StateMachine(Protocol):
     """
-    The meaning of one kind of request; deterministic and pure.
+    A deterministic, sans-IO state machine that applies one kind of request.
 
-    It *returns* a refusal, or :class:`IncrementalApply`; an exception out of ``apply`` is our bug and
-    stops the member.
+    ``apply`` *returns* errors as values, and may return an :class:`IncrementalApply`.
+    An exception from ``apply`` is a bug and stops the member.
 
-    :ivar required: true if every snapshot has a section of the machine. A machine of a later
-        release is restored with version 0 from a snapshot without its section.
-    :ivar since_feature_level: the cluster's feature level from which on there is this
-        machine; below it, members apply as if none of them knew it.
+    :ivar required: True if every snapshot must have a section for this state machine.
+        Otherwise a missing section is restored as version 0.
+    :ivar since_feature_level: the feature level that introduced this state machine.
+        Below that level, all members treat it as unknown.
     """
 
     name: str
@@ -155,88 +156,94 @@ class StateMachine(Protocol):
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
         """
-        :param time_ns: the proposer's clock when it was proposed, ns since the epoch.
+        Apply a committed request, and return its result or error.
+
+        :param time_ns: the proposer's clock, in nanoseconds since the epoch.
         """
 
     def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
-        """Account for another machine's bookkeeping; most machines ignore it."""
+        """Account for another state machine's internal writes. Only v2 does so."""
 
     def publish(self) -> bool:
         """
-        Tell watchers what has happened, as many of them as one turn has time for.
+        Notify as many watchers as fit in one reactor iteration.
 
-        :returns: whether more watchers wait for the next call.
+        :returns: True if more notifications are pending.
         """
 
     def due(self, *, time_ns: int) -> Sequence[bytes]:
-        """Bodies that the leader should propose to this machine now (expiry)."""
+        """
+        Return the requests that the leader should propose now, such as expirations.
+        """
 
     def snapshot(self) -> Section: ...
 
     def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
-        Read what is to replace all state. Chunk borders are arbitrary, not those of
-        ``snapshot``.
+        Decode a snapshot section that will replace the whole state.
 
-        :raises StorageError: unknown version or undecodable content.
+        The chunk boundaries need not match those that ``snapshot`` produced.
+
+        :raises StorageError: if the version is unknown or the data is corrupt.
         """
 
 
 class InternalWriter(Protocol):
-    """A machine whose bookkeeping etcd keeps in its v2 store."""
+    """A state machine for data that etcd keeps in its v2 store, such as members."""
 
     def take_writes(self) -> Sequence[InternalWrite]:
-        """Take the writes since the last call, which the v2 store has to account for."""
+        """Return and clear the pending internal writes, for the v2 store to count."""
 
 
 class InternalWriterMachine:
     """
-    The part that state machines have in common whose bookkeeping etcd keeps in its v2
-    store: no client watches them, and nothing of theirs expires.
+    Base class for state machines whose data etcd keeps in its v2 store.
+
+    They have no watchers, and nothing in them expires.
     """
 
     def __init__(self) -> None:
         self._writes: list[InternalWrite] = []
 
     def take_writes(self) -> list[InternalWrite]:
-        """
-        Take the writes since the last call, which the v2 store has to account for.
-        """
+        """Return and clear the pending internal writes, for the v2 store to count."""
         writes, self._writes = self._writes, []
         return writes
 
     def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
-        """Do nothing: the writes of other machines do not concern this one."""
+        """Do nothing. Only the v2 store accounts for internal writes."""
 
     def publish(self) -> bool:
-        """Do nothing: there are no watchers."""
+        """Do nothing, because this state machine has no watchers."""
         return False
 
     def due(self, *, time_ns: int) -> Sequence[bytes]:
-        """Return no requests: nothing expires."""
+        """Return no requests, because nothing in this state machine expires."""
         del time_ns
         return ()
 
 
 class FeatureLevelAware(Protocol):
     """
-    A machine whose requests or section have got new forms since its first feature level.
+    A state machine whose request or snapshot formats depend on the feature level.
 
-    It depends on the cluster's level alone which of them it takes and writes.
+    Only the cluster's level decides which formats it accepts and writes.
     """
 
     def needs_feature_level(self, body: bytes) -> int:
-        """Find the feature level below which requests like this one are refused."""
+        """Return the minimum feature level at which a request is accepted."""
 
     def set_feature_level(self, feature_level: int) -> None:
-        """Note the cluster's new level: all members of that level must read our snapshots."""
+        """
+        Record the cluster's feature level. Snapshots must be readable at that level.
+        """
 
 
 class Checksummable(Protocol):
-    """A machine whose snapshots differ between members that have the same state."""
+    """A state machine with its own checksum, since its snapshots are not canonical."""
 
     def compute_checksum(self) -> ChecksumSteps:
-        """Begin a checksum of the present state, in a time that does not depend on it."""
+        """Capture the state in constant time, and return steps that checksum it."""
 
 
 class RevisionedMachine(Protocol):
@@ -254,7 +261,7 @@ class RevisionedMachine(Protocol):
         """
 
 
-# Protocols that can be checked at run time do not compile.
+# These replace isinstance, because mypyc cannot compile runtime-checkable protocols.
 
 
 def is_internal_writer(machine: object) -> TypeGuard[InternalWriter]:

@@ -1,8 +1,8 @@
 """
-Writes databases of bbolt (:mod:`kvd.store.bbolt.bolt_format`) from the first page to the last.
+Writes a bbolt database (:mod:`kvd.store.bbolt.bolt_format`) sequentially.
 
-Behind the two first pages come the free list, which is empty, and a leaf with the names of all
-buckets; then bucket after bucket.
+The two meta pages are followed by an empty free list, a leaf page that lists all
+buckets, and then the pages of each bucket.
 """
 
 from __future__ import annotations
@@ -14,23 +14,24 @@ from kvd.store.bbolt import bolt_format as bolt
 
 PAGE_BYTES: Final = 4096
 _FREE_LIST_PAGE, _ROOT_BUCKET_PAGE, _FIRST_PAGE = 2, 3, 4
-_STEP_ITEMS: Final = 256  # written in about 1 ms
+_STEP_ITEMS: Final = 256  # About 1 ms of work.
 
 ItemBatches: TypeAlias = Callable[[], Iterator[list[tuple[bytes, bytes]]]]
 """
-Begins to go through the items of a bucket: names and values, in the order of the names, as
-many as one step has time for. Each time they are the same.
+Returns a new iterator over a bucket's (key, value) pairs, sorted and in batches.
+
+Each batch takes one short step to produce. Every call must yield the same items.
 """
 
 
 class BoltFile:
     """
-    A database with some buckets.
+    A bbolt database that is generated as a stream of pages.
 
-    Its first pages say where later ones are. So everything is gone through twice, and first
-    for the numbers of pages alone.
+    The first pages point to later ones, so generating it takes two passes.
+    :meth:`measure` computes the page numbers, and :meth:`pages` yields the data.
 
-    :ivar size: bytes, once it was measured.
+    :ivar size: the file size in bytes, known after :meth:`measure`.
     """
 
     def __init__(self, buckets: Mapping[bytes, ItemBatches]) -> None:
@@ -39,7 +40,7 @@ class BoltFile:
         self.size = 0
 
     def measure(self) -> Generator[None, None, None]:
-        """Find out where all pages will be, in steps."""
+        """Compute the file size and each bucket's root page, in short steps."""
         end = _FIRST_PAGE
         for name, items in self._buckets:
             bucket = _Bucket(end)
@@ -50,7 +51,7 @@ class BoltFile:
         self.size = end * PAGE_BYTES
 
     def pages(self) -> Iterator[bytes]:
-        """Yield the file in pieces of some pages; one may have none."""
+        """Yield the file in chunks of whole pages. A chunk may be empty."""
         names = [
             (name, bolt.BUCKET.pack(self._root_pages[name], 0), bolt.IS_BUCKET)
             for name, _ in self._buckets
@@ -74,16 +75,16 @@ class BoltFile:
 
 class _Bucket:
     """
-    The pages of one bucket.
+    Builds the B+ tree pages of one bucket, from the leaves up.
 
-    :ivar end: the page behind its last one.
-    :ivar top: the page from which all others are found.
+    :ivar end: the ID of the page after the bucket's last page.
+    :ivar top: the ID of the bucket's root page.
     """
 
     def __init__(self, first: int) -> None:
         self.end = first
         self.top = first
-        self._child_pages: list[tuple[bytes, int]] = []  # pages with their first names
+        self._child_pages: list[tuple[bytes, int]] = []  # (first key, page ID)
 
     def pages(self, items: ItemBatches) -> Iterator[bytes]:
         elements: list[tuple[bytes, bytes, int]] = []
@@ -111,7 +112,7 @@ class _Bucket:
             yield from self._branch_pages(below)
 
     def _branch_pages(self, below: list[tuple[bytes, int]]) -> Iterator[bytes]:
-        """Make the pages from which those of a level are found."""
+        """Yield the branch pages that point to one level of child pages."""
         elements: list[tuple[bytes, int]] = []
         free_bytes = PAGE_BYTES - bolt.PAGE_HEADER.size
         for name, page in below:
@@ -159,16 +160,16 @@ def _encode_branch(number: int, elements: list[tuple[bytes, int]]) -> bytes:
 
 
 def _encode_meta_page(number: int, pages: int) -> bytes:
-    """Make one of the two pages that a database begins with; the higher number counts."""
+    """Encode one of the two meta pages. Readers use the one with the higher ID."""
     meta = bolt.META_PAGE.pack(
         bolt.MAGIC,
         bolt.VERSION,
         PAGE_BYTES,
         0,
         _ROOT_BUCKET_PAGE,
-        0,  # the unused sequence number of the bucket with the names
+        0,  # The root bucket's sequence number, unused.
         _FREE_LIST_PAGE,
         pages,
-        number,  # of the last transaction
+        number,  # The transaction ID.
     )
     return _encode_page(number, bolt.META, 0, meta + bolt.checksum_of(meta))

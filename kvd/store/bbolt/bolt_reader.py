@@ -1,4 +1,4 @@
-"""Reads databases of bbolt, whose format is in :mod:`kvd.store.bbolt.bolt_format`."""
+"""Reads bbolt databases. See :mod:`kvd.store.bbolt.bolt_format` for the format."""
 
 from __future__ import annotations
 
@@ -16,15 +16,17 @@ _PAGE_SIZES: Final = tuple(1 << power for power in range(9, 17))
 
 class BoltReader:
     """
-    A database as it was after its last transaction.
+    A read-only view of a bbolt database as of its last transaction.
 
-    :param data: the file, or what is mapped to it; longer than a database it may be.
-    :raises StorageError: it is none, also later on.
+    :param data: the file's contents or a memory map. Trailing bytes are ignored.
+    :raises StorageError: if the data is not a valid database. Reading may also raise
+        it.
     """
 
     def __init__(self, data: bytes | mmap) -> None:
         self._data: Final = data
-        # The two first pages, whatever the size of a page is.
+        # The page size is still unknown, so try every possible offset of the meta
+        # pages.
         metas = [meta for at in (0, *_PAGE_SIZES) if (meta := self._read_meta_page(at))]
         if not metas:
             raise StorageError("the file is not an etcd database")
@@ -36,7 +38,9 @@ class BoltReader:
         }
 
     def _read_meta_page(self, at: int) -> tuple[int, int, int] | None:
-        """The number of a transaction, the bytes of a page, and the page of the names."""
+        """
+        Return (transaction ID, page size, root page), or None if the page is invalid.
+        """
         begin = at + bolt.PAGE_HEADER.size
         end = begin + bolt.META_PAGE.size
         meta, checksum = self._data[begin:end], self._data[end : end + _CHECKSUM_BYTES]
@@ -52,7 +56,7 @@ class BoltReader:
         return (transaction, size, root) if is_valid and at in {0, size} else None
 
     def items(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield names and values of a bucket in their order; nothing if there is none."""
+        """Yield a bucket's (key, value) pairs in order. A missing bucket is empty."""
         value = self._buckets.get(bucket)
         if value is None:
             return
@@ -70,7 +74,9 @@ class BoltReader:
                 yield name, item
 
     def _check_no_overlap(self, items: Iterator[_Item]) -> Iterator[_Item]:
-        """Pass items on, as long as they have no more bytes than the database."""
+        """
+        Yield the items, raising StorageError if their total size exceeds the file's.
+        """
         left = len(self._data)
         for name, value, is_bucket in items:
             left -= len(name) + len(value)
@@ -79,10 +85,10 @@ class BoltReader:
             yield name, value, is_bucket
 
     def _walk_pages(self, page: int) -> Iterator[_Item]:
-        """Yield the items of a page and of those below it; true: it is a bucket."""
+        """Yield (key, value, is_bucket) for each item in the tree rooted at a page."""
         data = self._data
         unread = len(data) // self._page_bytes
-        pages = [page]  # to be read, the next one at the end
+        pages = [page]  # A stack of the pages still to read.
         while pages:
             if len(pages) > unread:
                 raise StorageError(
@@ -110,7 +116,7 @@ class BoltReader:
 
 
 def _leaf_items(data: bytes | mmap, begin: int) -> Iterator[_Item]:
-    """Yield the items of a leaf."""
+    """Yield (key, value, is_bucket) for each element of a leaf page."""
     end = begin + bolt.PAGE_HEADER.size
     if end > len(data):
         raise StorageError("corrupt etcd database: the file is truncated")

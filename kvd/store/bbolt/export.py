@@ -1,4 +1,4 @@
-"""The state of the v3 API as etcd has it in its database, for etcd's tools."""
+"""Exports the v3 state as an etcd database, for use with etcd's tools."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.machine import V3
 
 COMPACTIONS: Final = (b"scheduledCompactRev", b"finishedCompactRev")
-"""The names of the last compactions that were begun, and ended."""
+"""Keys in etcd's meta bucket for the last scheduled and last finished compaction."""
 
 _STEP_ITEMS: Final = 256
 _T = TypeVar("_T")
@@ -28,9 +28,10 @@ def export_database(
     machine: V3, cluster: ClusterMachine, *, index: int, term: int
 ) -> BoltFile:
     """
-    Begin a database with the state of this moment.
+    Capture the current v3 state as a lazily generated etcd database.
 
-    :param index: index of the last entry that is part of it; ``term``: its term.
+    :param index: the index of the last applied Raft entry.
+    :param term: the term of that entry.
     """
     accounts = machine.accounts
     alarms = [pb.AlarmMember(memberID=id_, alarm=kind) for id_, kind in machine.alarms]
@@ -49,8 +50,8 @@ def export_database(
         b"%x" % item.member_id: _encode_member(item) for item in cluster.members()
     }
     removed = [b"%x" % item for item in cluster.removed]
-    leases = machine.leases.copy()  # quick, however many there are
-    # Sorted at once: there are few members, and users and roles have a limit.
+    leases = machine.leases.copy()  # A shallow copy is fast even for many leases.
+    # Sorting in one step is fine, because the total size of users and roles is limited.
     users, roles = sorted(accounts.users.items()), sorted(accounts.roles.items())
     return BoltFile(
         {
@@ -80,7 +81,7 @@ def _encode_in_batches(
 
 
 def _encode_leases(leases: Mapping[int, Lease]) -> Iterator[list[tuple[bytes, bytes]]]:
-    """Go through all leases; how much time they have left changes, and is left out."""
+    """Yield the leases in sorted batches, omitting their changing remaining TTLs."""
     runs = []
     left = iter(leases.items())
     while batch := list(islice(left, _STEP_ITEMS)):

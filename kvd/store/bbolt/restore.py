@@ -1,4 +1,4 @@
-"""Makes a v3 store of a database of etcd's: the other way of :mod:`kvd.store.bbolt.export`."""
+"""Converts an etcd database to a v3 store; the inverse of the ``export`` module."""
 
 from __future__ import annotations
 
@@ -20,15 +20,16 @@ from kvd.store.mvcc.snapshot import encode_history
 
 _DELETED: Final = b"t"
 REVISION_MAX: Final = 1 << 62
-"""Highest revision of a store that can be restored; it leaves as many again for new writes."""
+"""The highest restorable revision, which leaves half of the range for new writes."""
 
 
 def database_to_snapshot(database: BoltReader, *, bump: int = 0) -> Iterator[bytes]:
     """
-    Encode the store of a database as a v3 machine reads it.
+    Convert an etcd database to the chunks of a v3 snapshot section.
 
-    :param bump: revisions that are skipped, and count as compacted with all before them.
-    :raises StorageError: the database is damaged, or its revisions come to their end.
+    :param bump: the number of revisions to skip. If it is nonzero, all history is
+        compacted.
+    :raises StorageError: if the database is corrupt, or its revision is too high.
     """
     try:
         yield from _convert_database(database, bump)
@@ -71,11 +72,11 @@ def _scan_revisions(
     database: BoltReader, leases: Mapping[int, int]
 ) -> tuple[int, int, dict[bytes, int]]:
     """
-    Find what has to be known before the first record is written.
+    Scan the database for what must be known before the first record is encoded.
 
-    :returns: the compacted revision, the last one, and the keys that are attached to leases
-        which are not there, with their last revisions. Had a member such a key, and was the
-        lease granted again, then members would disagree on what ends with it.
+    :returns: the compacted revision, the last revision, and the mod revisions of the
+        keys whose leases no longer exist. Such keys must be detached. Otherwise, if the
+        lease ID were granted again, members would disagree about which keys it deletes.
     """
     meta = dict(database.items(b"meta"))
     compacted = max(
@@ -84,10 +85,10 @@ def _scan_revisions(
     )
     revision = 1
     detached: dict[bytes, int] = {}
-    keys: set[bytes] = set()  # of this revision
+    keys: set[bytes] = set()  # Keys changed in the current revision.
     for name, record in database.items(b"key"):
         changed = REVISION_KEY.unpack_from(name)[0]
-        if not record:  # etcdutl marks so how far it has raised the revision
+        if not record:  # etcdutl's marker for a revision bump.
             revision = changed
             compacted = max(compacted, changed)
             continue
@@ -101,8 +102,9 @@ def _scan_revisions(
         revision = changed
         key = key_of(record)
         if key in keys:
-            # etcd lets some transactions do so. The store has one change of a key in each
-            # revision: only the last one counts, and what was before is compacted.
+            # etcd lets some transactions change a key twice, but kvd stores one change
+            # per key and revision. Keep the last change, and compact the history up to
+            # here.
             compacted = max(compacted, changed)
         keys.add(key)
         lease = 0 if _is_deletion(name) else lease_of(record)
@@ -110,7 +112,7 @@ def _scan_revisions(
             detached[key] = changed
         else:
             detached.pop(key, None)
-    # The last changes may have been deletions, of which a compaction leaves nothing.
+    # Compaction removes tombstones, so the last revisions may have left no items.
     return compacted, max(revision, compacted), detached
 
 
@@ -121,7 +123,7 @@ def _is_deletion(name: bytes) -> bool:
 def _read_changes(
     database: BoltReader, detached: Mapping[bytes, int]
 ) -> Iterator[tuple[int, int, bytes, bytes]]:
-    """Yield revisions, places in them, keys, and what was done to these."""
+    """Yield (revision, sub-revision, key, change) for each item in the key bucket."""
     for name, record in database.items(b"key"):
         if not record:
             continue
@@ -140,7 +142,7 @@ def _read_changes(
 def _changes_after_compaction(
     database: BoltReader, detached: Mapping[bytes, int], compacted: int
 ) -> Iterator[list[bytes]]:
-    """Yield the changes of each revision behind a compaction."""
+    """Yield a list of changes for each revision after the compacted one."""
     later = (item for item in _read_changes(database, detached) if item[0] > compacted)
     for _, group in groupby(later, key=itemgetter(0)):
         yield [change for *_, change in group]
@@ -155,7 +157,7 @@ def _read_accounts(database: BoltReader) -> Accounts:
     accounts = Accounts()
     switch = dict(database.items(b"auth"))
     accounts.enabled = switch.get(b"authEnabled") == b"\1"
-    # Raise the auth revision by one, so that tokens from before the copy are no longer valid.
+    # Increment the auth revision to invalidate tokens issued before the backup.
     now = 1 + int.from_bytes(switch.get(b"authRevision", b"\1"), "big")
     accounts.revision = now
     for _, item in database.items(b"authUsers"):

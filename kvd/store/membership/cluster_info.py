@@ -1,15 +1,15 @@
 """
-A cluster's id, version and members, as a member tells them to any process that asks.
+The cluster ID, version and member list that a member reports to any peer.
 
-JSON::
+The encoding is JSON::
 
     {"cluster": "cdf818194e3a8c32", "version": "3.4.0", "index": 1234, "level": 2,
      "members": [record, ...]}
 
-with records as in :mod:`kvd.store.membership.codec`, ascending by id; empty before the
-member that is asked knows any. ``index`` is missing in the answers of older releases,
-``level`` (the cluster's feature level) if it is the first. The ids of data folders are
-left out: by them members recognise each other.
+The records (:mod:`kvd.store.membership.codec`) are sorted by ID, and the list is empty
+until the member knows of any. Older releases omit ``index``. ``level`` is omitted at
+the first feature level. Data directory IDs are never included, because members use them
+to recognize each other.
 """
 
 from __future__ import annotations
@@ -25,12 +25,11 @@ from kvd.store.membership.members import MemberRecord
 @attrs.frozen
 class ClusterInfo:
     """
-    The cluster as one member knows it; that member may lag behind.
+    One member's view of the cluster, which may be stale.
 
-    :ivar version: the cluster's version, empty until it is decided.
-    :ivar members: the members, ascending by id.
-    :ivar index: log index that the member has applied: of two answers, the one with the
-        higher index is newer.
+    :ivar version: the cluster version, or empty if it has not been decided.
+    :ivar members: the members, sorted by ID.
+    :ivar index: the member's applied index. A view with a higher index is newer.
     """
 
     cluster_id: int
@@ -57,9 +56,9 @@ def encode_cluster_info(info: ClusterInfo) -> bytes:
 
 def decode_cluster_info(data: bytes) -> ClusterInfo:
     """
-    Decode :class:`ClusterInfo`.
+    Decode a :class:`ClusterInfo` from JSON.
 
-    :raises RequestError: not what :func:`encode_cluster_info` writes.
+    :raises RequestError: if the data is malformed.
     """
     match codec.load(data):
         case {

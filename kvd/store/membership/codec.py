@@ -1,14 +1,17 @@
 """
-Encodes and decodes the records and requests of the cluster machine.
+JSON encoding of member records and of requests to the cluster state machine.
 
-JSON, because they are few and read by people when something is wrong. A record::
+These are rare, and JSON is easy to read when debugging. A member record::
 
     {"id": "8e9e05c52164694d", "name": "", "peerURLs": [], "clientURLs": [],
      "learner": false, "folder": "5c0f9d7a1b2e3d4f", "level": 2}
 
-``folder`` is there once it is known, ``level`` (the feature level) from 2 on, and
-``"staysLearner": true`` for a member that stays a learner until it is promoted. A request is
-``{"publish": record}`` (peer URLs unused), ``{"version": "3.4.0"}`` or ``{"level": 2}``.
+``folder`` (the data directory ID) is present once it is known, and ``level`` (the
+feature level) if it is at least 2. ``"staysLearner": true`` marks a learner that is not
+promoted automatically.
+
+A request is ``{"publish": record}`` (peer URLs are ignored), ``{"version": "3.4.0"}``
+or ``{"level": 2}``.
 """
 
 from __future__ import annotations
@@ -38,9 +41,9 @@ def record_as_json(record: MemberRecord) -> dict[str, object]:
 
 def record_from_json(document: object) -> MemberRecord:
     """
-    Decode a member record.
+    Convert parsed JSON to a member record.
 
-    :raises RequestError: no record.
+    :raises RequestError: if the JSON is not a valid record.
     """
     match document:
         case {
@@ -70,17 +73,17 @@ def record_from_json(document: object) -> MemberRecord:
 
 
 def level_as_json(feature_level: int) -> dict[str, object]:
-    """The field ``level``; left out for the first, which is the default."""
+    """Return the JSON field ``level``, or nothing for the default feature level."""
     return {"level": feature_level} if feature_level > FIRST else {}
 
 
 def level_from_json(level: object) -> int:
-    """The first feature level unless the field says another one."""
+    """Parse the JSON field ``level``, defaulting to the first feature level."""
     return level if type(level) is int and level > FIRST else FIRST
 
 
 def is_id(text: str) -> bool:
-    """True for 1 to 2^64-1, as ``%x`` prints it."""
+    """True if ``text`` is an ID from 1 to 2^64-1 in canonical lowercase hexadecimal."""
     return (
         0 < len(text) <= 16
         and all(letter in "0123456789abcdef" for letter in text)
@@ -92,12 +95,12 @@ def dump(document: object) -> bytes:
     return json.dumps(document, sort_keys=True, separators=(",", ":")).encode()
 
 
-# What JSON holds is anything until it has been matched.
+# Parsed JSON has no static type until it is pattern-matched.
 def load(data: bytes) -> Any:  # noqa: ANN401
     """
-    Decode JSON.
+    Parse JSON.
 
-    :raises RequestError: not JSON.
+    :raises RequestError: if the data is not valid JSON.
     """
     try:
         return json.loads(data)
@@ -114,9 +117,9 @@ def encode_record(record: MemberRecord) -> bytes:
 
 def decode_record(data: bytes) -> MemberRecord:
     """
-    Decode a member record.
+    Decode a member record that :func:`encode_record` produced.
 
-    :raises RequestError: not what :func:`encode_record` writes.
+    :raises RequestError: if the data is malformed.
     """
     return record_from_json(load(data))
 
@@ -129,8 +132,10 @@ def encode_publish(
     feature_level: int = FIRST,
 ) -> bytes:
     """
-    Encode a member's own record: its name, its client URLs, its data folder, and its
-    highest feature level.
+    Encode a member's request to publish its own attributes.
+
+    These are its name, client URLs, data directory ID and highest supported feature
+    level.
     """
     record = MemberRecord(
         member_id,
@@ -144,12 +149,10 @@ def encode_publish(
 
 
 def encode_version(version: str) -> bytes:
-    """Encode the cluster's decided version, for example ``3.4.0``."""
+    """Encode a request to set the cluster version, for example to ``3.4.0``."""
     return dump({"version": version})
 
 
 def encode_level(feature_level: int) -> bytes:
-    """
-    Encode a request to raise the cluster's feature level, if all members can apply it.
-    """
+    """Encode a request to raise the feature level, provided all members support it."""
     return dump({"level": feature_level})

@@ -1,8 +1,8 @@
 """
-The ids of data folders, which show whether a member has lost its disk.
+Data directory IDs, which reveal that a member has lost its disk.
 
-A data folder has an id of 64 bits, drawn at random when a member begins in it. The members
-know each other's: from the founding on, and from what each member publishes of itself.
+Each data directory gets a random 64-bit ID when a member first starts in it. Members
+exchange these IDs during bootstrap, and publish them through the Raft log.
 """
 
 from __future__ import annotations
@@ -20,11 +20,12 @@ UNKNOWN = 0
 @attrs.frozen
 class InitialMembers:
     """
-    The founders of a cluster, as one of them knows them.
+    The initial members of a cluster, as known to one of them.
 
-    :ivar directory_ids: ids of their data folders, by member id; ``UNKNOWN`` for a founder that
-        has not heard of all others yet. Empty in a member that joined.
-    :ivar feature_level: the highest feature level that all of them can apply.
+    :ivar directory_ids: data directory IDs by member ID. The value is ``UNKNOWN`` for a
+        member that has not yet reached all the others. The mapping is empty on a member
+        that joined later.
+    :ivar feature_level: the highest feature level that all initial members support.
     """
 
     directory_ids: Mapping[int, int]
@@ -34,10 +35,10 @@ class InitialMembers:
 @attrs.frozen
 class BootstrapState:
     """
-    The answer of a founder to another one.
+    What one initial member reports to another during bootstrap.
 
-    :ivar initial_members: the founders that it knows, at first itself alone.
-    :ivar has_started: true if it takes part in the cluster already.
+    :ivar initial_members: the initial members that it knows, at first only itself.
+    :ivar has_started: True if it already participates in the cluster.
     """
 
     initial_members: InitialMembers
@@ -46,12 +47,14 @@ class BootstrapState:
 
 class DirectoryIds:
     """
-    The folder ids of the members, as far as this member knows them.
+    The data directory IDs of all members, as far as the local member knows them.
 
-    :ivar initial_members: the founders of the cluster, or of the one that is to be founded.
-    :ivar has_started: true if this member takes part in the cluster, or is about to.
-    :param own_id: id of this member.
-    :param cluster: the members, as of the applied log.
+    :ivar initial_members: the members that bootstrapped, or are bootstrapping, the
+        cluster.
+    :ivar has_started: True if the local member participates in the cluster, or is about
+        to.
+    :param own_id: the local member's ID.
+    :param cluster: the member list, as of the applied index.
     """
 
     def __init__(
@@ -68,20 +71,20 @@ class DirectoryIds:
         self._cluster = cluster
 
     def id_of(self, member_id: int) -> int:
-        """The id of a member's data folder, or ``UNKNOWN``."""
+        """Return the ID of a member's data directory, or ``UNKNOWN``."""
         initial_id = self.initial_members.directory_ids.get(member_id, UNKNOWN)
         return self.published(member_id) or initial_id
 
     def published(self, member_id: int) -> int:
         """
-        The id as :meth:`id_of` gives it, but only from the log: all members that have
-        applied as much know it.
+        Return the data directory ID that a member published through the Raft log.
 
-        ``UNKNOWN`` while this member has applied only what is older than itself: a member that
-        ``force-new-cluster`` has left alone got another folder since, and sends that log.
+        The result is ``UNKNOWN`` until the local member has applied its own addition.
+        Older entries may be misleading: the survivor of ``force-new-cluster`` has a new
+        directory ID, but still replicates the log that contains its old one.
         """
         cluster = self._cluster
-        # A leader that is removed has no record either, and still counts answers for a while.
+        # A removed leader also has no record, but still counts responses for a while.
         if cluster.member(self._own_id) is None and self._own_id not in cluster.removed:
             return UNKNOWN
         record = cluster.member(member_id)
@@ -89,10 +92,10 @@ class DirectoryIds:
 
     def may_bootstrap(self, member_id: int, folder_id: int) -> bool:
         """
-        True if a founder without data may begin, as far as this member knows.
+        True if an initial member with no data may bootstrap, as far as we know.
 
-        After this member has begun, only a founder may that still has the data folder of the
-        founding, and has not taken part since.
+        Once the local member has started, the other member must still have its original
+        data directory and must never have run in the cluster.
         """
         if not self.has_started:
             return True

@@ -1,18 +1,17 @@
 """
-Feature levels: the log entries and snapshot formats that a release can write and read.
+Feature levels: the log entry and snapshot formats that a release supports.
 
-=====  ==================================================================================
-level  what takes part from it on
-=====  ==================================================================================
-1      machines ``cluster``, ``auth`` and ``v2``; the comparison of states
-2      machine ``v3``
-3      members that stay learners until they are promoted
-4      users and roles of the v3 API
-5      imports of keys with their revisions; owners of leases;
-       the revision bump after a restore
-=====  ==================================================================================
+=====  ======================================================================
+level  features added
+=====  ======================================================================
+1      the ``cluster``, ``auth`` and ``v2`` state machines; state checksums
+2      the ``v3`` state machine
+3      learners that are not promoted automatically
+4      v3 users and roles
+5      key imports with revisions; lease owners; revision bumps after restore
+=====  ======================================================================
 
-A cluster has the level that all of its members can apply
+A cluster uses the highest level that all of its members support
 (``docs/design/feature-level.rst``).
 """
 
@@ -21,7 +20,7 @@ from __future__ import annotations
 from typing import Final
 
 FIRST: Final = 1
-"""The feature level of members and clusters that name none."""
+"""The feature level of members and clusters that do not declare one."""
 
 STAYING_LEARNERS: Final = 3
 
@@ -34,4 +33,4 @@ LEASE_OWNERS: Final = 5
 REVISION_BUMP: Final = 5
 
 NEWEST: Final = IMPORTS
-"""The highest feature level that this release can apply."""
+"""The highest feature level that this release supports."""

@@ -1,7 +1,4 @@
-"""
-The cluster machine: the replicated list of members, with the cluster's version and
-feature level.
-"""
+"""The state machine for the member list, cluster version and feature level."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ from kvd.store.state_machine import (
 )
 
 FORMER_MAX = 100
-"""Maximum number of removed members whose names are remembered."""
+"""Maximum number of removed members whose records are kept in memory."""
 
 _VERSION = 1
 _CHUNK_BYTES = 32 << 10
@@ -31,20 +28,20 @@ _CHUNK_BYTES = 32 << 10
 
 class ClusterMachine(InternalWriterMachine):
     """
-    The state machine of the cluster's members, former members, version and feature
-    level.
+    The state machine for the member list, cluster version and feature level.
 
-    Membership changes come through :meth:`change`, from the log's CHANGE entries; what
-    members say of themselves comes through :meth:`apply`. What etcd writes into its
-    store on such an occasion is left for the applier in :meth:`take_writes`.
+    Membership changes arrive through :meth:`change`, and other requests through
+    :meth:`apply`. etcd records these events in its v2 store, and :meth:`take_writes`
+    returns the equivalent writes.
 
-    :ivar removed: ids of former members, which never become members again.
-    :ivar former: the last of them that this process has seen go, by their ids.
-    :ivar version: version of the cluster, empty until it is decided.
-    :ivar feature_level: level that decides what may stand in the log and in snapshots; it never
-        falls.
-    :param feature_level_max: the highest feature level that this member can apply. It decides
-        when the member has to stop, with :class:`UpgradeRequired`, and nothing else.
+    :ivar removed: IDs of removed members, which can never be reused.
+    :ivar former: records of the members most recently removed during this process's
+        lifetime, by ID.
+    :ivar version: the cluster version, or empty if it has not been decided.
+    :ivar feature_level: determines the permitted log entry and snapshot formats. It
+        never decreases.
+    :param feature_level_max: the highest feature level that this member supports. Its
+        only effect is that a higher level raises :class:`UpgradeRequired`.
     """
 
     name = "cluster"
@@ -60,50 +57,50 @@ class ClusterMachine(InternalWriterMachine):
         self.version = ""
         self.feature_level = FIRST
 
-    # -- reading --
+    # -- Queries -----------------------------------------------------------------------
 
     def members(self) -> tuple[MemberRecord, ...]:
-        """The members, ascending by id."""
+        """Return the members, sorted by ID."""
         return tuple(self._members[id_] for id_ in sorted(self._members))
 
     def member(self, member_id: int) -> MemberRecord | None:
         return self._members.get(member_id)
 
     def stays_learner(self, member_id: int) -> bool:
-        """True if there is such a member, and it is to stay a learner."""
+        """True if the member exists and is excluded from automatic promotion."""
         record = self._members.get(member_id)
         return record is not None and record.stays_learner
 
     @property
     def supported_feature_level(self) -> int:
         """
-        The highest level that all members can apply; if it is above the present one,
-        that is to be raised.
+        The highest feature level that all members support, or the current if higher.
         """
         levels = [record.feature_level for record in self._members.values()]
         return max(self.feature_level, min(levels, default=FIRST))
 
     def can_vote(self, learner: MemberRecord) -> bool:
         """
-        True if a learner may be given a vote, as far as its record says.
+        True if a learner's record allows it to be promoted.
 
-        Its client URLs must be known: they say that it has run, and keep it from coming
-        back with an empty disk under the same id, with its votes forgotten. And its
-        release must not be too old for the feature level: it could not apply the log.
+        It must have published its client URLs. They show that it has run, which stops
+        it from rejoining with an empty disk and forgotten votes. Its release must also
+        support the cluster's feature level, or it could not apply the log.
         """
         return bool(learner.client_urls) and (
             learner.feature_level >= self.feature_level
         )
 
-    # -- the log --
+    # -- Applying log entries ----------------------------------------------------------
 
     def change(self, change: ConfigChange) -> MemberRecord | RejectedChange:
         """
-        Carry out a membership change, or return the reason why not.
+        Apply a membership change.
 
-        :returns: the member as it is now; a removed one as it was.
+        :returns: the updated record, the last record of a removed member, or the reason
+            for rejecting the change.
         """
-        # etcd reads both lists in its store, which its counters show.
+        # etcd reads both lists from its v2 store, which shows in the store statistics.
         gone = InternalWrite("get", "/0/removed_members", "", ok=bool(self.removed))
         self._writes += [InternalWrite("get", "/0/members", ""), gone]
         id_ = change.member_id
@@ -113,7 +110,8 @@ class ClusterMachine(InternalWriterMachine):
             return self._remove(id_)
         old = self._members.get(id_)
         if old is not None and old.learner and change.kind is ChangeKind.ADD_VOTER:
-            # No write to etcd's store: v2 clients have seen it as a member all the time.
+            # A promotion causes no v2 write, because v2 clients already see learners as
+            # members.
             promoted = attrs.evolve(old, learner=False, stays_learner=False)
             self._members[id_] = promoted
             return promoted
@@ -166,13 +164,12 @@ class ClusterMachine(InternalWriterMachine):
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
         """
-        Apply a request.
+        Apply a request to publish attributes, or to raise the version or feature level.
 
-        :returns: for a publish the MemberRecord, or why not (RejectedChange); for a
-            version or a feature level the one that holds now; a RequestError for
-            anything else.
-        :raises UpgradeRequired: the feature level rises to one that is too high for this
-            member; nothing was changed.
+        :returns: a MemberRecord or RejectedChange for a publish request, the resulting
+            version or feature level, or a RequestError for a malformed request.
+        :raises UpgradeRequired: if this member does not support the new feature level.
+            The state is then unchanged.
         """
         del index, time_ns
         try:
@@ -212,9 +209,7 @@ class ClusterMachine(InternalWriterMachine):
         return record
 
     def _raise_version(self, version: str) -> str | RequestError:
-        """
-        Raise the version, which never falls; the present one again changes nothing.
-        """
+        """Raise the cluster version. An equal or lower version changes nothing."""
         number = version_number(version)
         if number is None:
             return RequestError(300, f"invalid cluster version: {version}")
@@ -226,10 +221,10 @@ class ClusterMachine(InternalWriterMachine):
 
     def _raise_feature_level(self, level: int) -> int:
         """
-        Raise the level if all members can apply it by the log up to *here*, whatever the
-        proposer saw.
+        Raise the feature level if all members support it at this point in the log.
 
-        etcd has no feature level, so this is no write to its store, and costs no index.
+        etcd has no feature level, so this causes no v2 write and consumes no etcd
+        index.
         """
         if self.feature_level < level <= self.supported_feature_level:
             self._check_feature_level(level)
@@ -240,7 +235,7 @@ class ClusterMachine(InternalWriterMachine):
         if level > self.feature_level_max:
             raise UpgradeRequired(needed=level, known=self.feature_level_max)
 
-    # -- snapshots --
+    # -- Snapshots ---------------------------------------------------------------------
 
     def snapshot(self) -> Section:
         data = codec.dump(
@@ -258,9 +253,9 @@ class ClusterMachine(InternalWriterMachine):
 
     def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
-        Read a snapshot of the cluster machine.
+        Decode the cluster section of a snapshot.
 
-        :raises UpgradeRequired: of a cluster whose feature level is too high for us.
+        :raises UpgradeRequired: if this member does not support its feature level.
         """
         yield
         if version != _VERSION:
@@ -299,7 +294,7 @@ def _member_key(member_id: int) -> str:
 
 
 def version_number(version: str) -> tuple[int, ...] | None:
-    """Convert ``3.4.0`` to a form that compares; None for anything else."""
+    """Parse a version such as ``3.4.0`` into a tuple, or return None if invalid."""
     parts = version.split(".")
     if len(parts) == 3 and all(
         part.isascii() and part.isdigit() and len(part) < 10 for part in parts

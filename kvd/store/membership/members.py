@@ -14,17 +14,16 @@ from kvd.store.membership.feature_level import FIRST
 @attrs.frozen
 class MemberRecord:
     """
-    The record of one member.
+    The replicated attributes of one cluster member.
 
-    :ivar name: empty until it has started once and published itself.
-    :ivar client_urls: empty until then.
-    :ivar learner: true while it has no vote.
-    :ivar stays_learner: true for a learner that gets its vote only when a client promotes it;
-        others get theirs once they have caught up.
-    :ivar directory_id: the id of its data folder, 0 until it has published itself; see
+    :ivar name: empty until the member has started and published its attributes.
+    :ivar client_urls: empty until the member has published its attributes.
+    :ivar learner: True for a non-voting member.
+    :ivar stays_learner: True for a learner that only a client can promote. Other
+        learners are promoted automatically once they have caught up.
+    :ivar directory_id: the ID of its data directory, or 0 until it is published. See
         :class:`kvd.store.membership.directory_ids.DirectoryIds`.
-    :ivar feature_level: the highest feature level that it can apply, as published at its last
-        start.
+    :ivar feature_level: the highest feature level that it supported at its last start.
     """
 
     member_id: int
@@ -39,22 +38,25 @@ class MemberRecord:
 
 class RejectionReason(Enum):
     """
-    The reasons why a membership request is refused; the comments are the statuses of the v2
-    API, which has words of its own for them.
+    The reasons why the state machine rejects a membership request.
+
+    The comments give the HTTP status in the v2 API, which uses its own messages.
     """
 
-    ID_EXISTS = "a member with this ID already exists"  # 409
-    PEER_URL_EXISTS = "another member has this peer URL"  # 409
-    NOT_FOUND = "no such member"  # 404
-    REMOVED = "this member ID was removed and cannot be reused"  # 410
-    LAST_VOTER = "the cluster would have no voting members left"  # 500
-    UNDECODABLE = "the request cannot be decoded"  # 500
+    ID_EXISTS = "a member with this ID already exists"  # HTTP 409 in the v2 API
+    PEER_URL_EXISTS = "another member has this peer URL"  # HTTP 409 in the v2 API
+    NOT_FOUND = "no such member"  # HTTP 404 in the v2 API
+    # HTTP 410 in the v2 API
+    REMOVED = "this member ID was removed and cannot be reused"
+    # HTTP 500 in the v2 API
+    LAST_VOTER = "the cluster would have no voting members left"
+    UNDECODABLE = "the request cannot be decoded"  # HTTP 500 in the v2 API
     TOO_MANY_LEARNERS = "the cluster already has a learner"  # v3 only
 
 
 @attrs.frozen
 class RejectedChange:
-    """A refused change, returned in place of a member when nothing was changed."""
+    """The result of a rejected membership change, which had no effect."""
 
     reason: RejectionReason
     member_id: int
@@ -62,20 +64,20 @@ class RejectedChange:
 
 def member_id_of(peer_urls: Iterable[str], token: str) -> int:
     """
-    Compute the id of a member.
+    Derive a member ID from its peer URLs, as etcd does.
 
-    :param token: the cluster's token for a founder; for a member that is added later, the
-        time of that, as decimal seconds since 1970.
+    :param token: the cluster token for an initial member. For a member that is added
+        later, it is the Unix time of the addition in decimal seconds.
     """
     return _hash_to_id("".join([*sorted(peer_urls), token]).encode())
 
 
 def cluster_id_of(member_ids: Iterable[int]) -> int:
-    """The id of the cluster that these members found."""
+    """Derive the cluster ID from the IDs of the initial members, as etcd does."""
     return _hash_to_id(b"".join(id_.to_bytes(8, "big") for id_ in sorted(member_ids)))
 
 
 def _hash_to_id(data: bytes) -> int:
-    # Not for security: etcd's ids are defined by this hash.
+    # SHA-1 is used only because etcd derives its IDs that way, not for security.
     digest = hashlib.sha1(data, usedforsecurity=False).digest()
     return int.from_bytes(digest[:8], "big")

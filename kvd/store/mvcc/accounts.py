@@ -1,9 +1,9 @@
 """
 The users and roles of the v3 API, and the rules for changing them.
 
-They change in the order of the log, on all members alike. Each change raises the *auth
-revision*. What proves a user's name is dated with it: a password that was set since, or a
-user that was removed and made again, ends all older proofs.
+Changes are applied in Raft log order on every member, and each one increments the *auth
+revision*. A credential records the auth revision at which it was verified. Changing the
+password or recreating the user invalidates all older credentials.
 """
 
 from __future__ import annotations
@@ -28,22 +28,19 @@ from kvd.store.mvcc.rpc_errors import Rejection
 
 ROOT: Final = "root"
 BYTES_MAX: Final = 1 << 20
-"""
-Maximum size of all users and roles. Members must agree on it: a change needs another
-feature level.
-"""
+"""Limit on the total size of users and roles. Changing it needs a new feature level."""
 
-_ITEM_BYTES: Final = 64  # added to the size of each user, role and permission
-_CACHED_PERMISSIONS_MAX: Final = 1000  # number of users whose rights are remembered
+_ITEM_BYTES: Final = 64  # Overhead counted per user, role and permission.
+_CACHED_PERMISSIONS_MAX: Final = 1000  # Number of users whose permissions are cached.
 _STEP_ITEMS: Final = 256
 _READ, _WRITE, _READWRITE = 0, 1, 2
 
 Grants: TypeAlias = dict[tuple[bytes, bytes], int]
-"""Kinds of permissions by key and range end. A change replaces the whole dict."""
+"""Maps (key, range end) to a permission type. It is copied on write."""
 
 
 class Principal(ValueClass):
-    """A user's name, and the auth revision at which it was proved."""
+    """An authenticated user name, and the auth revision at which it was verified."""
 
     __slots__ = ("user", "revision")
 
@@ -52,7 +49,9 @@ class Principal(ValueClass):
         self.revision: Final = revision
 
     def entry_field(self) -> bytes:
-        """Encode the field ``requester``, which follows a user's request into the log."""
+        """
+        Encode the ``requester`` field that is appended to this user's log entries.
+        """
         requester = pb.Requester(user=self.user, revision=self.revision)
         return pb.Request(requester=requester).SerializeToString()
 
@@ -63,18 +62,18 @@ _MEMBER_REQUESTER: Final = pb.Request(
 
 
 def member_request(request: pb.Request) -> bytes:
-    """Encode a request that a member itself puts into the log; it needs no permission."""
+    """Encode a request from a member itself, which bypasses permission checks."""
     return request.SerializeToString() + _MEMBER_REQUESTER
 
 
 class User(ValueClass):
     """
-    A user.
+    A v3 user account.
 
-    :ivar password_hash: bcrypt hash; empty if the user has no password.
-    :ivar roles: names of roles, ascending.
+    :ivar password_hash: the bcrypt hash, or empty if the user has no password.
+    :ivar roles: the role names, sorted.
     :ivar since: the auth revision at which the password was set.
-    :ivar created: the auth revision at which the user was made.
+    :ivar created: the auth revision at which the user was created.
     """
 
     __slots__ = ("name", "password_hash", "roles", "since", "created")
@@ -95,11 +94,11 @@ class User(ValueClass):
         self.created: Final = created
 
     def __repr__(self) -> str:
-        # A hash is as good as a password to many a guesser.
+        # Omit the password hash, which would allow offline guessing.
         return f"User({self.name!r})"
 
     def encode(self) -> bytes:
-        """Encode the user as snapshots have it."""
+        """Encode the user for a snapshot."""
         return pb.StoredUser(
             name=self.name,
             password_hash=self.password_hash,
@@ -110,7 +109,7 @@ class User(ValueClass):
 
 
 def permissions_of(grants: Grants) -> list[pb.Permission]:
-    """List the permissions of a role as clients and etcd's files have them, by their keys."""
+    """Return a role's permissions as protobuf messages, sorted by key."""
     return [
         pb.Permission(permType=kind, key=key, range_end=range_end)
         for (key, range_end), kind in sorted(grants.items())
@@ -129,15 +128,16 @@ def _encode_permission(role: str, key_range: tuple[bytes, bytes], kind: int) -> 
 
 class Accounts:
     """
-    All users and roles.
+    All v3 users and roles, and whether authentication is enabled.
 
-    :ivar enabled: true if authentication is on, so that requests need a permission.
+    :ivar enabled: True if authentication is enabled.
     :ivar revision: the auth revision.
-    :ivar since: the auth revision when authentication was turned off last.
-    :ivar users: the users by name; ``roles``: the permissions of each role, by its name.
-    :ivar size: size of all users and roles, which :data:`BYTES_MAX` limits.
-    :ivar checksum: sum of the checksums of all users, roles and permissions.
-    :ivar stamp: an object that every change replaces, so that others notice the change.
+    :ivar since: the auth revision at which authentication was last disabled.
+    :ivar users: the users by name.
+    :ivar roles: the permissions of each role, by role name.
+    :ivar size: the total size of users and roles, limited by :data:`BYTES_MAX`.
+    :ivar checksum: the sum of the checksums of all users, roles and permissions.
+    :ivar stamp: a token that is replaced on every change, for invalidating caches.
     """
 
     def __init__(self) -> None:
@@ -163,7 +163,7 @@ class Accounts:
             "role_revoke_permission": self._revoke_permission,
         }
 
-    # -- permissions --
+    # -- Permission checks -------------------------------------------------------------
 
     def check_permission(
         self,
@@ -171,7 +171,7 @@ class Accounts:
         request: pb.Message,
         leases: Mapping[int, Lease],
     ) -> Rejection | None:
-        """Find what forbids a request, if anything does."""
+        """Return the error that denies a user's request, or None if it is allowed."""
         if not self.enabled:
             return None
         if principal is None:
@@ -221,17 +221,19 @@ class Accounts:
         return None if user is None else Owner(user.name, user.created)
 
     def is_current(self, principal: Principal) -> bool:
-        """True if the name is still that of the user who has proved it."""
+        """True if the user exists and the credential has not been invalidated."""
         user = self.users.get(principal.user)
         return user is not None and principal.revision >= max(user.since, self.since)
 
     def is_replaced(self, principal: Principal) -> bool:
-        """True if the name is that of another user by now, who was made later."""
+        """
+        True if the user was deleted and recreated after the credential was verified.
+        """
         user = self.users.get(principal.user)
         return user is not None and principal.revision < user.created
 
     def effective_permissions(self, user: User) -> UserPermissions:
-        """The rights of a user."""
+        """Return the combined permissions of all of a user's roles, using a cache."""
         permissions = self._permission_cache.get(user.name)
         if permissions is None:
             if len(self._permission_cache) >= _CACHED_PERMISSIONS_MAX:
@@ -255,14 +257,14 @@ class Accounts:
             write=KeyRanges([within for within, kind in granted if kind != _READ]),
         )
 
-    # -- changes --
+    # -- Changes to users and roles ----------------------------------------------------
 
     def change(self, kind: str, request: pb.Message) -> Rejection | None:
         """
-        Carry out a change; see :meth:`delete_role` for the only one that takes long.
+        Apply an auth request other than a role deletion (see :meth:`delete_role`).
 
-        :param kind: the request's field in ``kvdpb.Request``.
-        :returns: what forbids it, if anything does.
+        :param kind: the name of the request's field in ``kvdpb.Request``.
+        :returns: the error if the request is rejected, otherwise None.
         """
         return self._changes[kind](request)
 
@@ -316,7 +318,7 @@ class Accounts:
     def _change_password(
         self, request: pb.AuthUserChangePasswordRequest
     ) -> Rejection | None:
-        """Change a password; a user who was made without one never has any, as in etcd."""
+        """Change a password. As in etcd, a user created without one never gets one."""
         user = self.users.get(request.name)
         if user is None:
             return rpc_errors.USER_NOT_FOUND
@@ -365,9 +367,7 @@ class Accounts:
     def delete_role(
         self, request: pb.AuthRoleDeleteRequest
     ) -> Generator[None, None, Rejection | None]:
-        """
-        Delete a role, also from its users, in steps. Until the last one users have it still.
-        """
+        """Delete a role in steps. Its users keep the role until the last step."""
         name = request.role
         if self.enabled and name == ROOT:
             return rpc_errors.INVALID_AUTH_MGMT
@@ -431,14 +431,14 @@ class Accounts:
         self._advance_revision()
         return None
 
-    # -- changes of the dicts, with size and checksum --
+    # -- Updates that maintain the size and checksum -----------------------------------
 
     def _track_item(self, item: bytes, times: int) -> None:
         self.size += times * (len(item) + _ITEM_BYTES)
         self.checksum += times * (crc32(item) + 1)
 
     def put_user(self, user: User) -> None:
-        """Add a user, or put it in the place of the one with its name."""
+        """Add a user, replacing any user with the same name."""
         before = self.users.get(user.name)
         if before is not None:
             self._track_item(before.encode(), -1)
@@ -453,7 +453,9 @@ class Accounts:
     def put_permission(
         self, role: str, key_range: tuple[bytes, bytes], kind: int
     ) -> None:
-        """Add a permission to a role, or put it in the place of the one for these keys."""
+        """
+        Add a permission to a role, replacing any permission for the same key range.
+        """
         grants = self.roles[role].copy()
         before = grants.get(key_range)
         if before is not None:
@@ -462,17 +464,17 @@ class Accounts:
         self.roles[role] = grants
         self._track_item(_encode_permission(role, key_range, kind), 1)
 
-    # -- snapshots --
+    # -- Snapshots ---------------------------------------------------------------------
 
     @property
     def is_unmodified(self) -> bool:
-        """True if nothing was ever changed: older releases can then read the snapshot."""
+        """
+        True if auth was never configured, so older releases can read the snapshot.
+        """
         return self.revision == 1
 
     def encode(self) -> tuple[bytes, Iterator[bytes], Iterator[bytes]]:
-        """
-        Encode the state of this moment: the switch with its revisions, users, and roles.
-        """
+        """Encode the current state for a snapshot, as (header, users, roles)."""
         header = pb.StoredAccounts(
             enabled=self.enabled, revision=self.revision, since=self.since
         )
@@ -480,7 +482,7 @@ class Accounts:
         return header.SerializeToString(), _encode_users(users), _encode_roles(roles)
 
     def restore_header(self, data: bytes) -> None:
-        """Read the switch with its revisions."""
+        """Restore the enabled flag and the auth revisions from a snapshot."""
         header = pb.StoredAccounts.FromString(data)
         self.enabled, self.revision, self.since = (
             header.enabled,
@@ -489,7 +491,7 @@ class Accounts:
         )
 
     def restore_user(self, data: bytes) -> None:
-        """Read a user."""
+        """Restore one user from a snapshot."""
         user = pb.StoredUser.FromString(data)
         self.put_user(
             User(
@@ -502,20 +504,21 @@ class Accounts:
         )
 
     def restore_role(self, data: bytes) -> None:
-        """Read a role, or a permission of the role that was read last."""
+        """Restore a role, or one permission of a restored role, from a snapshot."""
         role = pb.StoredRole.FromString(data)
         if not role.HasField("permission"):
             self.put_role(role.name)
             return
         permission = role.permission
-        # In place: no reader has this dict yet, and a copy for each permission takes long.
+        # Update in place. No reader has this dict yet, and a copy per permission would
+        # be slow.
         key_range, kind = (permission.key, permission.range_end), permission.permType
         self.roles[role.name][key_range] = kind
         self._track_item(_encode_permission(role.name, key_range, kind), 1)
 
 
 def _without_role(user: User, role: str) -> User:
-    """Copy a user without one of its roles."""
+    """Return a copy of a user without the given role."""
     return user._replace(roles=tuple([name for name in user.roles if name != role]))
 
 

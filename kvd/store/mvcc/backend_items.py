@@ -1,4 +1,4 @@
-"""The changes of the store by the names that etcd has for them on its disk."""
+"""Presents the store's history as the items of the key bucket in etcd's database."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.store import Store
 
 REVISION_KEY: Final = struct.Struct(">QcQ")
-"""Revision, an underscore, and place; a deletion has one byte more."""
+"""etcd's bucket key: revision, ``_``, sub-revision. A tombstone appends ``t``."""
 
 Item: TypeAlias = tuple[bytes, bytes]
-"""A name and a value: revision and place of a change, and the record that it has left."""
+"""An item of etcd's key bucket: (revision key, encoded record)."""
 
 
 def stored_items(
@@ -32,17 +32,17 @@ def stored_items(
     live_at: int,
 ) -> Iterator[list[Item]]:
     """
-    Yield the changes up to a revision that are left after a compaction; both are held.
+    Yield the key bucket's items up to a pinned revision, in sorted batches.
 
-    They come in the order of their names, in steps of about 1 ms; a step may have none.
+    Each batch takes about 1 ms, and may be empty.
 
-    :param compacted: the store's compacted revision when it was held.
-    :param live_at: a revision: of the changes up to ``compacted``, those that were live then are
-        left.
+    :param compacted: the store's compacted revision when the pin was taken.
+    :param live_at: a change up to ``compacted`` is included only if it was still live
+        at this revision.
     """
     first = store.log.first
     older: list[list[tuple[int, int, bytes]]] = []
-    # Changes at or before the compaction that were live.
+    # Logged changes up to the compacted revision that were live at ``live_at``.
     current: set[tuple[int, bytes]] = set()
     for batch in record_batches(store, live_at, EVERYTHING):
         run = []
@@ -73,7 +73,7 @@ def stored_items(
 def _assign_sub_revisions(
     runs: list[list[tuple[int, int, bytes]]],
 ) -> Iterator[tuple[int, int, bytes]]:
-    """Merge sorted runs, numbering the records whose place an import has discarded."""
+    """Merge sorted runs, assigning sub-revisions to imported records that lack them."""
     last_modified = last_sub_revision = 0
     for modified, sub_revision, record in merge(*runs):
         last_sub_revision = (
@@ -88,7 +88,7 @@ def _assign_sub_revisions(
 def iter_logged_changes(
     store: Store, first: int, last: int
 ) -> Iterator[tuple[int, int, bytes]]:
-    """Yield the changes of some revisions of the log, with revisions and places."""
+    """Yield (revision, sub-revision, change) for revisions ``first`` to ``last``."""
     for modified in range(first, last + 1):
         for sub_revision, change in enumerate(iter_changes(store.log.at(modified))):
             yield modified, sub_revision, change

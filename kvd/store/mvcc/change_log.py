@@ -1,4 +1,4 @@
-"""The changes of a store by revision, from the last compaction on."""
+"""The v3 store's changes since the last compaction, indexed by revision."""
 
 from __future__ import annotations
 
@@ -9,20 +9,21 @@ from kvd.base.value_class import ValueClass
 from kvd.errors import invariant
 from kvd.store.mvcc.records import key_of
 
-# Maximum length of a dict: to let one of a million keys grow takes longer than a turn may.
+# Maximum entries per dict. Resizing a dict of a million keys would block the reactor.
 _PART_MAX: Final = 1 << 15
 
-# Forgotten revisions keep their places in the list until they are more than this number, and more
-# than half of the list.
+# Discarded revisions leave empty slots in the list. The slots are removed once they
+# exceed both this number and half of the list.
 _EMPTY_SLOTS_MAX: Final = 10_000
 _FREED_MAX: Final = 1024
 
 
 class ChangeMap:
     """
-    Several changes by key, in the order in which they were made; no key has two.
+    The changes of one revision by key, in insertion order, at most one per key.
 
-    There may be a million: they are kept in dicts of bounded size.
+    A revision can have a million changes, so they are split across dicts of bounded
+    size.
     """
 
     __slots__ = ("_parts", "_size")
@@ -44,7 +45,7 @@ class ChangeMap:
         return self.get(key) is not None
 
     def get(self, key: bytes) -> bytes | None:
-        """The change of a key, None if it has none."""
+        """Return the change to a key, or None if the key was not changed."""
         for part in self._parts:
             change = part.get(key)
             if change is not None:
@@ -58,7 +59,7 @@ class ChangeMap:
         return change
 
     def __setitem__(self, key: bytes, change: bytes) -> None:
-        """Add the change of another key."""
+        """Add the change to a key that is not in the map yet."""
         part = self._parts[-1]
         if len(part) == _PART_MAX:
             part = {}
@@ -67,12 +68,12 @@ class ChangeMap:
         self._size += 1
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over keys and changes; nothing may be added meanwhile."""
+        """Iterate over (key, change) pairs. The map must not grow during iteration."""
         for part in self._parts:
             yield from part.items()
 
     def first(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """List the first ``limit`` keys with their changes."""
+        """Return the first ``limit`` (key, change) pairs."""
         found: list[tuple[bytes, bytes]] = []
         for part in self._parts:
             for key, change in part.items():
@@ -82,7 +83,7 @@ class ChangeMap:
         return found
 
     def values(self) -> Iterator[bytes]:
-        """Iterate over the changes; nothing may be added meanwhile."""
+        """Iterate over the changes. The map must not grow during iteration."""
         for part in self._parts:
             for change in part.values():  # noqa: UP028 -- native code needs no iterator for this
                 yield change
@@ -99,11 +100,11 @@ class ChangeMap:
         return sum([sum(map(len, part)) for part in self._parts])
 
     def compact_form(self) -> Changes:
-        """The form in which a log keeps these changes: the only one, or this map."""
+        """Return the form stored in the change log: the sole change, or this map."""
         return next(iter(self._parts[0].values())) if self._size == 1 else self
 
     def free(self, limit: int) -> None:
-        """Free up to ``limit`` changes of a map that is not read any more, the last first."""
+        """Free up to ``limit`` changes from the end of a map that is no longer used."""
         part = self._parts[-1]
         for _ in range(min(len(part), limit)):
             part.popitem()
@@ -113,16 +114,16 @@ class ChangeMap:
 
 
 Changes: TypeAlias = bytes | ChangeMap
-"""The changes of one revision: one (see :mod:`kvd.store.mvcc.records`), or several."""
+"""One revision's changes: a single encoded change, or a map of several."""
 
 
 def iter_changes(changes: Changes) -> Iterator[bytes]:
-    """Iterate over the changes of a revision in their order; there may be a million."""
+    """Iterate over one revision's changes in order, without copying them."""
     return iter((changes,)) if isinstance(changes, bytes) else changes.values()
 
 
 def iter_keyed_changes(changes: Changes) -> Iterator[tuple[bytes, bytes]]:
-    """Iterate over the changes of a revision with their keys."""
+    """Iterate over one revision's (key, change) pairs."""
     if isinstance(changes, bytes):
         return iter(((key_of(changes), changes),))
     return changes.items()
@@ -134,12 +135,12 @@ OBSERVED_CHANGES_MAX: Final = 1000
 
 class RevisionSummary(ValueClass):
     """
-    A revision with its first changes, for parts that remember more than the store does.
+    A revision and its first changes, as reported to the change observer.
 
-    :ivar time_ns: the proposer's clock, ns since the epoch; 0: out of a snapshot, which has
-        no times.
-    :ivar count: number of all its changes.
-    :ivar changes: the first changes, each with its key and the record that was there before.
+    :ivar time_ns: the proposer's clock in nanoseconds since the epoch. It is 0 for a
+        revision restored from a snapshot, which stores no times.
+    :ivar count: the total number of changes in the revision.
+    :ivar changes: (key, change, previous record) for the first changes.
     """
 
     __slots__ = ("revision", "time_ns", "count", "changes")
@@ -159,34 +160,35 @@ class RevisionSummary(ValueClass):
 
 class ChangeLog:
     """
-    The changes of each revision, found by its number.
+    A list of each revision's changes, indexed by revision.
 
-    :ivar first: the oldest revision that it has.
+    :ivar first: the oldest retained revision.
     """
 
     def __init__(self, first: int) -> None:
         self.first = first
         self._changes: list[Changes] = []
-        # For each revision 1 if it created or deleted keys: counts can skip the others.
+        # 1 for each revision that created or deleted keys. Counting keys skips the
+        # other revisions.
         self._key_set_changed = bytearray()
         self._discarded = 0
 
     @property
     def end(self) -> int:
-        """The revision after the last."""
+        """The revision after the last one in the log."""
         return self.first + len(self._changes) - self._discarded
 
     def append(self, changes: Changes, *, key_set_changed: bool) -> None:
         """
-        Add the changes of the next revision.
+        Append the changes of the next revision.
 
-        :param key_set_changed: keys were created or deleted.
+        :param key_set_changed: True if the revision created or deleted keys.
         """
         self._changes.append(changes)
         self._key_set_changed.append(key_set_changed)
 
     def at(self, revision: int) -> Changes:
-        """The changes of a revision."""
+        """Return the changes of a retained revision."""
         invariant(
             self.first <= revision < self.end,
             "the requested revision is not in the retained history",
@@ -194,19 +196,21 @@ class ChangeLog:
         return self._changes[revision - self.first + self._discarded]
 
     def change_at(self, revision: int, key: bytes) -> bytes:
-        """The change of a key in a revision that changed it."""
+        """Return the change that a revision made to a key."""
         changes = self.at(revision)
         return changes if isinstance(changes, bytes) else changes[key]
 
     def next_key_set_change(self, revision: int) -> int:
-        """The first revision from this one on in which keys came or went; 0: none."""
+        """
+        Return the first revision >= ``revision`` that created or deleted keys, or 0.
+        """
         at = self._key_set_changed.find(
             1, max(revision - self.first, 0) + self._discarded
         )
         return 0 if at < 0 else at - self._discarded + self.first
 
     def discard_oldest(self) -> None:
-        """Forget the oldest revision."""
+        """Remove the oldest revision from the change log."""
         self._changes[self._discarded] = b""
         self._discarded += 1
         self.first += 1
@@ -218,7 +222,7 @@ class ChangeLog:
             self._discarded = 0
 
     def free_some(self) -> bool:
-        """Free a part of a log that is not used any more; returns whether there is more."""
+        """Free part of a change log that is no longer used; return False when done."""
         if not self._changes:
             return False
         last = self._changes[-1]

@@ -1,4 +1,4 @@
-"""Checksums of the store: etcd's HashKV, and the one by which members compare themselves."""
+"""Checksums of the v3 store: etcd's HashKV, and the one that members compare."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ def hash_kv(
     store: Store, revision: int, pin: RevisionPin
 ) -> Generator[None, None, tuple[int, int]]:
     """
-    Compute etcd's HashKV of a revision that is held.
+    Compute etcd's HashKV of a pinned revision, in steps.
 
-    :returns: the checksum, and the revision up to which the store was compacted.
+    :returns: the checksum and the compacted revision.
     """
     compacted = store.compacted_revision
     crc = extend(0, b"key")
@@ -35,11 +35,11 @@ def hash_kv(
 
 def compute_checksum(store: Store, header: bytes, pin: RevisionPin) -> ChecksumSteps:
     """
-    Compute a checksum of the store as it is now.
+    Compute a checksum of the store's current state, in steps.
 
-    It does not depend on how far this member has got with removing what was compacted.
+    The result does not depend on how much compacted history this member has freed.
 
-    :param header: an encoding of the rest of the state, which is not keys.
+    :param header: the encoded state other than keys, such as leases and alarms.
     """
     revision, compacted = store.revision, store.compacted_revision
     return _checksum_steps(store, revision, compacted, header, pin)
@@ -63,7 +63,8 @@ def _checksum_steps(
             if budget < 0:
                 budget = STEP_BYTES
                 yield
-        # Records of an older revision take longer to find, even if none is found: end the step.
+        # Reading an older revision is slower even if it finds no records, so end the
+        # step.
         if revision != store.revision:
             yield
     for _, _, change in iter_logged_changes(

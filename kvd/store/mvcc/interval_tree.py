@@ -1,7 +1,7 @@
 """
-Intervals of keys, in a tree that finds those with a key without a look at the others.
+An interval tree, which efficiently finds the key ranges that contain a key.
 
-A client may watch a hundred thousand of them, and every change is looked up.
+Clients may watch 100,000 ranges, and every change must be matched against them.
 """
 
 from __future__ import annotations
@@ -13,15 +13,10 @@ from kvd.store.mvcc.intervals import Interval, contains
 
 class _Node:
     """
-    An interval in the tree.
+    A node of a treap of intervals: a search tree by ``order`` and a heap by ``rank``.
 
-    ::
-
-        left: lower ones  <  order  <  right: higher ones       (a search tree)
-        ranks of both     <=  rank                              (a heap: it is balanced)
-
-    :ivar rank: a hash, which is as good as random, and which clients cannot foresee.
-    :ivar end: the highest end of an interval here and below; None: one has no end.
+    :ivar rank: the interval's hash, a random priority that clients cannot predict.
+    :ivar end: the highest interval end in this subtree, or None if one is unbounded.
     """
 
     __slots__ = ("end", "left", "order", "rank", "right", "within")
@@ -35,7 +30,7 @@ class _Node:
         self.end = within[1]
 
     def update(self) -> None:
-        """Compute ``end`` again, after one of both sides has changed."""
+        """Recompute ``end`` after a child has changed."""
         end = self.within[1]
         for side in (self.left, self.right):
             if side is not None and end is not None:
@@ -44,21 +39,21 @@ class _Node:
 
 
 class IntervalTree:
-    """A set of intervals; to add, remove or find one takes the logarithm of their number."""
+    """A set of key intervals with logarithmic insertion, removal and lookup."""
 
     def __init__(self) -> None:
         self._root: _Node | None = None
 
     def add(self, within: Interval) -> None:
-        """Add an interval that is not there."""
+        """Add an interval, which must not be in the tree yet."""
         self._root = _add(self._root, _Node(within))
 
     def remove(self, within: Interval) -> None:
-        """Remove an interval that is there."""
+        """Remove an interval, which must be in the tree."""
         self._root = _remove(self._root, _order(within))
 
     def containing(self, key: bytes) -> list[Interval]:
-        """The intervals that a key lies in."""
+        """Return all intervals that contain a key."""
         found: list[Interval] = []
         _find(self._root, key, found)
         return found
@@ -97,7 +92,7 @@ def _add(node: _Node | None, new: _Node) -> _Node:
 def _split(
     node: _Node | None, order: tuple[bytes, bool, bytes]
 ) -> tuple[_Node | None, _Node | None]:
-    """Take a tree apart, into those below a place and those above."""
+    """Split a tree into the nodes below ``order`` and the remaining nodes."""
     if node is None:
         return None, None
     if node.order < order:
@@ -123,7 +118,7 @@ def _remove(node: _Node | None, order: tuple[bytes, bool, bytes]) -> _Node | Non
 
 
 def _join(below: _Node | None, above: _Node | None) -> _Node | None:
-    """Put two trees together, of which one is wholly below the other."""
+    """Merge two trees, where every node of ``below`` precedes those of ``above``."""
     if below is None:
         return above
     if above is None:

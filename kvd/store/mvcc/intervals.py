@@ -1,21 +1,21 @@
-"""Intervals of keys, as requests name them."""
+"""Half-open key intervals, built from the ``key`` and ``range_end`` of requests."""
 
 from __future__ import annotations
 
 from typing import Final, TypeAlias
 
 Interval: TypeAlias = tuple[bytes, bytes | None]
-"""The keys from the first one on that are below the second; None: there is no limit."""
+"""A half-open key range [start, end). An end of None means unbounded."""
 
 EVERYTHING: Final[Interval] = (b"", None)
-"""All keys."""
+"""The interval that contains all keys."""
 
 FROM_KEY: Final = b"\0"
-"""The ``range_end`` that stands for all keys from ``key`` on."""
+"""The ``range_end`` that means all keys greater than or equal to ``key``."""
 
 
 def interval(key: bytes, range_end: bytes) -> Interval:
-    """Make an interval of a request's ``key`` and ``range_end``."""
+    """Convert a request's ``key`` and ``range_end`` to an interval."""
     if not range_end:
         return key, key + b"\0"
     return key, None if range_end == FROM_KEY else range_end

@@ -1,4 +1,4 @@
-"""The leases of the store: how long they were granted for, and the keys that end with them."""
+"""The replicated state of leases: their TTLs, owners and attached keys."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvd.base.value_class import ValueClass
 _LEASE = struct.Struct(">qq")
 
 LEASE_BYTES: Final = 400
-"""Approximate memory that a lease takes at the leader, without its keys."""
+"""Approximate memory use of one lease on the leader, excluding its keys."""
 
 
 class Owner(ValueClass):
@@ -32,11 +32,11 @@ class Owner(ValueClass):
 
 class Lease:
     """
-    A lease. When it ends is not written here: the leader counts its time.
+    A lease's replicated state. Only the leader tracks when it expires.
 
-    :ivar ttl: the granted time to live, in seconds.
-    :ivar remaining: seconds that were left at the last checkpoint; 0: there was none.
-    :ivar keys: the keys that are attached to it.
+    :ivar ttl: the granted TTL in seconds.
+    :ivar remaining: the seconds left at the last checkpoint, or 0 if there was none.
+    :ivar keys: the attached keys.
     :ivar owner: None if it was granted without authentication or below feature level 5.
     """
 
@@ -52,7 +52,7 @@ class Lease:
 
 
 def lease_checksum(lease_id: int, lease: Lease) -> int:
-    """Compute the part of a lease in the checksum of all, which is their sum."""
+    """Compute one lease's checksum. The checksum of all leases is the sum of these."""
     crc = crc32(_LEASE.pack(lease_id, lease.ttl))
     owner = lease.owner
     if owner is not None:

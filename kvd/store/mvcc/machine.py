@@ -1,4 +1,4 @@
-"""The state machine of etcd's v3 store."""
+"""The state machine behind etcd's v3 API."""
 
 from __future__ import annotations
 
@@ -81,38 +81,41 @@ NO_SPACE: Final = 1
 CORRUPT: Final = 2
 ALARMS_MAX: Final = 1000
 """
-Maximum number of alarms: a client may raise them for members that do not exist. Members must
-agree on it: a change needs another feature level.
+Maximum number of active alarms, since clients can raise them for any member ID.
+
+All members must agree on this limit, so changing it needs a new feature level.
 """
 
 _UNREADABLE: Final = Rejection(Status.INTERNAL, "cannot decode the request")
 
-# All comparisons and deletions of a transaction may look at _WEIGHT_FREE keys and, beyond
-# that, _WALKS_MAX times at each key of the store: nothing else is applied meanwhile. Members
-# must agree on these numbers: a change of them needs another feature level.
+# A transaction's compares and deletions may examine _WEIGHT_FREE keys plus _WALKS_MAX
+# times the number of keys in the store. The limit exists because no other entry is
+# applied in the meantime. All members must agree on it, so changing it needs a new
+# feature level.
 _WALKS_MAX: Final = 8
 _WEIGHT_FREE: Final = 100_000
 
 UNDELIVERED_BYTES_MAX: Final = 128 << 20
 """
-Maximum size of the history that a compaction leaves, for a while, to watchers whose clients
-read more slowly than others write; etcd keeps as much for one of them.
+Maximum size of the compacted history that is briefly kept for slow watchers.
+
+etcd buffers about as much for a single watcher.
 """
 
 NEAR_REVISIONS: Final = 1000
-"""Lag beyond which watchers catch up in a group of their own, so that others do not wait."""
+"""Watchers that lag by more revisions than this catch up in a separate group."""
 
-_COMPARED_BYTES_PER_STEP: Final = 8 << 20  # bytes
+_COMPARED_BYTES_PER_STEP: Final = 8 << 20
 
 _LEASE_OWNERS_LEVEL: Final = 5
-_USERS_LEVEL: Final = 4  # the feature level from which on there are users and roles
-# The first byte of an alarm request, field 8; the fields of requests about users are higher.
+_USERS_LEVEL: Final = 4  # The feature level that added users and roles.
+# The tag of an alarm request (field 8). Auth requests have higher field numbers.
 _LAST_BEFORE_USERS: Final = b"\x42"
 _IMPORT_LEVEL: Final = 5
-_IMPORT: Final = b"\xaa\x01"  # the tag of an import, field 21
-_TXN: Final = 0x1A  # the first byte of a transaction, field 3
+_IMPORT: Final = b"\xaa\x01"  # The protobuf tag of an import (field 21).
+_TXN: Final = 0x1A  # The protobuf tag of a transaction (field 3).
 
-# Requests that an alarm for damaged data refuses.
+# Requests that are rejected while a CORRUPT alarm is active.
 _BLOCKED_BY_CORRUPT_ALARM: Final = frozenset(
     (
         "put",
@@ -125,7 +128,8 @@ _BLOCKED_BY_CORRUPT_ALARM: Final = frozenset(
     )
 )
 
-# Requests that an alarm for want of space refuses; a transaction only if it puts.
+# Requests that are rejected while a NOSPACE alarm is active. A transaction is rejected
+# only if it contains a put.
 _BLOCKED_BY_NO_SPACE_ALARM: Final = frozenset(
     ("put", "txn", "lease_grant", "import_keys")
 )
@@ -133,23 +137,24 @@ _BLOCKED_BY_NO_SPACE_ALARM: Final = frozenset(
 
 class V3:
     """
-    The v3 machine: writes come through the log, ranges and watches are local.
+    The v3 state machine. Writes arrive through Raft; ranges and watches are local.
 
-    The body of a request is a ``kvdpb.Request``. ``apply`` answers a
+    ``apply`` takes an encoded ``kvdpb.Request``, and returns an
     :class:`~kvd.store.mvcc.results.ApplyResult` or a
     :class:`~kvd.store.mvcc.rpc_errors.Rejection`.
 
     :param undelivered_bytes_max: see :data:`UNDELIVERED_BYTES_MAX`.
     :param matches_max: see :data:`kvd.store.mvcc.watchers.MATCHES_MAX`.
-    :ivar leases: the leases by id.
+    :ivar leases: the leases by ID.
     :ivar accounts: the users and roles.
-    :ivar token_issued: called with each new token, its user, and the proposer's time, while
-        requests are applied; None if this member keeps no tokens.
-    :ivar lease_expired: called with each lease that a leader has ended, the proposer's time, and
-        the revision that deleted its keys, 0 if it had none; None if nobody notes it.
-    :ivar leases_granted, leases_revoked: number of such requests that this member has applied.
-    :ivar lease_changes: ids of leases that were granted or have ended, for the part of the
-        leader that counts their time; None if it has not asked for them.
+    :ivar token_issued: an optional callback, called during apply with each new token,
+        its user and the proposer's time.
+    :ivar lease_expired: an optional callback, called with each expired lease's ID, the
+        proposer's time, and the revision that deleted its keys (0 if it had none).
+    :ivar leases_granted: the number of lease grants that this member has applied.
+    :ivar leases_revoked: the number of lease revocations that this member has applied.
+    :ivar lease_changes: IDs of granted and revoked leases, collected for the leader's
+        expiry timer. None disables the collection.
     """
 
     name = "v3"
@@ -163,45 +168,50 @@ class V3:
         matches_max: int = MATCHES_MAX,
     ) -> None:
         self._undelivered_bytes_max = undelivered_bytes_max
-        self._feature_level = 0  # of the cluster
+        self._feature_level = 0  # The cluster's feature level.
         self._store = Store()
         self.leases: dict[int, Lease] = {}
         self.lease_changes: list[int] | None = None
         self.leases_granted = self.leases_revoked = 0
-        self._lease_sum = 0  # a checksum of ids and times to live
+        self._lease_sum = 0  # A checksum of all leases.
         self._alarms: dict[tuple[int, int], None] = {}
         self.accounts = Accounts()
         self.token_issued: Callable[[str, Principal, int], object] | None = None
         self.lease_expired: Callable[[int, int, int], object] | None = None
         self._live = WatcherGroup(FIRST_REVISION + 1, matches_max=matches_max)
-        # Watchers that are some revisions behind, and those that are far behind.
+        # Unsynced watchers, split into those slightly behind and those far behind.
         self._near = Backlog(matches_max=matches_max)
         self._far = Backlog(matches_max=matches_max)
-        self._backlogs = [self._near, self._far]  # the next to be told first
-        # The first revision that a watcher did not take, or waits for: since the last call of
-        # release_undelivered, and between that one and the call before.
+        self._backlogs = [self._near, self._far]  # Served round-robin.
+        # The oldest revision that a slow watcher still needs, for the current and the
+        # previous period between calls to release_undelivered.
         self._undelivered = self._undelivered_before = NEVER
-        self._replaced: list[Store] = []  # old stores, whose memory is freed bit by bit
+        self._replaced: list[Store] = []  # Old stores that are freed incrementally.
         # Stores on which transactions ran since the last publish, oldest first. Their
-        # ranges are evaluated after the batch, when an import may have replaced them.
+        # ranges are evaluated after the batch, when an import may have replaced the
+        # store.
         self._stores_with_pending_ranges: list[Store] = []
 
-    # -- the log --
+    # -- Applying log entries ----------------------------------------------------------
 
     def needs_feature_level(self, body: bytes) -> int:
-        """See ``Growing``: users and roles came later."""
+        """
+        Return the feature level that a request needs. Auth and imports came later.
+        """
         if body.startswith(_IMPORT):
             return _IMPORT_LEVEL
         is_older = body[:1] <= _LAST_BEFORE_USERS
         return self.since_feature_level if is_older else _USERS_LEVEL
 
     def set_feature_level(self, feature_level: int) -> None:
-        """See ``Growing``: without users a snapshot is as it was before there were any."""
+        """
+        Record the cluster's feature level, which decides whether leases get owners.
+        """
         self._feature_level = feature_level
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
         self._store.time_ns = (
-            time_ns  # for observe_changes; leases have their own clock
+            time_ns  # Only for the change observer; leases use a separate clock.
         )
         if not (self.accounts.enabled or self._alarms):
             plain = parse_put_entry(body)
@@ -264,7 +274,7 @@ class V3:
     def _run_or_defer(
         steps: Generator[None, None, object], keys: int, size: int = 0
     ) -> object:
-        """Carry out a request at once, unless it takes long; see :func:`_is_short`."""
+        """Run a short request now, or return a long one as an IncrementalApply."""
         return (
             run_to_completion(steps)
             if _is_short(keys, size)
@@ -285,7 +295,11 @@ class V3:
     def _apply_plain_puts(
         self, puts: list[PlainPut], *, is_txn: bool
     ) -> ApplyResult | Rejection:
-        """Carry out a request as :meth:`_apply_put` or :meth:`_apply_txn` would, if it has only such puts."""
+        """
+        Apply a put or a put-only transaction on the fast path.
+
+        The result must equal that of :meth:`_apply_put` or :meth:`_apply_txn`.
+        """
         for _, _, lease in puts:
             if lease and lease not in self.leases:
                 return rpc_errors.LEASE_NOT_FOUND
@@ -341,7 +355,7 @@ class V3:
         return ApplyResult(revision)
 
     def bump_revision(self, revision: int) -> Generator[None, None, None]:
-        """See ``Revisioned``."""
+        """Advance to ``revision``, keeping the live keys and discarding all history."""
         return self._discard_history(revision, [])
 
     def _discard_history(
@@ -364,7 +378,7 @@ class V3:
     ) -> ApplyResult | Rejection:
         if request.ID in self.leases:
             return rpc_errors.LEASE_EXIST
-        # Members of release 1.0 know no owners, and must reach the same decisions.
+        # Release 1.0 has no lease owners, and all members must make the same decisions.
         owner: Owner | None = None
         if self._feature_level >= _LEASE_OWNERS_LEVEL:
             owner = self.accounts.lease_owner(user)
@@ -416,12 +430,16 @@ class V3:
             changed = [key]
         return ApplyResult(self._store.revision, changed)
 
-    # -- users --
+    # -- Authentication and permissions ------------------------------------------------
 
     def check_entry_permission(
         self, request: Request, operation: Message
     ) -> Rejection | None:
-        """Find what forbids a client's request in the log; members' own are allowed."""
+        """
+        Return the error that denies a logged request, or None if it is allowed.
+
+        Requests from members themselves are always allowed.
+        """
         by = request.requester
         if by.is_member:
             return None
@@ -432,17 +450,17 @@ class V3:
         self, principal: Principal | None, request: Message
     ) -> Rejection | None:
         """
-        Find what forbids a request, by the users, roles and leases of this moment.
+        Return the error that denies a user's request, or None if it is allowed.
 
-        :param principal: the user who asks; None: unknown.
+        :param principal: the requesting user, or None if unauthenticated.
         """
         return self.accounts.check_permission(principal, request, self.leases)
 
     def check_leases(self, principal: Principal) -> Generator[None, None, None]:
         """
-        Check in steps that a user may read the keys of all leases.
+        Check, in steps, that a user may read the keys of all leases.
 
-        :raises Refused: it may not.
+        :raises RequestRejected: if permission is denied.
         """
         for at, lease_id in enumerate(list(self.leases), 1):
             operation = LeaseTimeToLiveRequest(ID=lease_id, keys=True)
@@ -470,7 +488,7 @@ class V3:
         return rejection or ApplyResult(self._store.revision)
 
     def _check_alarms(self, kind: str, request: Request) -> Rejection | None:
-        """Find the alarm that forbids a request."""
+        """Return the error for a request that an active alarm blocks, or None."""
         if kind not in _BLOCKED_BY_CORRUPT_ALARM:
             return None
         kinds = {alarm for _, alarm in self._alarms}
@@ -484,17 +502,17 @@ class V3:
             return rpc_errors.NO_SPACE
         return None
 
-    # -- other machines, time --
+    # -- Unused parts of the StateMachine interface ------------------------------------
 
     def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
-        """Do nothing: the bookkeeping of other machines is the v2 store's."""
+        """Do nothing. Only the v2 store accounts for internal writes."""
 
     def due(self, *, time_ns: int) -> Sequence[bytes]:
-        """Nothing: the time of leases is not counted by the log's clock."""
+        """Return no requests. The leader expires leases with a separate timer."""
         del time_ns
         return ()
 
-    # -- snapshots --
+    # -- Snapshots ---------------------------------------------------------------------
 
     def snapshot(self) -> Section:
         state = SnapshotState(self._store, self.leases, self._alarms, self.accounts)
@@ -518,10 +536,10 @@ class V3:
 
     def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
-        Read a snapshot that replaces everything; version 0: of a release without v3.
+        Decode a snapshot section. Version 0 means that the snapshot predates v3.
 
-        Watchers live on: they go on after the last revision that they have heard of, or end
-        if that was compacted.
+        Watchers survive the restore. Each resumes after the last revision that it
+        received, or is canceled if that revision was compacted.
         """
         if version == 0:
             return partial(
@@ -551,7 +569,7 @@ class V3:
             self._report_restored_changes(note, seen)
 
     def history(self, key: bytes, limit: int) -> list[tuple[int, bytes | None]]:
-        """See :meth:`kvd.store.mvcc.store.Store.history`."""
+        """Return a key's most recent changes as (revision, record), newest first."""
         return self._store.history(key, limit)
 
     def changes_at(self, revision: int) -> ChangeMap:
@@ -571,17 +589,18 @@ class V3:
         self, note: Callable[[RevisionSummary | MissedChanges], object]
     ) -> None:
         """
-        Call ``observer`` with each revision from now on, and with the last ones of a snapshot.
+        Register a callback for each new revision, and for a snapshot's last revisions.
 
-        :param observer: called while requests are applied, so that it must be as quick as
-            ``append`` of a list.
+        The callback runs during apply, so it must be as cheap as ``list.append``.
         """
         self._store.observer = note
 
     def _report_restored_changes(
         self, note: Callable[[RevisionSummary | MissedChanges], object], seen: int
     ) -> None:
-        """Call ``observer`` with a restored snapshot's last changes after revision ``seen``."""
+        """
+        Report a restored snapshot's last revisions after ``seen`` to the observer.
+        """
         store = self._store
         revision, budget = store.revision, OBSERVED_CHANGES_MAX
         first = max(seen + 1, store.log.first, revision + 1 - OBSERVED_CHANGES_MAX)
@@ -594,7 +613,7 @@ class V3:
                     for key, change in islice(iter_keyed_changes(changes), budget)
                 ]
             )
-            if not noted:  # a revision bump, before which there is no history
+            if not noted:  # A revision bump, which has no earlier history.
                 break
             count = 1 if isinstance(changes, bytes) else len(changes)
             found.append(RevisionSummary(revision, 0, count, noted))
@@ -605,7 +624,7 @@ class V3:
         for past in reversed(found):
             note(past)
 
-    # -- local reads --
+    # -- Local reads -------------------------------------------------------------------
 
     @property
     def revision(self) -> int:
@@ -614,18 +633,19 @@ class V3:
 
     @property
     def compacted_revision(self) -> int:
-        """The revision below which nothing can be read any more; 0: never compacted."""
+        """The oldest readable revision, or 0 if the store was never compacted."""
         return self._store.compacted_revision
 
     @property
     def first_watched_revision(self) -> int:
         """
-        The oldest revision that a watcher can begin with; 0: any.
+        The oldest revision at which a watch can start, or 0 if there is no limit.
 
-        It is the compacted one, or the next in a store that was restored without its changes.
+        This is the compacted revision, or the one after it if the store was restored
+        without that revision's changes.
         """
         compacted = self._store.compacted_revision
-        if compacted <= FIRST_REVISION:  # before it nothing has changed
+        if compacted <= FIRST_REVISION:  # The first revision has no changes to lose.
             return 0
         return max(compacted, self._store.log.first)
 
@@ -636,53 +656,57 @@ class V3:
 
     @property
     def lease_size(self) -> int:
-        """The part of :attr:`size` that the leases take."""
+        """The part of :attr:`size` that is used by leases."""
         return len(self.leases) * LEASE_BYTES
 
     @property
     def live_size(self) -> int:
-        """The part of :attr:`size` that a compaction would leave."""
+        """The part of :attr:`size` that would remain after a full compaction."""
         return self._store.live_size + self.lease_size
 
     @property
     def alarms(self) -> list[tuple[int, int]]:
-        """The alarms that are raised: member ids and kinds, ascending."""
+        """The active alarms as sorted (member ID, alarm type) pairs."""
         return sorted(self._alarms)
 
     def check_revision(self, revision: int) -> None:
         """
-        Check that a revision can be read; 0 and less stand for the newest.
+        Check that a revision is readable. Zero or less means the current revision.
 
-        :raises Refused: it was compacted, or is yet to come.
+        :raises RequestRejected: if the revision is compacted or in the future.
         """
         rejection = self._store.check_readable(revision)
         if rejection is not None:
             raise RequestRejected(rejection)
 
     def count(self, within: Interval) -> int:
-        """Count the keys of an interval as they are now."""
+        """Count the live keys in an interval."""
         return self._store.live.count(*within)
 
     def scan(self, within: Interval, limit: int) -> tuple[list[bytes], list[bytes]]:
-        """The first ``limit`` keys of an interval as they are now, and their records."""
+        """Return the first ``limit`` live keys in an interval, and their records."""
         return self._store.live.range_items(*within, limit)
 
     def estimate_range_size(self, request: RangeRequest) -> int:
-        """Count the records that a range may find, about, without a look at them."""
+        """Estimate how many records a range request returns, without reading them."""
         return estimate_range_size(self._store, request)
 
     def evaluate_short_range(self, request: RangeRequest) -> RangeResult | None:
-        """Evaluate a short range of the newest state; None: it takes :meth:`evaluate_range`."""
+        """
+        Evaluate a short range at the current revision in one step.
+
+        :returns: None if the request needs :meth:`find` instead.
+        """
         return evaluate_short_range(self._store, request)
 
     def find(
         self, request: RangeRequest, view: ReadView | None = None
     ) -> Generator[None, None, RangeResult]:
         """
-        Evaluate a range in steps of about 1 ms, on the state of this moment.
+        Evaluate a range request on a consistent view, in steps of about 1 ms.
 
-        :param view: the state amid a transaction; None: that of the request's revision.
-        :raises Refused: see :meth:`check_revision`.
+        :param view: the state inside a transaction, or None for the request's revision.
+        :raises RequestRejected: see :meth:`check_revision`.
         """
         if view is None:
             self.check_revision(request.revision)
@@ -692,7 +716,7 @@ class V3:
         return evaluate_range(store, request, view, store.pin(view.revision))
 
     def _store_at(self, revision: int) -> Store:
-        """Return the store that has a revision which was readable in this batch."""
+        """Return the store that has a revision, even if an import just replaced it."""
         if revision >= self._store.log.first - 1:
             return self._store
         stores = [
@@ -703,14 +727,17 @@ class V3:
         return stores[0] if stores else self._store
 
     def txn_cost(self, txn: TxnRequest) -> int:
-        """Count the operations of a transaction, and the keys that they look at."""
+        """
+        Return a transaction's cost: its operations plus the keys that they examine.
+        """
         return _txn_cost(self._store, txn)
 
     def read_txn(self, txn: TxnRequest) -> ApplyResult | Rejection | None:
         """
-        Carry out a transaction that only reads on the state of this moment.
+        Execute a read-only transaction on the current state.
 
-        :returns: None if it takes so long that it has to go through the log.
+        :returns: None if the transaction is too large, and must go through the Raft
+            log.
         """
         if not _is_short(_txn_cost(self._store, txn), txn.ByteSize()):
             return None
@@ -725,10 +752,10 @@ class V3:
 
     def hash_kv(self, revision: int) -> Generator[None, None, tuple[int, int]]:
         """
-        Compute etcd's HashKV in steps, of the keys at a revision; 0: the newest.
+        Compute etcd's HashKV at a revision (0 for the current one), in steps.
 
-        :returns: the checksum, and the revision up to which the store was compacted.
-        :raises Refused: see :meth:`check_revision`.
+        :returns: the checksum and the compacted revision.
+        :raises RequestRejected: see :meth:`check_revision`.
         """
         self.check_revision(revision)
         hold = self._pin_log()
@@ -736,9 +763,10 @@ class V3:
 
     def backend_items(self) -> Callable[[], Iterator[list[Item]]]:
         """
-        Hold the changes of this moment, as etcd has them on its disk.
+        Pin the current history, for export in the format of etcd's key bucket.
 
-        :returns: a function that goes through them; see :func:`kvd.store.mvcc.backend_items.stored_items`.
+        :returns: a function that iterates over the items. See
+            :func:`kvd.store.mvcc.backend_items.stored_items`.
         """
         store = self._store
         compacted = store.compacted_revision
@@ -751,13 +779,13 @@ class V3:
             live_at=compacted,
         )
 
-    # -- watchers --
+    # -- Watchers ----------------------------------------------------------------------
 
     def publish(self) -> bool:
         """
-        Tell some of the watchers that are up to date what was applied.
+        Deliver one batch of new changes to the synced watchers.
 
-        :returns: whether there is more to tell them.
+        :returns: True if more changes remain to be delivered.
         :raises WatchersFailed: see :meth:`_step_group`.
         """
         self._stores_with_pending_ranges.clear()
@@ -770,19 +798,19 @@ class V3:
 
     def watch(self, within: Interval, *, position: int, callback: Callback) -> Watcher:
         """
-        Register a watcher.
+        Register a watcher for a key interval.
 
-        :param position: the first revision of interest, not below
-            :attr:`first_watched_revision`.
+        :param position: the start revision, at least :attr:`first_watched_revision`.
         :param callback: see :data:`kvd.store.mvcc.watchers.Callback`.
         """
-        position = max(position, FIRST_REVISION + 1)  # nothing has changed before
+        # The first revision has no changes.
+        position = max(position, FIRST_REVISION + 1)
         watcher = Watcher(within, position=position, callback=callback)
         self.resume(watcher)
         return watcher
 
     def resume(self, watcher: Watcher) -> None:
-        """Go on to tell a watcher that has not taken its changes, from there on."""
+        """Resume delivery to a paused watcher, from its current position."""
         if watcher.position > self._store.revision and self._live.may_join(watcher):
             self._live.add(watcher)
         else:
@@ -791,14 +819,14 @@ class V3:
             (self._near if is_near else self._far).waiting[watcher] = None
 
     def cancel(self, watcher: Watcher) -> None:
-        """End a watcher; it hears nothing more."""
+        """Cancel a watcher, so that it receives no further changes."""
         watcher.callback = None
         if not self._live.remove(watcher):
             self._near.remove(watcher)
             self._far.remove(watcher)
 
     def is_synced(self, watcher: Watcher) -> bool:
-        """True if a watcher has heard of everything that was applied."""
+        """True if a watcher has received every applied change."""
         live = self._live
         return (
             live.position > self._store.revision
@@ -808,13 +836,12 @@ class V3:
 
     def notify_unsynced(self) -> bool:
         """
-        Tell some of the watchers that are behind what they have missed.
+        Deliver one batch of past changes to the watchers that are behind.
 
-        :returns: whether some are still behind; those that did not take their changes are
-            not among them.
+        :returns: True if any watchers are still behind, not counting paused ones.
         :raises WatchersFailed: see :meth:`_step_group`.
         """
-        self._backlogs.reverse()  # they take turns
+        self._backlogs.reverse()  # Alternate between the two backlogs.
         for backlog in self._backlogs:
             if not backlog.is_empty:
                 self._advance_backlog(backlog)
@@ -836,10 +863,10 @@ class V3:
 
     def _step_group(self, group: WatcherGroup) -> bool:
         """
-        Take a step of a round.
+        Advance a watcher group by one step.
 
-        :raises WatchersFailed: a bug of ours, and the end of its watchers. Nothing else has
-            changed, and all the others go on.
+        :raises WatchersFailed: if a bug raised an exception. The group's watchers are
+            then canceled, and the store and all other watchers are unaffected.
         """
         try:
             group.cancel_compacted(self._store.log.first)
@@ -847,7 +874,8 @@ class V3:
         except Exception as error:
             for watcher in group.abandon():
                 callback = watcher.callback
-                if callback is not None:  # else another callback has ended the watcher
+                # Another callback may have canceled the watcher.
+                if callback is not None:
                     callback([], FAILED)
             raise WatchersFailed from error
         self._undelivered = min(self._undelivered, group.first_undelivered)
@@ -856,29 +884,26 @@ class V3:
 
     def record_before(self, change: bytes) -> bytes | None:
         """
-        Find the record that a key had before a change.
-
-        :returns: None: it had none, or that was compacted and is gone.
+        Return a key's record before a change, or None if it is absent or compacted.
         """
         revision = mod_revision_of(change)
         if revision < self._store.log.first:
             return None
         found = self._store.record_at(key_of(change), revision - 1)
-        # Amid the first revision of the log, what is before it may be forgotten already.
+        # The records before the log's first revision may already have been freed.
         return None if found is None or mod_revision_of(found) >= revision else found
 
     def pin_before(self, change: bytes) -> RevisionPin:
         """
-        Keep what :meth:`record_before` finds for a change and those after it, as long as the
-        result exists.
+        Pin the history that :meth:`record_before` needs for this and later changes.
         """
         return self._store.pin(mod_revision_of(change) - 1)
 
-    # -- memory --
+    # -- Garbage collection ------------------------------------------------------------
 
     @property
     def has_garbage(self) -> bool:
-        """True while :meth:`collect_garbage` has something to do."""
+        """True if :meth:`collect_garbage` has memory to free."""
         return any(
             not store.is_pinned for store in self._replaced
         ) or self._store.has_garbage(self._watcher_backlog())
@@ -895,17 +920,17 @@ class V3:
 
     def release_undelivered(self) -> None:
         """
-        Let a compaction remove the changes that watchers have not taken since the last call.
+        Stop retaining compacted changes for watchers stalled since the last call.
 
-        To be called about twice a minute: a client that reads has taken them by then, and
-        one that reads nothing has its watcher ended.
+        Call this about twice a minute. A client that is reading has caught up by then,
+        and the watcher of a client that reads nothing is canceled.
         """
         self._undelivered_before, self._undelivered = self._undelivered, NEVER
 
     def collect_garbage(self, limit: int) -> None:
-        """Free the memory of about ``limit`` changes that were compacted."""
+        """Free the memory of about ``limit`` compacted changes."""
         for store in self._replaced:
-            if not store.is_pinned:  # by a reader that began before it was replaced
+            if not store.is_pinned:  # An earlier reader may still use it.
                 if not store.free_some():
                     self._replaced.remove(store)
                 return
@@ -913,13 +938,13 @@ class V3:
 
 
 def operations_of(txn: TxnRequest) -> list[RequestOp]:
-    """The operations in both branches of a transaction, but not those of inner ones."""
-    # Slices: a loop over protobuf's own list ends with an IndexError, which is slow.
+    """Return the operations in both branches of a transaction, without recursing."""
+    # Slice first: iterating over a protobuf list ends with a slow IndexError.
     return txn.success[:] + txn.failure[:]
 
 
 def puts_in(txn: TxnRequest) -> Iterator[PutRequest]:
-    """The puts in all branches of a transaction."""
+    """Yield the puts in all branches of a transaction, including nested ones."""
     for operation in operations_of(txn):
         kind = operation.WhichOneof("request")
         if kind == "request_put":
@@ -930,15 +955,15 @@ def puts_in(txn: TxnRequest) -> Iterator[PutRequest]:
 
 def _is_short(keys: int, size: int) -> bool:
     """
-    True if a request may be carried out in one step.
+    True if a request is cheap enough to execute in one step.
 
-    :param size: bytes with which it may compare each of the keys that it looks at.
+    :param size: the number of bytes that it may compare for each examined key.
     """
     return keys <= STEP_KEYS and keys * size <= _COMPARED_BYTES_PER_STEP
 
 
 def _txn_cost(store: Store, txn: TxnRequest) -> int:
-    """Count the operations of a transaction, and the keys that they look at."""
+    """Return a transaction's cost: its operations plus the keys that they examine."""
     weight = 0
     for compare in txn.compare[:]:
         weight += 1

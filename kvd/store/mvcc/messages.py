@@ -27,7 +27,7 @@ class Method(NamedTuple):
     """
 
     path: str
-    request: Any  # a message class; protobuf has no type for one
+    request: Any  # A message class, for which protobuf has no static type.
     response: Any
     client_streams: bool
     server_streams: bool
@@ -39,7 +39,8 @@ def _load() -> tuple[dict[str, Any], dict[str, Method]]:
     schema = Path(__file__).with_name("schema.binpb").read_bytes()
     files = descriptor_pb2.FileDescriptorSet.FromString(schema).file
     pool = DescriptorPool()
-    # The runtime's own copy: an old runtime may not understand that of a newer protoc.
+    # Use the runtime's own descriptor.proto, since an old runtime may reject a newer
+    # one.
     pool.AddSerializedFile(descriptor_pb2.DESCRIPTOR.serialized_pb)
     for file in files:
         pool.AddSerializedFile(file.SerializeToString())
@@ -52,7 +53,8 @@ def _load() -> tuple[dict[str, Any], dict[str, Method]]:
         for file in files
         for message in file.message_type
     }
-    # Only the private pool knows the custom option, so its class has to parse them.
+    # Only the private pool knows the custom option, so its class must parse the
+    # options.
     options_class = message_class("google.protobuf.MethodOptions")
     traits_option = pool.FindExtensionByName("kvdpb.traits")
     methods = {}

@@ -1,4 +1,4 @@
-"""The rights of users of the v3 API."""
+"""Permission checks (RBAC) for v3 requests."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from kvd.store.mvcc.leases import Lease
 
 class KeyRanges:
     """
-    The keys of several intervals together.
+    The union of several key intervals.
 
-    :ivar size: number of separate ranges that they form.
+    :ivar size: the number of disjoint ranges in the union.
     """
 
     __slots__ = ("_ends", "_starts", "size")
@@ -36,7 +36,9 @@ class KeyRanges:
         self.size: Final = len(starts)
 
     def contain(self, within: Interval) -> bool:
-        """True if all keys of an interval are among them; of an empty one, its first key."""
+        """
+        True if the union covers an interval, or the start key of an empty interval.
+        """
         least, end = within
         at = bisect_right(self._starts, least) - 1
         if at < 0:
@@ -45,11 +47,11 @@ class KeyRanges:
         return last is None or (end is not None and least < last and end <= last)
 
     def cover(self, other: KeyRanges) -> bool:
-        """True if every key of ``other`` is among them."""
+        """True if this union contains every key of ``other``."""
         return all(self.contain(within) for within in other.parts_of(EVERYTHING))
 
     def parts_of(self, within: Interval) -> Iterator[Interval]:
-        """Iterate over the parts of an interval that are among them, in ascending order."""
+        """Yield the intersections of an interval with the union, in ascending order."""
         least, end = within
         for at in range(max(0, bisect_right(self._starts, least) - 1), self.size):
             first, last = max(self._starts[at], least), self._ends[at]
@@ -61,7 +63,7 @@ class KeyRanges:
                 yield first, last
 
     def contain_all(self, keys: SortedMap[bytes, None]) -> bool:
-        """True if all these keys are among them; takes no longer for more keys."""
+        """True if the union contains all the keys. The cost is one lookup per range."""
         key = keys.first()
         while key is not None:
             at = bisect_right(self._starts, key) - 1
@@ -82,10 +84,11 @@ def _interval_start(within: Interval) -> bytes:
 
 class UserPermissions:
     """
-    The rights of a user, by all of its roles together.
+    The combined permissions of all of a user's roles.
 
-    :ivar is_root: true if the user may do everything.
-    :ivar read: the keys that the user may read; ``write``: those that it may write.
+    :ivar is_root: True if the user may do everything.
+    :ivar read: the keys that the user may read.
+    :ivar write: the keys that the user may write.
     """
 
     __slots__ = ("is_root", "read", "roles", "user", "write")
@@ -108,19 +111,20 @@ class UserPermissions:
 
 WALKS_MAX: Final = 10_000
 """
-Maximum number of intervals that are looked at for the leases of one request: a transaction may
-name thousands of leases, each with keys all over the store. Members must agree on it: a change
-needs another feature level.
+Maximum number of key ranges examined to check the leases of one request.
+
+A transaction can name thousands of leases, each with keys all over the store. All
+members must agree on this limit, so changing it needs a new feature level.
 """
 
 
 class LeaseKeyChecker:
     """
-    The keys of leases that one request is about; each lease is looked at once.
+    Checks a user's access to the keys of leases, caching results for one request.
 
-    :param user: name of the user who makes the request.
+    :param user: the name of the requesting user.
     :param created: the auth revision at which that user was added.
-    :ivar is_over_limit: true if the request needed more than :data:`WALKS_MAX`.
+    :ivar is_over_limit: True if the checks exceeded :data:`WALKS_MAX`.
     """
 
     def __init__(self, leases: Mapping[int, Lease], user: str, created: int) -> None:
@@ -143,7 +147,11 @@ class LeaseKeyChecker:
         return self.are_keys_within(permissions.write, lease_id)
 
     def are_keys_within(self, ranges: KeyRanges, lease_id: int) -> bool:
-        """True if all keys of a lease are among others; always the same ones in a request."""
+        """
+        True if ``ranges`` contains all keys of a lease.
+
+        Results are cached by lease, so every call must pass the same ``ranges``.
+        """
         known = self._known.get(lease_id)
         if known is None:
             known = self._known[lease_id] = self._check_keys(ranges, lease_id)
@@ -160,7 +168,7 @@ class LeaseKeyChecker:
         return ranges.contain_all(lease.keys)
 
 
-# The request is a message of the rule's class.
+# A rule's second argument is a request of the type for which the rule is registered.
 _Rule: TypeAlias = Callable[[UserPermissions, Any, LeaseKeyChecker], bool]
 
 
@@ -168,9 +176,9 @@ def allows(
     permissions: UserPermissions, request: pb.Message, leases: LeaseKeyChecker
 ) -> bool:
     """
-    True if a user may do what a request asks for.
+    True if a user's permissions allow a request.
 
-    :param leases: a request for a lease needs the rights to all keys attached to it.
+    :param leases: checks lease requests, which need access to all attached keys.
     """
     rule = _RULES.get(type(request))
     return permissions.is_root or (
@@ -179,7 +187,7 @@ def allows(
 
 
 def requires_root(request: pb.Message) -> bool:
-    """True if only users with the role ``root`` may ask for this."""
+    """True if only users with the ``root`` role may make this request."""
     return type(request) not in _RULES
 
 
@@ -214,7 +222,9 @@ def _allows_delete(
 def _allows_txn(
     permissions: UserPermissions, request: pb.TxnRequest, leases: LeaseKeyChecker
 ) -> bool:
-    """Check both branches: which one runs would tell what is in keys of no concern."""
+    """
+    Check the compares and both branches, since the outcome could leak key contents.
+    """
     for compare in request.compare:
         if not permissions.read.contain(interval(compare.key, compare.range_end)):
             return False
@@ -271,7 +281,7 @@ _RULES: Final[dict[type, _Rule]] = {
     pb.LeaseRevokeRequest: _allows_lease_use,
     pb.LeaseKeepAliveRequest: _allows_lease_use,
     pb.LeaseTimeToLiveRequest: _allows_time_to_live,
-    # The service looks at the keys of all leases, which takes its time.
+    # The lease service checks the keys of all leases itself, in steps.
     pb.LeaseLeasesRequest: lambda _permissions, _request, _leases: True,
     pb.IssueTokenRequest: lambda permissions, request, _: (
         request.user == permissions.user
@@ -283,4 +293,4 @@ _RULES: Final[dict[type, _Rule]] = {
         request.role in permissions.roles
     ),
 }
-"""The rule for each kind of request; those without a rule are for root alone."""
+"""The permission rule for each request type. Types without a rule require root."""

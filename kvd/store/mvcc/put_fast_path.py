@@ -1,9 +1,10 @@
 """
-Reads requests that put keys, perhaps under one condition, from their encoded bytes.
+A fast path that parses puts and put-only transactions without protobuf objects.
 
-Clients that load many keys send them so, a hundred in a transaction; and Kubernetes writes each
-object if its key's revision is the expected one, or else reads the key. Protobuf's Python makes
-three objects for each operation, and looks up each attribute by its name.
+Bulk loaders send transactions of about a hundred puts. Kubernetes writes each object
+with a transaction that compares the key's revision, and otherwise reads the key. For
+these requests, Python's protobuf would create three objects per operation and look up
+each attribute by name.
 """
 
 from __future__ import annotations
@@ -13,27 +14,27 @@ from typing import Final, TypeAlias
 from kvd.base.value_class import ValueClass
 
 PlainPut: TypeAlias = tuple[bytes, bytes, int]
-"""A key that is not empty, its value, and its lease; 0: none."""
+"""A put as (non-empty key, value, lease ID or 0)."""
 
 _NO_PUT: Final[PlainPut] = (b"", b"", 0)
 
 PUTS_MAX: Final = 256
-"""Maximum number of puts that are read so; a longer transaction is carried out in steps."""
+"""Maximum puts on the fast path. Longer transactions are applied in steps."""
 
-_PUT_ENTRY: Final = 0x0A  # Request.put
-_TXN_ENTRY: Final = 0x1A  # Request.txn
-_COMPARE: Final = 0x0A  # fields of a TxnRequest
+_PUT_ENTRY: Final = 0x0A  # The protobuf tag of Request.put
+_TXN_ENTRY: Final = 0x1A  # The protobuf tag of Request.txn
+_COMPARE: Final = 0x0A  # Protobuf tags of TxnRequest fields
 _SUCCESS: Final = 0x12
 _FAILURE: Final = 0x1A
-_RANGE: Final = 0x0A  # fields of a RequestOp
+_RANGE: Final = 0x0A  # Protobuf tags of RequestOp fields
 _PUT: Final = 0x12
-_KEY: Final = 0x0A  # fields of a PutRequest; the first of a RangeRequest, too
+_KEY: Final = 0x0A  # Protobuf tags of PutRequest fields, and of RangeRequest.key
 _VALUE: Final = 0x12
 _LEASE: Final = 0x18
-_RESULT: Final = 0x08  # fields of a Compare
+_RESULT: Final = 0x08  # Protobuf tags of Compare fields
 _TARGET: Final = 0x10
 _COMPARED_KEY: Final = 0x1A
-_VERSION: Final = 0x20  # the fields for the next two targets follow it
+_VERSION: Final = 0x20  # The tags of create_revision and mod_revision come next.
 _RESULTS: Final = 4  # EQUAL, GREATER, LESS, NOT_EQUAL
 _TARGETS: Final = 3  # VERSION, CREATE, MOD
 
@@ -57,10 +58,10 @@ class Comparison(ValueClass):
 
 class PlainPuts(ValueClass):
     """
-    A request that only puts, if its comparison holds.
+    A parsed request that consists only of puts, provided its comparison holds.
 
-    :ivar puts: 1 to :data:`PUTS_MAX`.
-    :ivar comparison: None if there is none. Where it does not hold, one key is read at most.
+    :ivar puts: between 1 and :data:`PUTS_MAX` puts.
+    :ivar comparison: the condition, if any. If it fails, at most one key is read.
     """
 
     __slots__ = ("puts", "comparison")
@@ -72,10 +73,10 @@ class PlainPuts(ValueClass):
 
 def parse_put_entry(body: bytes) -> PlainPuts | None:
     """
-    Read an encoded ``kvdpb.Request``: a put, or a transaction.
+    Parse an encoded ``kvdpb.Request`` that is a put or a put-only transaction.
 
-    :returns: None if there is anything else in it, such as a second comparison, another
-        operation, or a put that asks for the record before; the caller then has protobuf read it.
+    :returns: None if the request has anything else, such as a second comparison,
+        another operation or ``prev_kv``. The caller must then use protobuf.
     """
     try:
         if body[0] == _PUT_ENTRY:
@@ -89,7 +90,7 @@ def parse_put_entry(body: bytes) -> PlainPuts | None:
 
 
 def parse_put_txn(txn: bytes, at: int = 0) -> PlainPuts | None:
-    """Read an encoded ``TxnRequest`` from ``at`` to the end, as :func:`parse_put_entry`."""
+    """Parse an encoded put-only ``TxnRequest`` at offset ``at``, or return None."""
     puts: list[PlainPut] = []
     comparison = None
     end = len(txn)
@@ -120,9 +121,9 @@ def parse_put_txn(txn: bytes, at: int = 0) -> PlainPuts | None:
 
 def _parse_comparison(txn: bytes, at: int, stop: int) -> Comparison | None:
     """
-    Read the fields of a ``Compare``; None if it is of another kind.
+    Parse a ``Compare``, or return None if the fast path does not support it.
 
-    :raises IndexError: the bytes end too early.
+    :raises IndexError: if the data is truncated.
     """
     result = target = number = 0
     if txn[at] == _RESULT:
@@ -145,11 +146,11 @@ def _parse_comparison(txn: bytes, at: int, stop: int) -> Comparison | None:
 
 def _reads_one_key(txn: bytes, at: int) -> bool:
     """
-    True if the rest of a transaction is a failure branch with one range, which has only a key.
+    True if the rest of a transaction is a failure branch that reads a single key.
 
-    :raises IndexError: the bytes end too early.
+    :raises IndexError: if the data is truncated.
     """
-    for tag in (_FAILURE, _RANGE, _KEY):  # each holds the next, and nothing else
+    for tag in (_FAILURE, _RANGE, _KEY):  # Each field must contain only the next one.
         if txn[at] != tag:
             return False
         size, at = _read_canonical_varint(txn, at + 1)
@@ -160,10 +161,10 @@ def _reads_one_key(txn: bytes, at: int) -> bool:
 
 def _parse_put(message: bytes, at: int, stop: int) -> PlainPut:
     """
-    Read a field that holds a ``PutRequest``, from its tag to ``stop``.
+    Parse a ``PutRequest`` field, from its tag at ``at`` up to ``stop``.
 
-    :returns: a put without a key if there is anything else in it.
-    :raises IndexError: the bytes end too early.
+    :returns: a put with an empty key if the request has unsupported fields.
+    :raises IndexError: if the data is truncated.
     """
     size, at = _read_canonical_varint(message, at + 1)
     if at + size != stop or message[at] != _KEY:
@@ -184,10 +185,10 @@ def _parse_put(message: bytes, at: int, stop: int) -> PlainPut:
 
 def _read_canonical_varint(message: bytes, at: int) -> tuple[int, int]:
     """
-    Decode a number below 2**63; returns it, and where the next field begins.
+    Decode a varint below 2**63, and return it with the next offset.
 
-    :raises IndexError: the bytes end too early, the number is larger, or it has more bytes than
-        it needs. Only protobuf knows which of these it takes.
+    :raises IndexError: if the varint is truncated, too large or not minimally encoded.
+        Protobuf must then decide whether it is valid.
     """
     number = 0
     for shift in range(0, 63, 7):

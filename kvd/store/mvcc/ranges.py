@@ -1,8 +1,9 @@
 """
-Evaluates ranges: which records an interval had at a revision, how many, in which order.
+Evaluates v3 range requests: counting, filtering, sorting and limits.
 
-A short range of the newest state is evaluated at once; any other in steps, between which
-the store may change: the caller holds the revision meanwhile (:class:`~kvd.store.mvcc.revision_pins.RevisionPin`).
+A short range at the current revision is evaluated immediately. Any other range is
+evaluated in steps, between which the store may change, so the caller must pin the
+revision (:class:`~kvd.store.mvcc.revision_pins.RevisionPin`).
 """
 
 from __future__ import annotations
@@ -30,23 +31,26 @@ from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.store import Store
 
 STEP_KEYS: Final = 512
-"""Maximum number of keys that one step looks at."""
+"""Maximum number of keys that one step examines."""
 
 SHORT_KEYS: Final = 1024
 """Maximum number of keys in a range that is evaluated in one step."""
 
 STEP_BYTES: Final = 1 << 20
-"""Size of the records that a step looks at whole; each counts ``RECORD_BYTES`` more."""
+"""
+Bytes of records processed per step. Each record adds ``RECORD_BYTES`` of overhead.
+"""
 
 RECORD_BYTES: Final = 512
 
 ITEM_BYTES: Final = 16
-"""Memory of a record in the list of a response, and in the list that it is made of."""
+"""Memory per record for its slots in the result list and the response list."""
 
-_STEP_CHANGES: Final = 8192  # maximum number of changes that are copied in one step
+_STEP_CHANGES: Final = 8192  # Maximum number of changes copied per step.
 _UNCHANGED: Final = ChangeMap()
-_VALUE_BYTES_MAX: Final = 2 << 20  # about the most that max-request-bytes allows
-# Numbers of RangeRequest.SortOrder and SortTarget, as the wire has them.
+# Roughly the largest value that max-request-bytes allows.
+_VALUE_BYTES_MAX: Final = 2 << 20
+# Wire values of RangeRequest.SortOrder and RangeRequest.SortTarget.
 _DESCEND: Final = 2
 _KEY, _VERSION, _CREATE, _MOD, _VALUE = 0, 1, 2, 3, 4
 _FIRST: Final = itemgetter(0)
@@ -54,10 +58,10 @@ _FIRST: Final = itemgetter(0)
 
 class RangeResult(ValueClass):
     """
-    The records of a range.
+    The result of a range request.
 
-    :ivar count: number of keys in the interval, before filters and limit.
-    :ivar more: true if the limit has cut some off.
+    :ivar count: the number of keys in the interval, ignoring filters and the limit.
+    :ivar more: True if the limit truncated the result.
     """
 
     __slots__ = ("records", "count", "more")
@@ -69,7 +73,7 @@ class RangeResult(ValueClass):
 
 
 def estimate_range_size(store: Store, request: RangeRequest) -> int:
-    """Count the records that a range may find, about, without a look at them."""
+    """Estimate how many records a range request returns, without reading them."""
     if not request.range_end:
         return 1
     if request.count_only:
@@ -79,7 +83,7 @@ def estimate_range_size(store: Store, request: RangeRequest) -> int:
     if request.revision > 0:
         size += store.past.count(least, end)
     if request.sort_target == _VALUE and size > 1:
-        # Sorting by value copies the values; that memory is counted as further records.
+        # Sorting by value copies the values, so count that memory as extra records.
         return size + min(store.size, size * _VALUE_BYTES_MAX) // ITEM_BYTES
     limit = request.limit
     if 0 < limit < size and (limit <= STEP_KEYS or not is_sorted(request)):
@@ -88,7 +92,11 @@ def estimate_range_size(store: Store, request: RangeRequest) -> int:
 
 
 def evaluate_short_range(store: Store, request: RangeRequest) -> RangeResult | None:
-    """Evaluate a short range of the newest state; None: it takes :func:`evaluate_range`."""
+    """
+    Evaluate a short range at the current revision in one step.
+
+    :returns: None if the request needs :func:`evaluate_range` instead.
+    """
     if request.revision > 0 or is_filtered(request) or is_sorted(request):
         return None
     if not request.range_end:
@@ -115,12 +123,12 @@ def evaluate_range(
     pin: RevisionPin,  # noqa: ARG001 -- lives as long as the generator
 ) -> Generator[None, None, RangeResult]:
     """
-    Evaluate any range.
+    Evaluate any range request, in steps.
 
-    Anything but the lookup of one key yields before it does any work. A transaction
+    Except for a single-key lookup, this yields before doing any work. A transaction
     with many ranges therefore never evaluates two of them in one step.
 
-    :param pin: keeps the revision of the view.
+    :param pin: keeps the view's revision readable.
     """
     within = interval(request.key, request.range_end)
     overlay = yield from _visible_txn_changes(view)
@@ -152,7 +160,7 @@ def evaluate_range(
 
 
 def is_filtered(request: RangeRequest) -> bool:
-    """True if a range leaves out keys by their revisions."""
+    """True if a range request filters keys by create or mod revision."""
     return bool(
         request.min_mod_revision
         or request.max_mod_revision
@@ -162,12 +170,12 @@ def is_filtered(request: RangeRequest) -> bool:
 
 
 def is_sorted(request: RangeRequest) -> bool:
-    """True unless the order is that of the keys, ascending."""
+    """True if a range request asks for an order other than ascending by key."""
     return request.sort_target != _KEY or request.sort_order == _DESCEND
 
 
 def _visible_txn_changes(view: ReadView) -> Generator[None, None, ChangeMap]:
-    """Find the changes that a range amid a transaction sees beside its revision."""
+    """Return the earlier changes of its own transaction that a range must see."""
     changes = view.changes
     if changes is None:
         return _UNCHANGED
@@ -182,17 +190,17 @@ def _visible_txn_changes(view: ReadView) -> Generator[None, None, ChangeMap]:
     return seen
 
 
-# -- counting -------------------------------------------------------------------------------
+# -- Counting keys ---------------------------------------------------------------------
 
 
 def _count_keys_at(
     store: Store, view: ReadView, overlay: ChangeMap, within: Interval
 ) -> Generator[None, None, int]:
     """
-    Count the keys of an interval at a revision: those of now, less what came since.
+    Count an interval's keys at a past revision, by undoing later changes.
 
-    Revisions that only changed values are skipped, so that a page of a list that was begun
-    some seconds ago costs little more than its first one.
+    Revisions that only changed values are skipped, so later pages of a paginated list
+    cost little more than the first.
     """
     count = store.live.count(within[0], within[1])
     newest = store.revision
@@ -214,7 +222,7 @@ def _count_keys_at(
 
 
 def _key_count_delta(change: bytes, within: Interval) -> int:
-    """Number of keys that a change adds to an interval: 1, 0 or -1."""
+    """Return the effect of a change on an interval's key count: 1, 0 or -1."""
     if is_deletion(change):
         return -1 if contains(within, key_of(change)) else 0
     if revisions_and_version(change)[2] == 1 and contains(within, key_of(change)):
@@ -222,7 +230,7 @@ def _key_count_delta(change: bytes, within: Interval) -> int:
     return 0
 
 
-# -- records --------------------------------------------------------------------------------
+# -- Reading records -------------------------------------------------------------------
 
 
 def record_batches(
@@ -232,9 +240,9 @@ def record_batches(
     overlay: ChangeMap = _UNCHANGED,
 ) -> Iterator[list[bytes]]:
     """
-    Yield the records that an interval had at a revision, in the order of the keys.
+    Yield batches of an interval's records at a revision, in key order.
 
-    :param overlay: changes that come on top of that revision.
+    :param overlay: changes to apply on top of that revision.
     """
     least, end = within
     while True:
@@ -246,7 +254,7 @@ def record_batches(
             least = keys[-1] + b"\0"
             continue
         others, _ = store.past.range_items(least, end, STEP_KEYS)
-        # Both lists count only up to the end of the one that was cut off first.
+        # The merged keys are complete only up to the end of the first truncated list.
         last = min(
             [batch[-1] for batch in (keys, others) if len(batch) == STEP_KEYS],
             default=None,
@@ -288,7 +296,7 @@ def _filter_by_revision(
         yield found
 
 
-# -- order ----------------------------------------------------------------------------------
+# -- Sorting ---------------------------------------------------------------------------
 
 
 def _sort_records(
@@ -297,14 +305,15 @@ def _sort_records(
     order = _ORDERS[request.sort_target]
     descending = request.sort_order == _DESCEND
     limit = max(request.limit, 0)
-    # Sorted runs of (sort key, record). A sort key may be a copy of a long value: it is made once.
+    # Sorted runs of (sort key, record). Each sort key is computed once, because it may
+    # be a copy of a long value.
     runs: list[list[tuple[bytes | int, bytes]]] = []
     seen = 0
     for batch in chain.from_iterable(map(_split_into_steps, record_batches)):
         seen += len(batch)
         run = [(order(record), record) for record in batch]
         if 0 < limit <= STEP_KEYS and runs:
-            # Keep only the best so far: the newest of 100,000 keys needs no copy of all.
+            # Keep only the top records so far, so a small limit needs little memory.
             run = runs.pop() + run
         run.sort(key=_FIRST, reverse=descending)
         runs.append(run[:limit] if limit else run)
@@ -318,7 +327,7 @@ def _sort_records(
 
 
 def _split_into_steps(records: Iterable[bytes]) -> Iterator[list[bytes]]:
-    """Yield some records at a time: a step as long as their number and their size allow."""
+    """Split records into batches small enough to process in one step."""
     batch: list[bytes] = []
     budget = STEP_BYTES
     for record in records:

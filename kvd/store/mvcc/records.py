@@ -1,13 +1,14 @@
 """
-The records of keys, as the store keeps them: encoded ``mvccpb.KeyValue`` messages.
+Records: the store's key versions, kept as encoded ``mvccpb.KeyValue`` messages.
 
-Responses, events, checksums and snapshots are made of the same bytes. They are canonical:
-fields in the order of their numbers, no zero values::
+Responses, events, checksums and snapshots reuse these bytes. The encoding is canonical,
+with fields in numerical order and zero values omitted::
 
-    0x0a key  0x10 create_revision  0x18 mod_revision  0x20 version  [0x2a value]  [0x30 lease]
+    0x0a key  0x10 create_revision  0x18 mod_revision  0x20 version
+    [0x2a value]  [0x30 lease]
 
-A *change* is what happened to a key in one revision: the record that was put, or a deletion,
-which is an encoded ``mvccpb.Event`` and begins with another byte::
+A *change* is what one revision did to a key: either the new record or a tombstone. A
+tombstone is an encoded ``mvccpb.Event``, which starts with a different byte::
 
     0x08 0x01  0x12 { 0x0a key  0x18 mod_revision }
 """
@@ -19,11 +20,12 @@ from typing import Final
 _U64: Final = 1 << 64
 _DELETION: Final = 0x08
 _VALUE: Final = 0x2A
-_BYTES: Final = [bytes((number,)) for number in range(256)]  # faster than to make one
+# A lookup is faster than creating a one-byte object.
+_BYTES: Final = [bytes((number,)) for number in range(256)]
 
 
 def varint(number: int) -> bytes:
-    """Encode a number as protobuf does; a negative one takes ten bytes."""
+    """Encode a protobuf varint. A negative number takes ten bytes."""
     if 0 <= number < 0x80:
         return _BYTES[number]
     if number < 0:
@@ -36,12 +38,12 @@ def varint(number: int) -> bytes:
 
 
 def varint_size(number: int) -> int:
-    """Bytes that :func:`varint` makes of a number."""
+    """Return the encoded length of a varint in bytes."""
     return 10 if number < 0 else max(1, (number.bit_length() + 6) // 7)
 
 
 def read_varint(data: bytes, at: int) -> tuple[int, int]:
-    """Decode a number; returns it, and where the next field begins."""
+    """Decode a varint, and return it with the next offset."""
     byte = data[at]
     at += 1
     if byte < 0x80:
@@ -66,7 +68,7 @@ def encode_record(
     value: bytes,
     lease: int,
 ) -> bytes:
-    """Encode the record of a key."""
+    """Encode a key version as a canonical ``mvccpb.KeyValue``."""
     parts = [
         b"\x0a",
         varint(len(key)),
@@ -86,7 +88,7 @@ def encode_record(
 
 
 def encode_deletion(key: bytes, mod_revision: int) -> bytes:
-    """Encode the deletion of a key."""
+    """Encode the tombstone for a deleted key."""
     size = varint(len(key))
     revision = varint(mod_revision)
     inner = varint(2 + len(size) + len(key) + len(revision))
@@ -94,12 +96,12 @@ def encode_deletion(key: bytes, mod_revision: int) -> bytes:
 
 
 def is_deletion(change: bytes) -> bool:
-    """True if a change is the deletion of its key."""
+    """True if a change is a tombstone."""
     return change[0] == _DELETION
 
 
 def key_of(change: bytes) -> bytes:
-    """The key that a change is about."""
+    """Return the key of a record or tombstone."""
     at = 0
     if change[0] == _DELETION:
         at = read_varint(change, 3)[1]
@@ -108,7 +110,7 @@ def key_of(change: bytes) -> bytes:
 
 
 def revisions_and_version(record: bytes) -> tuple[int, int, int]:
-    """Create revision, mod revision and version of a record."""
+    """Return a record's (create revision, mod revision, version)."""
     size, at = read_varint(record, 1)
     created, at = read_varint(record, at + size + 1)
     modified, at = read_varint(record, at + 1)
@@ -116,7 +118,7 @@ def revisions_and_version(record: bytes) -> tuple[int, int, int]:
 
 
 def mod_revision_of(change: bytes) -> int:
-    """The revision of a change: that in which a record was put, or its key deleted."""
+    """Return the revision at which a record or tombstone was written."""
     if change[0] == _DELETION:
         size, at = read_varint(change, read_varint(change, 3)[1] + 1)
         return read_varint(change, at + size + 1)[0]
@@ -134,7 +136,7 @@ def _offset_after_version(record: bytes) -> int:
 
 
 def _value_bounds(record: bytes) -> tuple[int, int]:
-    """The begin and the end of the value in a record."""
+    """Return the start and end offsets of the value within a record."""
     at = _offset_after_version(record)
     if at == len(record) or record[at] != _VALUE:
         return at, at
@@ -143,19 +145,19 @@ def _value_bounds(record: bytes) -> tuple[int, int]:
 
 
 def value_of(record: bytes) -> bytes:
-    """The value of a record."""
+    """Return a copy of a record's value."""
     begin, end = _value_bounds(record)
     return record[begin:end]
 
 
 def value_view(record: bytes) -> memoryview:
-    """The value of a record, which may be long, without a copy."""
+    """Return a record's value as a memoryview, without copying it."""
     begin, end = _value_bounds(record)
     return memoryview(record)[begin:end]
 
 
 def lease_of(record: bytes) -> int:
-    """The id of the lease that a record is attached to; 0: none."""
+    """Return the ID of the lease that a record is attached to, or 0."""
     at = _value_bounds(record)[1]
     if at == len(record):
         return 0
@@ -164,7 +166,7 @@ def lease_of(record: bytes) -> int:
 
 
 def without_value(record: bytes) -> bytes:
-    """Copy a record without its value, as a range with ``keys_only`` shows it."""
+    """Return a record without its value, for ``keys_only`` ranges."""
     at = _offset_after_version(record)
     if at == len(record) or record[at] != _VALUE:
         return record

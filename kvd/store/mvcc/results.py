@@ -1,4 +1,4 @@
-"""The results of applied requests, before they are made into responses."""
+"""The results of applied v3 requests, before they are encoded as responses."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from kvd.store.mvcc.messages import RangeRequest
 
 class ApplyResult(ValueClass):
     """
-    The result of a request that was carried out.
+    The result of a successfully applied v3 request.
 
-    :ivar revision: the store's revision after the request, for the response's header.
-    :ivar value: the answer, whose type depends on the kind of request.
+    :ivar revision: the store's revision after the request, for the response header.
+    :ivar value: the payload, whose type depends on the kind of request.
     """
 
     __slots__ = ("revision", "value")
@@ -26,10 +26,9 @@ class ApplyResult(ValueClass):
 
 class DeleteResult(ValueClass):
     """
-    Keys that a request deleted.
+    The result of a range deletion.
 
-    :ivar records: last records of the keys, in the order of these, if the request asks for
-        them.
+    :ivar records: the deleted records in key order, if the request set ``prev_kv``.
     """
 
     __slots__ = ("count", "records")
@@ -41,12 +40,13 @@ class DeleteResult(ValueClass):
 
 class ReadView(ValueClass):
     """
-    The state of the keys after a revision, and after some changes of the next one.
+    The state that a range reads: a revision, plus its transaction's earlier changes.
 
-    A range amid a transaction sees what was done before it, and nothing later. It is
-    evaluated when all is applied, and only where a client waits for it.
+    A range inside a transaction sees the operations before it, but not those after it.
+    It is evaluated after the transaction, and only on the member where the client
+    waits.
 
-    :ivar changes: changes of the next revision, by key; the state has the first ``seen``.
+    :ivar changes: the transaction's changes, of which the first ``seen`` are visible.
     """
 
     __slots__ = ("revision", "changes", "seen")
@@ -60,7 +60,7 @@ class ReadView(ValueClass):
 
 
 class PendingRange(ValueClass):
-    """A range of a transaction, with the state that it is to be evaluated on."""
+    """A transaction's range request that has yet to be evaluated on its view."""
 
     __slots__ = ("request", "view")
 
@@ -71,9 +71,9 @@ class PendingRange(ValueClass):
 
 class PutResult(ValueClass):
     """
-    A key that was put.
+    The result of a put.
 
-    :ivar previous: the key's record before, if the request asks for it and there was one.
+    :ivar previous: the key's previous record, if it had one and ``prev_kv`` was set.
     """
 
     __slots__ = ("previous",)
@@ -86,9 +86,9 @@ class TxnResult(ValueClass):
     """
     The result of a transaction.
 
-    :ivar succeeded: true if all comparisons were.
-    :ivar results: results of the operations that ran, in their order.
-    :ivar unchanged: number of results that come before the first change.
+    :ivar succeeded: True if all comparisons held.
+    :ivar results: the results of the executed operations, in order.
+    :ivar unchanged: the number of results that precede the first change.
     """
 
     __slots__ = ("succeeded", "results", "unchanged")

@@ -1,4 +1,8 @@
-"""Holds of readers on old revisions; interpreted always, for native objects have no weak references."""
+"""
+Pins that keep old revisions readable while a reader needs them.
+
+This module is never compiled, because mypyc classes do not support weak references.
+"""
 
 from __future__ import annotations
 
@@ -7,22 +11,21 @@ from weakref import WeakValueDictionary
 
 class RevisionPin:
     """
-    Keeps the keys readable as they were at a revision, for as long as this object exists.
+    Keeps one revision readable for as long as this object is alive.
 
-    So a reader that goes through a store in steps may be dropped at any of them, without a
-    call that releases the revision.
+    An incremental reader can therefore be abandoned at any step without cleanup.
     """
 
 
 class RevisionPins:
-    """All holds on a store."""
+    """The set of live revision pins on one store."""
 
     def __init__(self) -> None:
-        # Readers of one revision share a hold: each write may ask for the oldest.
+        # Readers of a revision share one pin, which keeps oldest() cheap for writes.
         self._pins: WeakValueDictionary[int, RevisionPin] = WeakValueDictionary()
 
     def add(self, revision: int) -> RevisionPin:
-        """Hold a revision."""
+        """Pin a revision until the returned object is freed."""
         pin = self._pins.get(revision)
         if pin is None:
             pin = self._pins[revision] = RevisionPin()
@@ -32,5 +35,5 @@ class RevisionPins:
         return len(self._pins)
 
     def oldest(self) -> int | None:
-        """The oldest revision that is held; None: there is none."""
+        """Return the oldest pinned revision, or None if there is none."""
         return min(self._pins, default=None)

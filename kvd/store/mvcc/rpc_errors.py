@@ -1,7 +1,7 @@
 """
-The refusals of etcd's v3 API: a gRPC status and a text for each.
+The errors of etcd's v3 API, each a gRPC status code and a message.
 
-Clients compare the texts byte for byte, and turn them into errors of their own.
+The messages must match etcd's exactly, because clients compare them byte for byte.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from kvd.errors import KvdError
 
 
 class Status(IntEnum):
-    """The status of a gRPC call that has ended, as gRPC numbers them."""
+    """The standard gRPC status codes."""
 
     OK = 0
     CANCELLED = 1
@@ -37,7 +37,7 @@ class Status(IntEnum):
 
 
 class Rejection(ValueClass):
-    """A reason why a call is not carried out, in the words that clients know."""
+    """A v3 error as a value: a gRPC status code and etcd's error message."""
 
     __slots__ = ("status", "text")
 
@@ -47,14 +47,14 @@ class Rejection(ValueClass):
 
 
 class RequestRejected(KvdError):
-    """A call is not carried out; the API renders the refusal, and it is not logged."""
+    """Raised to reject a v3 request. The error is sent to the client, not logged."""
 
     def __init__(self, rejection: Rejection) -> None:
         super().__init__(rejection.text)
         self.rejection = rejection
 
 
-# The statuses of most refusals.
+# Shorthands for the most common status codes.
 _invalid: Final = partial(Rejection, Status.INVALID_ARGUMENT)
 _precondition: Final = partial(Rejection, Status.FAILED_PRECONDITION)
 _unavailable: Final = partial(Rejection, Status.UNAVAILABLE)
@@ -161,7 +161,7 @@ DEADLINE_EXCEEDED: Final = Rejection(
     Status.DEADLINE_EXCEEDED, "etcdserver: context deadline exceeded"
 )
 INTERNAL_ERROR: Final = Rejection(Status.INTERNAL, "etcdserver: internal error")
-"""Refusal for a fault of the member's own, which is described in its log."""
+"""The error for a bug in the member. The details are in the server log."""
 
 ELECTION_NOT_LEADER: Final = _unknown("election: not leader")
 ELECTION_NO_LEADER: Final = _unknown("election: no leader")
@@ -181,7 +181,7 @@ STREAM_FILTER: Final = Rejection(
     Status.UNIMPLEMENTED, "RangeStream does not support revision filters"
 )
 
-# Reasons for which a watcher is cancelled: no status of a call.
+# Cancel reasons in watch responses. These have no gRPC status.
 WATCH_EMPTY_RANGE: Final = "mvcc: watcher range is empty"
 WATCH_DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 WATCH_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"

@@ -1,22 +1,24 @@
 """
-Encodes a v3 store, lazily and as it was at one moment, and reads it back.
+Encodes a point-in-time snapshot of the v3 store lazily, and decodes it.
 
-Numbers are big-endian. A section is a row of items (``docs/design/snapshots.rst``)::
+Integers are big-endian. The section is a sequence of items, each of which is
+``kind:1 length:4 content`` (``docs/design/snapshots.rst``)::
 
-    item      kind:1 bytes:4 content
+     1 header          revision:8 compacted_revision:8 first_logged_revision:8
+     2 lease           id:8 ttl:8 remaining:8
+     3 alarm           member_id:8 kind:4
+     4 record          sub_revision:4 record; predates the change log, in key order
+     5 change count    count:4; the next count changes form a revision; 0 is a no-op
+     6 change          a record or a tombstone
+     7 end
+     8 accounts        the enabled flag and the auth revisions
+     9 user
+    10 role            a role, or one permission of the preceding role
+    11 owned lease     id:8 ttl:8 remaining:8 created:8 user
+    12 empty revision  a revision bump, which changes no key
 
-    1 head    revision:8 compacted_revision:8 first_revision:8      of the log; once
-    2 lease   id:8 ttl:8 remaining:8
-    3 alarm   member_id:8 kind:4
-    4 record  place:4 record        of a key from before the log, in the order of keys
-    5 several number:4              so many of the following changes are one revision; 0: no change
-    6 change  a record or a deletion
-    7 end
-    8 accounts    the switch of authentication, and the auth revision   absent: nothing of 8 to 10
-    9 user                                                              was ever changed
-   10 role, or a permission of the role before it
-   11 owned lease   id:8 ttl:8 remaining:8 created:8 user    from feature level 5 on
-   12 empty revision    a revision bump, which changes no key   from feature level 5 on
+Kinds 8 to 10 are absent if auth was never configured. Kinds 11 and 12 require feature
+level 5.
 """
 
 from __future__ import annotations
@@ -68,17 +70,18 @@ _ROLE_KIND: Final = 10
 _OWNED_LEASE_KIND: Final = 11
 _EMPTY_REVISION_KIND: Final = 12
 _NO_OP_ITEM: Final = _ITEM.pack(_CHANGE_COUNT_KIND, _COUNT.size) + _COUNT.pack(0)
-# The heads of short changes, by their sizes.
+# Precomputed item headers for short changes, indexed by length.
 _CHANGE_HEADERS: Final = [_ITEM.pack(_CHANGE_KIND, size) for size in range(1024)]
 _STEP_ITEMS: Final = 256
-_PARTS_MAX: Final = 2 * _STEP_ITEMS + 2  # with a last change, and one item behind it
+# Leaves space for a last change and one more item.
+_PARTS_MAX: Final = 2 * _STEP_ITEMS + 2
 _STEP_BYTES: Final = 1 << 20
 
 
 @attrs.define
 class SnapshotState:
     """
-    All that a section holds.
+    The contents of a v3 snapshot section.
 
     :ivar lease_sum: the checksum of all leases.
     """
@@ -92,9 +95,9 @@ class SnapshotState:
 
 def encode(state: SnapshotState, pin: RevisionPin) -> Iterator[bytes]:
     """
-    Encode the state of this moment in chunks of at most 60 KiB.
+    Encode the current state lazily, in chunks of at most 60 KiB.
 
-    :param pin: keeps the revision before the log.
+    :param pin: keeps the revision before the change log readable.
     """
     store = state.store
     header = [
@@ -103,7 +106,7 @@ def encode(state: SnapshotState, pin: RevisionPin) -> Iterator[bytes]:
             _HEADER.pack(store.revision, store.compacted_revision, store.log.first),
         )
     ]
-    leases = state.leases.copy()  # quick, however many there are
+    leases = state.leases.copy()  # A shallow copy is fast even for many leases.
     header += [_encode_item(_ALARM_KIND, _ALARM.pack(*alarm)) for alarm in state.alarms]
     accounts: list[tuple[int, Iterator[bytes]]] = []
     if not state.accounts.is_unmodified:
@@ -125,12 +128,12 @@ def encode_history(
     accounts: Accounts,
 ) -> Iterator[bytes]:
     """
-    Encode a store of which the history is known, for example from another server.
+    Encode a snapshot section from an explicit history, such as an etcd database.
 
-    :param records: the records that were live at the compaction, in the order of keys, each
-        after its place among the changes of its revision.
-    :param changes: the changes of each revision after the compaction.
-    :param leases: times to live in seconds, by id.
+    :param records: (sub-revision, record) of the keys that were live at the compacted
+        revision, in key order.
+    :param changes: the changes of each revision after the compacted one.
+    :param leases: TTLs in seconds, by lease ID.
     """
     first, users, roles = accounts.encode()
     header = _HEADER.pack(revision, compacted, max(compacted + 1, 2))
@@ -178,7 +181,7 @@ def _encode_items(
     first = store.log.first
     if first > 2:
         for batch in record_batches(store, first - 1, EVERYTHING):
-            # A chunk for each batch, also where all keys are newer: it has taken its time.
+            # Emit a chunk even if the batch has no old records, so that the step ends.
             yield [_NO_OP_ITEM] + [
                 _encode_item(
                     _RECORD_KIND, _COUNT.pack(_sub_revision_of(store, record)) + record
@@ -186,8 +189,8 @@ def _encode_items(
                 for record in batch
                 if mod_revision_of(record) < first
             ]
-    # A list that grows would ask for memory twenty times, which takes long in a large heap. Places
-    # that stay empty add nothing to a chunk. There are enough, since each revision has a change.
+    # Preallocate the list, because growing it is slow in a large heap. Unused slots add
+    # nothing to a chunk. The size suffices because every revision has a change.
     parts = [b""] * _PARTS_MAX
     count = size = 0
     for logged in range(first, revision + 1):
@@ -234,20 +237,20 @@ def _sub_revision_of(store: Store, record: bytes) -> int:
 
 
 class _ItemReader(ChunkReader):
-    """Reads items out of a section."""
+    """Reads (kind, content) items from a v3 snapshot section."""
 
     def item(self) -> tuple[int, bytes]:
         header = self.take(_ITEM_BYTES)
-        # Written out: there may be millions.
+        # Decoded by hand for speed, since there may be millions of items.
         size = header[1] << 24 | header[2] << 16 | header[3] << 8 | header[4]
         return header[0], self.take(size)
 
 
 def decode_snapshot(chunks: Iterable[bytes]) -> Generator[None, None, SnapshotState]:
     """
-    Read the state out of a section, in steps.
+    Decode a v3 snapshot section, in steps.
 
-    :raises StorageError: it cannot be read.
+    :raises StorageError: if the section is corrupt.
     """
     source = _ItemReader(chunks)
     try:
@@ -352,7 +355,7 @@ def _restore_record(store: Store, record: bytes, sub_revision: int) -> None:
 
 
 def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
-    """Repeat a change; returns true if it created or deleted its key."""
+    """Replay a change, and return True if it created or deleted its key."""
     revision = store.revision + 1
     if is_deletion(change):
         modified, version = mod_revision_of(change), 0
@@ -368,7 +371,7 @@ def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
         store.record_deletion(key, before, change)
         store.live.pop(key)
     elif revision == store.log.first <= store.compacted_revision:
-        # The deleted record was compacted, and may have been forgotten.
+        # The deleted record was compacted, and may have been freed before the snapshot.
         store.size += len(change) + KEY_BYTES
     else:
         raise StorageError(
@@ -378,7 +381,7 @@ def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
 
 
 def _attach_lease_keys(state: SnapshotState) -> Generator[None, None, None]:
-    """Give each lease the keys that are attached to it."""
+    """Rebuild each lease's set of attached keys from the live records."""
     for batch in record_batches(state.store, state.store.revision, EVERYTHING):
         for record in batch:
             lease = state.leases.get(lease_of(record))

@@ -1,16 +1,16 @@
 """
-The keys of the v3 store with their history since the last compaction.
+The MVCC key store: the live keys and their history since the last compaction.
 
 ::
 
-    live     key -> record                           the keys as they are now
-    log      revision -> changes                     what happened, from the compaction on
-    past     key -> record before the log, and the   of keys that were changed or deleted
-             revisions in the log that are over      since then
+    live   key -> record                the current version of every key
+    log    revision -> changes          every change since the compaction
+    past   key -> (record, revisions)   for keys changed or deleted in the log: the
+                                        earlier record, and the superseded revisions
 
-What is at or below a revision does not change any more. So a reader who goes through
-millions of keys in slices sees one moment, without a copy: it *holds* its revision, and the
-removal of what was compacted waits for it.
+Data at or below a given revision never changes. A reader can therefore scan millions of
+keys in steps and still get a consistent view without a copy. It *pins* its revision,
+which delays the freeing of compacted history.
 """
 
 from __future__ import annotations
@@ -36,39 +36,42 @@ from kvd.store.mvcc.rpc_errors import Rejection
 from kvd.store.state_machine import MissedChanges
 
 FIRST_REVISION: Final = 1
-"""The revision of a store in which nothing was written yet."""
+"""The revision of a store that has never been written to."""
 
 KEY_BYTES: Final = 200
-"""Approximate memory that a record takes beside its own bytes."""
+"""Approximate memory overhead of a record, in addition to its own bytes."""
 
 GC_STEP_CHANGES: Final = 256
-"""Maximum number of changes that are forgotten in one step, which takes about 1 ms."""
+"""Maximum number of compacted changes freed per step, which takes about 1 ms."""
 
 UNDELIVERED_REVISIONS_MAX: Final = 100_000
 """
-Maximum number of revisions that a compaction leaves to slow watchers. A limit in bytes alone
-would not do: revisions that create keys take hardly any bytes of their own.
+Maximum number of compacted revisions that are retained for slow watchers.
+
+A byte limit is not enough, because revisions that create keys add almost no history.
 """
 
-_FREED_AT_ONCE: Final = 8  # changes freed in the time of forgetting one
+# Deallocating this many changes costs as much as discarding one.
+_FREED_AT_ONCE: Final = 8
 _REVISION: Final = struct.Struct("=q")
 
 KeyHistory: TypeAlias = tuple[bytes | None, bytearray]
 """
-The history of a key but for its live record: its last record before the log, and the
-revisions in the log that put or deleted it, ascending, eight bytes each.
+A key's history, excluding its live record: (base record, revisions).
 
-Neither of them, nor a tuple of both, is a container to Python's garbage collector.
+The base record is the key's last one before the change log. The revisions are those in
+the change log that put or deleted the key, ascending, eight bytes each. Python's
+garbage collector tracks neither the parts nor the tuple.
 """
 
 
 class WatcherBacklog(ValueClass):
     """
-    The revisions that watchers have yet to hear of, which a compaction leaves in the log.
+    The revisions that watchers still need, which garbage collection must retain.
 
-    :ivar first_unsent: the first revision that watchers have yet to be told of.
-    :ivar first_undelivered: the first revision that their clients have yet to take; it stays only while
-        there are fewer than ``undelivered_bytes_max`` bytes of history.
+    :ivar first_unsent: the oldest revision not yet offered to all active watchers.
+    :ivar first_undelivered: the oldest revision that a slow client has not accepted. It
+        is retained only while the history is smaller than ``undelivered_bytes_max``.
     """
 
     __slots__ = ("first_unsent", "first_undelivered", "undelivered_bytes_max")
@@ -88,14 +91,14 @@ def _last_revision(revisions: bytearray) -> int:
 
 class Store:
     """
-    Records of keys by revision.
+    The records of all keys, readable at any revision since the last compaction.
 
     :ivar revision: the revision of the newest change.
-    :ivar compacted_revision: oldest revision that can be read; 0: never compacted.
-    :ivar size: bytes of all records that are kept, with what each costs beside them.
-    :ivar live_size: the part of ``size`` that a compaction would leave.
-    :ivar time_ns: time of the request that is being applied, out of its log entry.
-    :ivar observer: called with each new revision; must be very quick.
+    :ivar compacted_revision: the oldest readable revision, or 0 if never compacted.
+    :ivar size: the size of all retained records in bytes, including overhead.
+    :ivar live_size: the part of ``size`` that would remain after a full compaction.
+    :ivar time_ns: the timestamp of the Raft entry that is being applied.
+    :ivar observer: an optional callback for each new revision. It must be very cheap.
     """
 
     def __init__(
@@ -106,29 +109,28 @@ class Store:
         self.live: SortedMap[bytes, bytes] = SortedMap()
         self.past: SortedMap[bytes, KeyHistory] = SortedMap()
         self.log = ChangeLog(revision + 1)
-        # The place of a record among the changes of its revision, once the log has
-        # forgotten them; only for others than the first.
+        # The nonzero sub-revisions (positions within a revision) of the records whose
+        # revision has left the change log.
         self.sub_revisions: SortedMap[bytes, int] = SortedMap()
         self.size = 0
         self.live_size = 0
         self.time_ns = 0
         self.observer: Callable[[RevisionSummary | MissedChanges], object] | None = None
         self._pins = RevisionPins()
-        # The changes that are left of the log's first revision, once some are forgotten.
+        # The remaining changes of the oldest revision, while that is partly discarded.
         self._left: Iterator[tuple[int, tuple[bytes, bytes]]] | None = None
-        # The compacted revision, once all older records are forgotten; and the changes of it
-        # whose older records are still to be forgotten.
+        # The compacted revision whose superseded records have all been freed, and the
+        # changes whose superseded records have yet to be freed.
         self._superseded_freed_at = 0
         self._superseded_to_free: Iterator[tuple[bytes, bytes]] | None = None
-        # Changes of a revision that is forgotten: to free a million takes its time, too.
+        # The changes of a discarded revision. There may be a million, so they are freed
+        # in steps.
         self._freed = ChangeMap()
 
-    # -- reading ------------------------------------------------------------------------
+    # -- Reading -----------------------------------------------------------------------
 
     def record_at(self, key: bytes, revision: int) -> bytes | None:
-        """
-        Find the record that a key had at a revision that is kept; None: it had none.
-        """
+        """Return a key's record at a retained revision, or None if it did not exist."""
         record = self.live.get(key)
         if record is not None and mod_revision_of(record) <= revision:
             return record
@@ -145,20 +147,23 @@ class Store:
         return base
 
     def check_readable(self, revision: int) -> Rejection | None:
-        """Find what forbids to read a revision; 0 and less stand for the newest."""
+        """
+        Return the error for a compacted or future revision, or None if it is readable.
+
+        Zero or less means the current revision.
+        """
         if revision > self.revision:
             return rpc_errors.FUTURE_REV
         return rpc_errors.COMPACTED if 0 < revision < self.compacted_revision else None
 
     def history(self, key: bytes, limit: int) -> list[tuple[int, bytes | None]]:
         """
-        List the last changes of a key, newest first, back to the record that it had at the
-        compaction.
+        Return a key's most recent changes, newest first, back to the compaction.
 
-        :returns: of each its revision, and the record; None: the key was deleted.
+        :returns: (revision, record) pairs. The record is None for a deletion.
         """
         base, revisions = self.past.get(key) or (None, bytearray())
-        # Take one revision more: the last may belong to a change that is not visible yet.
+        # Take one extra revision, because the last may belong to an unfinished write.
         last = memoryview(revisions).cast("q")[-limit - 1 :]
         found = {
             rev: self.log.change_at(rev, key) for rev in last if rev <= self.revision
@@ -179,21 +184,21 @@ class Store:
         return listed
 
     def pin(self, revision: int) -> RevisionPin:
-        """Keep everything that was there at a revision, as long as the result exists."""
+        """Keep a revision readable for as long as the returned pin is alive."""
         return self._pins.add(revision)
 
     @property
     def is_pinned(self) -> bool:
-        """True while a reader is on its way through the store."""
+        """True while any reader has pinned a revision of this store."""
         return len(self._pins) > 0
 
-    # -- changing -----------------------------------------------------------------------
+    # -- Writing -----------------------------------------------------------------------
 
     def put(self, key: bytes, record: bytes, before: bytes | None) -> None:
         """
-        Make a record the live one of its key, in the revision that is being made.
+        Set a key's live record, as part of the revision being built.
 
-        :param before: the live one so far.
+        :param before: the key's previous live record, if any.
         """
         cost = len(record) + KEY_BYTES
         if before is not None:
@@ -204,7 +209,7 @@ class Store:
         self.size += cost
 
     def supersede(self, key: bytes, record: bytes) -> KeyHistory:
-        """Remember a live record that is about to be replaced or deleted."""
+        """Add a live record to its key's history, before it is replaced or deleted."""
         modified = mod_revision_of(record)
         past = self.past.get(key)
         if modified < self.log.first + (self._left is not None):
@@ -223,9 +228,10 @@ class Store:
 
     def record_deletion(self, key: bytes, record: bytes, change: bytes) -> None:
         """
-        Remember the deletion of a key that is still live.
+        Add a tombstone to the history of a key that is still live.
 
-        Until the revision is complete no reader sees it; then the key leaves ``live``.
+        Readers do not see it until the revision is finished and the key leaves
+        ``live``.
         """
         past = self.supersede(key, record)
         past[1].extend(_REVISION.pack(self.revision + 1))
@@ -234,17 +240,17 @@ class Store:
 
     def finish_revision(self, changes: Changes, *, key_set_changed: bool) -> None:
         """
-        Complete the revision that is being made.
+        Append the revision being built to the change log, making it visible.
 
-        :param key_set_changed: true if it has created or deleted keys.
+        :param key_set_changed: True if the revision created or deleted keys.
         """
         self.log.append(changes, key_set_changed=key_set_changed)
         self.revision += 1
 
-    # -- forgetting ---------------------------------------------------------------------
+    # -- Garbage collection ------------------------------------------------------------
 
     def has_garbage(self, backlog: WatcherBacklog) -> bool:
-        """True if :meth:`collect_garbage` has something to do now."""
+        """True if :meth:`collect_garbage` can free memory now."""
         return (
             bool(self._freed)
             or self._superseded_to_free is not None
@@ -258,15 +264,18 @@ class Store:
         )
 
     def _first_retained_revision(self) -> int:
-        """The first revision that has to stay in the log: a reader needs what was after its own."""
+        """Return the oldest revision that must stay in the log, considering pins."""
         compacted = self.compacted_revision
-        if compacted <= self.log.first:  # as nearly always when a write asks
+        # The usual case, which needs no look at the pins.
+        if compacted <= self.log.first:
             return compacted
         pinned = self._pins.oldest()
         return compacted if pinned is None else min(compacted, pinned + 1)
 
     def _is_oldest_delivered(self, backlog: WatcherBacklog) -> bool:
-        """True if watchers do without the log's first revision, and the records before it."""
+        """
+        True if no watcher needs the oldest logged revision or the records before it.
+        """
         first = self.log.first
         return first < backlog.first_unsent and (
             first < backlog.first_undelivered
@@ -275,10 +284,11 @@ class Store:
         )
 
     def collect_garbage(self, limit: int, backlog: WatcherBacklog) -> None:
-        """Forget about ``limit`` changes that were compacted and that no reader needs."""
+        """Free about ``limit`` compacted changes that no reader or watcher needs."""
         if self._superseded_to_free is not None:
             limit = self._free_superseded(self._superseded_to_free, limit)
-        end = self._first_retained_revision()  # there may be thousands of readers
+        # Computed once, since there may be thousands of pins.
+        end = self._first_retained_revision()
         while limit > 0 and (
             self._freed or (self.log.first < end and self._is_oldest_delivered(backlog))
         ):
@@ -324,12 +334,13 @@ class Store:
         self, changes: Iterator[tuple[bytes, bytes]], limit: int
     ) -> int:
         """
-        Forget what was before the changes of the compacted revision itself.
+        Free the records that the compacted revision's own changes superseded.
 
-        The changes stay, for watchers that begin there. But the quota does not count its
-        deletions: a client that deletes everything and compacts shall have all room again.
+        The changes themselves stay, for watchers that start at that revision. Their
+        tombstones stop counting toward the quota, so that deleting all keys and
+        compacting frees all space.
 
-        :returns: what is left of ``limit``.
+        :returns: the unused part of ``limit``.
         """
         self._superseded_to_free = changes
         for key, change in changes:
@@ -356,7 +367,9 @@ class Store:
     def _discard_change(
         self, revision: int, sub_revision: int, key: bytes, change: bytes
     ) -> None:
-        """Keep a change that has left the log as the record before the log, if needed."""
+        """
+        Remove a change from its key's history, keeping it as the base record if needed.
+        """
         past = self.past.get(key)
         base: bytes | None = None
         revisions = bytearray()
@@ -370,7 +383,8 @@ class Store:
             kept = None
         else:
             live = self.live.get(key)
-            # A deletion that is on its way was noted already, and leaves the record here.
+            # An unfinished deletion is already in the history, and still needs this
+            # record.
             is_current = (
                 live is not None
                 and mod_revision_of(live) == revision
@@ -389,11 +403,7 @@ class Store:
             self.sub_revisions.pop(key)
 
     def free_some(self) -> bool:
-        """
-        Free some of the memory of a store that is not used any more.
-
-        :returns: whether there is more.
-        """
+        """Free part of a store that is no longer used; return False when done."""
         return (
             self.log.free_some()
             or self.live.free_run()

@@ -1,15 +1,15 @@
 """
-The changes that one request makes to the store, gathered before any of them is made.
+Executes a v3 write in four phases, and commits its changes atomically.
 
 ::
 
-    choose   comparisons, on the state before      long ones in steps
-    check    what may refuse the request as a whole
-    gather   new records and deletions             long ones in steps
-    commit   all of it at once: one revision       short, however much it is
+    choose   evaluate the compares on the prior state    in steps if long
+    check    run every check that can reject the write
+    stage    build the new records and tombstones        in steps if long
+    commit   publish all changes as one revision         always short
 
-Until the commit no reader sees anything of it, so that a request for a million keys does
-not keep others waiting in the meantime.
+Readers see nothing before the commit, so they can run between the steps of a write that
+touches a million keys.
 """
 
 from __future__ import annotations
@@ -54,12 +54,13 @@ from kvd.store.mvcc.rpc_errors import Rejection
 from kvd.store.mvcc.store import Store
 
 STEP_KEYS: Final = 256
-"""Maximum number of keys that one step looks at; a request for more takes several turns."""
+"""Maximum number of keys that one step examines. Larger requests take several steps."""
 
-# Numbers of Compare.CompareResult and CompareTarget, as the wire has them.
+# Wire values of Compare.CompareResult and Compare.CompareTarget.
 _EQUAL, _GREATER, _LESS, _NOT_EQUAL = 0, 1, 2, 3
 _VERSION, _CREATE, _MOD, _VALUE, _LEASE = 0, 1, 2, 3, 4
-# Targets that are numbers: the field of a Compare, and how to read the same of a record.
+# For each numeric compare target: the Compare field, and a function that reads the
+# corresponding value from a record.
 _NUMBERS: Final[dict[int, tuple[str, Callable[[bytes], int]]]] = {
     _VERSION: ("version", lambda record: revisions_and_version(record)[2]),
     _CREATE: ("create_revision", lambda record: revisions_and_version(record)[0]),
@@ -70,9 +71,9 @@ _NUMBERS: Final[dict[int, tuple[str, Callable[[bytes], int]]]] = {
 
 class Branch(ValueClass):
     """
-    The operations of a transaction that run.
+    The branch of a transaction that its compares selected.
 
-    :ivar inner: the branches of the transactions among them, in their order.
+    :ivar inner: the selected branches of the nested transactions, in order.
     """
 
     __slots__ = ("succeeded", "operations", "inner")
@@ -86,19 +87,21 @@ class Branch(ValueClass):
 
 
 class Transaction:
-    """One request on its way through the steps above."""
+    """Stages the changes of one write request, and commits them as one revision."""
 
     def __init__(self, store: Store, leases: Mapping[int, Lease]) -> None:
         self._store = store
         self._leases = leases
         self._revision = store.revision + 1
         self._changes = ChangeMap()
-        self._puts: dict[bytes, bytes | None] = {}  # key -> its record before
+        # Maps each key to its previous record.
+        self._puts: dict[bytes, bytes | None] = {}
         self._deleted: list[Interval] = []
-        self._left: SortedMap[bytes, bytes] | None = None  # live keys after commit
+        # The live keys after the commit, if precomputed.
+        self._left: SortedMap[bytes, bytes] | None = None
         self._detached: list[tuple[int, bytes]] = []
         self._key_set_changed = False
-        self._step_keys = 0  # examined in the current step, by all operations
+        self._step_keys = 0  # Keys examined by all operations in the current step.
 
     def _fills_step(self, keys: int) -> bool:
         """Count examined keys; if the result is true, the caller must yield."""
@@ -108,10 +111,14 @@ class Transaction:
         self._step_keys = 0
         return True
 
-    # -- choose -------------------------------------------------------------------------
+    # -- Choosing the branch -----------------------------------------------------------
 
     def choose_branch(self, txn: TxnRequest) -> Generator[None, None, Branch]:
-        """Find out which operations run; inner transactions see the same state."""
+        """
+        Evaluate the compares to select a branch, including in nested transactions.
+
+        All compares see the state from before the transaction.
+        """
         succeeded = True
         for compare in txn.compare[:]:
             succeeded = yield from self._evaluate_compare(compare)
@@ -132,7 +139,8 @@ class Transaction:
         live = self._store.live
         if not compare.range_end:
             return _compare_holds(compare, [live.get(least)])
-        # Fewer keys in a step for a long value: each key costs a comparison of that many bytes.
+        # Examine fewer keys per step for a long value, since each key costs a
+        # comparison.
         count = max(min(STEP_KEYS, STEP_BYTES // (len(compare.value) + 1)), 1)
         keys, records = live.range_items(least, end, count)
         if not keys:
@@ -146,10 +154,13 @@ class Transaction:
             keys, records = live.range_items(keys[-1] + b"\0", end, count)
         return True
 
-    # -- check --------------------------------------------------------------------------
+    # -- Validation --------------------------------------------------------------------
 
     def check(self, branch: Branch) -> Rejection | None:
-        """Find what refuses the request as a whole; after this check nothing may."""
+        """
+        Return the error that rejects the whole request, or None. Later phases cannot
+        fail.
+        """
         inner = iter(branch.inner)
         for operation in branch.operations:
             kind = operation.WhichOneof("request")
@@ -165,7 +176,7 @@ class Transaction:
         return None
 
     def check_put(self, put: PutRequest) -> Rejection | None:
-        """Find what refuses a put."""
+        """Return the error that rejects a put, or None if it is valid."""
         if put.lease and put.lease not in self._leases:
             return rpc_errors.LEASE_NOT_FOUND
         if (put.ignore_value or put.ignore_lease) and self._store.live.get(
@@ -174,10 +185,10 @@ class Transaction:
             return rpc_errors.KEY_NOT_FOUND
         return None
 
-    # -- gather -------------------------------------------------------------------------
+    # -- Staging changes ---------------------------------------------------------------
 
     def run(self, branch: Branch) -> Generator[None, None, TxnResult]:
-        """Gather what the operations of a branch change, and their results."""
+        """Stage the changes of a branch's operations, and return their results."""
         results: list[OperationResult] = []
         unchanged = 0
         inner = iter(branch.inner)
@@ -201,9 +212,9 @@ class Transaction:
         return TxnResult(branch.succeeded, results, unchanged)
 
     def put(self, request: PutRequest) -> bytes | None:
-        """Gather a put; returns the record before."""
+        """Stage a put, and return the key's previous record."""
         key = request.key
-        before = self._store.live.get(key)  # a transaction changes no key twice
+        before = self._store.live.get(key)  # A transaction never changes a key twice.
         value, lease = request.value, request.lease
         if before is not None and request.ignore_value:
             value = value_of(before)
@@ -215,7 +226,7 @@ class Transaction:
     def put_record(
         self, key: bytes, value: bytes, lease: int, before: bytes | None
     ) -> None:
-        """Gather the new record of a key, whose live one is ``before``."""
+        """Stage a new record for a key whose live record is ``before``."""
         if before is None:
             create_revision, version = self._revision, 1
             self._key_set_changed = True
@@ -235,7 +246,7 @@ class Transaction:
     def delete(
         self, request: DeleteRangeRequest
     ) -> Generator[None, None, DeleteResult]:
-        """Gather the deletion of an interval."""
+        """Stage the deletion of all keys in an interval."""
         least, end = interval(request.key, request.range_end)
         count = 0
         removed: list[bytes] = []
@@ -258,7 +269,7 @@ class Transaction:
         return DeleteResult(count, removed)
 
     def delete_key(self, key: bytes, record: bytes) -> bool:
-        """Gather the deletion of a live key; False if the request changed it before."""
+        """Stage the deletion of a live key; return False if it is already changed."""
         if key in self._changes:
             return False
         change = encode_deletion(key, self._revision)
@@ -272,7 +283,7 @@ class Transaction:
         return True
 
     def delete_lease_keys(self, lease: Lease) -> Generator[None, None, None]:
-        """Gather the deletion of all keys that are attached to a lease, and nothing else."""
+        """Stage the deletion of a lease's keys, as the transaction's only change."""
         live = self._store.live
         for at, key in enumerate(lease.keys.iter_from(b""), start=1):
             self.delete_key(key, cast(bytes, live.get(key)))
@@ -280,7 +291,7 @@ class Transaction:
                 yield
         keys = [key for key, _ in self._changes.items()]
         if len(keys) > STEP_KEYS:
-            # They are too many to be removed one by one in the commit.
+            # Removing this many keys one by one would make the commit too slow.
             self._left = yield from live.without(keys)
         else:
             self._deleted = [(key, key + b"\0") for key in keys]
@@ -293,10 +304,12 @@ class Transaction:
             view = ReadView(self._store.revision, self._changes, seen)
         return PendingRange(request, view)
 
-    # -- commit -------------------------------------------------------------------------
+    # -- Committing --------------------------------------------------------------------
 
     def commit(self) -> Generator[None, None, None]:
-        """Make all changes in the first step; later steps take deleted keys from their leases."""
+        """
+        Commit all changes in one step, then detach deleted keys from their leases.
+        """
         self.make_changes()
         for at, (lease, key) in enumerate(self._detached, start=1):
             holder = self._leases.get(lease)
@@ -306,7 +319,9 @@ class Transaction:
                 yield
 
     def make_changes(self) -> None:
-        """Take the first step of :meth:`commit`, the only one of a request that only puts."""
+        """
+        Write the staged changes to the store. A put-only request needs nothing more.
+        """
         store, changes = self._store, self._changes
         if not changes:
             return
@@ -327,7 +342,7 @@ class Transaction:
         )
 
     def _summarize_revision(self) -> RevisionSummary:
-        """The revision as it is noted, before it is made."""
+        """Summarize the staged revision for the observer, before it is committed."""
         changes, puts, live = self._changes, self._puts, self._store.live
         noted = tuple(
             [
@@ -350,7 +365,7 @@ class Transaction:
 
 
 def comparison_holds(comparison: Comparison | None, store: Store) -> bool:
-    """True if the puts behind a comparison are to run, as :meth:`Transaction.choose_branch` would find."""
+    """Evaluate a fast-path comparison, exactly as the general path would."""
     if comparison is None:
         return True
     record = store.live.get(comparison.key)
@@ -360,14 +375,14 @@ def comparison_holds(comparison: Comparison | None, store: Store) -> bool:
 
 def _compare_holds(compare: Compare, records: Sequence[bytes | None]) -> bool:
     """
-    Compare records with what a client has given; true if all of them pass.
+    True if a comparison holds for all the records.
 
-    :param records: the records of keys; None for a key that does not exist.
+    :param records: the records to compare, with None for a key that does not exist.
     """
     target, wanted = compare.target, compare.result
     if target == _VALUE:
         return _values_hold(compare.value, wanted, records)
-    # An unknown target is compared as all releases do it: members must agree.
+    # Treat an unknown target as earlier releases do, because all members must agree.
     field, read = _NUMBERS.get(target, ("lease", mod_revision_of))
     number: int = getattr(compare, field)
     for record in records:
@@ -381,7 +396,8 @@ def _values_hold(given: bytes, wanted: int, records: Sequence[bytes | None]) -> 
     for record in records:
         if record is None:
             return False
-        # Copy only as much of a long value as decides the order: a request may compare it often.
+        # Copy only the prefix that decides the order, since a request may compare a
+        # long value many times.
         value = bytes(value_view(record)[: len(given) + 1])
         if not _matches_result(wanted, (value > given) - (value < given)):
             return False
@@ -390,9 +406,10 @@ def _values_hold(given: bytes, wanted: int, records: Sequence[bytes | None]) -> 
 
 def _matches_result(wanted: int, order: int) -> bool:
     """
-    True if a comparison holds.
+    True if an ordering satisfies a compare operator.
 
-    :param order: below 0 if less was found than given, above 0 if more, 0 if they are equal.
+    :param order: negative, zero or positive if the stored value is less than, equal to
+        or greater than the given one.
     """
     if wanted == _EQUAL:
         return order == 0

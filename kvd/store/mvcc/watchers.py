@@ -1,14 +1,15 @@
 """
-The watchers of the store, and the rounds in which they hear of changes.
+The v3 watchers, and the groups in which they read the change log.
 
-Every watcher has one position, the next revision that it has to hear of. Those that are up
-to date go through new changes together, in the *live* round; those that are behind go
-through the log together, in a *late* round, until they are up to date and join the others.
-There are two of these, so that a client that comes back after a moment does not wait for
-others that read a long history::
+A watcher has no event queue, only a position: the next revision that it needs. Synced
+watchers receive new changes together in the *live* group. Unsynced watchers read the
+change log in a catch-up group until they can join the live group. There are two
+catch-up groups, so that a client that was briefly away does not wait for others that
+replay a long history::
 
-    log      ... 41 42 43 44 ... 97 98 99
-                    ^late       ^late   ^live round
+    change log   ... 41 42 43 44 ... 95 96 97 98 99
+                        ^               ^        ^
+                   far behind      catching up   live
 """
 
 from __future__ import annotations
@@ -24,45 +25,46 @@ from kvd.store.mvcc.store import Store
 
 Callback: TypeAlias = Callable[[list[bytes], int], bool]
 """
-Takes the next changes of a watcher: whole revisions, in their order, each change once. Other
-watchers may get the same list.
+Receives a watcher's next changes, and the revision up to which they are complete.
 
-The number is the revision up to which the watcher has then heard everything. If the callback
-returns false, it does not take the changes now: the watcher leaves its round, and is behind
-from the first of them on.
+Changes arrive in order, exactly once and in whole revisions. The list may be shared
+with other watchers. Returning False declines the changes: the watcher is paused, and
+later resumes at the first of them.
 
-An empty list is the end: what the watcher should have heard next was compacted, or, with
-``FAILED`` for a revision, could not be told because of a bug of ours.
+An empty list cancels the watcher. Either its next revision was compacted, or the
+revision argument is ``FAILED`` and a bug prevented the delivery.
 """
 
 FAILED: Final = -1
 
 NEVER: Final = 1 << 62
-"""A revision behind all others."""
+"""A sentinel that is higher than any real revision."""
 
 MATCHES_MAX: Final = 2_000
-"""Maximum work of one step: changes that are looked at, and watchers found for them."""
+"""Work limit per step, counting the changes examined and the watchers matched."""
 
 PREFIX_LENGTHS_MAX: Final = 64
-"""Maximum number of lengths of prefixes: each change is looked up once for each length."""
+"""Maximum number of distinct prefix lengths. Each costs one lookup per change."""
 
 CALLBACKS_MAX: Final = 500
-"""Maximum number of callbacks in one step; each of them may write to a socket."""
+"""Maximum number of callbacks per step, since each may write to a socket."""
 
 DELIVERY_BUDGET: Final = 10_000
 """
-Maximum work of these callbacks, about: changes that they are told, and KiB of them. Lists of
-more than ``MATCHES_MAX`` do not count, since they are encoded in later turns.
+Approximate work limit for one step's callbacks: changes plus KiB delivered.
+
+Lists longer than ``MATCHES_MAX`` do not count, because they are encoded in later
+reactor iterations.
 """
 
 
 class Watcher:
     """
-    A watcher of an interval.
+    A watcher of a key interval.
 
-    :ivar position: the next revision that it has to hear of, if it is in no round, or if
-        that is ahead of its round's.
-    :ivar callback: None once it has ended.
+    :ivar position: the next revision that it needs. It is meaningful only if the
+        watcher is in no group, or is ahead of its group.
+    :ivar callback: None once the watcher is canceled.
     """
 
     __slots__ = ("callback", "position", "within")
@@ -75,17 +77,17 @@ class Watcher:
 
 class _WatcherIndex:
     """
-    Watchers by what they watch, so that a change need not look at all of them.
+    An index of watchers by key interval, for matching changes efficiently.
 
-    Most watch one key, or all keys with a prefix; the other intervals are in a tree, and
-    watchers of the same interval are looked at together.
+    Single keys and prefixes, the most common cases, use dicts. Other intervals are in
+    an interval tree. Watchers of the same interval share one entry.
     """
 
     def __init__(self) -> None:
         self.size = 0
         self._groups: dict[Interval, dict[Watcher, None]] = {}
         self._keys: dict[bytes, Interval] = {}
-        # The watched prefixes by their length.
+        # The watched prefixes, grouped by length.
         self._prefixes: dict[int, dict[bytes, Interval]] = {}
         self._others = IntervalTree()
 
@@ -115,7 +117,7 @@ class _WatcherIndex:
         return watcher in self._groups.get(watcher.within, {})
 
     def remove(self, watcher: Watcher) -> bool:
-        """Remove a watcher; False if it is not here."""
+        """Remove a watcher; return False if it is not in the index."""
         within = watcher.within
         group = self._groups.get(within)
         if group is None or watcher not in group:
@@ -137,7 +139,7 @@ class _WatcherIndex:
         return True
 
     def matching(self, key: bytes) -> list[dict[Watcher, None]]:
-        """The groups of watchers that watch a key."""
+        """Return the sets of watchers whose intervals contain a key."""
         found = []
         within = self._keys.get(key)
         if within is not None:
@@ -152,7 +154,7 @@ class _WatcherIndex:
         return found
 
     def group(self, within: Interval) -> dict[Watcher, None]:
-        """The watchers of an interval."""
+        """Return the watchers of exactly this interval."""
         return self._groups.get(within, {})
 
     def all(self) -> list[Watcher]:
@@ -161,11 +163,12 @@ class _WatcherIndex:
 
 class WatcherGroup:
     """
-    Watchers that go through the changes of the store together.
+    A group of watchers that read the change log together.
 
     :param matches_max: see :data:`MATCHES_MAX`.
-    :ivar position: the next revision whose changes are to be looked at.
-    :ivar first_undelivered: the first revision that a watcher did not take since this was last reset.
+    :ivar position: the next revision to examine.
+    :ivar first_undelivered: the oldest revision that a watcher declined since this
+        attribute was last reset.
     """
 
     def __init__(self, position: int, *, matches_max: int) -> None:
@@ -174,45 +177,49 @@ class WatcherGroup:
         self.first_undelivered = NEVER
         self._index = _WatcherIndex()
         self._gathered: dict[Watcher, list[bytes]] = {}
-        # Changes that are still to be looked at, of a revision with several.
+        # The unexamined changes of a revision that is partly processed.
         self._left: Iterator[bytes] | None = None
-        # For a revision with very many changes: those that were looked at, by watched interval.
+        # For a very large revision, the changes matched so far by watched interval.
         self._shared: dict[Interval, list[bytes]] | None = None
         self._first_gathered = position
 
     @property
     def has_pending_changes(self) -> bool:
-        """True if some of the watchers have yet to hear of revisions before ``position``."""
+        """True if changes before ``position`` have yet to be delivered."""
         return bool(self._gathered) or self._left is not None
 
     @property
     def first_unsent(self) -> int:
-        """The first revision that some of the watchers have yet to hear of."""
+        """
+        The oldest revision that has not been offered to all watchers of the group.
+        """
         return self._first_gathered if self.has_pending_changes else self.position
 
     def has(self, watcher: Watcher) -> bool:
-        """True if a watcher is in this round."""
+        """True if a watcher belongs to this group."""
         return self._index.has(watcher)
 
     def may_join(self, watcher: Watcher) -> bool:
-        """True if a watcher would miss nothing here."""
+        """True if a watcher can join this group without missing changes."""
         return watcher.position >= self.position + (self._left is not None)
 
     def add(self, watcher: Watcher) -> None:
-        """Add a watcher; see :meth:`may_join`."""
+        """Add a watcher for which :meth:`may_join` is true."""
         self._index.add(watcher)
 
     def remove(self, watcher: Watcher) -> bool:
-        """Remove a watcher, which hears nothing more; False if it is not in this round."""
+        """Remove a watcher and its pending changes; return False if it is absent."""
         self._gathered.pop(watcher, None)
         return self._index.remove(watcher)
 
     def all(self) -> list[Watcher]:
-        """All watchers, in any order."""
+        """Return all watchers of the group, in no particular order."""
         return self._index.all()
 
     def cancel_compacted(self, first: int) -> None:
-        """End the watchers whose next changes are not there any more."""
+        """
+        Cancel the watchers that need revisions before ``first``, which are compacted.
+        """
         if self.position >= first or self.has_pending_changes:
             return
         for watcher in self.all():
@@ -221,26 +228,22 @@ class WatcherGroup:
         self.position = self._first_gathered = first
 
     def abandon(self) -> list[Watcher]:
-        """Remove all watchers, in whatever state they are, and begin anew for others."""
+        """Reset the group after a failure, and return the watchers that it had."""
         watchers = self.all()
         self._index = _WatcherIndex()
         self._gathered.clear()
-        # Amid a revision nobody may join, so nobody misses the rest of it.
+        # No watcher can join in the middle of a revision, so skipping the rest is safe.
         self.position += self._left is not None
         self._left = self._shared = None
         return watchers
 
     def detach_from_store(self) -> None:
-        """Keep what is left of a revision: the store that has it is about to be freed."""
+        """Copy the rest of a partly processed revision before its store is freed."""
         if self._left is not None:
             self._left = iter(list(self._left))
 
     def step(self, store: Store) -> bool:
-        """
-        Tell some of the watchers what comes next.
-
-        :returns: whether there is more to tell.
-        """
+        """Match and deliver one batch of changes; return True if more remain."""
         if not self._index.size:
             self._gathered.clear()
             self._left = self._shared = None
@@ -254,7 +257,7 @@ class WatcherGroup:
         return self.has_pending_changes or self.position <= store.revision
 
     def _collect_changes(self, store: Store) -> None:
-        """Find out who has to hear of the next revisions; each of them is taken whole."""
+        """Match the next revisions against the watchers, within the work limit."""
         budget = self._matches_max
         while budget > 0:
             left = self._left
@@ -268,7 +271,7 @@ class WatcherGroup:
                     continue
                 if len(changes) > self._matches_max:
                     if self._gathered:
-                        return  # the changes gathered before are told first
+                        return  # Deliver the earlier changes first.
                     self._shared = {}
                 left = self._left = iter(changes.values())
             change = next(left, None)
@@ -285,10 +288,10 @@ class WatcherGroup:
 
     def _match_shared(self, shared: dict[Interval, list[bytes]], change: bytes) -> int:
         """
-        Note one of very many changes, once for all watchers of the same interval.
+        Match one change of a very large revision, using one list per interval.
 
-        If each had a list of its own, a thousand watchers of a million keys would keep all
-        others waiting for minutes.
+        With a list per watcher, a thousand watchers of a million keys would delay all
+        other watchers for minutes.
         """
         groups = self._index.matching(key_of(change))
         for group in groups:
@@ -301,7 +304,7 @@ class WatcherGroup:
         return 1 + len(groups)
 
     def _distribute_shared(self, shared: dict[Interval, list[bytes]]) -> None:
-        """Complete a revision with very many changes."""
+        """Queue the shared change lists of a very large revision for their watchers."""
         for within, changes in shared.items():
             for watcher in self._index.group(within):
                 if watcher.position <= self.position:
@@ -311,9 +314,9 @@ class WatcherGroup:
 
     def _match(self, change: bytes) -> int:
         """
-        Note a change for the watchers of its key; returns the work that it has made.
+        Queue a change for the watchers of its key, and return the cost.
 
-        Long changes cost more, so that no watcher is told of too many bytes at one time.
+        Large changes cost more, which limits the bytes that a watcher gets at once.
         """
         cost = 1 + (len(change) >> 10)
         gathered = self._gathered
@@ -336,7 +339,7 @@ class WatcherGroup:
             if budget <= 0:
                 return
             changes = gathered.pop(watcher, None)
-            if changes is None:  # a callback has removed the watcher
+            if changes is None:  # An earlier callback removed the watcher.
                 continue
             if len(changes) <= self._matches_max:
                 budget -= len(changes) + (sum(len(change) for change in changes) >> 10)
@@ -351,11 +354,11 @@ class WatcherGroup:
 
 class Backlog:
     """
-    Watchers that are behind.
+    A set of unsynced watchers that are catching up.
 
     :param matches_max: see :data:`MATCHES_MAX`.
-    :ivar waiting: the watchers that wait for the next round.
-    :ivar group: the round of those that go through the log now; None: there is none.
+    :ivar waiting: the watchers that will form the next group.
+    :ivar group: the group that is reading the change log, if any.
     """
 
     def __init__(self, *, matches_max: int) -> None:
@@ -365,17 +368,19 @@ class Backlog:
 
     @property
     def is_empty(self) -> bool:
-        """True if no watcher is behind."""
+        """True if no watcher is waiting or catching up."""
         return self.group is None and not self.waiting
 
     def remove(self, watcher: Watcher) -> None:
-        """Remove a watcher that may be here."""
+        """Remove a watcher, if it is in this backlog."""
         self.waiting.pop(watcher, None)
         if self.group is not None:
             self.group.remove(watcher)
 
     def current_group(self) -> WatcherGroup:
-        """The round that is on its way, or a new one with all that wait."""
+        """
+        Return the active group, first forming one from the waiting watchers if needed.
+        """
         if self.group is None:
             watchers, self.waiting = self.waiting, {}
             self.group = WatcherGroup(
@@ -388,6 +393,6 @@ class Backlog:
 
 
 def prefix_range_end(prefix: bytes) -> bytes | None:
-    """The first key behind all that begin with a prefix; None: there is none."""
+    """Return the exclusive end of a prefix's key range, or None if it is unbounded."""
     end = prefix.rstrip(b"\xff")
     return end[:-1] + bytes((end[-1] + 1,)) if end else None

@@ -16,16 +16,16 @@ from kvd.store.v2.permissions import (
     revoke_permissions,
 )
 
-ROOT = "root"  # name of a user, and of a role
+ROOT = "root"  # The name of both the root user and the root role.
 GUEST = "guest"
 
 
 @attrs.frozen
 class AuthRejection:
     """
-    A refused change; nothing was changed.
+    The error result of a rejected v2 auth request, which had no effect.
 
-    :ivar status: HTTP status of etcd's error.
+    :ivar status: the HTTP status that etcd returns.
     """
 
     status: int
@@ -35,10 +35,10 @@ class AuthRejection:
 @attrs.frozen
 class User:
     """
-    A user account.
+    A v2 user account.
 
-    :ivar password_hash: bcrypt hash in etcd's format; left out of ``repr``.
-    :ivar roles: names of roles, which need not exist.
+    :ivar password_hash: the bcrypt hash in etcd's format, omitted from ``repr``.
+    :ivar roles: the names of the user's roles, which need not exist.
     :ivar since: the auth index at which the password was set.
     """
 
@@ -48,7 +48,7 @@ class User:
     since: int
 
     def with_root(self) -> User:
-        """The user as it is read: user root has role root, whatever is stored."""
+        """Return this user, adding the implicit root role if it is the root user."""
         roles = self.roles or ()
         if self.name != ROOT or ROOT in roles:
             return self
@@ -58,10 +58,10 @@ class User:
 @attrs.frozen
 class Role:
     """
-    A role with its permissions.
+    A v2 role with its permissions.
 
-    :ivar grant: the empty grant that the role was created with, if any: etcd stores and
-        shows it, as it does with ``revoke``.
+    :ivar grant: an empty grant sent when the role was created, which etcd stores and
+        returns. The same applies to ``revoke``.
     """
 
     name: str
@@ -77,9 +77,9 @@ GUEST_ROLE = Role(GUEST, EVERYTHING)
 @attrs.frozen
 class PutUser:
     """
-    Creates or changes a user; etcd tells which by the fields that are given.
+    A request to create or update a user. As in etcd, the given fields decide which.
 
-    :ivar password_hash: empty if no password was given; left out of ``repr``.
+    :ivar password_hash: empty if no password was given. It is omitted from ``repr``.
     """
 
     name: str
@@ -91,7 +91,7 @@ class PutUser:
 
 @attrs.frozen
 class PutRole(Role):
-    """Creates a role, or changes it if there is anything to grant or to revoke."""
+    """A request to create a role, or to update it if it grants or revokes anything."""
 
     @property
     def creates(self) -> bool:
@@ -102,9 +102,9 @@ def apply_user_change(
     old: User, change: PutUser, *, index: int
 ) -> User | AuthRejection:
     """
-    Compute a user after a change.
+    Return the user that results from an update, or the error.
 
-    :param old: the present user, as :meth:`User.with_root` returns it.
+    :param old: the current user, as returned by :meth:`User.with_root`.
     :param index: the auth index that the change would get.
     """
     roles = set(old.roles or ())
@@ -128,7 +128,11 @@ def apply_user_change(
 
 
 def apply_role_change(old: Role, change: PutRole) -> Role | AuthRejection:
-    """Compute a role after a change; a grant or revoke at its creation is dropped."""
+    """
+    Return the role that results from an update, or the error.
+
+    Any empty grant or revoke that was stored at the role's creation is dropped.
+    """
     try:
         permissions = grant_permissions(old.permissions, change.grant)
     except DuplicatePermissionError as error:

@@ -1,4 +1,4 @@
-"""The state machine of etcd's v2 authentication: users, roles and the switch."""
+"""The state machine for v2 authentication: users, roles and the enabled flag."""
 
 from __future__ import annotations
 
@@ -40,15 +40,16 @@ from kvd.store.v2.text import text_bytes
 
 _VERSION = 1
 INSUFFICIENT = "Insufficient credentials"
-_STORE = "/2"  # etcd's folder for users and roles
+_STORE = "/2"  # The v2 directory in which etcd stores users and roles.
 
 
 class AuthResult(NamedTuple):
     """
-    The result of a change.
+    The result of a successful v2 auth request.
 
-    :ivar account: the user or role after the change; None for removals and the switch.
-    :ivar created: true if the account is new or, for the switch, if the guest role is.
+    :ivar account: the resulting user or role. It is None for a removal, and for
+        enabling or disabling authentication.
+    :ivar created: True if the account is new, or if enabling created the guest role.
     """
 
     account: User | Role | None = None
@@ -57,10 +58,10 @@ class AuthResult(NamedTuple):
 
 class AccessDecision(NamedTuple):
     """
-    The answer to a permission check.
+    The result of a v2 permission check.
 
-    :ivar found: number of roles that were looked up; ``missing``: number of those that do
-        not exist.
+    :ivar found: the number of role lookups that succeeded.
+    :ivar missing: the number of role lookups that failed.
     """
 
     allowed: bool
@@ -70,13 +71,12 @@ class AccessDecision(NamedTuple):
 
 class Auth(InternalWriterMachine):
     """
-    The state machine of users and roles; ``apply`` answers :class:`AuthResult` or
-    :class:`AuthRejection`.
+    The state machine for v2 users and roles.
 
-    :ivar index: the auth index: number of changes so far.
-    :ivar enabled: true if clients have to authenticate.
-    :ivar written: true once etcd would have created its folders.
-    :ivar size: size in bytes of all users and roles in a snapshot.
+    :ivar index: the auth index, which counts the changes so far.
+    :ivar enabled: True if clients must authenticate.
+    :ivar written: True once etcd would have created its auth directories.
+    :ivar size: the size of all users and roles in a snapshot, in bytes.
     """
 
     name = "auth"
@@ -92,15 +92,19 @@ class Auth(InternalWriterMachine):
         self._users: dict[str, User] = {}
         self._roles: dict[str, Role] = {}
 
-    # -- reading --
+    # -- Queries -----------------------------------------------------------------------
 
     def user(self, name: str) -> User | None:
-        """Read a user as etcd does: user root has role root."""
+        """
+        Return a user, or None. As in etcd, the root user always has the root role.
+        """
         user = self._users.get(name)
         return None if user is None else user.with_root()
 
     def password_hash(self, name: str) -> str:
-        """A user's password hash, empty when there is no such user."""
+        """
+        Return a user's password hash, or an empty string if there is no such user.
+        """
         user = self._users.get(name)
         return "" if user is None else user.password_hash
 
@@ -108,25 +112,25 @@ class Auth(InternalWriterMachine):
         return ROOT_ROLE if name == ROOT else self._roles.get(name)
 
     def user_names(self) -> list[str]:
-        """
-        The users in the order of their bytes, without those that etcd's store hides.
-        """
+        """Return the user names in byte order, hiding those that start with ``_``."""
         return _visible_names(self._users)
 
     def role_names(self) -> list[str]:
-        """The names of roles, as :meth:`user_names`; root is always among them."""
+        """Return the visible role names in byte order, always including root."""
         return _visible_names((*self._roles, ROOT))
 
     def check_access(
         self, principal: Principal, path: str, *, write: bool, recursive: bool
     ) -> AccessDecision:
         """
-        Check whether a request for keys is allowed, while authentication is on.
+        Check whether a client may access a key, assuming authentication is enabled.
 
-        :param path: the path as sent, with the slash that it may end with; empty for the root.
+        :param path: the path as sent, including any trailing slash. It is empty for the
+            root.
         """
         if not principal.user:
-            # Also recursively a guest is judged by the plain rule, as in etcd.
+            # As in etcd, a guest's recursive request is checked as if it were not
+            # recursive.
             role = self.role(GUEST)
             if role is None:
                 return AccessDecision(False, 0, 1)
@@ -149,10 +153,7 @@ class Auth(InternalWriterMachine):
         return AccessDecision(False, found, missing)
 
     def is_root(self, principal: Principal) -> bool:
-        """
-        True if the user may do everything, as every client may while authentication is
-        off.
-        """
+        """True if the user has the root role, or if authentication is disabled."""
         if not self.enabled:
             return True
         user = self.user(principal.user)
@@ -162,13 +163,13 @@ class Auth(InternalWriterMachine):
             and ROOT in (user.roles or ())
         )
 
-    # -- the log --
+    # -- Applying log entries ----------------------------------------------------------
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
         """
-        Apply a request.
+        Apply a v2 auth request.
 
-        :returns: Done, Refused, or a RequestError for bytes that are no request.
+        :returns: an AuthResult, an AuthRejection, or a RequestError for malformed data.
         """
         del index, time_ns
         try:
@@ -288,11 +289,11 @@ class Auth(InternalWriterMachine):
         return AuthResult(created=made)
 
     def _adjust_size(self, new: User | Role | None, old: User | Role | None) -> None:
-        """Adjust :attr:`size` after ``new`` has taken the place of ``old``."""
+        """Update :attr:`size` after the account ``new`` has replaced ``old``."""
         self.size += 0 if new is None else len(encode_account(new))
         self.size -= 0 if old is None else len(encode_account(old))
 
-    # -- the writes that etcd would make to its v2 store --
+    # -- The writes that etcd would make to its v2 store -------------------------------
 
     def _record_write(self, action: str, key: str) -> None:
         self.index += 1
@@ -304,7 +305,7 @@ class Auth(InternalWriterMachine):
         self._writes.append(InternalWrite(action, _STORE + key, "", ok=False))
 
     def _ensure_auth_directories(self) -> None:
-        """Create etcd's folders and its switch before the first write of all."""
+        """Emulate etcd's creation of its auth directories before the first write."""
         if not self.written:
             self.written = True
             self._writes.extend(
@@ -312,7 +313,7 @@ class Auth(InternalWriterMachine):
                 for key in ("", "/users", "/roles", "/enabled")
             )
 
-    # -- snapshots --
+    # -- Snapshots ---------------------------------------------------------------------
 
     def snapshot(self) -> Section:
         accounts: tuple[User | Role, ...] = (
@@ -323,7 +324,9 @@ class Auth(InternalWriterMachine):
         return Section(self.name, _VERSION, encode_auth(captured))
 
     def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
-        """Read a snapshot; version 0 is one from before there was authentication."""
+        """
+        Decode a snapshot section. Version 0 means that it predates authentication.
+        """
         if version not in {0, _VERSION}:
             raise StorageError(
                 f"the snapshot's v2 auth section has unknown version {version}"

@@ -1,7 +1,4 @@
-"""
-Encodes and decodes the requests and the snapshot of the auth machine
-(``docs/design/auth.rst``).
-"""
+"""JSON encoding of v2 auth requests and snapshots (``docs/design/auth.rst``)."""
 
 from __future__ import annotations
 
@@ -31,7 +28,7 @@ class RemoveRole:
 
 @attrs.frozen
 class SetAuthEnabled:
-    """Turns authentication on or off."""
+    """A request to enable or disable v2 authentication."""
 
     on: bool
 
@@ -41,9 +38,9 @@ Change: TypeAlias = PutUser | PutRole | RemoveUser | RemoveRole | SetAuthEnabled
 
 class AuthRequest(NamedTuple):
     """
-    A request to the auth machine.
+    A request to the v2 auth state machine.
 
-    :ivar by: the authenticated client; must be root while authentication is on.
+    :ivar by: the authenticated client, which must be root if authentication is enabled.
     """
 
     by: Principal
@@ -52,7 +49,7 @@ class AuthRequest(NamedTuple):
 
 @attrs.frozen
 class AuthSnapshot:
-    """The whole state of the auth machine for a snapshot."""
+    """The complete state of the v2 auth state machine, captured for a snapshot."""
 
     enabled: bool
     index: int
@@ -60,7 +57,7 @@ class AuthSnapshot:
     accounts: tuple[User | Role, ...]
 
 
-# -- requests --
+# -- Requests --------------------------------------------------------------------------
 
 
 def encode_auth_request(request: AuthRequest) -> bytes:
@@ -91,9 +88,9 @@ def encode_auth_request(request: AuthRequest) -> bytes:
 
 def decode_auth_request(body: bytes) -> AuthRequest:
     """
-    Decode a request.
+    Decode a v2 auth request.
 
-    :raises RequestError: these bytes are no request of this machine.
+    :raises RequestError: if the data is malformed.
     """
     try:
         document = json.loads(body)
@@ -105,7 +102,7 @@ def decode_auth_request(body: bytes) -> AuthRequest:
     raise RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a v2 auth request")
 
 
-# What JSON holds is anything until it has been matched.
+# Parsed JSON has no static type until it is pattern-matched.
 def _decode_change(op: str, document: Any) -> Change:  # noqa: ANN401
     match op, document:
         case "put user", {"name": str(name), "hash": str(hashed)}:
@@ -127,11 +124,11 @@ def _decode_change(op: str, document: Any) -> Change:  # noqa: ANN401
     raise ValueError(op)
 
 
-# -- snapshots --
+# -- Snapshots -------------------------------------------------------------------------
 
 
 def encode_auth(captured: AuthSnapshot) -> Iterator[bytes]:
-    """Encode the state in chunks of about 32 KiB, each made when it is asked for."""
+    """Encode the auth state lazily as JSON lines, in chunks of about 32 KiB."""
     lines = [
         _dump(
             {
@@ -154,7 +151,7 @@ def encode_auth(captured: AuthSnapshot) -> Iterator[bytes]:
 
 
 def encode_account(account: User | Role) -> bytes:
-    """Encode a user or a role as the snapshot has it."""
+    """Encode a user or role as one JSON line of a snapshot."""
     if isinstance(account, Role):
         return _dump({"role": account.name, **_permissions_as_json(account)})
     return _dump(
@@ -169,9 +166,9 @@ def encode_account(account: User | Role) -> bytes:
 
 def decode_auth(chunks: Iterable[bytes]) -> AuthSnapshot:
     """
-    Decode a snapshot.
+    Decode the v2 auth section of a snapshot.
 
-    :raises StorageError: not what :func:`encode_auth` writes.
+    :raises StorageError: if the section is corrupt.
     """
     try:
         header, *rest = [json.loads(line) for line in b"".join(chunks).splitlines()]
@@ -194,7 +191,7 @@ def _read_account(document: Any) -> User | Role:  # noqa: ANN401
     raise ValueError
 
 
-# -- parts --
+# -- JSON helpers ----------------------------------------------------------------------
 
 
 def _dump(document: object) -> bytes:

@@ -1,4 +1,4 @@
-"""The checksum of a store's tree, independent of the order of its nodes in memory."""
+"""A checksum of the v2 tree that is independent of the order of nodes in memory."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from zlib import crc32
 from kvd.store.state_machine import ChecksumSteps
 from kvd.store.v2.tree import Directory, Node, expand_node
 
-# Work of one step, in bytes; each node counts _NODE_BYTES beside its value.
+# Bytes processed per step. Each node counts as _NODE_BYTES plus its value.
 STEP_BYTES = 1 << 20
 _NODE_BYTES = 512
 _DIRECTORY = struct.Struct(">QQqI")
@@ -17,12 +17,11 @@ _DIRECTORY = struct.Struct(">QQqI")
 
 def compute_checksum(index: int, root: Directory) -> ChecksumSteps:
     """
-    Compute the checksum of an etcd index and a tree that does not change any more.
+    Compute the checksum of an etcd index and a frozen tree, in steps.
 
-    It is the sum, over all nodes, of the product of two CRCs: of the path and of the node's
-    content. A sum does not depend on the order of nodes in memory, which differs between
-    members, for example after a snapshot. A product notices when two nodes have each other's
-    content.
+    Each node contributes the product of the CRCs of its path and its content. Summing
+    the products makes the result independent of the iteration order, which can differ
+    between members. The product detects two nodes with swapped contents.
     """
     total = 0
     budget = STEP_BYTES
@@ -53,7 +52,7 @@ def _children(directory: Directory) -> Iterator[tuple[str, Node]]:
 
 
 def _encode_directory(directory: Directory) -> bytes:
-    """Encode a directory's own fields; a file always has more bytes than that."""
+    """Encode a directory's indexes, expiration and child count for the checksum."""
     return _DIRECTORY.pack(
         directory.created,
         directory.modified,

@@ -1,14 +1,14 @@
 """
-The commands that change a v2 store through the log, and their encoding.
+The v2 write commands in the Raft log, and their binary encoding.
 
-Bytes of a command, numbers big-endian (``docs/design/request-format.rst``)::
+Integers are big-endian (``docs/design/request-format.rst``)::
 
     version:1 op:1 flags:1 prev_index:8 expiration:8 limit:4
     path_bytes:4 value_bytes:4 prev_value_bytes:4  path value prev_value
 
-While authentication is on, the client's name stands before it (``docs/design/auth.rst``)::
+If authentication is enabled, the user name comes first (``docs/design/auth.rst``)::
 
-    version:1 (= 2) slash:1 auth_index:8 user_bytes:4  user  command of version 1
+    version:1 (= 2) slash:1 auth_index:8 user_bytes:4  user  version 1 command
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ _ALL_FLAGS: Final = 31
 
 
 class Op(IntEnum):
-    """The operations that change a store."""
+    """The operations that modify the v2 store."""
 
     SET = 1
     CREATE = 2
-    CREATE_IN_ORDER = 3  # POST: path is the directory
+    CREATE_IN_ORDER = 3  # A POST request. The path is the parent directory.
     UPDATE = 4
     COMPARE_AND_SWAP = 5
     DELETE = 6
     COMPARE_AND_DELETE = 7
-    SYNC = 8  # expire what is due at ``expiration_ns``; path is empty
+    SYNC = 8  # Expires the nodes due at ``expiration_ns``. The path is empty.
     # ``prev_index`` is the modified index, ``prev_value`` the created index in 8 bytes.
     IMPORT = 9
 
@@ -50,10 +50,10 @@ _IMPORT: Final = int(Op.IMPORT)
 
 class Principal(NamedTuple):
     """
-    The authenticated client of a request, as the member that accepted it knew it.
+    The client that sent a v2 request, as authenticated by the receiving member.
 
-    :ivar user: the name that its credentials proved; empty: a guest.
-    :ivar index: the auth index at that time.
+    :ivar user: the user name, or empty for a guest.
+    :ivar index: the auth index at the time of authentication.
     """
 
     user: str = ""
@@ -62,18 +62,17 @@ class Principal(NamedTuple):
 
 class Command(ValueClass):
     """
-    One request to the v2 store; fields that an operation does not use keep their
-    defaults.
+    A write request to the v2 store. Unused fields keep their defaults.
 
-    :ivar path: absolute, clean, ``/`` for the root; surrogateescape as in NodeView.
-    :ivar value: the new value, text or bytes; always bytes if decoded from the log.
-    :ivar prev_value: the expected old value, text or bytes; None: not compared.
-    :ivar prev_index: the expected modified index; 0: not compared.
-    :ivar expiration_ns: time at which the node expires, None: never; computed by
+    :ivar path: an absolute, normalized path, decoded with ``surrogateescape``.
+    :ivar value: the new value. It is always bytes in a decoded command.
+    :ivar prev_value: the expected old value, or None to skip the comparison.
+    :ivar prev_index: the expected modified index, or 0 to skip the comparison.
+    :ivar expiration_ns: when the node expires, or None for never. See
         :func:`kvd.store.v2.expiry.expiration_from_ttl`.
-    :ivar limit: maximum number of nodes that a SYNC expires; 0: all that are due.
-    :ivar by: the authenticated client; None while authentication is off.
-    :ivar slash: true if the client's path ended with a slash.
+    :ivar limit: the maximum number of nodes that a SYNC expires, or 0 for no limit.
+    :ivar by: the authenticated client, or None if authentication is disabled.
+    :ivar slash: True if the client's path ended with a slash.
     """
 
     __slots__ = (
@@ -121,16 +120,16 @@ class Command(ValueClass):
 
     @property
     def requested_path(self) -> str:
-        """The path as the client sent it, for the check of permissions."""
+        """The path as the client sent it, which permission checks use."""
         path = "" if self.path == "/" else self.path
         return f"{path}/" if self.slash else path
 
 
 def encode_command(command: Command) -> bytes:
     """
-    Encode a command.
+    Encode a v2 command for the Raft log.
 
-    :raises RequestError: a number does not fit its field.
+    :raises RequestError: if a number does not fit its field.
     """
     expires, prev, by = command.expiration_ns, command.prev_value, command.by
     path_bytes = text_bytes(command.path)
@@ -179,9 +178,9 @@ def is_import(body: bytes) -> bool:
 
 def decode_command(body: bytes) -> Command:
     """
-    Decode a command.
+    Decode a v2 command from the Raft log.
 
-    :raises RequestError: these bytes are no command of a known version.
+    :raises RequestError: if the data is malformed or has an unknown version.
     """
     if body[:1] == b"\2":
         return _decode_authenticated(body)
@@ -214,7 +213,7 @@ def decode_command(body: bytes) -> Command:
     ):
         raise _decode_error("its path is not normalized")
     value: Value
-    if len(body) < LONG_BYTES:  # as most are
+    if len(body) < LONG_BYTES:  # Fast path for the common short command.
         value = body[path_end:prev_at]
     else:
         value = value_at(body, path_end, prev_at)
@@ -249,7 +248,7 @@ def _decode_authenticated(body: bytes) -> Command:
 
 
 def _expiration(op: Op, instant: int) -> int | None:
-    """A node cannot end at the instant 0: etcd takes that as permanent."""
+    """Map a node's expiration time 0 to None, because etcd treats it as permanent."""
     return instant if op is Op.SYNC else instant or None
 
 

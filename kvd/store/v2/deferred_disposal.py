@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 from kvd.base.sorted_map import SortedMap
 from kvd.store.v2.tree import Directory, DirectoryChain, StoredNode
 
-# The objects in the queue, and the containers that they are taken apart into.
+# The objects that can be queued, and the containers that they are split into.
 Disposable: TypeAlias = (
     Directory
     | dict[str, StoredNode]
@@ -16,16 +16,16 @@ Disposable: TypeAlias = (
     | Iterator[SortedMap[Any, None]]
 )
 
-# Members freed for each command: a little more than one command can add to the queue.
+# Items freed per command, slightly more than one command can add to the queue.
 FREED_PER_STEP = 64
 
 
 class DisposalQueue:
     """
-    Removed directories, whose memory would take long to free at once.
+    A queue of removed directories whose memory is freed incrementally.
 
-    A million keys take a tenth of a second to free; done bit by bit with the requests
-    that follow, it delays none of them.
+    Freeing a million keys at once takes 100 ms. Spreading that work over the following
+    requests delays none of them noticeably.
     """
 
     def __init__(self) -> None:
@@ -37,11 +37,11 @@ class DisposalQueue:
     def add(
         self, garbage: Directory | SortedMap[Any, None] | Iterator[SortedMap[Any, None]]
     ) -> None:
-        """Add something that is not used any more; or many, one after the other."""
+        """Queue an unused container, or an iterator of containers, to be freed."""
         self._waiting.append(garbage)
 
     def free(self, count: int = FREED_PER_STEP) -> None:
-        """Free about ``count`` members, but at least one container."""
+        """Free about ``count`` items, and at least one container."""
         waiting = self._waiting
         while waiting and count > 0:
             garbage = waiting.pop()

@@ -11,20 +11,19 @@ from kvd.store.v2.text import Value
 
 class NodeView(ValueClass):
     """
-    A node at one moment.
+    An immutable view of a v2 node.
 
-    Keys are ``str`` made with ``surrogateescape``, so that bytes which are not UTF-8
-    survive; the HTTP API shows each of them as U+FFFD. Values stay the bytes that they are:
-    they may be 10 MiB, and to make text of them takes longer than a turn may. A long
-    value is not copied: all views share the tree's.
+    Keys are decoded with ``surrogateescape`` to preserve invalid UTF-8, which the HTTP
+    API shows as U+FFFD. Values stay bytes, because decoding up to 10 MiB would block
+    the reactor. Long values are shared with the tree, not copied.
 
-    :ivar key: absolute; empty for the root, whose key is not shown.
-    :ivar data: the value; None for directories and for the node of a removal.
-    :ivar expiration_ns: ns since the epoch (signed 64-bit, may lie in the past), or
-        None for a permanent node.
-    :ivar nodes: the children, which can be iterated over once; None where they are not
-        shown. A None among them is no child: the caller may let other work have a turn.
-    :ivar modified_index: 0 where it is not shown (the root).
+    :ivar key: the absolute path. It is empty for the root, whose key is not shown.
+    :ivar data: the value, or None for a directory or a deleted node.
+    :ivar expiration_ns: signed 64-bit nanoseconds since the epoch, possibly in the
+        past. It is None for a permanent node.
+    :ivar nodes: a single-use iterable of the children, or None if they are not shown. A
+        None item marks a point at which the caller may yield to the reactor.
+    :ivar modified_index: 0 for the root, whose index is not shown.
     """
 
     __slots__ = (
@@ -57,21 +56,22 @@ class NodeView(ValueClass):
 
     @property
     def value(self) -> str | None:
-        """The value as text, like a key."""
+        """The value, decoded as UTF-8 with ``surrogateescape``."""
         data = self.data
         return None if data is None else str(data, "utf-8", "surrogateescape")
 
 
 class Event(ValueClass):
     """
-    A change, or the answer to a get.
+    A change to the v2 store, or the result of a get.
 
-    :ivar action: get, set, create, update, compareAndSwap, delete, compareAndDelete,
+    :ivar action: get, set, create, update, compareAndSwap, delete, compareAndDelete or
         expire.
-    :ivar etcd_index: the etcd index after a change, or at the time of a get.
-    :ivar refresh: true for a change of the TTL alone, of which watchers are not told.
-    :ivar time_ns: time of a change, from which its ``ttl`` is computed even if it is replayed
-        much later; 0 for a get, whose ``ttl`` counts from now.
+    :ivar etcd_index: the etcd index after the change, or at the time of the get.
+    :ivar refresh: True if only the TTL changed, in which case watchers are not
+        notified.
+    :ivar time_ns: the time of the change, from which ``ttl`` is computed even on a
+        later replay. It is 0 for a get, whose ``ttl`` counts from the current time.
     """
 
     __slots__ = ("action", "node", "prev", "etcd_index", "refresh", "time_ns")

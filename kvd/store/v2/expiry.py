@@ -1,7 +1,4 @@
-"""
-Expiry times: etcd's arithmetic for them, in 64 bits as Go does it, and those of a store's
-nodes, soonest first.
-"""
+"""v2 TTLs: etcd's 64-bit expiration arithmetic, and an index of expiring nodes."""
 
 from __future__ import annotations
 
@@ -13,34 +10,33 @@ from kvd.base.sorted_map import SortedMap
 SECOND_NS = 1_000_000_000
 _TWO_64 = 1 << 64
 _TWO_63 = 1 << 63
-# An instant before 2000-01-01 UTC means "permanent" where a node is created or set.
+# When a node is created or set, an expiration before 2000-01-01 UTC means permanent.
 EARLIEST_NS = 946_684_800 * SECOND_NS
 _LEAST = (-(1 << 64), "")
 
 
 def _to_int64(number: int) -> int:
-    """The number as it looks in a signed 64-bit register."""
+    """Wrap an integer to the signed 64-bit range, as Go's int64 does."""
     return (number + _TWO_63) % _TWO_64 - _TWO_63
 
 
 def expiration_from_ttl(now_ns: int, ttl_seconds: int) -> int | None:
     """
-    The instant ``ttl_seconds`` from now as a :class:`~kvd.store.v2.commands.Command`
-    has it.
+    Convert a TTL to the absolute expiration time that a v2 command carries.
 
-    Seconds beyond 292 years wrap, as in etcd. Set, create and in-order create take a
-    result before the year 2000 as permanent, update and compareAndSwap literally: the
-    store decides that when it applies the command.
+    TTLs beyond 292 years overflow, as in etcd. Set and create treat a result before the
+    year 2000 as permanent, whereas update and compareAndSwap take it literally. The
+    store makes that distinction when it applies the command.
 
     :param ttl_seconds: 0..2^64-1.
-    :returns: ns since the epoch, signed 64-bit; None for the instant 0, which etcd
-        cannot tell from "no ttl".
+    :returns: signed 64-bit nanoseconds since the epoch. The time 0 becomes None,
+        because etcd cannot distinguish it from having no TTL.
     """
     return _to_int64(now_ns + _to_int64(ttl_seconds * SECOND_NS)) or None
 
 
 def created_expiration(expiration_ns: int | None) -> int | None:
-    """The expiry that set and create give a node: before the year 2000 is permanent."""
+    """Return the expiration for a set or create, where before 2000 means permanent."""
     if expiration_ns is not None and expiration_ns < EARLIEST_NS:
         return None
     return expiration_ns
@@ -48,16 +44,16 @@ def created_expiration(expiration_ns: int | None) -> int | None:
 
 class ExpiryIndex:
     """
-    The nodes that are not permanent, grouped by the directory they are in.
+    An index of the nodes that have a TTL, grouped by parent directory.
 
     ::
 
-        groups     directory -> {(expiration, name), ...}     ordered
-        soonest    {(expiration, path, directory), ...}       the first of each group
-        paths      {directory, ...}                           to find those below one
+        groups   directory -> {(expiration, name), ...}   sorted
+        soonest  {(expiration, path, directory), ...}     the first node of each group
+        paths    {directory, ...}                         for finding subdirectories
 
-    A removed directory takes its groups along without a look at their members, so that
-    removing a million keys with TTLs is as quick as removing one.
+    Removing a directory drops whole groups without visiting their nodes, so removing a
+    million keys with TTLs is as fast as removing one.
     """
 
     def __init__(self) -> None:
@@ -79,7 +75,7 @@ class ExpiryIndex:
         self._update_soonest(directory, before, group.first())
 
     def discard(self, expiration_ns: int, path: str) -> None:
-        """Forget the expiry of a node; nothing changes if it has none."""
+        """Remove a node from the expiry index, if it is there."""
         directory, _, name = path.rpartition("/")
         group = self._groups.get(directory)
         if group is not None:
@@ -91,7 +87,7 @@ class ExpiryIndex:
                 self._paths.pop(directory)
 
     def move(self, path: str, old: int | None, new: int | None) -> None:
-        """Change the expiry of the node at a path; None is never."""
+        """Change a node's expiration time from ``old`` to ``new``. None means never."""
         if old is None:
             if new is not None:
                 self.add(new, path)
@@ -107,14 +103,13 @@ class ExpiryIndex:
 
     def first(self) -> tuple[int, str] | None:
         """
-        The node that expires first, by path among equals; None if everything is
-        permanent.
+        Return (expiration, path) of the next node to expire, or None. Ties go by path.
         """
         soonest = self._soonest.first()
         return soonest and (soonest[0], soonest[1])
 
     def due(self, time_ns: int, *, limit: int) -> int:
-        """Count the nodes that expire up to ``time_ns``, but not beyond ``limit``."""
+        """Count the nodes that expire by ``time_ns``, stopping at ``limit``."""
         found = 0
         for soonest, _, directory in self._soonest.iter_from((*_LEAST, "")):
             if soonest > time_ns or found >= limit:
@@ -127,7 +122,7 @@ class ExpiryIndex:
 
     def discard_subtree(self, path: str) -> list[SortedMap[tuple[int, str], None]]:
         """
-        Forget a removed directory with all it held; returns the objects to dispose of.
+        Remove a directory's descendants from the index; return the groups to free.
         """
         below = path + "/"
         gone = [path] if path in self._groups else []
@@ -144,7 +139,7 @@ class ExpiryIndex:
         return discarded
 
     def drain(self) -> Iterator[SortedMap[Any, None]]:
-        """Take everything out for disposal; this object cannot be used afterwards."""
+        """Yield all internal containers for disposal, leaving this index unusable."""
         while self._groups:
             yield self._groups.popitem()[1]
         yield self._paths
@@ -156,7 +151,7 @@ class ExpiryIndex:
         before: tuple[int, str] | None,
         after: tuple[int, str] | None,
     ) -> None:
-        """Adjust a directory's place after its first member has changed."""
+        """Reorder a directory after the earliest expiration in it has changed."""
         if before != after:
             if before is not None:
                 self._soonest.pop((*_expiration_and_path(directory, before), directory))
@@ -169,6 +164,6 @@ class ExpiryIndex:
 def _expiration_and_path(
     directory: str, member: tuple[int, str] | None
 ) -> tuple[int, str]:
-    """Expiration and path of a group's member."""
+    """Convert a group's (expiration, name) entry to (expiration, path)."""
     expiration, name = member or _LEAST
     return expiration, f"{directory}/{name}"

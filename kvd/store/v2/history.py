@@ -1,4 +1,4 @@
-"""The latest events of a store, for watches that begin in the past."""
+"""The v2 store's recent events, for watches that start at a past index."""
 
 from __future__ import annotations
 
@@ -13,20 +13,21 @@ from kvd.store.v2.events import Event, NodeView
 from kvd.store.v2.tree import File, decode_file
 
 BYTES_MAX: Final = 32 << 20
-"""Maximum size of a history's events, unless ``events_max`` is very large."""
+"""Size limit of the event history, unless ``events_max`` is very large."""
 
-_EVENT_BYTES: Final = 1 << 10  # for each event of a very long history
+# The allowance per event if ``events_max`` is very large.
+_EVENT_BYTES: Final = 1 << 10
 _REMOVALS = frozenset({"delete", "compareAndDelete", "expire"})
 
 
 class HistoryEvent(ValueClass):
     """
-    A change as the history keeps it; its files are those of the tree, not copies.
+    An event in the history. It shares its encoded nodes with the tree.
 
-    :ivar node: the encoded node: its indexes, expiration and value; without a value for a
-        directory and for the node of a removal.
-    :ivar prev: the encoded node that was there before, None if there was none.
-    :ivar weight: see :func:`event_size`.
+    :ivar node: the encoded indexes, expiration and value. Directories and deleted nodes
+        have no value.
+    :ivar prev: the encoded previous node, or None if there was none.
+    :ivar weight: the size from :func:`event_size`.
     """
 
     __slots__ = (
@@ -65,16 +66,18 @@ class HistoryEvent(ValueClass):
 
     @property
     def removes_directory(self) -> bool:
-        """True if replay shows it to watchers of all paths that begin with its key."""
+        """
+        True for a directory removal, which replays to watchers under its key prefix.
+        """
         return self.dir and self.action in _REMOVALS
 
     @property
     def has_value(self) -> bool:
-        """True if its node is shown with a value."""
+        """True if the event's node is shown with a value."""
         return not self.dir and self.action not in _REMOVALS
 
     def event(self) -> Event:
-        """The event as watchers received it when it happened."""
+        """Rebuild the event that watchers received when the change was applied."""
         value, created, index, expiration = decode_file(self.node)
         shown = value if self.has_value else None
         node = NodeView(self.key, shown, self.dir, expiration, None, index, created)
@@ -90,9 +93,9 @@ class HistoryEvent(ValueClass):
 
 def event_size(key: str, node: File, prev: File | None) -> int:
     """
-    Compute the size of an event in bytes, the same on every member.
+    Return an event's size in bytes, which is the same on every member.
 
-    A character of the key counts four, which is what it may take in memory.
+    Each character of the key counts as four bytes, its maximum size in memory.
     """
     size = 4 * len(key) + len(node)
     return size if prev is None else size + len(prev)
@@ -100,13 +103,11 @@ def event_size(key: str, node: File, prev: File | None) -> int:
 
 class EventHistory:
     """
-    The history: one place for each step of the etcd index, the newest ``events_max`` of
-    them.
+    The most recent ``events_max`` events, with one slot per etcd index.
 
-    A place is None where the step was the cluster's own bookkeeping: clients do not see it,
-    but it pushes an older event out, as in etcd. So do large events: all together have at
-    most ``BYTES_MAX`` bytes, or 1 KiB for each of
-    ``events_max`` if that is more. The newest is kept whatever it weighs.
+    An internal write takes a slot that holds None. Clients do not see it, but it evicts
+    an older event, as in etcd. The total size is also limited to ``BYTES_MAX``, or to 1
+    KiB times ``events_max`` if that is more. The newest event is always kept.
     """
 
     def __init__(self, events_max: int) -> None:
@@ -119,7 +120,7 @@ class EventHistory:
         return len(self._events)
 
     def append(self, event: HistoryEvent | None) -> None:
-        """Add an event for the etcd index that the caller has just raised."""
+        """Add the event for the newest etcd index, and evict old events as needed."""
         events = self._events
         events.append(event)
         if event is not None:
@@ -136,10 +137,10 @@ class EventHistory:
 
     def since(self, index: int, *, last: int) -> Iterable[HistoryEvent | None]:
         """
-        The events from ``index`` on, ascending; none if it lies in the future.
+        Return the events from ``index`` onward, or none for a future index.
 
-        :param last: the present etcd index, which is the newest event's.
-        :raises RequestError: 401, the event of that index is gone.
+        :param last: the current etcd index, which is that of the newest event.
+        :raises RequestError: with code 401 if that index has been evicted.
         """
         if index > last:
             return ()
@@ -155,7 +156,9 @@ class EventHistory:
     def search(
         self, path: str, *, recursive: bool, since: int, last: int
     ) -> Event | None:
-        """Find the first event from ``since`` on that a watcher replays, or None."""
+        """
+        Return the first event at or after ``since`` that matches a watch, or None.
+        """
         below = path if path == "/" else path + "/"
         for event in self.since(since, last=last):
             if event is None:

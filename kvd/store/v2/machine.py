@@ -1,4 +1,4 @@
-"""The state machine of etcd's v2 store."""
+"""The state machine behind etcd's v2 keys API."""
 
 from __future__ import annotations
 
@@ -30,16 +30,16 @@ from kvd.store.v2.store import Store
 from kvd.store.v2.tree import Node
 from kvd.store.v2.watchers import Callback, Watcher, WatchResult
 
-# Maximum number of nodes that one Sync entry removes, and of Sync entries that are proposed
-# at a time: a million keys that expire together must not stop the reactor.
+# Maximum number of nodes that one SYNC entry removes, and of SYNC entries proposed at a
+# time. A million keys that expire together must not block the reactor.
 EXPIRE_MAX = 500
 SYNCS_MAX = 8
-# Members of removed directories freed after a batch, about a tenth of a millisecond.
+# Items of removed directories freed after each batch, which takes about 0.1 ms.
 FREED_AT_PUBLISH = 1000
 UNAUTHORIZED = 110
 _IMPORT_LEVEL = 5
 _UNCHECKED = Principal()
-# The counters of the cluster's own writes, by action.
+# The statistics counter for each action of an internal write.
 _COUNTERS = {"create": "creates", "update": "updates", "delete": "deletes"}
 
 _OPERATIONS: dict[Op, Callable[[Store, Command, int], object]] = {
@@ -57,12 +57,12 @@ _OPERATIONS: dict[Op, Callable[[Store, Command, int], object]] = {
 
 class V2:
     """
-    The v2 machine: writes come through the log, gets and watches are local.
+    The v2 state machine. Writes arrive through Raft; gets and watches are local.
 
-    ``apply`` answers an :class:`Event` or a :class:`RequestError` (returned, not
-    raised), and a tuple of Events for a Sync.
+    ``apply`` returns an :class:`Event` or a :class:`RequestError`, or a tuple of events
+    for a SYNC command.
 
-    :param auth: the permissions of writers; None: every client may write everything.
+    :param auth: the users and roles for checking writes. None allows every write.
     """
 
     name = "v2"
@@ -80,7 +80,7 @@ class V2:
 
     @property
     def revision(self) -> int:
-        """See ``Revisioned``: the etcd index."""
+        """The etcd index, under the name that ``RevisionedMachine`` requires."""
         return self._store.index
 
     @property
@@ -89,20 +89,22 @@ class V2:
 
     @property
     def history_first_index(self) -> int:
-        """The oldest index that a watch may still ask for."""
+        """The oldest etcd index at which a watch can start."""
         return self._store.index + 1 - len(self._store.history)
 
-    # -- the log --
+    # -- Applying log entries ----------------------------------------------------------
 
     def needs_feature_level(self, body: bytes) -> int:
-        """See ``Growing``: imports were added later."""
+        """
+        Return the feature level that a command needs. Only imports need a later one.
+        """
         return _IMPORT_LEVEL if is_import(body) else self.since_feature_level
 
     def set_feature_level(self, feature_level: int) -> None:
-        """See ``Growing``: the snapshot format is the same at every level."""
+        """Do nothing, because the v2 snapshot format is the same at every level."""
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
-        del index  # etcd's own index counts steps, not entries
+        del index  # The etcd index counts store changes, not Raft entries.
         try:
             command = decode_command(body)
         except RequestError as error:
@@ -116,7 +118,7 @@ class V2:
 
     def _is_allowed(self, command: Command) -> bool:
         """
-        Check permissions again at apply, unless the check at the request still holds.
+        Recheck a command's permissions if users or roles changed since its proposal.
         """
         auth = self._auth
         by = command.by or _UNCHECKED
@@ -131,14 +133,12 @@ class V2:
         )
 
     def bump_revision(self, revision: int) -> Generator[None, None, None]:
-        """See ``Revisioned``."""
+        """Advance the etcd index to ``revision``, and discard the event history."""
         yield
         self._store.skip_to(revision)
 
     def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
-        """
-        Add one index and one place in the history for each; clients never see them.
-        """
+        """Consume an etcd index and a hidden history slot for each internal write."""
         store = self._store
         stats = store.stats
         for write in writes:
@@ -162,7 +162,7 @@ class V2:
         return self._store.hub.publish()
 
     def due(self, *, time_ns: int) -> Sequence[bytes]:
-        """The Sync commands that expire what is due, within bounds."""
+        """Return a bounded number of SYNC commands that remove the expired nodes."""
         due = self._store.expiries.due(time_ns, limit=EXPIRE_MAX * SYNCS_MAX)
         if not due:
             return ()
@@ -175,10 +175,10 @@ class V2:
 
     def compute_checksum(self) -> ChecksumSteps:
         """
-        Compute a checksum of the etcd index and the tree.
+        Compute a checksum of the etcd index and the tree, in steps.
 
-        It leaves out the history, whose length each member chooses, and the counters, on
-        which no client relies: a difference there must not stop a member.
+        The history is excluded because each member chooses its length. The statistics
+        are excluded because a difference in them must not stop a member.
         """
         store = self._store
         store.epoch += 1
@@ -186,10 +186,10 @@ class V2:
 
     def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
-        Read a snapshot that replaces the store.
+        Decode a snapshot section that will replace the v2 store.
 
-        Watchers that live on get the events that the new history has for them; those that
-        would miss some are ended (called with None), never skipped silently.
+        Existing watchers receive the matching events from the restored history. A
+        watcher that would miss events is canceled by calling it with None.
         """
         if version != snapshot.VERSION:
             raise StorageError(
@@ -218,38 +218,39 @@ class V2:
         self, note: Callable[[HistoryEvent | MissedChanges], object]
     ) -> None:
         """
-        Call ``observer`` with each event from now on, also with those that a snapshot brings.
+        Register a callback for each new event, including those from a snapshot.
 
-        :param observer: called while entries are applied, so that it must be as quick as
-            ``append`` of a list.
+        The callback runs during apply, so it must be as cheap as ``list.append``.
         """
         self._store.observer = note
 
     def on_expired(self, note: Callable[[Event], object]) -> None:
-        """Call ``observer`` with each event of a node whose time was over, as it is removed."""
+        """Register a callback for the event of each node that expires."""
         self._store.on_expired = note
 
-    # -- local reads --
+    # -- Local reads -------------------------------------------------------------------
 
     # ``sorted`` is the parameter's name in etcd's API.
     def get(self, path: str, *, recursive: bool, sorted: bool) -> Event:
         """
-        Read a node.
+        Read a key or directory.
 
-        :raises RequestError: 100, 104.
+        :raises RequestError: with code 100 (key not found) or 104 (not a directory).
         """
         return self._store.get(path, recursive=recursive, ordered=sorted)
 
     def find(self, path: str) -> Node:
         """
-        Find a node as the tree has it; it is no client's get, and not counted.
+        Return the raw tree node at a path, without counting it as a get.
 
-        :raises RequestError: 100, 104.
+        :raises RequestError: with code 100 (key not found) or 104 (not a directory).
         """
         return self._store.find(path)
 
     def freeze(self) -> None:
-        """Freeze the tree, so that nodes read in this turn stay as they are."""
+        """
+        Make later writes copy nodes, so that the nodes already read stay unchanged.
+        """
         self._store.freeze()
 
     def watch(
@@ -262,12 +263,13 @@ class V2:
         callback: Callback,
     ) -> WatchResult:
         """
-        Search the history and register a watcher, in one step.
+        Return a matching event from the history, or else register a watcher.
 
-        :param since: the first index of interest, 0 for what comes from now on.
-        :param callback: called during :meth:`publish` with each Event (once, unless
-            ``stream``), and with None if the watcher was dropped: nothing follows.
-        :raises RequestError: 401, ``since`` is older than the history.
+        :param since: the first etcd index to watch, or 0 for future changes only.
+        :param callback: called during :meth:`publish` with the event, or with every
+            event if ``stream`` is set. A final call with None means that the watcher
+            was dropped.
+        :raises RequestError: with code 401 if ``since`` is older than the history.
         """
         store = self._store
         store.stats.watch_requests += 1
@@ -283,4 +285,4 @@ class V2:
 
 
 def _cancel_noop() -> None:
-    """Cancel a watch that was answered out of the history: nothing is to be done."""
+    """Do nothing. A watch that was served from the history needs no cancellation."""

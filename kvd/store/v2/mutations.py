@@ -1,4 +1,4 @@
-"""The operations that change a v2 store, with etcd's rules."""
+"""The write operations of the v2 store, following etcd's semantics."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ IMPORTED_INDEX_MAX: Final = 1 << 61
 
 
 def set_(store: Store, command: Command, time_ns: int) -> MutationResult:
-    """Replace whatever is at the path by a new node, unless it is a directory."""
+    """Create or replace the node at a path. An existing directory is an error."""
     stats = store.stats
     path = command.path
     if path == "/":
@@ -59,7 +59,7 @@ def set_(store: Store, command: Command, time_ns: int) -> MutationResult:
 
 
 def create(store: Store, command: Command, time_ns: int) -> MutationResult:
-    """Create a node where there is none."""
+    """Create a node, failing if the path already exists."""
     if command.path == "/":
         store.stats.creates_fail += 1
         return RequestError(ErrorCode.ROOT_READ_ONLY, "/", store.index)
@@ -67,7 +67,7 @@ def create(store: Store, command: Command, time_ns: int) -> MutationResult:
 
 
 def create_in_order(store: Store, command: Command, time_ns: int) -> MutationResult:
-    """Create a node below ``path``, named after the index that this operation gets."""
+    """Create a node in a directory, named after the operation's etcd index."""
     above = "" if command.path == "/" else command.path
     named = command._replace(path=f"{above}/{store.index + 1:020d}")
     return _create(store, named, time_ns)
@@ -102,7 +102,9 @@ def _insert_node(
     value: Value,
     old_expiration: int | None,
 ) -> tuple[NodeView, File | None]:
-    """Put a new node into ``parent``; returns its view and, unless it is a directory, file."""
+    """
+    Insert a new node, and return its view and encoded file (None for a directory).
+    """
     path = command.path
     index = store.index + 1
     expiration = created_expiration(command.expiration_ns)
@@ -126,10 +128,10 @@ def _insert_node(
 
 def update(store: Store, command: Command, time_ns: int) -> MutationResult:
     """
-    Change value and TTL of a node that exists.
+    Update the value and TTL of an existing node.
 
-    Of a directory only the TTL changes: the event shows a new modified index, but the
-    directory keeps its old one, as in etcd.
+    For a directory, only the TTL changes. As in etcd, the event shows a new modified
+    index, but the directory keeps its old one.
     """
     stats = store.stats
     path = command.path
@@ -162,7 +164,7 @@ def update(store: Store, command: Command, time_ns: int) -> MutationResult:
 
 
 def compare_and_swap(store: Store, command: Command, time_ns: int) -> MutationResult:
-    """Change a file's value if the file is as the client expects."""
+    """Update a key if its value and modified index match the client's conditions."""
     stats = store.stats
     path = command.path
     if path == "/":
@@ -185,7 +187,7 @@ def compare_and_swap(store: Store, command: Command, time_ns: int) -> MutationRe
 
 
 def delete(store: Store, command: Command, time_ns: int) -> MutationResult:
-    """Remove a file, an empty directory, or everything below a path."""
+    """Delete a key, an empty directory, or a whole subtree if ``recursive`` is set."""
     stats = store.stats
     path = command.path
     if path == "/":
@@ -206,7 +208,7 @@ def delete(store: Store, command: Command, time_ns: int) -> MutationResult:
 
 
 def compare_and_delete(store: Store, command: Command, time_ns: int) -> MutationResult:
-    """Remove a file that is as the client expects."""
+    """Delete a key if its value and modified index match the client's conditions."""
     stats = store.stats
     path = command.path
     try:
@@ -227,9 +229,9 @@ def compare_and_delete(store: Store, command: Command, time_ns: int) -> Mutation
 
 def expire(store: Store, command: Command, time_ns: int) -> tuple[Event, ...]:
     """
-    Remove the nodes that are due at the command's time: by expiration, then by path.
+    Remove the nodes that have expired by the command's time, earliest first.
 
-    A directory takes everything below it along, as one event.
+    Ties are ordered by path. A directory is removed with its subtree, as one event.
     """
     cutoff = command.expiration_ns
     events: list[Event] = []
@@ -284,7 +286,7 @@ def import_node(store: Store, command: Command, time_ns: int) -> MutationResult:
 def _update_file(
     store: Store, action: str, command: Command, time_ns: int, old: File
 ) -> Event:
-    """Update a file in place: it keeps its created index."""
+    """Replace a key's value and TTL, keeping its created index."""
     path = command.path
     index = store.index + 1
     old_value, created, modified, old_expiration = decode_file(old)
@@ -320,7 +322,7 @@ def _remove(store: Store, action: str, path: str, old: Node, time_ns: int) -> Ev
 
 
 def _without_value(view: NodeView) -> File:
-    """Encode a directory, or the node of a removal, for the history."""
+    """Encode a directory or a deleted node for the event history."""
     return make_file(
         b"",
         created=view.created_index,
@@ -333,10 +335,10 @@ def _record_event(
     store: Store, event: Event, file: File | None, old: File | None
 ) -> Event:
     """
-    Record an event, and send it to the watchers.
+    Add an event to the history, and queue it for the watchers.
 
-    :param file: the file that is there now; ``old``: the one that was there before. None
-        for directories.
+    :param file: the new encoded node, or None for a directory or a deletion.
+    :param old: the previous encoded node, or None if it was a directory or absent.
     """
     node, prev = event.node, event.prev
     store.index = event.etcd_index
@@ -367,10 +369,7 @@ def _record_event(
 
 
 def _describe_mismatch(command: Command, old: File) -> Cause:
-    """
-    Describe the difference from the client's expectation as etcd does; empty if there
-    is none.
-    """
+    """Return etcd's cause text for a failed comparison, or empty if it succeeds."""
     value, _, modified, _ = decode_file(old)
     given = as_bytes(command.prev_value or b"")
     differs: Cause = ()

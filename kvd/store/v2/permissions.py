@@ -1,17 +1,18 @@
-"""The permissions of a role: patterns for reading and for writing."""
+"""The permissions of a v2 role: key patterns for reading and for writing."""
 
 from __future__ import annotations
 
 from typing import NamedTuple, TypeAlias
 
-# Patterns of keys; None if a client has never given any, which is shown as null.
+# A list of key patterns or role names. None means never set, and is shown as JSON null.
 OptionalStrings: TypeAlias = tuple[str, ...] | None
 
 
 class Permissions(NamedTuple):
     """
-    Patterns of key paths; one that ends with ``*`` stands for all that begins so, an
-    empty one for nothing.
+    The key patterns that a role may read and write.
+
+    A trailing ``*`` matches any suffix. An empty pattern matches nothing.
 
     :ivar read: patterns for GET and HEAD.
     :ivar write: patterns for all other methods.
@@ -26,11 +27,12 @@ class Permissions(NamedTuple):
 
     def allow(self, path: str, *, write: bool, recursive: bool) -> bool:
         """
-        Check whether a path may be used.
+        True if these permissions allow access to a path.
 
-        :param path: the path as sent, with the slash that it may end with; empty for the root.
-        :param recursive: true if all keys below it are used, too, which only a pattern with
-            ``*`` allows.
+        :param path: the path as sent, including any trailing slash. It is empty for the
+            root.
+        :param recursive: True for access to a whole subtree, which needs a ``*``
+            pattern.
         """
         for pattern in (self.write if write else self.read) or ():
             if pattern.endswith("*"):
@@ -46,14 +48,15 @@ EVERYTHING = Permissions(("/*",), ("/*",))
 
 
 class DuplicatePermissionError(ValueError):
-    """A granted pattern that is there already; the text names it."""
+    """Raised when a role is granted a pattern that it already has."""
 
 
 def grant_permissions(have: Permissions, more: Permissions | None) -> Permissions:
     """
-    Join two permissions; sorted, unless there is nothing to grant.
+    Return the sorted union of two permission sets, or ``have`` if ``more`` is None.
 
-    :raises DuplicatePermissionError: a pattern of ``more`` is in ``have`` already.
+    :raises DuplicatePermissionError: if ``have`` already contains a pattern of
+        ``more``.
     """
     if more is None:
         return have
@@ -64,7 +67,7 @@ def grant_permissions(have: Permissions, more: Permissions | None) -> Permission
 
 
 def revoke_permissions(have: Permissions, less: Permissions | None) -> Permissions:
-    """Remove patterns; one that is not there is no mistake."""
+    """Return ``have`` without the patterns of ``less``, ignoring absent ones."""
     if less is None:
         return have
     return Permissions(

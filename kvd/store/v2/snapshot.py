@@ -1,16 +1,17 @@
 """
-Encodes a v2 store, lazily from an old root, and reads it back.
+Encodes a snapshot of the v2 store lazily from a frozen root, and decodes it.
 
-Numbers are big-endian; text is the bytes it stands for. After the head come the
-history's places, then the tree in depth-first order (``docs/design/snapshots.rst``)::
+Integers are big-endian, and text is stored as its original bytes. The header is
+followed by the event history, and then the tree in depth-first order
+(``docs/design/snapshots.rst``)::
 
-    head      etcd_index:8 counters:8*13 history_places:4
-    place     0                                  the cluster's own bookkeeping
+    header    etcd_index:8 counters:8*13 event_count:4
+    event     0                                       an internal write
               1 action:1 flags:1 time:8 node [prev]
     node      flags:1 name_bytes:4 body_bytes:4 name body
-    body      created:8 modified:8 expiration:8, then a file's value (none for the
-              node of a removal) or, in the tree, a directory's number of children:4
-    tree      the root's node, its children, each directory's followed by its own
+    body      created:8 modified:8 expiration:8, then a file's value (none if it was
+              deleted) or, in the tree, a directory's child count:4
+    tree      the root node; each directory is followed by its children
     end       255
 """
 
@@ -56,21 +57,21 @@ _ACTIONS = (
     "compareAndDelete",
     "expire",
 )
-_REFRESH, _PREV = 1, 2  # flags of a place
-_DIR, _EXPIRES, _VALUE = 1, 2, 4  # flags of a node
+_REFRESH, _PREV = 1, 2  # Event flags
+_DIR, _EXPIRES, _VALUE = 1, 2, 4  # Node flags
 _END = b"\xff"
-# Maximum number of nodes in one step, and of bytes in one that writes. In a step that reads,
-# a large node counts as several of _NODE_BYTES.
+# Limits per step: nodes, and bytes when encoding. When decoding, a large node counts as
+# one node per _NODE_BYTES.
 _NODES_MAX = 256
 _NODE_BYTES = 4 << 10
 _CHUNK_BYTES = 32 << 10
-# A file from this size on is looked for in the history before it is kept twice.
+# Files of at least this size are deduplicated against the event history.
 _SHARED_BYTES_MIN = 1 << 10
 
 
 @attrs.frozen
 class StoreSnapshot:
-    """The captured state of a store; nothing in it changes any more."""
+    """An immutable, point-in-time view of the v2 store."""
 
     index: int
     counters: tuple[int, ...]
@@ -79,7 +80,7 @@ class StoreSnapshot:
 
 
 def capture(store: Store) -> StoreSnapshot:
-    """Capture the present state, in a time that does not depend on its size."""
+    """Capture the current state in a time independent of the number of keys."""
     captured = StoreSnapshot(
         store.index, store.stats.replicated(), store.history.all(), store.root
     )
@@ -88,9 +89,9 @@ def capture(store: Store) -> StoreSnapshot:
 
 
 def encode(captured: StoreSnapshot) -> Iterator[bytes]:
-    """Encode a store in chunks of at most 32 KiB, each made in a bounded slice of time."""
-    # The generators must not refer to ``captured``: the walk frees the directories that it
-    # has passed bit by bit, not all at the end.
+    """Encode a captured store lazily, in chunks of at most 32 KiB."""
+    # The generators must not reference ``captured``, so that each directory is freed as
+    # soon as it is encoded, rather than all at once at the end.
     events, root = captured.events, captured.root
     header = _HEADER.pack(captured.index, *captured.counters, len(events))
     return chain(
@@ -121,16 +122,19 @@ def _encode_history(
 
 
 class _TreeWalker:
-    """Walks through a tree depth first, freeing each directory once it is passed."""
+    """Encodes a tree depth first, releasing each directory once it is done."""
 
     def __init__(self, root: Directory) -> None:
-        # For each directory on the way down: dicts not yet opened, children not seen.
+        # For each directory on the current path: its unread buckets and unread
+        # children.
         self._open: list[
             tuple[list[dict[str, StoredNode]], list[tuple[str, StoredNode]]]
         ] = [(list(root.parts()), [])]
 
     def encode_next(self, parts: list[bytes]) -> bool:
-        """Append a bounded number of nodes; False once there are none left."""
+        """
+        Append a bounded number of encoded nodes; return False at the end of the tree.
+        """
         budget = _NODES_MAX
         free_bytes = _CHUNK_BYTES
         open_ = self._open
@@ -193,7 +197,7 @@ def _encode_event(event: HistoryEvent | None) -> bytes:
 
 
 def _flush_chunks(parts: list[bytes]) -> Iterator[bytes]:
-    """Yield the gathered parts in chunks, and clear the list."""
+    """Yield the buffered parts as chunks, and clear the buffer."""
     data = b"".join(parts)
     parts.clear()
     for at in range(0, len(data), _CHUNK_BYTES):
@@ -202,10 +206,9 @@ def _flush_chunks(parts: list[bytes]) -> Iterator[bytes]:
 
 def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
     """
-    Read a snapshot that is to replace a store, all but its watchers and its count of
-    gets.
+    Decode a snapshot that will replace a store, except its watchers and get counts.
 
-    :raises StorageError: not what :func:`encode` writes.
+    :raises StorageError: if the snapshot is corrupt.
     """
     source = _NodeReader(chunks)
     history = EventHistory(store.history.events_max)
@@ -230,7 +233,7 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
         )
 
     def replace() -> None:
-        """Replace the store's content; the old one is freed bit by bit."""
+        """Install the decoded state, and queue the old state to be freed in steps."""
         store.disposal.add(store.root)
         store.disposal.add(store.expiries.drain())
         store.index = index
@@ -244,44 +247,44 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
 
 
 def _cost(size: int) -> int:
-    """Convert the size of a node to the number of nodes that it counts as in a step."""
+    """Return how many nodes a node of ``size`` bytes counts as in a step's budget."""
     return 1 + size // _NODE_BYTES
 
 
 class _SharedFiles:
     """
-    The large files of the history that is being read, by modified index.
+    Deduplicates large files while a snapshot is decoded.
 
-    A snapshot has a value up to three times: in the event that set it, in the one that
-    replaced it, and in the tree. In memory all of them are one file.
+    A snapshot can contain a value three times: in the event that set it, in the event
+    that replaced it, and in the tree. In memory, they share one object.
     """
 
     def __init__(self) -> None:
         self._known: OrderedDict[int, File] = OrderedDict()
 
     def add(self, file: File) -> None:
-        """Add the file of an event; modified indexes ascend."""
+        """Remember an event's file. Files must be added in order of modified index."""
         if len(file) >= _SHARED_BYTES_MIN:
             self._known[file_index(file)] = file
 
     def deduplicate(self, file: File) -> File:
-        """Find an equal file in the history; else return ``file`` itself."""
+        """Return an equal file from the history if there is one, otherwise ``file``."""
         if len(file) < _SHARED_BYTES_MIN:
             return file
         known = self._known.get(file_index(file), file)
         return known if known == file else file
 
     def forget_before(self, index: int) -> None:
-        """Forget the files of events before ``index``, which the history has dropped."""
+        """Drop the files of events before ``index``, which the history has evicted."""
         while self._known and next(iter(self._known)) < index:
             self._known.popitem(last=False)
 
 
 class _NodeReader(ChunkReader):
-    """Reads nodes out of a section."""
+    """Reads encoded nodes from a v2 snapshot section."""
 
     def node(self) -> tuple[int, str, bytes]:
-        """Read flags, name and body of the next node."""
+        """Read the next node, and return its flags, name and body."""
         at = self.at + _NODE.size
         if at > len(self.data):
             self.fill(_NODE.size)
@@ -300,7 +303,7 @@ class _NodeReader(ChunkReader):
         return flags, name, data[body_at:end]
 
     def file(self) -> tuple[int, str, File]:
-        """Read a file of the history, as :meth:`node` does."""
+        """Read the node of a history event, and check its minimum size."""
         found = self.node()
         if len(found[2]) < FILE_BYTES_MIN:
             raise StorageError(
@@ -320,8 +323,8 @@ def _read_tree(
             "corrupt v2 snapshot: the first node is not the root directory"
         )
     root = directory = _decode_directory(body, epoch)
-    # Directories on the way down: the length of their path, the children left to read,
-    # all they have, and how many links of a chain they may be the last of.
+    # For each ancestor: the directory, its path length, its unread and total child
+    # counts, and the length of the potential directory chain that ends at it.
     above: list[tuple[Directory, int, int, int, int]] = []
     path = ""
     links = 0

@@ -1,9 +1,9 @@
-"""The counters of the store, with etcd's oddities."""
+"""The v2 store's operation counters, which reproduce etcd's quirks."""
 
 from __future__ import annotations
 
-# In etcd's order. Gets are counted where they are served and never leave the member;
-# the rest is the same on every member and travels in snapshots.
+# The counters, in etcd's order. Gets are counted only on the member that serves them.
+# The other counters are the same on every member, and are stored in snapshots.
 LOCAL = ("gets_success", "gets_fail")
 REPLICATED = (
     "sets_success",
@@ -25,15 +25,14 @@ SHOWN = (*LOCAL, *REPLICATED, "watchers")
 
 class StoreStats:
     """
-    The counters of a store; ``watchers`` is the number of those registered now.
+    The v2 store's statistics. ``watchers`` is the current number of watchers.
 
-    :ivar recursive_gets: number of recursive gets, failed ones included.
-    :ivar watch_requests: number of watches, also of those that the history has answered, or
-        that were refused.
-    :ivar creates_through_file: number of creations that failed because there is a file on
-        their path; etcd counts them as failed sets, too.
-    :ivar from_snapshots: the part of each replicated counter that came with snapshots; this process
-        has counted the rest.
+    :ivar recursive_gets: the number of recursive gets, including failed ones.
+    :ivar watch_requests: the number of watch requests, including those that were
+        rejected or served from the history.
+    :ivar creates_through_file: the number of creates that failed because a parent was a
+        file. etcd also counts them as failed sets.
+    :ivar from_snapshots: the part of each replicated counter that came from snapshots.
     """
 
     __slots__ = (
@@ -70,7 +69,9 @@ class StoreStats:
         self.from_snapshots = dict.fromkeys(REPLICATED, 0)
 
     def count_get(self, *, ok: bool) -> None:
-        """Count a get, also an internal one such as that of etcd's auth switch."""
+        """
+        Count a get, including internal ones such as etcd's check of the auth flag.
+        """
         if ok:
             self.gets_success += 1
         else:
@@ -90,6 +91,6 @@ class StoreStats:
             setattr(self, name, count)
 
     def local_count(self, name: str) -> int:
-        """The part of a replicated counter that this process has counted itself."""
+        """Return a replicated counter's value, excluding what came from snapshots."""
         count: int = getattr(self, name)
         return count - self.from_snapshots[name]

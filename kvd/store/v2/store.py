@@ -1,7 +1,4 @@
-"""
-The tree of a v2 store: finding, reading and preparing nodes; mutations has the
-operations.
-"""
+"""The v2 store's state, with path lookup and listing. Writes are in ``mutations``."""
 
 from __future__ import annotations
 
@@ -31,21 +28,21 @@ from kvd.store.v2.tree import (
 )
 from kvd.store.v2.watchers import WatcherHub
 
-# Names that are sorted, or hidden children that are passed, in one step.
+# Names sorted, or hidden children skipped, per step.
 STEP_NODES = 512
 
 
 class Store:
     """
-    The state of the v2 machine.
+    The state of the v2 state machine.
 
-    :ivar index: the etcd index: steps so far, clients' and the cluster's own.
-    :ivar epoch: nodes of an older epoch belong to a snapshot or a reader, too, and are copied
-        before they are changed.
-    :ivar expiries: the expiry times of nodes that are not permanent.
-    :ivar disposal: removed directories that are still to be freed.
-    :ivar observer: called with each event that enters the history; must be very quick.
-    :ivar on_expired: called with each event of a node whose time was over.
+    :ivar index: the etcd index, which counts both client writes and internal writes.
+    :ivar epoch: the copy-on-write generation. Nodes of older epochs may be shared with
+        a snapshot or reader, and are copied before they are changed.
+    :ivar expiries: the index of nodes that have a TTL.
+    :ivar disposal: removed directories that have yet to be freed.
+    :ivar observer: an optional callback for each new event. It must be very cheap.
+    :ivar on_expired: an optional callback for the event of each expired node.
     """
 
     def __init__(self, history_max: int) -> None:
@@ -62,10 +59,12 @@ class Store:
 
     def get(self, path: str, *, recursive: bool, ordered: bool) -> Event:
         """
-        Read a node; the children of a directory are those of this turn, unless
-        :meth:`freeze` is called in it.
+        Read a key or directory.
 
-        :raises RequestError: 100 or 104.
+        A directory's children are listed lazily. To iterate over them after later
+        writes, call :meth:`freeze` first.
+
+        :raises RequestError: with code 100 (key not found) or 104 (not a directory).
         """
         if recursive:
             self.stats.recursive_gets += 1
@@ -95,20 +94,19 @@ class Store:
 
     def freeze(self) -> None:
         """
-        Keep the nodes that were read in this turn unchanged for as long as they are
-        used.
+        Start a new epoch, so that later writes leave the nodes already read unchanged.
 
-        Takes no time that depends on the number of keys: what belongs to an older
-        epoch is copied before it is changed (:mod:`kvd.store.v2.tree`).
+        This takes constant time, because nodes are copied on write
+        (:mod:`kvd.store.v2.tree`).
         """
         self.epoch += 1
 
     def find(self, path: str) -> Node:
         """
-        Find the node at a path.
+        Return the node at a path.
 
-        :raises RequestError: 100 with the first missing path; 104 with the path of a
-            file on the way.
+        :raises RequestError: with code 100 and the first missing path, or with code 104
+            and the path of an ancestor that is a file.
         """
         node: Node = self.root
         if path == "/":
@@ -125,8 +123,8 @@ class Store:
                 raise RequestError(
                     ErrorCode.KEY_NOT_FOUND, "/".join(names[: at + 1]), self.index
                 )
-            # Try to skip a chain only on entering it: once inside, the path is known not to reach
-            # the chain's end.
+            # Try to skip a directory chain only when entering it. If that fails, the
+            # path does not reach the chain's end.
             if (
                 isinstance(child, Directory)
                 and child.epoch == TRANSIENT_EPOCH
@@ -142,14 +140,13 @@ class Store:
 
     def writable_parent(self, path: str, index: int = 0) -> tuple[Directory, str]:
         """
-        Prepare the directory of a path (not the root) for a change; returns it with the last
-        name of the path.
+        Return a writable parent directory and the last segment of a non-root path.
 
-        Directories that are missing on the way are made, with the index of the
-        operation to come.
+        Missing ancestors are created with the etcd index of the upcoming operation.
 
-        :param index: a different index for the missing directories.
-        :raises RequestError: 104; nothing was made then.
+        :param index: overrides the index for the created directories.
+        :raises RequestError: with code 104 if an ancestor is a file. Nothing is created
+            then.
         """
         epoch = self.epoch
         directory = self.root
@@ -179,7 +176,7 @@ class Store:
         return directory, names[last]
 
     def dispose_node(self, path: str, node: Node) -> None:
-        """Drop expiries and memory of a removed node, with all that is below it."""
+        """Drop the TTLs of a removed subtree, and queue its memory to be freed."""
         expiration = expiration_of(node)
         if expiration is not None:
             self.expiries.discard(expiration, path)
@@ -202,9 +199,9 @@ def view_of(
     key: str, node: Node, nodes: Iterator[NodeView | None] | None = None
 ) -> NodeView:
     """
-    Make the view of a node.
+    Return the client-facing view of a tree node.
 
-    :param nodes: the children of a directory, unless it is shown without them.
+    :param nodes: a directory's children, or None to omit them.
     """
     if isinstance(node, Directory):
         return NodeView(
@@ -215,13 +212,13 @@ def view_of(
 
 class PathNode:
     """
-    The place of a directory in a listing: its name, and the directory above.
+    A directory's path in a recursive listing, as a name and a link to the parent.
 
-    A listing has one for each directory on its way down. Their keys, each with all names
-    above it, would have hundreds of megabytes in a deep tree.
+    Storing the full key of every ancestor would take hundreds of megabytes in a deep
+    tree.
 
-    :ivar above: the place of the directory above; None for the one that was asked for.
-    :ivar name: its name; of the one that was asked for the whole key.
+    :ivar above: the parent, or None for the requested directory.
+    :ivar name: the last path segment, or the full key for the requested directory.
     """
 
     __slots__ = ("above", "name")
@@ -231,7 +228,7 @@ class PathNode:
         self.name: Final = name
 
     def key(self) -> str:
-        """The key of the directory."""
+        """Return the directory's full key."""
         names = []
         place: PathNode | None = self
         while place is not None:
@@ -245,10 +242,10 @@ def children(
     place: PathNode, directory: Directory, *, recursive: bool, ordered: bool
 ) -> Iterator[NodeView | None]:
     """
-    The visible children, each with its own if ``recursive``; see :class:`NodeView`.
+    Iterate over views of a directory's non-hidden children, recursively if asked.
 
-    Children that were passed are let go at once: the iterator may hold the last reference
-    to an old tree, which would take long to free at the end.
+    Each child is released once it has been yielded. The iterator may hold the last
+    reference to an old tree, which would be slow to free all at once.
     """
     found = (
         _sorted_children(directory)
@@ -274,7 +271,8 @@ def _visible_children(
             if not hidden % STEP_NODES:
                 yield None
         elif recursive and isinstance(node, Directory):
-            # Free the prefix, or it would stay in memory while the subdirectory is shown.
+            # Release the prefix, which would otherwise stay in memory while the subtree
+            # is listed.
             prefix = ""
             below = PathNode(place, name)
             nodes = children(below, node, recursive=True, ordered=ordered)
@@ -294,7 +292,9 @@ def _unsorted_children(
 
 
 def _sorted_children(directory: Directory) -> Iterator[tuple[str, StoredNode]]:
-    """Yield children by the bytes of their names; an empty name ends a step of sorting."""
+    """
+    Yield children sorted by name bytes. An empty name marks the end of a sort step.
+    """
     if len(directory) <= STEP_NODES:
         few = [item for part in directory.parts() for item in part.items()]
         few.sort(key=lambda item: text_bytes(item[0]))

@@ -1,36 +1,35 @@
-"""
-Converts keys and values: text in memory, bytes in the log, on the disk and in the tree.
-"""
+"""Converts v2 keys and values between text and their stored bytes."""
 
 from __future__ import annotations
 
 from typing import Final, TypeAlias
 
 Value: TypeAlias = bytes | memoryview
-"""The value of a file. A long one is a view of the bytes that the tree or the log holds."""
+"""A v2 value. A long value is a memoryview of a tree node or Raft entry."""
 
 LONG_BYTES: Final = 64 << 10
-"""Size from which a value is not copied, but is a view of the bytes that contain it."""
+"""Values of at least this size are referenced by a memoryview instead of copied."""
 
 
 def value_at(data: bytes, first: int, last: int) -> Value:
-    """Cut a value out of encoded data; a view costs more than a copy of few bytes."""
+    """
+    Slice a value from encoded data: a copy if it is short, otherwise a memoryview.
+    """
     if last - first < LONG_BYTES:
         return data[first:last]
     return memoryview(data)[first:last]
 
 
 def as_bytes(value: str | Value) -> Value:
-    """Encode a value, which may be given as text."""
+    """Return a value as bytes, encoding it if it is text."""
     return text_bytes(value) if isinstance(value, str) else value
 
 
 def text_bytes(text: str) -> bytes:
     """
-    Encode a text.
+    Encode text as UTF-8 with ``surrogateescape``, without ever failing.
 
-    A lone surrogate that stands for no byte is written as its three bytes, so that
-    there is no text without an encoding.
+    A lone surrogate that does not represent an escaped byte is encoded as three bytes.
     """
     try:
         return text.encode("utf-8", "surrogateescape")

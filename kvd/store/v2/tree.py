@@ -1,25 +1,24 @@
 """
-The nodes of a store, copied on write so that a snapshot is a reference to an old root.
+The v2 tree's nodes, copied on write so that a snapshot is just an old root.
 
-A file is one ``bytes`` object, the same bytes that a snapshot has: Python's garbage
-collector never sees it, nor a dict that holds nothing but files. A directory belongs to
-an *epoch*; taking a snapshot begins a new one, and what belongs to an older epoch is
-copied before it is changed, from the root down to the change::
+A file (a key with a value) is one ``bytes`` object in its snapshot encoding. Python's
+garbage collector tracks neither files nor dicts that contain only files.
+
+Each directory belongs to an *epoch*, and taking a snapshot starts a new epoch. A write
+copies the older directories on its path, from the root down::
 
     snapshot ---> root (epoch 1) --- a (1) --- 1,000,000 files in buckets (1)
                                        .
-    live -------> root (epoch 2) --- a (2) --- the same buckets, but for the one
-                                               that was written since (2)
+    live -------> root (epoch 2) --- a (2) --- the same buckets, except the one
+                                               written since (2)
 
-A large directory keeps its children in buckets of at most ``BUCKET_MAX``, found by the
-low bits of the name's CRC-32 (extendible hashing: a full bucket is split in eight, the
-table of buckets grows eightfold when that bucket was known by all its bits). So no
-copy, split or growth of a dict ever touches more than one bucket, and the order of
-children does not depend on Python's hash seed.
+A large directory uses extendible hashing on the CRC-32 of each name, with buckets of at
+most ``BUCKET_MAX`` children. A full bucket splits into eight, and the table grows
+eightfold when necessary. No copy, split or resize therefore touches more than one
+bucket, and the order of children is independent of Python's hash seed.
 
-A write creates the directories that are missing on its path. Many of them at once are
-kept as one :class:`DirectoryChain` until something else is put among them: a directory costs 270
-bytes, whatever its name, and a key may have thousands.
+A write creates any missing ancestors. A directory costs 270 bytes and a key can have
+thousands of ancestors, so a long run of them is stored as one :class:`DirectoryChain`.
 """
 
 from __future__ import annotations
@@ -32,15 +31,16 @@ from zlib import crc32
 from kvd.errors import InvariantViolated
 from kvd.store.v2.text import LONG_BYTES, Value, value_at
 
-# created:8 modified:8 expiration:8 value, big-endian; expiration 0 is "permanent"
+# An encoded key: created:8 modified:8 expiration:8 value, big-endian. An expiration of
+# 0 means permanent.
 File: TypeAlias = bytes
 
 BUCKET_MAX: Final = 1024
-# Names may be chosen to share bits; beyond this many bits their bucket just grows.
+# An attacker can choose colliding names, so buckets stop splitting at this many bits.
 DEPTH_MAX: Final = 15
-# Least number of directories, created by one write on its path, that are kept as a chain.
+# Minimum number of directories that one write must create to store them as a chain.
 CHAIN_MIN: Final = 8
-# The epoch of a directory that a chain has made for a reader: it is no part of the tree.
+# The epoch of a temporary directory that is expanded from a chain for a reader.
 TRANSIENT_EPOCH: Final = -1
 _SPLIT_BITS: Final = 3
 _SHRINK_BELOW: Final = BUCKET_MAX // 4
@@ -56,26 +56,26 @@ def make_file(
 
 
 def decode_file(node: File) -> tuple[Value, int, int, int | None]:
-    """Decode a file to its value, created index, modified index and expiration."""
+    """Decode a file into (value, created index, modified index, expiration)."""
     created, modified, expiration = _FILE.unpack_from(node)
     size = len(node)
-    if size < LONG_BYTES:  # as most are
+    if size < LONG_BYTES:  # Fast path for the common short value.
         return node[FILE_BYTES_MIN:], created, modified, expiration or None
     return value_at(node, FILE_BYTES_MIN, size), created, modified, expiration or None
 
 
 def value_in(node: File, value: Value) -> Value:
-    """Get the value of a new file; for a long one a view of the file, not ``value``."""
+    """Return a new file's value. A long value is returned as a view of the file."""
     return value if len(value) < LONG_BYTES else decode_file(node)[0]
 
 
 def has_value(node: File, value: Value) -> bool:
-    """True if a file has this value; views would be compared byte by byte."""
+    """True if a file has this value. This avoids the slow comparison of memoryviews."""
     return len(node) == FILE_BYTES_MIN + len(value) and node.endswith(value)
 
 
 def file_index(node: File) -> int:
-    """The modified index."""
+    """Return a file's modified index."""
     modified: int = _FILE.unpack_from(node)[1]
     return modified
 
@@ -86,10 +86,10 @@ def file_expiration(node: File) -> int | None:
 
 class Directory:
     """
-    A directory: its own indexes, and its children in one dict or in buckets.
+    A v2 directory, with its children in one dict or in a table of buckets.
 
-    Only a directory of the present epoch may be changed; callers see to that by
-    putting a :meth:`clone` in its place first.
+    Only a directory of the current epoch may be modified. Callers must first replace an
+    older one with a :meth:`clone`.
     """
 
     __slots__ = ("created", "epoch", "expiration_ns", "items", "modified", "table")
@@ -110,7 +110,7 @@ class Directory:
         self.table: _BucketTable | None = None
 
     def reserve(self, children: int) -> None:
-        """Make room at once in a new directory for so many children."""
+        """Preallocate buckets in a new directory for the given number of children."""
         if children > BUCKET_MAX:
             depth = _SPLIT_BITS
             while children >> depth > BUCKET_MAX // 2 and depth < DEPTH_MAX:
@@ -140,7 +140,7 @@ class Directory:
         return child.first() if isinstance(child, DirectoryChain) else child
 
     def get_stored(self, name: str) -> StoredNode | None:
-        """Get a child as it is kept: a chain is not expanded."""
+        """Return a child in its stored form, without expanding a directory chain."""
         items = self.items
         if items is not None:
             return items.get(name)
@@ -174,9 +174,7 @@ class Directory:
 
     def make_directories(self, names: list[str], index: int) -> Directory:
         """
-        Create directories, each in the one before, the first of them in this one.
-
-        :returns: the last of them.
+        Create a path of nested directories under this one, and return the innermost.
         """
         first, *rest = names
         last = Directory(created=index, modified=index, epoch=self.epoch)
@@ -187,11 +185,10 @@ class Directory:
 
     def split_chain(self, names: list[str]) -> tuple[Directory, int]:
         """
-        Walk along the chain that begins with the first of these names.
+        Follow ``names`` into a directory chain, splitting it where they end or diverge.
 
-        It is cut where the names leave it, or end: something is to be put there.
-
-        :returns: the directory there, ready to be changed, and how many names lead to it.
+        :returns: the writable directory at that point, and the number of names
+            consumed.
         """
         chain = self._chain(names[0])
         path, at, made, last = chain
@@ -215,9 +212,10 @@ class Directory:
 
     def chain_end(self, names: list[str]) -> tuple[Directory, int] | None:
         """
-        Find the last directory of the chain that begins with the first of these names.
+        Skip to the last directory of the chain that starts at ``names[0]``.
 
-        :returns: the directory, and how many names lead to it; None if they leave the chain.
+        :returns: that directory and the number of names consumed, or None if the names
+            do not follow the whole chain.
         """
         chain = self._chain(names[0])
         rest = chain.rest()
@@ -237,10 +235,11 @@ class Directory:
         self, name: str, child: Directory, path: str, links: int
     ) -> None:
         """
-        Make a chain of a child that was read from a snapshot, and of its only child.
+        Merge a restored directory and its only child into a chain, if they qualify.
 
-        :param path: path of the child.
-        :param links: number of directories up to the child that one write may have made.
+        :param path: the path of ``child``.
+        :param links: the number of directories up to ``child`` that one write may have
+            created.
         """
         ((below, only),) = (item for part in child.parts() for item in part.items())
         made, at = child.created, len(path) + 1
@@ -250,7 +249,9 @@ class Directory:
             self.put(name, DirectoryChain(f"{path}/{below}", at, made, only))
 
     def parts(self) -> Iterator[dict[str, StoredNode]]:
-        """The children, in dicts of bounded size; see :func:`expand_node`."""
+        """
+        Yield the stored children as dicts of bounded size. See :func:`expand_node`.
+        """
         if self.items is not None:
             yield self.items
         else:
@@ -278,12 +279,13 @@ Node: TypeAlias = File | Directory
 
 class DirectoryChain(NamedTuple):
     """
-    Directories made by one write, each with only the next one in it.
+    A compact form of nested single-child directories that one write created.
 
-    It stands in the place of the first, and takes little more than their names.
+    The chain is stored in place of the first directory, and needs little more memory
+    than the names.
 
-    :ivar path: ends with the names of all directories but the first; they begin at ``at``.
-    :ivar made: created and modified index of all directories but the last.
+    :ivar path: from offset ``at``, the names of all directories except the first.
+    :ivar made: the created and modified index of all directories except the last.
     :ivar last: the last directory, which may have any children.
     """
 
@@ -293,11 +295,11 @@ class DirectoryChain(NamedTuple):
     last: Directory
 
     def rest(self) -> list[str]:
-        """The names of all directories but the first."""
+        """Return the names of all directories in the chain except the first."""
         return self.path[self.at :].split("/")
 
     def first(self) -> Directory:
-        """Make the first directory, for a reader: it is no part of the tree."""
+        """Build a temporary copy of the chain's first directory, for a reader."""
         path, at, made, last = self
         end = path.find("/", at)
         if end < 0:
@@ -312,19 +314,19 @@ StoredNode: TypeAlias = File | Directory | DirectoryChain
 
 class PathLookup:
     """
-    Tells whether there are nodes at some paths below a directory.
+    Checks whether paths exist under a directory, reusing work between lookups.
 
-    The nodes on the way to one path are kept for the next. When the paths are sorted, none
-    is passed more than twice, however many and deep the paths are.
+    The ancestors of one path are cached for the next. If the paths are sorted, no node
+    is visited more than twice.
     """
 
     def __init__(self, path: str, node: Node) -> None:
         self._before = path
-        # Each node on the way to the previous path, with the length of the node's own path.
+        # (path length, node) for each node on the previous path.
         self._passed: list[tuple[int, File | Directory]] = [(len(path), node)]
 
     def exists(self, path: str) -> bool:
-        """True if there is a node at a path, which must be below the directory."""
+        """True if a node exists at ``path``, which must be under the directory."""
         before, passed = self._before, self._passed
         end, node = passed[-1]
         while not (path.startswith("/", end) and path.startswith(before[:end])):
@@ -355,17 +357,17 @@ class PathLookup:
 def _chain_child(
     path: str, end: int, made: int, last: Directory
 ) -> Directory | DirectoryChain:
-    """Make the child of the chain's directory whose name ends at ``end``."""
+    """Return the rest of a chain after the directory whose name ends at ``end``."""
     return last if end == len(path) else DirectoryChain(path, end + 1, made, last)
 
 
 def expand_node(child: StoredNode) -> Node:
-    """Expand a child out of :meth:`Directory.parts`."""
+    """Convert a stored child to a node, expanding it if it is a directory chain."""
     return child.first() if isinstance(child, DirectoryChain) else child
 
 
 class _Bucket:
-    """Children whose names' checksums agree in the lowest ``depth`` bits."""
+    """A hash bucket: the children whose name CRCs share their lowest ``depth`` bits."""
 
     __slots__ = ("depth", "epoch", "items")
 
@@ -377,9 +379,9 @@ class _Bucket:
 
 class _BucketTable:
     """
-    The buckets of a large directory.
+    The extendible hash table that holds a large directory's children.
 
-    :ivar slots: the bucket for each value of the lowest bits of a name's checksum.
+    :ivar slots: the bucket for each value of the low bits of a name's CRC.
     """
 
     __slots__ = ("count", "mask", "slots")
@@ -412,11 +414,11 @@ class _BucketTable:
 
     def parts(self) -> Iterator[dict[str, StoredNode]]:
         for at, bucket in enumerate(self.slots):
-            if at < 1 << bucket.depth:  # the first of the slots that share it
+            if at < 1 << bucket.depth:  # Yield a shared bucket only for its first slot.
                 yield bucket.items
 
     def split(self, checksum: int) -> None:
-        """Divide the bucket of this checksum by its next three bits."""
+        """Split the bucket for a checksum into eight, using the next three bits."""
         bucket = self.slots[checksum & self.mask]
         shift = bucket.depth
         if 1 << shift > self.mask:

@@ -1,4 +1,4 @@
-"""The watchers of a store, and the events that they get at the next publish."""
+"""The v2 watchers, and the queue of events that are waiting to be delivered."""
 
 from __future__ import annotations
 
@@ -14,27 +14,27 @@ from kvd.store.v2.tree import Node, PathLookup
 
 Callback: TypeAlias = Callable[[Event | None], None]
 
-# Maximum number of events that wait for one watcher: more than a turn can apply. A watcher
-# for which there are more, as after a snapshot was installed, is dropped (called with None).
-# Its client watches again from an index, and gets what the history holds one event at a time.
+# Maximum number of queued events per watcher, which is more than one reactor iteration
+# can apply. A watcher that exceeds it, for example after a snapshot is installed, is
+# dropped. Its client then watches again from an index and reads the history.
 PENDING_MAX = 10_000
-# Maximum number of events that wait for all watchers; beyond it each may have one. If 500
-# keys expired together, ten thousand streams would otherwise be sent five million events,
-# and nothing would be applied meanwhile.
+# Maximum number of queued events in total. Beyond it, each watcher may have only one.
+# Otherwise 500 keys that expire together would send five million events to 10,000
+# streams, and nothing would be applied in the meantime.
 ALL_PENDING_MAX = 100_000
-# Maximum number of callbacks in one turn; each of them writes to a socket.
+# Maximum number of callbacks per reactor iteration, since each writes to a socket.
 CALLBACKS_MAX = 500
 
 
 class WatchResult(NamedTuple):
     """
-    The answer to an accepted watch.
+    The result of starting a v2 watch.
 
-    :ivar index: the etcd index when it was accepted.
-    :ivar event: the first matching event in the history, or None. With an event nothing is
-        registered, not even for a stream: etcd sends that one event and then nothing, and
-        so do we.
-    :ivar cancel: ends the watch; may be called again, and after the end.
+    :ivar index: the etcd index when the watch started.
+    :ivar event: the first matching event in the history, or None. If there is one, no
+        watcher is registered even for a stream, because etcd also sends only that
+        event.
+    :ivar cancel: cancels the watch. It is idempotent.
     """
 
     index: int  # type: ignore[assignment]  # hides tuple.index, unused
@@ -43,7 +43,7 @@ class WatchResult(NamedTuple):
 
 
 class Watcher:
-    """One registered watch; ``callback`` is None once it has ended."""
+    """A registered v2 watch. ``callback`` is None once it is finished or canceled."""
 
     __slots__ = ("callback", "path", "pending", "recursive", "since", "stream")
 
@@ -66,24 +66,24 @@ class Watcher:
 
 class WatcherHub:
     """
-    The registered watchers by path, and the deliveries that wait for ``publish``.
+    The v2 watchers by path, and the events queued for ``publish``.
 
-    Events are matched when they are applied, told when the batch is complete. An event
-    looks at its own path, at the watched ones among its ancestors, and (removals) at
-    the watched paths below it: never at all watchers.
+    Events are matched when they are applied, and delivered after the batch. Matching
+    examines only the event's path, its watched ancestors and, for a removal, its
+    watched descendants.
     """
 
     def __init__(self, stats: StoreStats) -> None:
         self._stats = stats
         self._by_path: dict[str, dict[Watcher, None]] = {}
         self._paths: SortedMap[str, None] = SortedMap()
-        # Number of watched paths by their length. Ancestors of any other length need not be
-        # cut out of a path, which may have thousands of segments.
+        # The number of watched paths of each length. Ancestors of other lengths can be
+        # skipped, which matters for paths with thousands of segments.
         self._lengths: dict[int, int] = {}
         self._deliveries: deque[tuple[Watcher, Event | None]] = deque()
 
     def add(self, watcher: Watcher) -> Callable[[], None]:
-        """Register a watcher; returns the function that cancels it."""
+        """Register a watcher, and return a function that cancels it."""
         path = watcher.path
         here = self._by_path.get(path)
         if here is None:
@@ -100,7 +100,7 @@ class WatcherHub:
         return cancel
 
     def notify(self, event: Event) -> None:
-        """Send a change to the watchers of its path and of its ancestors."""
+        """Queue an event for the watchers of its path and of its ancestors."""
         if not self._by_path:
             return
         key = event.node.key
@@ -112,12 +112,12 @@ class WatcherHub:
 
     def notify_removal(self, event: Event, removed: Node) -> None:
         """
-        Send a removal to the watchers of the path and of all that was below it.
+        Queue a removal for the watchers of the removed node and its descendants.
 
-        A stream watcher of the very path hears of it twice, here and by
-        :meth:`notify`, as from etcd.
+        As in etcd, a stream watcher of the path itself gets the event twice: here and
+        from :meth:`notify`.
 
-        :param removed: the node, with all that was below it.
+        :param removed: the removed node with its subtree.
         """
         if not self._by_path:
             return
@@ -130,9 +130,7 @@ class WatcherHub:
         self._queue(key, event)
 
     def catch_up(self, events: Iterable[HistoryEvent | None]) -> None:
-        """
-        Send each watcher the events of a restored history that replay would have shown it.
-        """
+        """Queue the events of a restored history for the watchers that they match."""
         for past in events:
             if past is None or past.refresh or not self._is_watched(past):
                 continue
@@ -143,13 +141,13 @@ class WatcherHub:
             if past.removes_directory:
                 for path in list(
                     self._watched_paths_under(key)
-                ):  # the key itself comes first
+                ):  # This includes the key itself, which sorts first.
                     self._queue(path, event)
             else:
                 self._queue(key, event)
 
     def _is_watched(self, past: HistoryEvent) -> bool:
-        """True if there is a watcher to which replay may show the event."""
+        """True if any watcher might match a history event."""
         key, at = past.key, self._by_path
         return (
             key in at
@@ -158,9 +156,7 @@ class WatcherHub:
         )
 
     def drop_before(self, index: int) -> None:
-        """
-        Drop watchers that wait for an index below this one: they have missed events.
-        """
+        """Drop the watchers that started before ``index``, since they missed events."""
         for here in list(self._by_path.values()):
             for watcher in list(here):
                 if watcher.since < index:
@@ -168,15 +164,11 @@ class WatcherHub:
 
     @property
     def is_publishing(self) -> bool:
-        """True while a callback is still due."""
+        """True while events are waiting to be delivered."""
         return bool(self._deliveries)
 
     def publish(self) -> bool:
-        """
-        Call back, ``CALLBACKS_MAX`` times at most.
-
-        :returns: whether more watchers wait for the next call.
-        """
+        """Deliver up to ``CALLBACKS_MAX`` queued events; return True if more remain."""
         deliveries = self._deliveries
         for _ in range(min(len(deliveries), CALLBACKS_MAX)):
             watcher, event = deliveries.popleft()
@@ -189,7 +181,9 @@ class WatcherHub:
         return self.is_publishing
 
     def _ancestor_lengths(self, key: str) -> Iterator[int]:
-        """Lengths of the ancestors that may be watched, the root's is 0."""
+        """
+        Yield the path lengths of a key's possibly watched ancestors; 0 is the root.
+        """
         yield 0
         at = key.find("/", 1)
         while at > 0:
@@ -204,7 +198,7 @@ class WatcherHub:
             yield path
 
     def _queue(self, path: str, event: Event, *, recursive: bool = False) -> None:
-        """:param recursive: true if only the recursive watchers of the path get it."""
+        """Queue an event for a path's watchers, or only for its recursive ones."""
         here = self._by_path.get(path)
         if here is not None:
             for watcher in list(here):
