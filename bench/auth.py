@@ -30,11 +30,11 @@ from loads import KEYS, Clients, load_keys, wrk
 
 from tests.servers import (
     HOST,
-    Make,
+    Implementation,
     Server,
     kill_all,
-    lone_member,
     missing_tools,
+    single_member,
     start_all,
 )
 
@@ -144,7 +144,9 @@ def row(name: str, ratios: list[float]) -> str:
 
 
 def measure(rounds: int, seconds: int, folder: Path) -> list[str]:
-    off, on = (lone_member(Make.KVD, folder / name) for name in ("off", "on"))
+    off, on = (
+        single_member(Implementation.KVD, folder / name) for name in ("off", "on")
+    )
     try:
         for server in (off, on):
             start_all([server])
@@ -153,7 +155,7 @@ def measure(rounds: int, seconds: int, folder: Path) -> list[str]:
         first_look(on, "ann")
 
         def rate(server: Server, user: str = "", *, processor: bool = False) -> float:
-            began = server.processor_seconds()
+            began = server.cpu_seconds()
             load = wrk(
                 server,
                 folder,
@@ -164,7 +166,7 @@ def measure(rounds: int, seconds: int, folder: Path) -> list[str]:
             )
             if not processor:
                 return load.value
-            return load.value * seconds / (server.processor_seconds() - began)
+            return load.value * seconds / (server.cpu_seconds() - began)
 
         cost: list[float] = []
         for number in range(rounds):

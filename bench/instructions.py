@@ -28,7 +28,7 @@ from conditions import use_build
 from loads import VALUE, Clients, fan_out, path_of
 
 from kvd.testing import ServerFailed, servers
-from tests.servers import Make, Server, lone_member, missing_tools
+from tests.servers import Implementation, Server, missing_tools, single_member
 
 BASELINE = Path(__file__).parent / "baseline.json"
 CONNECTIONS = 50
@@ -120,7 +120,7 @@ PATHS: dict[str, Callable[[Server], object]] = {
 
 def measure(folder: Path) -> dict[str, int]:
     """The least of some passes, by path."""
-    plain = lone_member(Make.KVD, folder, **OPTIONS)
+    plain = single_member(Implementation.KVD, folder, **OPTIONS)
     server = CountedServer(plain.make, plain.location, plain.options)
     counts: dict[str, list[int]] = {path: [] for path in PATHS}
     try:

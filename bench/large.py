@@ -63,16 +63,16 @@ def _load(server: Server, scale: Scale) -> Iterator[None]:
 
 
 def _rest(server: Server, scale: Scale) -> Iterator[float | None]:
-    began = server.processor_seconds()
+    began = server.cpu_seconds()
     yield None
     time.sleep(scale.rest_seconds)
-    yield server.processor_seconds() - began
+    yield server.cpu_seconds() - began
 
 
 def _work_so_far(server: Server, _scale: Scale) -> Iterator[float | None]:
     """All processor time since the start: etcd writes its database amid a load, kvd after it."""
     yield None
-    yield server.processor_seconds()
+    yield server.cpu_seconds()
 
 
 def _list(server: Server, scale: Scale) -> Iterator[None]:

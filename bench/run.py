@@ -43,13 +43,13 @@ from kvd.net.tls.generate import generate
 from kvd.testing import ServerFailed
 from tests.servers import (
     HOST,
-    Make,
+    Implementation,
     Server,
     cluster,
     free_ports,
     kill_all,
-    lone_member,
     missing_tools,
+    single_member,
     start_all,
 )
 
@@ -101,7 +101,7 @@ class Bench:
         size: Size,
         only: str,
         etcds: Mapping[str, str],
-        subject: Make,
+        subject: Implementation,
         folder: Path,
     ) -> None:
         self._size = size
@@ -349,10 +349,10 @@ class Bench:
         leaders: dict[str, Server] = {}
         try:
             for who in [only] if only else [*self._etcds, "kvd"]:
-                make = Make.ETCD if who in self._etcds else self._subject
+                make = Implementation.ETCD if who in self._etcds else self._subject
                 folder = Path(tempfile.mkdtemp(prefix=f"{who}-", dir=self._folder))
                 servers = (
-                    [lone_member(make, folder, **options)]
+                    [single_member(make, folder, **options)]
                     if members == 1
                     else cluster(make, folder, members)
                 )
@@ -446,8 +446,8 @@ def _arguments() -> argparse.Namespace:
     )
     parser.add_argument(
         "--subject",
-        type=Make,
-        default=Make.KVD,
+        type=Implementation,
+        default=Implementation.KVD,
         metavar="etcd|kvd",
         help="server to measure; etcd compares etcd with itself to show the noise",
     )

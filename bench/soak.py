@@ -43,11 +43,18 @@ from soak_load import ControlPlane
 from table import aligned
 
 from kvd.testing import ServerFailed
-from tests.servers import Make, Server, cluster, kill_all, missing_tools, start_all
+from tests.servers import (
+    Implementation,
+    Server,
+    cluster,
+    kill_all,
+    missing_tools,
+    start_all,
+)
 
 RESULTS = Path(__file__).parent / "results"
 ROUND_SECONDS = 240.0
-PARTS = {Make.KVD: 0.75, Make.ETCD: 0.25}  # of each round
+PARTS = {Implementation.KVD: 0.75, Implementation.ETCD: 0.25}  # of each round
 FAULT_SECONDS = 8.0
 AFTER_SECONDS = 4.0  # in which clients find their way again
 SAMPLE_SECONDS = 5.0
@@ -111,7 +118,7 @@ class Soak:
         self.servers = {
             make: cluster(make, folder / make.value, 3, **OPTIONS) for make in PARTS
         }
-        self.loads: dict[Make, ControlPlane] = {}
+        self.loads: dict[Implementation, ControlPlane] = {}
         self.longest_turn = 0.0
         self.memory: list[tuple[float, int]] = []
 
@@ -144,7 +151,7 @@ class Soak:
             if load.broken:
                 say(f"{make.value} is excluded from further rounds: {load.broken}")
 
-    async def _disturb(self, make: Make, number: int, seconds: float) -> None:
+    async def _disturb(self, make: Implementation, number: int, seconds: float) -> None:
         """Leave the members alone for most of the time; then stop one, or its disk."""
         load, servers = self.loads[make], self.servers[make]
         victim = random.Random(f"{self._seed} {number}").choice(servers[1:])
@@ -161,7 +168,7 @@ class Soak:
         load.disturbed = False
 
     async def _watch_members(self) -> None:
-        servers = self.servers[Make.KVD]
+        servers = self.servers[Implementation.KVD]
         while True:
             self.memory.append((time.monotonic(), servers[0].resident_bytes()))
             for server in servers:
@@ -268,8 +275,10 @@ def main() -> int:
     others = ProcessorTime.now().others_share(before)
     print(f"machine {Machine(os.cpu_count() or 1, load, others)}\n\n{soak.table()}\n")
     print(f"longest event-loop iteration: at most {soak.longest_turn * 1e3:.0f} ms")
-    if Make.ETCD in soak.loads and soak.loads[Make.ETCD].broken:
-        print(f"etcd was measured only until it failed: {soak.loads[Make.ETCD].broken}")
+    if Implementation.ETCD in soak.loads and soak.loads[Implementation.ETCD].broken:
+        print(
+            f"etcd was measured only until it failed: {soak.loads[Implementation.ETCD].broken}"
+        )
     if status == 1:
         print(f"logs and data: {folder}")
     else:

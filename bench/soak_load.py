@@ -19,7 +19,7 @@ from soak_checker import GuardedKey, HeardEvents, Violation, judge_list, record_
 
 from kvd.store.mvcc import messages as pb
 from kvd.testing import ServerFailed
-from tests.servers import HOST, Make, Server
+from tests.servers import HOST, Implementation, Server
 
 KINDS: Final = ("configmaps", "events", "nodes", "pods")
 KEYS_EACH, WATCHERS_EACH, LEASES = 1200, 12, 300
@@ -87,7 +87,7 @@ class ControlPlane:
         self._chance = random.Random(seed)
         self._kinds = [Kind(name, servers) for name in KINDS]
         self._members = [channel_to([server]) for server in servers]
-        self._is_kvd = servers[0].make is Make.KVD
+        self._is_kvd = servers[0].make is Implementation.KVD
         # etcd 3.4.23 says UNKNOWN when it has waited in vain for a leader or a disk.
         self._unanswered = _UNANSWERED | (
             set() if self._is_kvd else {grpc.StatusCode.UNKNOWN}

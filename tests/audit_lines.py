@@ -70,6 +70,6 @@ class AuditLines:
         lines = self.text.splitlines()[self._seen :]
         self._seen += len(lines)
         found = [json.loads(line) for line in lines]
-        for each in found:
-            assert each.pop("time") == "2023-11-14T22:13:20.007Z"
+        for entry in found:
+            assert entry.pop("time") == "2023-11-14T22:13:20.007Z"
         return found

@@ -168,7 +168,7 @@ class FakeMember:
         proposals, self.proposals = self.proposals, []
         reads, self.reads = self.reads, []
         changes, self.changes = self.changes, []
-        asked = [each for each, *_ in [*proposals, *changes]]
+        asked = [item for item, *_ in [*proposals, *changes]]
         for waiting in asked + reads:
             if not waiting.called:
                 waiting.errback(Failure(error))
@@ -207,7 +207,7 @@ class FakeCluster:
         return self.records
 
     def member(self, member_id: int) -> MemberRecord | None:
-        found = [each for each in self.records if each.member_id == member_id]
+        found = [item for item in self.records if item.member_id == member_id]
         return found[0] if found else None
 
     def stays_learner(self, member_id: int) -> bool:
@@ -215,7 +215,7 @@ class FakeCluster:
         return record is not None and record.stays_learner
 
 
-class FakeDiagnosis:
+class FakeDiagnostics:
     """Fake diagnostics that return preset values and record log level changes."""
 
     command_line = ("kvd", "--name", "<a>")
@@ -311,7 +311,7 @@ class Wire:
 
 
 @attrs.define
-class Said:
+class ParsedResponse:
     """An HTTP response, as parsed by a test client."""
 
     status: int
@@ -388,7 +388,7 @@ class Port:
         self.traffic = self.member.traffic = RaftTraffic()
         self.tokens = 0
         self.ui = None
-        self.diagnostics = FakeDiagnosis()
+        self.diagnostics = FakeDiagnostics()
         config = Config(**{"bcrypt_cost": 4, "cors": ("*",), **options})
         self.site = ClientPort(
             ServedMember(
@@ -433,8 +433,8 @@ class Port:
         return Client(self, address)
 
     @staticmethod
-    def read(data: bytes, methods: list[str] | None = None) -> list[Said]:
-        return read_answers(data, methods)
+    def read(data: bytes, methods: list[str] | None = None) -> list[ParsedResponse]:
+        return parse_responses(data, methods)
 
     @property
     def is_due(self) -> bool:
@@ -476,7 +476,7 @@ class Port:
         target: str,
         form: str | bytes | None = None,
         headers: str = "",
-    ) -> Said:
+    ) -> ParsedResponse:
         """Send one HTTP/1.1 request on a new connection, and return its response."""
         body = form.encode() if isinstance(form, str) else form or b""
         if form is not None:
@@ -484,11 +484,13 @@ class Port:
             headers += f"Content-Length: {len(body)}\r\n"
         head = f"{method} {target} HTTP/1.1\r\nHost: kvd\r\n{headers}\r\n"
         said, _ = self.ask(head.encode("utf-8", "surrogateescape") + body)
-        (answer,) = read_answers(said, [method])
-        return answer
+        (response,) = parse_responses(said, [method])
+        return response
 
 
-def read_answers(data: bytes, methods: list[str] | None = None) -> list[Said]:
+def parse_responses(
+    data: bytes, methods: list[str] | None = None
+) -> list[ParsedResponse]:
     """
     Parse a sequence of HTTP/1 responses, strictly rather than quickly.
 
@@ -502,28 +504,28 @@ def read_answers(data: bytes, methods: list[str] | None = None) -> list[Said]:
         assert version in {"HTTP/1.1", "HTTP/1.0"}
         assert reason
         headers = [tuple(field.split(": ", 1)) for field in fields]
-        answer = Said(int(status), headers, b"")
+        response = ParsedResponse(int(status), headers, b"")
         method = methods[len(answers)] if methods else "GET"
-        if answer.status == 100 or method == "HEAD":
+        if response.status == 100 or method == "HEAD":
             pass
-        elif answer["Transfer-Encoding"] == "chunked":
+        elif response["Transfer-Encoding"] == "chunked":
             while True:
                 size, _, data = data.partition(b"\r\n")
                 if not size:  # the response is still streaming
                     break
-                piece, data = data[: int(size, 16)], data[int(size, 16) :]
+                chunk, data = data[: int(size, 16)], data[int(size, 16) :]
                 assert data[:2] == b"\r\n"
                 data = data[2:]
-                if not piece:
+                if not chunk:
                     break
-                answer.body += piece
-        elif answer["Content-Length"] is not None:
-            length = int(answer["Content-Length"])
-            answer.body, data = data[:length], data[length:]
-            assert len(answer.body) == length
+                response.body += chunk
+        elif response["Content-Length"] is not None:
+            length = int(response["Content-Length"])
+            response.body, data = data[:length], data[length:]
+            assert len(response.body) == length
         else:
-            answer.body, data = data, b""
-        answers.append(answer)
+            response.body, data = data, b""
+        answers.append(response)
     return answers
 
 
@@ -538,5 +540,5 @@ def make_port() -> Callable[..., Port]:
 
 
 @pytest.fixture
-def read() -> Callable[..., list[Said]]:
-    return read_answers
+def read() -> Callable[..., list[ParsedResponse]]:
+    return parse_responses

@@ -33,7 +33,7 @@ class ForkedMember:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         options: Sequence[str],
         environment: dict[str, str],
         log: str = "log",
@@ -41,13 +41,13 @@ class ForkedMember:
         """
         Start the member in a new session.
 
-        :param folder: its working directory.
+        :param directory: its working directory.
         :param log: the file in that directory that receives its output.
         """
         self._process = _CONTEXT.Process(
-            target=_run, args=(folder, options, environment, log), daemon=True
+            target=_run, args=(directory, options, environment, log), daemon=True
         )
-        (folder / log).touch()  # a test may read it before the process starts
+        (directory / log).touch()  # a test may read it before the process starts
         _start_server()
         self._process.start()
         self.pid = self._process.pid
@@ -86,11 +86,11 @@ def _start_server() -> None:
 
 
 def _run(
-    folder: Path, options: Sequence[str], environment: dict[str, str], log: str
+    directory: Path, options: Sequence[str], environment: dict[str, str], log: str
 ) -> None:
     """Run ``kvd`` in the forked process."""
     os.setsid()
-    os.chdir(folder)
+    os.chdir(directory)
     with open(log, "ab") as output, open(os.devnull, "rb") as nothing:
         os.dup2(nothing.fileno(), 0)
         os.dup2(output.fileno(), 1)

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-PATIENCE_SECONDS = 120.0
+WAIT_TIMEOUT_SECONDS = 120.0
 
 _Found = TypeVar("_Found")
 
@@ -25,7 +25,7 @@ def until(
     :param what: the failure message on timeout, or a function that returns diagnostics
         such as a log.
     """
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
     while not (found := holds()):
         assert time.monotonic() < deadline, what if isinstance(what, str) else what()
         time.sleep(0.03)

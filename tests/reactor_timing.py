@@ -4,7 +4,7 @@ Measures the duration of reactor iterations, independently of machine speed.
 An iteration's thread CPU time is divided by that of a fixed reference workload, which a
 busy or slow machine slows down equally.
 
-For pure Python work, :func:`lines_of` counts executed lines instead, which is the same
+For pure Python work, :func:`count_executed_lines` counts executed lines instead, which is the same
 on every machine.
 """
 
@@ -18,26 +18,26 @@ import time
 from collections.abc import Callable, Iterator
 from typing import NoReturn
 
-Turn = Callable[[Callable[[], object]], None]
+IterationRunner = Callable[[Callable[[], object]], None]
 """Runs and times a function that represents one reactor iteration."""
 
 # No reactor iteration may take 50 ms, whatever a client or peer sends. The limit allows
 # as much again for noise on a shared machine. Real violations take many times longer.
-TURN_MAX_MS = 100
+ITERATION_MAX_MS = 100
 _ATTEMPTS = 12  # a result above the limit is measured again
 _REFERENCE_MS = 5.0  # the duration of _reference() on the reference machine
 _ENDLESS_SECONDS = 30  # the CPU time after which an iteration is considered hung
 
 
-class EndlessTurnError(Exception):
+class HungIterationError(Exception):
     """Raised if a measured iteration is still running after 30 seconds of CPU time."""
 
 
-TURN_MAX_LINES = 500_000
+ITERATION_MAX_LINES = 500_000
 """The lines of Python that one iteration may execute, which take about 50 ms."""
 
 
-def lines_of(turn: Callable[[], object]) -> int:
+def count_executed_lines(turn: Callable[[], object]) -> int:
     """
     Count the lines of Python that a function executes, including repetitions.
 
@@ -59,20 +59,22 @@ def lines_of(turn: Callable[[], object]) -> int:
     return count
 
 
-def turn_ms(turn: Callable[[], object], *, limit: float = TURN_MAX_MS) -> float:
+def iteration_ms(
+    turn: Callable[[], object], *, limit: float = ITERATION_MAX_MS
+) -> float:
     """
     Return a function's best CPU time, in milliseconds on the reference machine.
 
     :param turn: the function. It may be called up to 12 times, and must do the same
         work each time.
     :param limit: results at or above this are measured again.
-    :raises EndlessTurnError: after 30 seconds of CPU time.
+    :raises HungIterationError: after 30 seconds of CPU time.
     """
-    return longest_turn_ms(lambda take: take(turn), limit=limit)
+    return longest_iteration_ms(lambda take: take(turn), limit=limit)
 
 
-def longest_turn_ms(
-    run: Callable[[Turn], object], *, limit: float = TURN_MAX_MS
+def longest_iteration_ms(
+    run: Callable[[IterationRunner], object], *, limit: float = ITERATION_MAX_MS
 ) -> float:
     """
     Return the longest of several iterations, in milliseconds on the reference machine.
@@ -80,13 +82,13 @@ def longest_turn_ms(
     :param run: called with a function through which it runs each iteration. It may be
         called up to 12 times, and must do the same work each time.
     :param limit: results at or above this are measured again.
-    :raises EndlessTurnError: after 30 seconds of CPU time.
+    :raises HungIterationError: after 30 seconds of CPU time.
     """
     shortest: list[float] = []
     for _ in range(_ATTEMPTS):
         unit = _reference_seconds()
         turns: list[float] = []
-        with _ended_from_outside():
+        with _interrupt_if_hung():
             run(lambda turn: turns.append(_seconds(turn) / unit * _REFERENCE_MS))
         shortest = [min(same) for same in zip(turns, shortest or turns, strict=True)]
         if max(shortest) < limit:
@@ -123,11 +125,11 @@ def _reference() -> int:
 
 
 @contextlib.contextmanager
-def _ended_from_outside() -> Iterator[None]:
+def _interrupt_if_hung() -> Iterator[None]:
     """Interrupt a hung regular expression or Python loop with a CPU-time signal."""
 
     def end(_number: int, _frame: object) -> NoReturn:
-        raise EndlessTurnError
+        raise HungIterationError
 
     before = signal.signal(signal.SIGPROF, end)
     signal.setitimer(signal.ITIMER_PROF, _ENDLESS_SECONDS)

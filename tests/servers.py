@@ -23,11 +23,11 @@ from tests.forked_member import ForkedMember
 # The URLs that a single-member cluster advertises. Nothing connects to them, so two
 # servers can advertise the same ones. Their IDs are then equal too, which makes their
 # responses comparable.
-SAID_PEER_URL = "http://127.0.0.1:12380"
-SAID_CLIENT_URL = "http://127.0.0.1:12379"
+ADVERTISED_PEER_URL = "http://127.0.0.1:12380"
+ADVERTISED_CLIENT_URL = "http://127.0.0.1:12379"
 
 
-class Make(Enum):
+class Implementation(Enum):
     """The implementation of a server: kvd or etcd."""
 
     ETCD = "etcd"
@@ -76,26 +76,28 @@ class Server(servers.Server):
     program = "etcd"
 
     def __init__(
-        self, make: Make, location: ServerLocation, options: dict[str, object]
+        self, make: Implementation, location: ServerLocation, options: dict[str, object]
     ) -> None:
         super().__init__(location, options)
         self.make = make
 
     def _command(self, file: Path) -> list[str]:
-        if self.make is Make.ETCD:
+        if self.make is Implementation.ETCD:
             return [self.program, "--config-file", str(file)]
         return super()._command(file)
 
     def _new_process(self, file: Path, environment: dict[str, str]):
         # Serial runs use the real command. Parallel runs fork members, which is faster.
-        is_plain = type(self)._command is Server._command and self.make is Make.KVD
+        is_plain = (
+            type(self)._command is Server._command and self.make is Implementation.KVD
+        )
         if is_plain and "PYTEST_XDIST_WORKER" in os.environ:
             options = ["--config-file", str(file)]
             return ForkedMember(self.location.directory, options, environment)
         return super()._new_process(file, environment)
 
     def _file_options(self) -> dict[str, object]:
-        if self.make is Make.ETCD:
+        if self.make is Implementation.ETCD:
             return self.options | {"enable-v2": True, "log-level": "error"}
         return self.options
 
@@ -116,7 +118,7 @@ class Server(servers.Server):
         name: str = json.loads(body)["name"]
         return name
 
-    def processor_seconds(self) -> float:
+    def cpu_seconds(self) -> float:
         """Return the total CPU time that the process has used, in seconds."""
         with open(f"/proc/{self.pid}/stat", encoding="ascii") as stat:
             user, system = stat.read().rpartition(")")[2].split()[11:13]
@@ -128,26 +130,28 @@ class Server(servers.Server):
             return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
-def lone_member(make: Make, folder: Path, **options: object) -> Server:
+def single_member(make: Implementation, directory: Path, **options: object) -> Server:
     """Configure a single-member cluster with fixed IDs, without starting it."""
     client_port, peer_port = free_ports(2)
     return Server(
         make,
-        ServerLocation(folder, client_port, peer_port),
+        ServerLocation(directory, client_port, peer_port),
         {
             "name": "alone",
-            "data-dir": str(folder / "data"),
+            "data-dir": str(directory / "data"),
             "listen-client-urls": f"http://{HOST}:{client_port}",
-            "advertise-client-urls": SAID_CLIENT_URL,
+            "advertise-client-urls": ADVERTISED_CLIENT_URL,
             "listen-peer-urls": f"http://{HOST}:{peer_port}",
-            "initial-advertise-peer-urls": SAID_PEER_URL,
-            "initial-cluster": f"alone={SAID_PEER_URL}",
+            "initial-advertise-peer-urls": ADVERTISED_PEER_URL,
+            "initial-cluster": f"alone={ADVERTISED_PEER_URL}",
             **options,
         },
     )
 
 
-def cluster(make: Make, folder: Path, size: int, **options: object) -> list[Server]:
+def cluster(
+    make: Implementation, directory: Path, size: int, **options: object
+) -> list[Server]:
     """Configure members ``m1``, ``m2``, ... of one cluster, without starting them."""
     ports = free_ports(2 * size)
     names = [f"m{number}" for number in range(1, size + 1)]
@@ -158,10 +162,10 @@ def cluster(make: Make, folder: Path, size: int, **options: object) -> list[Serv
     return [
         Server(
             make,
-            ServerLocation(folder / name, ports[number], ports[size + number]),
+            ServerLocation(directory / name, ports[number], ports[size + number]),
             {
                 "name": name,
-                "data-dir": str(folder / name / "data"),
+                "data-dir": str(directory / name / "data"),
                 "listen-client-urls": f"http://{HOST}:{ports[number]}",
                 "advertise-client-urls": f"http://{HOST}:{ports[number]}",
                 "listen-peer-urls": peers[name],
@@ -174,18 +178,18 @@ def cluster(make: Make, folder: Path, size: int, **options: object) -> list[Serv
     ]
 
 
-def proxy_before(
-    make: Make, folder: Path, peer_urls: Sequence[str], **options: object
+def proxy_for(
+    make: Implementation, directory: Path, peer_urls: Sequence[str], **options: object
 ) -> Server:
     """Configure a proxy for the members with these peer URLs, without starting it."""
     client_port, peer_port = free_ports(2)
     return Server(
         make,
-        ServerLocation(folder, client_port, peer_port),
+        ServerLocation(directory, client_port, peer_port),
         {
             "name": "proxy",
             "proxy": "on",
-            "data-dir": str(folder / "data"),
+            "data-dir": str(directory / "data"),
             "listen-client-urls": f"http://{HOST}:{client_port}",
             "initial-cluster": ",".join(
                 f"m{number}={url}" for number, url in enumerate(peer_urls)

@@ -23,7 +23,7 @@ ALERTS = yaml.safe_load((DEPLOY / "alerts.yml").read_text(encoding="utf-8"))
 EXPRESSIONS = [rule["expr"] for group in ALERTS["groups"] for rule in group["rules"]]
 
 
-def loaded(environ, path="") -> Config:
+def load_config(environ, path="") -> Config:
     """Load a configuration as a member does, and assert that it has no warnings."""
     flags = [("config-file", str(path))] if path else []
     found = load(
@@ -36,9 +36,9 @@ def loaded(environ, path="") -> Config:
     return found.config
 
 
-def founds_one_cluster(members: list[Config]) -> None:
+def assert_one_cluster(members: list[Config]) -> None:
     """Assert that three members have unique names and the same initial cluster."""
-    assert len({each.name for each in members}) == 3
+    assert len({config.name for config in members}) == 3
     for member in members:
         assert member.initial_cluster == members[0].initial_cluster
         assert member.initial_cluster_token == members[0].initial_cluster_token
@@ -111,10 +111,10 @@ def test_dashboard_queries_only_existing_metrics(tmp_path):
     assert {name.removesuffix("_bucket") for name in named} <= known
 
 
-@pytest.mark.parametrize("folder", ["cluster", "tls", "machines", "machines-tls"])
-def test_example_config_files_bootstrap_one_cluster(folder):
-    files = sorted((ROOT / "conf" / folder).glob("*.yml"))
-    founds_one_cluster([loaded({}, path) for path in files])
+@pytest.mark.parametrize("directory", ["cluster", "tls", "machines", "machines-tls"])
+def test_example_config_files_bootstrap_one_cluster(directory):
+    files = sorted((ROOT / "conf" / directory).glob("*.yml"))
+    assert_one_cluster([load_config({}, path) for path in files])
 
 
 def test_compose_services_bootstrap_one_cluster():
@@ -126,10 +126,10 @@ def test_compose_services_bootstrap_one_cluster():
     for name, service in document["services"].items():
         assert (DEPLOY / service["build"]["context"]).resolve() == ROOT
         assert (ROOT / service["build"]["dockerfile"]).exists()
-        member = loaded(image | service["environment"])
+        member = load_config(image | service["environment"])
         assert member.initial_advertise_peer_urls == (f"http://{name}:2380",)
         members.append(member)
-    founds_one_cluster(members)
+    assert_one_cluster(members)
 
 
 def test_dockerfile_copies_only_existing_files():

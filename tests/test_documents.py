@@ -44,7 +44,7 @@ EXAMPLE_HEAD = """\
 """
 
 
-def listed(widths: str, *rows: Iterable[str]) -> str:
+def list_table(widths: str, *rows: Iterable[str]) -> str:
     """Format a reStructuredText list table, with the first row as its header."""
     lines = [".. list-table::", "   :header-rows: 1", f"   :widths: {widths}", ""]
     for row in rows:
@@ -93,7 +93,7 @@ def file_key(name: str) -> str:
 
 
 def options_table() -> str:
-    return listed(
+    return list_table(
         "18 20 18 14 40",
         ("Option", "Variable", "File key", "Default", "Description"),
         *(
@@ -112,7 +112,7 @@ def options_table() -> str:
 
 
 def unhonoured_table() -> str:
-    return listed(
+    return list_table(
         "20 22 22 12 10 24",
         ("Option", "Variable", "File key", "Default in etcd", "If changed", "Reason"),
         *(
@@ -130,7 +130,7 @@ def unhonoured_table() -> str:
 
 
 def limits_table() -> str:
-    return listed(
+    return list_table(
         "22 30 14 34",
         ("Option", "Limit", "Default", "When it is reached"),
         *(
@@ -151,7 +151,7 @@ def deprecated_table() -> str:
         *(("option", old, new) for old, new in DEPRECATED_NAMES.items()),
         *(("metric", old, new) for new, old in DEPRECATED_METRICS.items()),
     ]
-    return listed(
+    return list_table(
         "12 44 44",
         ("Kind", "Deprecated name", "Current name"),
         *((kind, literal(old), literal(new)) for kind, old, new in renamed),
@@ -159,17 +159,17 @@ def deprecated_table() -> str:
 
 
 def metrics_table() -> str:
-    return listed(
+    return list_table(
         "46 12 18 34",
         ("Metric", "Type", "Labels", "Description"),
         *(
             (
-                literal(each.name),
-                each.kind,
-                ", ".join(map(literal, each.labels)),
-                each.meaning,
+                literal(item.name),
+                item.kind,
+                ", ".join(map(literal, item.labels)),
+                item.meaning,
             )
-            for each in (*ETCD, *OWN, *PROCESS)
+            for item in (*ETCD, *OWN, *PROCESS)
         ),
     )
 
@@ -282,7 +282,7 @@ def test_relative_links_point_to_existing_files(name):
 def test_every_metric_mentioned_in_the_docs_exists(page):
     text = (ROOT / "docs" / page).read_text(encoding="utf-8")
     names = set(re.findall(r"\b(?:kvd|etcd|os_fd|process)_[a-z_]+", text))
-    served = {each.name for each in (*ETCD, *OWN, *PROCESS)}
+    served = {item.name for item in (*ETCD, *OWN, *PROCESS)}
     assert {name.removesuffix("_bucket") for name in names} <= served | {
         "etcd_",
         "process_",
@@ -372,7 +372,7 @@ def test_example_cluster_configs_are_consistent():
     ]
     assert len({config.data_dir for config in configs}) == 3
     urls = [config.listen_client_urls + config.listen_peer_urls for config in configs]
-    assert len({url for each in urls for url in each}) == 6
+    assert len({url for item in urls for url in item}) == 6
 
 
 def test_every_module_and_test_named_in_the_docs_exists():

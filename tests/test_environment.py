@@ -17,9 +17,9 @@ from tools import environment
 ROOT = Path(__file__).parent.parent
 
 
-def interpreter(folder, name, version, *, complete=True, optimised=False):
+def interpreter(directory, name, version, *, complete=True, optimised=False):
     """Create a script that reports its version and features like a real interpreter."""
-    program = folder / name
+    program = directory / name
     said = (
         f'{{"path": "{program}", "version": [{version.replace(".", ",")}],'
         f' "complete": {str(complete).lower()}, "optimised": {str(optimised).lower()}}}'
@@ -82,39 +82,39 @@ def test_old_or_missing_interpreter_error_says_how_to_fix_it(installed, version,
 
 
 def test_incomplete_or_moved_virtual_environment_is_unusable(tmp_path):
-    folder = tmp_path / "first" / ".venv"
-    command = [sys.executable, "-m", "venv", "--without-pip", str(folder)]
+    directory = tmp_path / "first" / ".venv"
+    command = [sys.executable, "-m", "venv", "--without-pip", str(directory)]
     subprocess.run(command, check=True)
-    assert not environment.is_usable(str(folder), "")
+    assert not environment.is_usable(str(directory), "")
     # Borrow pip from the environment that runs the tests.
     packages = f"lib/python3.{sys.version_info.minor}/site-packages"
     pip = Path(sys.prefix) / packages / "pip"
-    (folder / packages / "pip").symlink_to(pip)
-    assert environment.is_usable(str(folder), "")
-    assert environment.is_usable(str(folder), sys.executable)
+    (directory / packages / "pip").symlink_to(pip)
+    assert environment.is_usable(str(directory), "")
+    assert environment.is_usable(str(directory), sys.executable)
     other = interpreter(tmp_path, "other", "3.12")
-    assert not environment.is_usable(str(folder), other)
+    assert not environment.is_usable(str(directory), other)
     # Simulate Ctrl-C while pip was being installed.
-    activate = folder / "bin" / "activate"
+    activate = directory / "bin" / "activate"
     kept = activate.read_text()
     activate.unlink()
-    assert not environment.is_usable(str(folder), "")
+    assert not environment.is_usable(str(directory), "")
     activate.write_text(kept)
     moved = (tmp_path / "first").rename(tmp_path / "second") / ".venv"
     assert not environment.is_usable(str(moved), "")
 
 
 def test_make_rechecks_environment_after_inputs_or_directory_change(tmp_path):
-    folder = tmp_path / "project"
-    python = folder / ".venv" / "bin" / "python"
+    directory = tmp_path / "project"
+    python = directory / ".venv" / "bin" / "python"
     python.parent.mkdir(parents=True)
     python.symlink_to(sys.executable)
     for name in ("Makefile", "pyproject.toml", "setup.py", "tools"):
-        (folder / name).symlink_to(ROOT / name)
-    (folder / "constraints.txt").touch()
-    made = f"{folder / '.venv'} {os.path.realpath(sys.executable)}"
-    (folder / ".venv" / "made").write_text(made)
-    (folder / ".venv" / "server.stamp").touch()
+        (directory / name).symlink_to(ROOT / name)
+    (directory / "constraints.txt").touch()
+    made = f"{directory / '.venv'} {os.path.realpath(sys.executable)}"
+    (directory / ".venv" / "made").write_text(made)
+    (directory / ".venv" / "server.stamp").touch()
 
     def plan(at, *options):
         command = ["make", "--dry-run", "run", *options]
@@ -123,12 +123,12 @@ def test_make_rechecks_environment_after_inputs_or_directory_change(tmp_path):
         )
         return done.stdout
 
-    assert "environment.py" not in plan(folder)
+    assert "environment.py" not in plan(directory)
     for changed in ("constraints.txt", "pyproject.toml"):
-        assert "environment.py" in plan(folder, f"--what-if={changed}")
+        assert "environment.py" in plan(directory, f"--what-if={changed}")
     other = interpreter(tmp_path, "other", "3.12")
-    assert "environment.py" in plan(folder, f"PYTHON={other}")
-    assert "environment.py" in plan(folder.rename(tmp_path / "renamed"))
+    assert "environment.py" in plan(directory, f"PYTHON={other}")
+    assert "environment.py" in plan(directory.rename(tmp_path / "renamed"))
 
 
 def test_constraints_pin_every_dependency_to_an_allowed_version():

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 import kvd
-from tests.reactor_timing import TURN_MAX_MS, turn_ms
+from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
 ROOT = Path(kvd.__file__).parent
 # These packages never run inside a member's process.
-BESIDE = ("kvd.client.", "kvd.cli.kvctl.", "kvd.testing.")
+NON_SERVER_PACKAGES = ("kvd.client.", "kvd.cli.kvctl.", "kvd.testing.")
 FUNCTIONS = frozenset(
     ("compile", "match", "fullmatch", "search", "sub", "subn", "split")
 ) | {"findall", "finditer"}
@@ -148,13 +148,13 @@ def modules() -> Iterator[tuple[str, ast.Module]]:
     """Yield the name and syntax tree of each server module that imports ``re``."""
     for path in sorted(ROOT.rglob("*.py")):
         module = ".".join(path.relative_to(ROOT.parent).with_suffix("").parts)
-        if not module.startswith(BESIDE):
+        if not module.startswith(NON_SERVER_PACKAGES):
             source = path.read_text()
             if "import re\n" in source or "from re " in source:
                 yield module, ast.parse(source)
 
 
-def is_of_re(node: ast.AST) -> bool:
+def is_re_call(node: ast.AST) -> bool:
     """Return whether a node calls a function of ``re`` that takes a pattern."""
     return (
         isinstance(node, ast.Call)
@@ -179,7 +179,7 @@ def patterns() -> dict[str, set[str]]:
             )
         }
         for node in ast.walk(tree):
-            if is_of_re(node):
+            if is_re_call(node):
                 assert node in named, (
                     f"{module}, line {node.lineno}: make the pattern a constant of the"
                     " module, _NAME = re.compile(...), so that this test finds it"
@@ -223,4 +223,4 @@ def test_no_regex_blocks_the_reactor_on_its_worst_case_input(name):
             else:
                 getattr(pattern, method)(given)
 
-        assert turn_ms(use) < TURN_MAX_MS, (method, data[:20])
+        assert iteration_ms(use) < ITERATION_MAX_MS, (method, data[:20])

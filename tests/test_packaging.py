@@ -18,17 +18,17 @@ from kvd.base.process.logs import release
 ROOT = Path(__file__).parent.parent
 
 
-def packaged(*command: str, cwd: Path | None = None) -> None:
+def run_command(*command: str, cwd: Path | None = None) -> None:
     done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
 
 
-def built(kind: str, source: Path, folder: Path) -> Path:
+def built(kind: str, source: Path, directory: Path) -> Path:
     """Build a ``wheel`` or an ``sdist`` through setuptools' backend, as pip does."""
-    folder.mkdir(exist_ok=True)
+    directory.mkdir(exist_ok=True)
     program = f"import sys; from setuptools import build_meta as b; b.build_{kind}(sys.argv[1])"
-    packaged(sys.executable, "-c", program, str(folder), cwd=source)
-    (made,) = folder.iterdir()
+    run_command(sys.executable, "-c", program, str(directory), cwd=source)
+    (made,) = directory.iterdir()
     return made
 
 
@@ -59,7 +59,7 @@ def names_in(wheel):
 
 def test_wheel_built_from_sdist_has_the_same_files(source, wheel, tmp_path):
     archive = built("sdist", source, tmp_path / "sdist")
-    packaged("tar", "-xzf", str(archive), cwd=tmp_path)
+    run_command("tar", "-xzf", str(archive), cwd=tmp_path)
     (unpacked,) = tmp_path.glob("txkvd-*")
     made = built("wheel", unpacked, tmp_path / "wheel")
     assert names_in(made) == names_in(wheel)
@@ -74,8 +74,8 @@ def test_version_includes_the_commit_in_a_git_checkout(source, tmp_path, monkeyp
     clone = tmp_path / "clone"
     shutil.copytree(source, clone)
     git = ("git", "-C", str(clone), "-c", "user.name=a", "-c", "user.email=a@b.example")
-    packaged(*git, "init", "-q")
-    packaged(*git, "commit", "-q", "--allow-empty", "-m", "first")
+    run_command(*git, "init", "-q")
+    run_command(*git, "commit", "-q", "--allow-empty", "-m", "first")
     commit = subprocess.run(
         [*git, "rev-parse", "HEAD"], capture_output=True, text=True, check=True
     ).stdout
@@ -117,7 +117,7 @@ def test_wheel_does_not_shadow_the_twisted_package(wheel):
 
 def test_kvd_and_kvctl_are_entry_points(wheel):
     archive = zipfile.ZipFile(wheel)
-    (name,) = [each for each in archive.namelist() if each.endswith("entry_points.txt")]
+    (name,) = [item for item in archive.namelist() if item.endswith("entry_points.txt")]
     names = archive.read(name).decode()
     assert "kvd = kvd.cli.command:main" in names
     assert "kvctl = kvd.cli.kvctl.__main__:main" in names
@@ -147,13 +147,13 @@ def test_the_plugin_is_found_in_an_unpacked_wheel(wheel, tmp_path):
 def compiled_modules():
     """Map each module that ``setup.py`` lists for compilation to its files."""
     (compiled,) = (
-        ast.literal_eval(each.value)
-        for each in ast.parse((ROOT / "setup.py").read_text()).body
-        if isinstance(each, ast.Assign) and ast.unparse(each.targets[0]) == "COMPILED"
+        ast.literal_eval(item.value)
+        for item in ast.parse((ROOT / "setup.py").read_text()).body
+        if isinstance(item, ast.Assign) and ast.unparse(item.targets[0]) == "COMPILED"
     )
     return {
-        f"{room}/{name}": list((ROOT / "kvd" / room).glob(f"{name}.py"))
-        for room, names in compiled.items()
+        f"{package}/{name}": list((ROOT / "kvd" / package).glob(f"{name}.py"))
+        for package, names in compiled.items()
         for name in names.split()
     }
 

@@ -16,7 +16,7 @@ from playwright.sync_api import Browser, sync_playwright
 
 from tests.browser.visit import Visit
 from tests.integration.conftest import require
-from tests.servers import Make, Server, cluster, kill_all, start_all
+from tests.servers import Implementation, Server, cluster, kill_all, start_all
 
 _HAS_FAILED = pytest.StashKey[bool]()
 
@@ -70,7 +70,7 @@ def make_members(tmp_path_factory) -> Iterator[Callable[..., list[Server]]]:
 
     def make(size: int, **options: object) -> list[Server]:
         folder = tmp_path_factory.mktemp("cluster")
-        servers = cluster(Make.KVD, folder, size, **options)
+        servers = cluster(Implementation.KVD, folder, size, **options)
         made.extend(servers)
         start_all(servers)
         return servers

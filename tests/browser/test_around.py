@@ -9,11 +9,11 @@ from tests.browser.data import put
 from tests.browser.prefix import PrefixProxy
 from tests.integration.conftest import require
 from tests.servers import (
-    Make,
+    Implementation,
     cluster,
     kill_all,
     missing_tools,
-    proxy_before,
+    proxy_for,
     start_all,
 )
 
@@ -73,23 +73,25 @@ def test_editing_works_when_a_proxy_rewrites_the_host_header(visit, behind):
     expect(page.locator("main#keys")).to_contain_text('"workers": 8')
 
 
-@pytest.mark.parametrize("make", [Make.KVD, Make.ETCD], ids=["kvd", "etcd"])
+@pytest.mark.parametrize(
+    "make", [Implementation.KVD, Implementation.ETCD], ids=["kvd", "etcd"]
+)
 def test_kvd_proxy_serves_the_web_ui_for_kvd_and_etcd(visit, tmp_path, make):
-    require(make is Make.KVD or not missing_tools("etcd"), "etcd 3.4")
+    require(make is Implementation.KVD or not missing_tools("etcd"), "etcd 3.4")
     servers = cluster(make, tmp_path, 1)
     peer_url = f"http://127.0.0.1:{servers[0].location.peer_port}"
-    proxy = proxy_before(Make.KVD, tmp_path / "proxy", [peer_url])
+    proxy = proxy_for(Implementation.KVD, tmp_path / "proxy", [peer_url])
     try:
         start_all(servers)
         put(servers[0], CONFIG, '{"workers": 4}')
         proxy.start()
         proxy.wait_ready()
         opened = visit(proxy.url, f"#/keys{CONFIG}")
-        if make is Make.ETCD:
+        if make is Implementation.ETCD:
             opened.expected.append("404")
         page = opened.page
         expect(page.locator("main#keys")).to_contain_text('"workers": 4')
-        if make is Make.KVD:
+        if make is Implementation.KVD:
             foot = page.locator("footer")
             expect(foot).to_contain_text("through a proxy at 127.0.0.1")
         put(servers[0], CONFIG, '{"workers": 5}')

@@ -9,9 +9,9 @@ from urllib.parse import urlsplit
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import BrowserContext, ConsoleMessage, Page, Request, expect
 
-from tests.polling import PATIENCE_SECONDS
+from tests.polling import WAIT_TIMEOUT_SECONDS
 
-WAIT_MS = round(PATIENCE_SECONDS * 1000)
+WAIT_MS = round(WAIT_TIMEOUT_SECONDS * 1000)
 
 expect.set_options(timeout=WAIT_MS)
 

@@ -15,7 +15,14 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from tests.conformance.programs import LONG_TIMEOUTS, PROGRAMS, CommandResult
-from tests.servers import Make, Server, free_ports, kill_all, lone_member, start_all
+from tests.servers import (
+    Implementation,
+    Server,
+    free_ports,
+    kill_all,
+    single_member,
+    start_all,
+)
 
 _TIME = re.compile(r"\d{4}-\d\d-\d\dT[0-9:.]+Z")
 # TTLs decrease between two commands.
@@ -58,7 +65,7 @@ class CommandCase(NamedTuple):
 class CliMatrix:
     """etcdctl and kvctl, each with its own etcd server and kvd server."""
 
-    def __init__(self, servers: dict[tuple[str, Make], Server]) -> None:
+    def __init__(self, servers: dict[tuple[str, Implementation], Server]) -> None:
         self.servers = servers
         self.dead = f"http://127.0.0.1:{free_ports(1)[0]}"
         self.index = 0
@@ -69,8 +76,8 @@ class CliMatrix:
         """Create four single-member clusters that advertise the same identity."""
         servers = {}
         for name in PROGRAMS:
-            for make in Make:
-                server = lone_member(make, folder / name / make.value)
+            for make in Implementation:
+                server = single_member(make, folder / name / make.value)
                 server.options["advertise-client-urls"] = server.url
                 servers[name, make] = server
         return cls(servers)
@@ -82,7 +89,9 @@ class CliMatrix:
     def kill(self) -> None:
         kill_all(list(self.servers.values()))
 
-    def run_command(self, name: str, make: Make, row: CommandCase) -> CommandResult:
+    def run_command(
+        self, name: str, make: Implementation, row: CommandCase
+    ) -> CommandResult:
         """
         Run a command with one tool, and return its output without ports and paths.
         """
@@ -117,7 +126,10 @@ class CliMatrix:
         return _GUESS.sub("", _TIME.sub("<time>", text))
 
     def difference(
-        self, row: CommandCase, shorten: Callable[[str], str], makes: Sequence[Make]
+        self,
+        row: CommandCase,
+        shorten: Callable[[str], str],
+        makes: Sequence[Implementation],
     ) -> str:
         """
         Describe how the outputs or exit statuses differ, or return an empty string.
@@ -137,7 +149,7 @@ class CliMatrix:
         self,
         rows: Sequence[CommandCase],
         shorten: Callable[[str], str] = lambda text: text,
-        makes: Sequence[Make] = tuple(Make),
+        makes: Sequence[Implementation] = tuple(Implementation),
     ) -> None:
         """
         Assert that each row gives the same output and status in all four combinations.

@@ -16,19 +16,19 @@ import pytest
 from tests.conformance.rows import Row
 from tests.conformance.side_by_side import ComparedServer, ServerPair
 from tests.servers import (
-    Make,
+    Implementation,
     Server,
     cluster,
     kill_all,
-    lone_member,
     missing_tools,
+    single_member,
     start_all,
 )
 
 from .v3_sides import Row as V3Row
 from .v3_sides import V3Pair
 
-SUBJECT = Make(os.environ.get("KVD_CONFORMANCE_SUBJECT", "kvd"))
+SUBJECT = Implementation(os.environ.get("KVD_CONFORMANCE_SUBJECT", "kvd"))
 ALIKE = {"cors": "*"}
 """Options whose defaults differ on purpose. ``test_origins`` tests the difference."""
 STEADY = {"election-timeout": 5000}
@@ -55,8 +55,8 @@ def started_pairs(
     def make(**options: object) -> list[Server]:
         directory = folders.mktemp("alone")
         servers = [
-            lone_member(make, directory / role, **{**ALIKE, **options})
-            for role, make in (("oracle", Make.ETCD), ("subject", SUBJECT))
+            single_member(make, directory / role, **{**ALIKE, **options})
+            for role, make in (("oracle", Implementation.ETCD), ("subject", SUBJECT))
         ]
         for server in servers:
             start_all([server])
@@ -113,7 +113,7 @@ def started_clusters(folders: pytest.TempPathFactory) -> Iterator[Callable[..., 
 
     def make_both(**options: object) -> list[list[Server]]:
         both = []
-        for role, make in (("oracle", Make.ETCD), ("subject", SUBJECT)):
+        for role, make in (("oracle", Implementation.ETCD), ("subject", SUBJECT)):
             directory = folders.mktemp("three")
             servers = cluster(make, directory / role, 3, **{**ALIKE, **options})
             instance.extend(servers)
@@ -151,7 +151,7 @@ def follower_pair(oracle, tmp_path_factory) -> Iterator[ServerPair]:
 def check(pair: ServerPair, row: Row) -> None:
     """Assert that the servers respond alike, unless the row expects a difference."""
     difference = pair.difference(row)
-    if row.meant and SUBJECT is Make.KVD:
+    if row.meant and SUBJECT is Implementation.KVD:
         assert difference, f"no longer differs, though meant: {row.meant}"
     else:
         assert not difference, difference
@@ -175,7 +175,7 @@ def v3_agree(v3_pair) -> Callable[[V3Row], None]:
 
     def agree(row: V3Row) -> None:
         difference = v3_pair.difference(row.steps(v3_pair.begin()))
-        if row.meant and SUBJECT is Make.KVD:
+        if row.meant and SUBJECT is Implementation.KVD:
             assert difference, f"no longer differs, though meant: {row.meant}"
         else:
             assert not difference, difference

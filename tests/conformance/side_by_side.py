@@ -38,7 +38,7 @@ from tests.conformance.wire import (
     ResponseTimeout,
     WireResponse,
 )
-from tests.polling import PATIENCE_SECONDS
+from tests.polling import WAIT_TIMEOUT_SECONDS
 
 QUIET_SECONDS = 0.15
 LISTEN_SECONDS = 0.01
@@ -198,7 +198,7 @@ class ComparedServer:
         return NormalizedResponse(*normalize_body(chunk, time.time()))
 
     def _until_gone(self, target: str) -> NormalizedResponse:
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
         while True:
             response = self.ask("GET", target)
             if response.code == 404 or time.monotonic() > deadline:
@@ -233,7 +233,7 @@ class ComparedServer:
 
     def delete_keys(self, prefix: str) -> None:
         """Delete the row's keys, once none of them is about to expire."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
         while time.monotonic() < deadline:
             response = self.ask("GET", f"{prefix}?recursive=true")
             ends = EXPIRATION.findall(response.body)

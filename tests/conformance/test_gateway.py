@@ -13,7 +13,7 @@ from tests.conformance.conftest import SUBJECT
 from tests.conformance.normalization import mask_error_messages
 from tests.conformance.wire import Connection, ResponseTimeout
 from tests.polling import until
-from tests.servers import Make
+from tests.servers import Implementation
 
 pytestmark = pytest.mark.oracle
 
@@ -319,7 +319,7 @@ def members(lone_servers) -> list[Member]:
 def test_gateway_responses_match_etcd(members, row):
     for path, *rest in row.steps:
         etcd, kvd = [member.ask(f"/v3/{path}", *rest) for member in members]
-        if row.meant and SUBJECT is Make.KVD:
+        if row.meant and SUBJECT is Implementation.KVD:
             assert etcd != kvd, f"no longer differs, though meant: {row.meant}"
         else:
             assert kvd == etcd, (path, rest)

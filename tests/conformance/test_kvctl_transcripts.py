@@ -12,8 +12,8 @@ from tests.conformance.cli_matrix import CliMatrix, CommandCase
 from tests.conformance.misbehaving import misbehaving_server
 from tests.conformance.programs import PROGRAMS, require_etcdctl
 from tests.integration.secure import Folder, secured
-from tests.polling import PATIENCE_SECONDS
-from tests.servers import Make, Server
+from tests.polling import WAIT_TIMEOUT_SECONDS
+from tests.servers import Implementation, Server
 
 pytestmark = pytest.mark.oracle
 
@@ -546,7 +546,7 @@ def test_commands_from_the_etcd_guide_give_the_same_results(four):
 
 
 def first_server(four: CliMatrix) -> Server:
-    return four.servers["kvctl", Make.KVD]
+    return four.servers["kvctl", Implementation.KVD]
 
 
 def test_authentication_behaves_like_etcdctl(four):
@@ -563,7 +563,7 @@ def root_request_status(
     server: Server, method: str, path: str, document: object = None
 ) -> int:
     """Send a request as root, and return the response status."""
-    connection = HTTPConnection("127.0.0.1", server.port, timeout=PATIENCE_SECONDS)
+    connection = HTTPConnection("127.0.0.1", server.port, timeout=WAIT_TIMEOUT_SECONDS)
     basic = base64.b64encode(b"root:pw").decode()
     body = None if document is None else json.dumps(document)
     try:
@@ -597,10 +597,15 @@ def sealed(started, tmp_path_factory):
     files = Folder(directory / "certificates")
     other = Folder(directory / "other")
     servers = {
-        make: secured(directory / make.value, files, 1, make)[0] for make in Make
+        make: secured(directory / make.value, files, 1, make)[0]
+        for make in Implementation
     }
     instance = CliMatrix(
-        {(name, make): servers[make] for name in ("etcdctl", "kvctl") for make in Make}
+        {
+            (name, make): servers[make]
+            for name in ("etcdctl", "kvctl")
+            for make in Implementation
+        }
     )
     instance.words = {
         "ca": files.file("ca.pem"),
@@ -615,7 +620,7 @@ def sealed(started, tmp_path_factory):
         instance.kill()
 
 
-@pytest.mark.parametrize("make", Make, ids=lambda make: make.value)
+@pytest.mark.parametrize("make", Implementation, ids=lambda make: make.value)
 def test_tls_connections_and_errors_match_etcdctl(sealed, make):
     sealed.agree(TLS, makes=[make])
     for row in UNWELCOME:

@@ -12,14 +12,14 @@ from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 
 from tests.base.gocompat.test_json_struct import MISTAKES, TYPES
-from tests.base.gocompat.test_urls import REFUSED, TAKEN
+from tests.base.gocompat.test_urls import INVALID_URLS, VALID_URLS
 from tests.conformance.conftest import SUBJECT, check
 from tests.conformance.member_side import MemberSide
 from tests.conformance.rows import JsonStep, Row, names
 from tests.conformance.side_by_side import ServerPair
 from tests.conformance.test_random import EXAMPLES
 from tests.frontend.v2.test_members import IDS
-from tests.servers import SAID_PEER_URL, Make, Server, free_ports
+from tests.servers import ADVERTISED_PEER_URL, Implementation, Server, free_ports
 
 pytestmark = pytest.mark.oracle
 
@@ -92,27 +92,27 @@ ALONE = [
     row("mistakes in a new member's JSON", *(post(body) for body in BODIES)),
     row("mistakes in an update's JSON", *(put(body) for body in BODIES)),
     row("what Go's decoder lets pass", *(post(body) for body in LENIENT)),
-    row("URLs that are refused", *(post(urls(url)) for url in REFUSED)),
+    row("URLs that are refused", *(post(urls(url)) for url in INVALID_URLS)),
     row(
         "URLs that are taken",
         *itertools.chain.from_iterable(
-            (put(urls(url)), "GET /v2/members") for url, _ in TAKEN
+            (put(urls(url)), "GET /v2/members") for url, _ in VALID_URLS
         ),
-        put(urls(SAID_PEER_URL)),
+        put(urls(ADVERTISED_PEER_URL)),
         "GET /v2/keys/",
     ),
     row(
         "several URLs are put in order, repeated ones stay",
-        put(urls("http://b:1", "http://a:1", "http://b:1", SAID_PEER_URL)),
+        put(urls("http://b:1", "http://a:1", "http://b:1", ADVERTISED_PEER_URL)),
         "GET /v2/members",
         post(urls("http://c:1", "http://b:1")),
-        put(urls(SAID_PEER_URL)),
+        put(urls(ADVERTISED_PEER_URL)),
     ),
     row(
         "a URL that is taken",
-        post(urls(SAID_PEER_URL)),
-        post(urls("http://a:1", f" {SAID_PEER_URL} ")),
-        put(urls(SAID_PEER_URL)),
+        post(urls(ADVERTISED_PEER_URL)),
+        post(urls("http://a:1", f" {ADVERTISED_PEER_URL} ")),
+        put(urls(ADVERTISED_PEER_URL)),
         "GET /v2/keys/",
     ),
     row(
@@ -128,8 +128,8 @@ ALONE = [
     ),
     row(
         "an id may be written in several ways",
-        put(urls(SAID_PEER_URL), target=f"/v2/members/{OWN_ID.upper()}"),
-        put(urls(SAID_PEER_URL), target=f"/v2/members/0000000{OWN_ID}"),
+        put(urls(ADVERTISED_PEER_URL), target=f"/v2/members/{OWN_ID.upper()}"),
+        put(urls(ADVERTISED_PEER_URL), target=f"/v2/members/0000000{OWN_ID}"),
     ),
     row(
         "an update without an id, or with a bad one and a bad body",
@@ -206,7 +206,7 @@ def test_random_member_bodies_are_parsed_like_etcd(body, lone_pair) -> None:
 def sides(clusters: list[list[Server]], *, leader: bool) -> tuple[MemberSide, ...]:
     """Return the leader, or a follower, of each cluster."""
     instance = []
-    for servers, make in zip(clusters, (Make.ETCD, SUBJECT), strict=True):
+    for servers, make in zip(clusters, (Implementation.ETCD, SUBJECT), strict=True):
         leads = servers[0].leader_name()
         server = next(item for item in servers if (item.name == leads) == leader)
         common = {server.cluster_id(): "<cluster>"}
@@ -220,7 +220,7 @@ def sides(clusters: list[list[Server]], *, leader: bool) -> tuple[MemberSide, ..
             common.update(dict.fromkeys(member["peerURLs"], "<peer URL>"))
             common.update(dict.fromkeys(member["clientURLs"], "<client URL>"))
         instance.append(MemberSide(server.port, common))
-        instance[-1].forgets = make is Make.ETCD
+        instance[-1].forgets = make is Implementation.ETCD
     return tuple(instance)
 
 

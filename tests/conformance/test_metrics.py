@@ -15,8 +15,15 @@ from tests.conformance.conftest import STEADY, SUBJECT
 from tests.conformance.rows import names, row
 from tests.conformance.side_by_side import ComparedServer, ServerPair
 from tests.conformance.test_non_key_endpoints import COUNTED
-from tests.polling import PATIENCE_SECONDS, until
-from tests.servers import HOST, Make, free_ports, kill_all, lone_member, start_all
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
+from tests.servers import (
+    HOST,
+    Implementation,
+    free_ports,
+    kill_all,
+    single_member,
+    start_all,
+)
 
 pytestmark = pytest.mark.oracle
 
@@ -57,7 +64,7 @@ class ScrapedMetrics:
 
 
 def scrape_metrics(port: int) -> ScrapedMetrics:
-    connection = HTTPConnection(HOST, port, timeout=PATIENCE_SECONDS)
+    connection = HTTPConnection(HOST, port, timeout=WAIT_TIMEOUT_SECONDS)
     try:
         connection.request("GET", "/metrics")
         response = connection.getresponse()
@@ -122,7 +129,7 @@ def test_metric_types_labels_and_buckets_match_etcd(pair) -> None:
     ours = assert_alike(oracle, subject, "etcd_")
     assert_alike(oracle, subject, "process_")
     assert_alike(oracle, subject, "os_")
-    if SUBJECT is Make.KVD:
+    if SUBJECT is Implementation.KVD:
         # Metrics that exist only in a multi-member cluster are compared below.
         expected = {item.name for item in (*ETCD, *PROCESS)}
         missing = expected - subject.types.keys()
@@ -215,7 +222,7 @@ def test_watcher_gauge_counts_pending_watches(pair) -> None:
 def test_debug_vars_match_etcd(pair) -> None:
     documents = [json.loads(side.ask("GET", "/debug/vars").body) for side in pair.sides]
     assert list(documents[0]) == list(documents[1])
-    if SUBJECT is Make.KVD:
+    if SUBJECT is Implementation.KVD:
         assert documents[1]["memstats"].keys() <= documents[0]["memstats"].keys()
     for document in documents:
         assert document["cmdline"][-1].endswith("config.json")
@@ -254,13 +261,13 @@ PORT_ROWS = [
 def test_metrics_port_responses_match_etcd(oracle, tmp_path) -> None:
     ports = free_ports(2)
     servers = [
-        lone_member(
+        single_member(
             make,
             tmp_path / role,
             **{"listen-metrics-urls": f"http://{HOST}:{port}", "metrics": "extensive"},
         )
         for (role, make), port in zip(
-            (("oracle", Make.ETCD), ("subject", SUBJECT)), ports, strict=True
+            (("oracle", Implementation.ETCD), ("subject", SUBJECT)), ports, strict=True
         )
     ]
     try:
@@ -305,7 +312,7 @@ def test_peer_metrics_match_etcd(make_clusters) -> None:
     for oracles, subjects in zip(pages[:half], pages[half:], strict=True):
         for oracle, subject in zip(oracles, subjects, strict=True):
             seen |= assert_alike(oracle, subject, "etcd_network_")
-    if SUBJECT is Make.KVD:
+    if SUBJECT is Implementation.KVD:
         assert seen == {
             item.name for item in ETCD if item.name.startswith("etcd_network_")
         }

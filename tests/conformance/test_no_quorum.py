@@ -13,7 +13,7 @@ from tests.conformance.conftest import STEADY, SUBJECT
 from tests.conformance.rows import JsonStep, Step
 from tests.conformance.side_by_side import ComparedServer
 from tests.polling import until
-from tests.servers import Make, Server
+from tests.servers import Implementation, Server
 
 pytestmark = pytest.mark.oracle
 
@@ -267,7 +267,7 @@ def test_member_without_quorum_responds_like_etcd(failing) -> None:
             oracle, subject = first.result(), second.result()
             assert "500 Internal Server Error" in oracle[0]
             assert oracle[0] == subject[0], step
-            if SUBJECT is Make.KVD:
+            if SUBJECT is Implementation.KVD:
                 assert subject[1] < TIMEOUT_SECONDS - 0.7, step
 
 
@@ -276,7 +276,7 @@ def _check_statistics_without_a_leader(server: Server) -> None:
     Without a quorum, etcd still claims to lead, whereas kvd reports its real state.
     """
     about = json.loads(server.ask("/v2/stats/self")[2])
-    if server.make is Make.KVD:
+    if server.make is Implementation.KVD:
         assert about["state"] == "StateFollower"
         assert about["leaderInfo"]["leader"] == ""
         assert about["leaderInfo"]["uptime"] == "0s"

@@ -19,7 +19,7 @@ from kvd.cli.tap import Options
 from kvd.server.options.load import current_option_name
 from kvd.server.options.table import BY_NAME
 from kvd.server.options.unsupported_options import UNSUPPORTED_BY_NAME
-from tests.polling import PATIENCE_SECONDS
+from tests.polling import WAIT_TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.oracle
 
@@ -286,7 +286,7 @@ def test_invalid_option_is_reported_as_in_etcd(
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=PATIENCE_SECONDS,
+        timeout=WAIT_TIMEOUT_SECONDS,
         check=False,
     )
     with pytest.raises(SystemExit) as ended:
@@ -316,7 +316,7 @@ def flags_of_etcd() -> dict[str, str]:
         ["etcd", "--help"],
         capture_output=True,
         text=True,
-        timeout=PATIENCE_SECONDS,
+        timeout=WAIT_TIMEOUT_SECONDS,
         check=True,
     ).stdout
     found = re.findall(r"^  --([a-z0-9-]+) '?([^'\n]*?)'?$", text, re.MULTILINE)

@@ -13,7 +13,14 @@ from tests.conformance.rows import RawStep, names, row
 from tests.conformance.side_by_side import ComparedServer, ServerPair
 from tests.conformance.wire import WireResponse
 from tests.polling import until
-from tests.servers import Make, Server, kill_all, lone_member, proxy_before, start_all
+from tests.servers import (
+    Implementation,
+    Server,
+    kill_all,
+    proxy_for,
+    single_member,
+    start_all,
+)
 
 pytestmark = pytest.mark.oracle
 
@@ -49,15 +56,15 @@ class ProxySetup:
         return ProxySide(which.port, {self.member.url: "<the member>"})
 
 
-def start_proxy_setup(make: Make, folder) -> ProxySetup:
-    member = lone_member(make, folder / "member")
+def start_proxy_setup(make: Implementation, folder) -> ProxySetup:
+    member = single_member(make, folder / "member")
     member.options["advertise-client-urls"] = member.url
     peers = [str(member.options["listen-peer-urls"])]
     return ProxySetup(
         member,
-        proxy_before(make, folder / "on", peers, **OPTIONS),
-        proxy_before(make, folder / "readonly", peers, proxy="readonly", **OPTIONS),
-        proxy_before(make, folder / "alone", ["http://127.0.0.1:1"], **OPTIONS),
+        proxy_for(make, folder / "on", peers, **OPTIONS),
+        proxy_for(make, folder / "readonly", peers, proxy="readonly", **OPTIONS),
+        proxy_for(make, folder / "alone", ["http://127.0.0.1:1"], **OPTIONS),
     )
 
 
@@ -66,7 +73,7 @@ def stands(oracle, tmp_path_factory) -> Iterator[list[ProxySetup]]:
     """The etcd setup and the kvd setup, in that order."""
     instance = [
         start_proxy_setup(make, tmp_path_factory.mktemp(role))
-        for role, make in (("oracle", Make.ETCD), ("subject", SUBJECT))
+        for role, make in (("oracle", Implementation.ETCD), ("subject", SUBJECT))
     ]
     servers = [
         server for item in instance for server in attrs.astuple(item, recurse=False)

@@ -28,7 +28,14 @@ from tests.conformance.conftest import ALIKE, check
 from tests.conformance.side_by_side import ComparedServer, ServerPair
 from tests.conformance.test_auth import SWITCH, USERS
 from tests.conformance.wire import HOST, TlsPort
-from tests.servers import Make, Server, free_ports, kill_all, lone_member, start_all
+from tests.servers import (
+    Implementation,
+    Server,
+    free_ports,
+    kill_all,
+    single_member,
+    start_all,
+)
 
 pytestmark = pytest.mark.oracle
 
@@ -61,8 +68,8 @@ class SiteServer(Server):
     def __init__(self, directory: Path) -> None:
         own_port, tls_port = free_ports(2)
         listen = {"listen-client-urls": f"http://{HOST}:{own_port}"}
-        member = lone_member(Make.KVD, directory, **listen)
-        super().__init__(Make.KVD, member.location, member.options)
+        member = single_member(Implementation.KVD, directory, **listen)
+        super().__init__(Implementation.KVD, member.location, member.options)
         self._certificates = certificates = directory / "certificates"
         make_certificates([str(certificates), "--client", "root"])
         self.tls_port = TlsPort(tls_port)
@@ -81,7 +88,9 @@ class SiteServer(Server):
 @pytest.fixture(scope="module")
 def servers(oracle, tmp_path_factory) -> Iterator[tuple[Server, SiteServer]]:
     options = {**ALIKE, "enable-grpc-gateway": True}
-    etcd = lone_member(Make.ETCD, tmp_path_factory.mktemp("etcd"), **options)
+    etcd = single_member(
+        Implementation.ETCD, tmp_path_factory.mktemp("etcd"), **options
+    )
     kvd = SiteServer(tmp_path_factory.mktemp("site"))
     try:
         start_all([etcd])

@@ -10,7 +10,13 @@ import pytest
 from tests.conformance.calls import CallSide
 from tests.conformance.test_v3_auth import HASH
 from tests.conformance.test_v3_leases import DELETE, GRANT, LEFT, PUT, RANGE
-from tests.servers import SAID_PEER_URL, Make, kill_all, lone_member, start_all
+from tests.servers import (
+    ADVERTISED_PEER_URL,
+    Implementation,
+    kill_all,
+    single_member,
+    start_all,
+)
 
 pytestmark = pytest.mark.oracle
 KV, AUTH = "/etcdserverpb.KV/", "/etcdserverpb.Auth/"
@@ -52,7 +58,7 @@ def fill(side):
 def test_kvd_restores_an_etcd_snapshot(lone_servers, tmp_path):
     oracle, _ = lone_servers()
     options = {"force-new-cluster": True, "bump-revision": 0}
-    restored = lone_member(Make.KVD, tmp_path, **options)
+    restored = single_member(Implementation.KVD, tmp_path, **options)
     before, after = CallSide(oracle.port), CallSide(restored.port)
     fill(before)
     file = tmp_path / "etcd.db"
@@ -108,7 +114,7 @@ def compare_accounts(before, after):
 
 def test_etcd_restores_a_kvd_snapshot(lone_servers, tmp_path):
     _, subject = lone_servers()
-    restored = lone_member(Make.ETCD, tmp_path)
+    restored = single_member(Implementation.ETCD, tmp_path)
     before, after = CallSide(subject.port), CallSide(restored.port)
     fill(before)
     file = tmp_path / "kvd.db"
@@ -118,8 +124,8 @@ def test_etcd_restores_a_kvd_snapshot(lone_servers, tmp_path):
     etcdctl(
         subject,
         *("snapshot", "restore", file, "--data-dir", tmp_path / "data"),
-        *("--name", "alone", "--initial-cluster", f"alone={SAID_PEER_URL}"),
-        *("--initial-advertise-peer-urls", SAID_PEER_URL),
+        *("--name", "alone", "--initial-cluster", f"alone={ADVERTISED_PEER_URL}"),
+        *("--initial-advertise-peer-urls", ADVERTISED_PEER_URL),
     )
     try:
         start_all([restored])

@@ -16,7 +16,7 @@ import attrs
 import grpc
 
 from kvd.store.mvcc import messages as pb
-from tests.polling import PATIENCE_SECONDS
+from tests.polling import WAIT_TIMEOUT_SECONDS
 
 ANSWER_SECONDS: Final = 10.0
 QUIET_SECONDS: Final = 0.15
@@ -153,7 +153,7 @@ class V3Side:
 
         :raises grpc.RpcError: the call was rejected.
         """
-        return self._methods[type(request)](request, timeout=PATIENCE_SECONDS)
+        return self._methods[type(request)](request, timeout=WAIT_TIMEOUT_SECONDS)
 
     def step(self, step: Step) -> str:
         """Run a step, and return the server's response as text."""

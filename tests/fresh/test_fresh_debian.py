@@ -26,7 +26,7 @@ from tests.integration.reader import PORTS, Reader
 from tests.integration.terminals import Running, Terminal
 from tests.integration.writers import Writer, fill, held
 from tests.polling import until
-from tests.servers import Make, Server, ServerLocation, missing_tools
+from tests.servers import Implementation, Server, ServerLocation, missing_tools
 
 # The README's prerequisites, etcdctl for its examples, and systemd for the machines.
 PACKAGES = "python3-venv,make,git,curl,etcd-client,ca-certificates,systemd-sysv,dbus"
@@ -121,7 +121,7 @@ def root(request, tmp_path_factory) -> Iterator[Path]:
 
 @pytest.fixture
 def newcomer(root, tmp_path, monkeypatch):
-    monkeypatch.setattr(polling, "PATIENCE_SECONDS", INSTALL_SECONDS)
+    monkeypatch.setattr(polling, "WAIT_TIMEOUT_SECONDS", INSTALL_SECONDS)
     instance: list[FreshInstallReader] = []
 
     def make(user: str, machine: Sequence[str] = ()) -> FreshInstallReader:
@@ -336,7 +336,7 @@ def test_live_etcd_is_migrated_to_kvd_and_back(newcomer, root):
 def follow_migration_guide(reader: FreshInstallReader, number: int) -> None:
     """Migrate to kvd and back, with ``number`` keys and some active clients."""
     old, new = (
-        Server(Make.ETCD, ServerLocation(reader.folder, port, 0), {})
+        Server(Implementation.ETCD, ServerLocation(reader.folder, port, 0), {})
         for port in (2379, 12379)
     )
     ways = [(old, new), (new, old)]

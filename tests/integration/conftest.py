@@ -17,9 +17,16 @@ import pytest
 
 from tests.integration.pages import ROOT
 from tests.integration.reader import Reader
-from tests.servers import Make, Server, cluster, kill_all, missing_tools, start_all
+from tests.servers import (
+    Implementation,
+    Server,
+    cluster,
+    kill_all,
+    missing_tools,
+    start_all,
+)
 
-SUBJECT = Make(os.environ.get("KVD_INTEGRATION_SUBJECT", "kvd"))
+SUBJECT = Implementation(os.environ.get("KVD_INTEGRATION_SUBJECT", "kvd"))
 COMMAND_SECONDS = 30
 
 

@@ -17,7 +17,7 @@ import attrs
 from tests.polling import until
 from tests.servers import (
     HOST,
-    Make,
+    Implementation,
     Server,
     ServerLocation,
     cluster,
@@ -38,7 +38,9 @@ class Growing:
     :ivar serving: the members that are serving clients.
     """
 
-    def __init__(self, make: Make, folder: Path, size: int, **options: object) -> None:
+    def __init__(
+        self, make: Implementation, folder: Path, size: int, **options: object
+    ) -> None:
         self._make = make
         self._folder = folder
         self._options = options

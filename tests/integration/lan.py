@@ -21,14 +21,17 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.polling import PATIENCE_SECONDS
+from tests.polling import WAIT_TIMEOUT_SECONDS
 
 HOSTS = (1, 2, 3)
 
 
 def ip(*arguments: str) -> None:
     subprocess.run(
-        ["ip", *arguments], check=True, capture_output=True, timeout=PATIENCE_SECONDS
+        ["ip", *arguments],
+        check=True,
+        capture_output=True,
+        timeout=WAIT_TIMEOUT_SECONDS,
     )
 
 
@@ -102,7 +105,7 @@ class Lan:
         process = self._processes.pop(number)
         process.send_signal(how)
         try:
-            return process.wait(PATIENCE_SECONDS)
+            return process.wait(WAIT_TIMEOUT_SECONDS)
         except subprocess.TimeoutExpired:
             process.kill()
             return process.wait()

@@ -9,7 +9,7 @@ from typing import TypeVar
 from twisted.internet import reactor, threads
 from twisted.internet.defer import Deferred
 
-from tests.polling import PATIENCE_SECONDS
+from tests.polling import WAIT_TIMEOUT_SECONDS
 
 T = TypeVar("T")
 _started = threading.Lock()
@@ -29,7 +29,7 @@ def _start() -> None:
         threading.Thread(
             target=reactor.run, args=(False,), daemon=True, name="reactor"
         ).start()
-        assert up.wait(PATIENCE_SECONDS)
+        assert up.wait(WAIT_TIMEOUT_SECONDS)
         _running = True
 
 
@@ -41,6 +41,6 @@ def react(program: Callable[..., Awaitable[T]], *arguments: object) -> T:
 
     def begin() -> Deferred[T]:
         running = Deferred.fromCoroutine(program(reactor, *arguments))
-        return running.addTimeout(PATIENCE_SECONDS, reactor)
+        return running.addTimeout(WAIT_TIMEOUT_SECONDS, reactor)
 
     return threads.blockingCallFromThread(reactor, begin)

@@ -18,7 +18,7 @@ import pytest
 from tests.forked_member import ForkedMember
 from tests.integration.pages import ROOT, Commands, File, Line, Step, Told, steps
 from tests.integration.terminals import Running, Terminal, kill, trimmed
-from tests.polling import PATIENCE_SECONDS, until
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import HOST, free_ports, missing_tools
 
 CLIENTS = ("2379", "12379", "22379", "32379", "42379")
@@ -182,7 +182,7 @@ class Reader:
         found = 0
         for port in CLIENTS:
             connection = HTTPConnection(
-                HOST, int(self.ports[port]), timeout=PATIENCE_SECONDS
+                HOST, int(self.ports[port]), timeout=WAIT_TIMEOUT_SECONDS
             )
             try:
                 connection.request("GET", "/metrics")
@@ -210,10 +210,10 @@ class Reader:
         for running in (*waiting, *servers):
             os.killpg(running.process.pid, how)
         for running in waiting:
-            running.process.wait(PATIENCE_SECONDS)
+            running.process.wait(WAIT_TIMEOUT_SECONDS)
             self.waiting.remove(running)
         for running in servers:
-            status = running.process.wait(PATIENCE_SECONDS)
+            status = running.process.wait(WAIT_TIMEOUT_SECONDS)
             self.servers.remove(running)
             # make reports its own interruption with a nonzero status.
             if how is signal.SIGINT and not running.line.command.startswith("make"):
@@ -233,7 +233,7 @@ class Reader:
         """Signal one member and return its exit status."""
         self.servers.remove(running)
         running.process.send_signal(how)
-        return running.process.wait(PATIENCE_SECONDS)
+        return running.process.wait(WAIT_TIMEOUT_SECONDS)
 
     def three(self) -> list[Running]:
         """Start the three members of conf/cluster, and wait until they are ready."""

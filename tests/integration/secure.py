@@ -11,8 +11,8 @@ from pathlib import Path
 
 from kvd.testing.servers import FORM
 from tests.certificates import make_certificates
-from tests.polling import PATIENCE_SECONDS
-from tests.servers import HOST, Make, Server, cluster, free_ports
+from tests.polling import WAIT_TIMEOUT_SECONDS
+from tests.servers import HOST, Implementation, Server, cluster, free_ports
 
 
 class Folder:
@@ -59,7 +59,7 @@ class Folder:
 
 
 def secured(
-    folder: Path, files: Folder, size: int, make: Make = Make.KVD
+    folder: Path, files: Folder, size: int, make: Implementation = Implementation.KVD
 ) -> list[Server]:
     """
     Create unstarted members with https URLs.
@@ -106,7 +106,7 @@ class Client:
         :raises OSError: if the handshake or the connection fails.
         """
         connection = self._connection or http.client.HTTPSConnection(
-            HOST, self._port, timeout=PATIENCE_SECONDS, context=self._context
+            HOST, self._port, timeout=WAIT_TIMEOUT_SECONDS, context=self._context
         )
         self._connection = None
         try:
@@ -162,4 +162,4 @@ class Busy(threading.Thread):
 
     def end(self) -> None:
         self._ending.set()
-        self.join(PATIENCE_SECONDS)
+        self.join(WAIT_TIMEOUT_SECONDS)

@@ -11,7 +11,7 @@ from http.client import HTTPConnection
 
 import pytest
 
-from tests.polling import PATIENCE_SECONDS
+from tests.polling import WAIT_TIMEOUT_SECONDS
 from tests.servers import HOST
 
 READER = {
@@ -24,7 +24,7 @@ def ask(server, method, target, body=None, user=""):
     """
     Send a request as ``user`` (``name:password``), and return the status and body.
     """
-    connection = HTTPConnection(HOST, server.port, timeout=PATIENCE_SECONDS)
+    connection = HTTPConnection(HOST, server.port, timeout=WAIT_TIMEOUT_SECONDS)
     headers = {}
     if user:
         headers["Authorization"] = f"Basic {b64encode(user.encode()).decode()}"

@@ -17,17 +17,17 @@ import pytest
 from kvd.store.membership.members import member_id_of
 from tests.integration.conftest import require
 from tests.integration.nameserver import name_server
-from tests.polling import PATIENCE_SECONDS, until
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import (
     HOST,
-    Make,
+    Implementation,
     Server,
     ServerLocation,
     cluster,
     free_ports,
     kill_all,
-    lone_member,
     missing_tools,
+    single_member,
 )
 
 PEERS = "initial-advertise-peer-urls"
@@ -38,7 +38,7 @@ _tokens = itertools.count(1)
 @pytest.fixture(scope="module")
 def service(tmp_path_factory) -> Iterator[Server]:
     """A kvd that serves as discovery service."""
-    made = lone_member(Make.KVD, tmp_path_factory.mktemp("service"))
+    made = single_member(Implementation.KVD, tmp_path_factory.mktemp("service"))
     made.options["advertise-client-urls"] = made.url
     try:
         made.start()
@@ -53,7 +53,9 @@ def started(tmp_path) -> Iterator[Callable[..., list[Server]]]:
     """A factory that starts members, which are killed after the test."""
     made: list[Server] = []
 
-    def start(count: int, make: Make = Make.KVD, **options: object) -> list[Server]:
+    def start(
+        count: int, make: Implementation = Implementation.KVD, **options: object
+    ) -> list[Server]:
         members = founders(make, tmp_path / f"{len(made)}", count, **options)
         made.extend(members)
         for each in members:
@@ -64,7 +66,9 @@ def started(tmp_path) -> Iterator[Callable[..., list[Server]]]:
     kill_all(made)
 
 
-def founders(make: Make, folder: Path, count: int, **options: object) -> list[Server]:
+def founders(
+    make: Implementation, folder: Path, count: int, **options: object
+) -> list[Server]:
     """Create unstarted members without an ``initial-cluster`` option."""
     members = cluster(make, folder, count, **{**FAST, **options})
     for each in members:
@@ -101,14 +105,14 @@ def log_of(server: Server) -> str:
 
 def ends(server: Server) -> str:
     """Wait for a member to exit with status 1, and return its log."""
-    assert server._process.wait(PATIENCE_SECONDS) == 1
+    assert server._process.wait(WAIT_TIMEOUT_SECONDS) == 1
     return log_of(server)
 
 
 @pytest.fixture(scope="module")
 def found(service, tmp_path_factory) -> Iterator[list[Server]]:
     """Three members bootstrapped by discovery. One joined late, and one restarted."""
-    members = founders(Make.KVD, tmp_path_factory.mktemp("found"), 3)
+    members = founders(Implementation.KVD, tmp_path_factory.mktemp("found"), 3)
     status, _, body = service.ask("/new?size=3")
     assert status == 200
     url = body.decode()
@@ -178,7 +182,7 @@ def test_initial_member_without_its_data_is_rejected_as_duplicate(found, tmp_pat
         "listen-client-urls": f"http://{HOST}:{ports[0]}",
         "listen-peer-urls": f"http://{HOST}:{ports[1]}",
     }
-    again = Server(Make.KVD, ServerLocation(tmp_path, *ports), options)
+    again = Server(Implementation.KVD, ServerLocation(tmp_path, *ports), options)
     again.start()
     log = ends(again)
     assert "discovery: found duplicate id" in log
@@ -204,7 +208,7 @@ def test_a_member_with_data_needs_no_discovery_service(found, service):
 def etcd(tmp_path_factory) -> Iterator[Server]:
     """An etcd that serves as discovery service."""
     require(not missing_tools("etcd"), "etcd 3.4 (Debian 12: etcd-server)")
-    made = lone_member(Make.ETCD, tmp_path_factory.mktemp("etcd"))
+    made = single_member(Implementation.ETCD, tmp_path_factory.mktemp("etcd"))
     try:
         made.start()
         made.wait_ready()
@@ -220,7 +224,7 @@ def test_cluster_bootstraps_with_etcd_as_discovery_service(etcd, started):
 
 @pytest.mark.oracle
 def test_etcd_cluster_bootstraps_with_kvd_as_discovery_service(etcd, service, started):
-    members = started(3, Make.ETCD, discovery=token(service))
+    members = started(3, Implementation.ETCD, discovery=token(service))
     all_serve(members)
     check_entries(service, members)
 
@@ -235,7 +239,7 @@ def srv(server: str) -> dict[str, object]:
 
 
 def test_cluster_bootstraps_from_dns_srv_records(started, tmp_path):
-    members = founders(Make.KVD, tmp_path / "srv", 3)
+    members = founders(Implementation.KVD, tmp_path / "srv", 3)
     ports = [each.location.peer_port for each in members]
     services = [f"_etcd-server-blue._tcp=localhost:{port}" for port in ports]
     try:
@@ -280,7 +284,7 @@ class Forwarding(BaseHTTPRequestHandler):
         size = int(self.headers.get("Content-Length", 0))
         body = self.rfile.read(size)
         host = self.path.split("/")[2]
-        connection = http.client.HTTPConnection(host, timeout=PATIENCE_SECONDS)
+        connection = http.client.HTTPConnection(host, timeout=WAIT_TIMEOUT_SECONDS)
         try:
             connection.request(self.command, self.path, body, dict(self.headers))
             answer = connection.getresponse()
@@ -303,7 +307,7 @@ class Forwarding(BaseHTTPRequestHandler):
 
 
 def test_discovery_retries_through_http_proxy_until_service_is_up(started, tmp_path):
-    late = lone_member(Make.KVD, tmp_path / "late")
+    late = single_member(Implementation.KVD, tmp_path / "late")
     proxy = ThreadingHTTPServer((HOST, 0), Forwarding)
     threading.Thread(target=proxy.serve_forever).start()
     try:
@@ -330,7 +334,7 @@ def test_member_can_be_stopped_while_discovery_service_is_unresponsive(started):
     with socket.create_server((HOST, 0)) as silent:
         url = f"http://{HOST}:{silent.getsockname()[1]}/token"
         (member,) = started(1, discovery=url)
-        silent.settimeout(PATIENCE_SECONDS)
+        silent.settimeout(WAIT_TIMEOUT_SECONDS)
         connection, _ = silent.accept()
         with connection:
             assert connection.recv(20).startswith(b"GET /token/_config")

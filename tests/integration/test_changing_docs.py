@@ -8,14 +8,14 @@ from urllib.request import urlopen
 
 from tests.integration.reader import Chapter, Reader, needs_clients
 from tests.integration.terminals import Running
-from tests.polling import PATIENCE_SECONDS, until
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import HOST
 
 
 def wait_removed(reader: Reader, member: Running) -> None:
     """Wait for a removed member to exit."""
     reader.servers.remove(member)
-    assert member.process.wait(PATIENCE_SECONDS) == 1
+    assert member.process.wait(WAIT_TIMEOUT_SECONDS) == 1
     assert "stopping this member permanently" in member.said()
 
 

@@ -28,21 +28,21 @@ from tests.integration.reacting import react
 from tests.integration.secure import Folder, secure_port, secured
 from tests.servers import (
     HOST,
-    Make,
+    Implementation,
     cluster,
     free_ports,
     kill_all,
-    lone_member,
     missing_tools,
+    single_member,
     start_all,
 )
 
-MAKES = [pytest.param(each, id=each.value) for each in Make]
+MAKES = [pytest.param(each, id=each.value) for each in Implementation]
 
 
 @pytest.fixture(scope="module", params=MAKES)
 def make(request):
-    if request.param is Make.ETCD:
+    if request.param is Implementation.ETCD:
         require(not missing_tools("etcd"), "etcd 3.4 (Debian 12: etcd-server)")
     return request.param
 
@@ -50,7 +50,7 @@ def make(request):
 @pytest.fixture(scope="module")
 def alone(make, tmp_path_factory):
     """A single member shared by tests that do not stop or reconfigure it."""
-    server = lone_member(make, tmp_path_factory.mktemp("alone"))
+    server = single_member(make, tmp_path_factory.mktemp("alone"))
     try:
         start_all([server])
         yield server
@@ -250,7 +250,7 @@ def test_client_fails_over_when_its_member_is_killed(three):
 
 
 def test_watch_resumes_after_restart_and_relists_lost_history(make, tmp_path):
-    server = lone_member(make, tmp_path / "again")
+    server = single_member(make, tmp_path / "again")
     start_all([server])
 
     async def before(reactor):
@@ -309,7 +309,7 @@ async def another(reactor, url):
 def test_client_works_with_mutual_tls_and_password_auth(make, tmp_path):
     files = Folder(tmp_path / "files")
     (server,) = secured(tmp_path / "secured", files, 1, make)
-    if make is Make.ETCD:
+    if make is Implementation.ETCD:
         server.options.pop("tls-reload-interval")
     start_all([server])
     url = f"https://{HOST}:{secure_port(server)}"

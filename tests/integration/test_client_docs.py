@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 
 from tests.certificates import make_certificates
 from tests.integration.reader import ROOT
-from tests.servers import Make, kill_all, lone_member, start_all
+from tests.servers import Implementation, kill_all, single_member, start_all
 
 _BLOCK = re.compile(r"^\.\. code-block:: python\n\n((?:   .*\n|\n)+)", re.MULTILINE)
 EXAMPLES = [
@@ -36,7 +36,7 @@ SAID = {
 
 @pytest.fixture(scope="module")
 def alone(tmp_path_factory):
-    server = lone_member(Make.KVD, tmp_path_factory.mktemp("alone"))
+    server = single_member(Implementation.KVD, tmp_path_factory.mktemp("alone"))
     try:
         start_all([server])
         yield server

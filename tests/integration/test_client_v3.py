@@ -28,11 +28,11 @@ from kvd.client.v3 import (
 from tests.integration.conftest import require
 from tests.integration.reacting import react
 from tests.servers import (
-    Make,
+    Implementation,
     cluster,
     kill_all,
-    lone_member,
     missing_tools,
+    single_member,
     start_all,
 )
 
@@ -41,10 +41,11 @@ TTL = 6
 
 
 @pytest.fixture(
-    scope="module", params=[pytest.param(each, id=each.value) for each in Make]
+    scope="module",
+    params=[pytest.param(each, id=each.value) for each in Implementation],
 )
 def make(request):
-    if request.param is Make.ETCD:
+    if request.param is Implementation.ETCD:
         require(not missing_tools("etcd"), "etcd 3.4 (Debian 12: etcd-server)")
     return request.param
 
@@ -52,7 +53,7 @@ def make(request):
 @pytest.fixture(scope="module")
 def alone(make, tmp_path_factory):
     """A single member shared by tests that leave it running and use distinct keys."""
-    server = lone_member(make, tmp_path_factory.mktemp("alone"), **GATEWAY)
+    server = single_member(make, tmp_path_factory.mktemp("alone"), **GATEWAY)
     try:
         start_all([server])
         yield server

@@ -26,7 +26,7 @@ from tests.integration.contention.judges import (
 from tests.integration.contention.roles import ATTEMPTS_MAX, MEETING, POISON, TTL
 from tests.integration.contention.storm import FAULTS, Storm
 from tests.polling import until
-from tests.servers import Make, cluster, kill_all, start_all
+from tests.servers import Implementation, cluster, kill_all, start_all
 
 pytestmark = pytest.mark.slow
 
@@ -52,7 +52,7 @@ WORKERS = 4
 @pytest.fixture(scope="module")
 def members(tmp_path_factory):
     # The checkers need the full event history. etcd always keeps 1000 events.
-    options = {"event-history": 1_000_000} if SUBJECT is Make.KVD else {}
+    options = {"event-history": 1_000_000} if SUBJECT is Implementation.KVD else {}
     servers = cluster(SUBJECT, tmp_path_factory.mktemp("members"), 3, **options)
     try:
         start_all(servers)

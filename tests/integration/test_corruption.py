@@ -11,9 +11,11 @@ import pytest
 from tests.integration.conftest import SUBJECT, run
 from tests.integration.test_lost_data import start_that_ends
 from tests.polling import until
-from tests.servers import Make
+from tests.servers import Implementation
 
-pytestmark = pytest.mark.skipif(SUBJECT is not Make.KVD, reason="needs kvd's files")
+pytestmark = pytest.mark.skipif(
+    SUBJECT is not Implementation.KVD, reason="needs kvd's files"
+)
 
 KVD = str(Path(sys.executable).with_name("kvd"))
 

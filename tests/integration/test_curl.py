@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from tests.integration.conftest import run
-from tests.polling import PATIENCE_SECONDS
+from tests.polling import WAIT_TIMEOUT_SECONDS
 
 
 @pytest.fixture
@@ -71,7 +71,7 @@ def test_a_watch_waits_for_its_change(curl, shared_cluster):
     watcher = subprocess.Popen(["curl", "-s", "-m", "20", url], stdout=subprocess.PIPE)
     try:
         answer(curl("/v2/keys/watched", "-XPUT", "-d", "value=2"))
-        output, _ = watcher.communicate(timeout=PATIENCE_SECONDS)
+        output, _ = watcher.communicate(timeout=WAIT_TIMEOUT_SECONDS)
     finally:
         watcher.kill()
         watcher.wait()

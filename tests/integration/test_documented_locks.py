@@ -17,7 +17,7 @@ import pytest
 
 from tests.integration.conftest import SUBJECT, run
 from tests.integration.pages import ROOT
-from tests.polling import PATIENCE_SECONDS, until
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import cluster, kill_all, start_all
 
 # The first holder stays inside until the test has seen every contender try the lock.
@@ -111,7 +111,7 @@ def test_one_contender_at_a_time_holds_the_lock(
         until(all_have_tried, "not every contender has tried the lock")
         (tmp_path / "proceed").touch()
         for contender in contenders:
-            assert contender.wait(PATIENCE_SECONDS) == 0
+            assert contender.wait(WAIT_TIMEOUT_SECONDS) == 0
     finally:
         for contender in contenders:
             if contender.poll() is None:

@@ -16,8 +16,15 @@ from http.client import HTTPConnection
 import pytest
 
 from tests.integration.pages import ROOT
-from tests.polling import PATIENCE_SECONDS, until
-from tests.servers import HOST, Make, free_ports, kill_all, lone_member, start_all
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
+from tests.servers import (
+    HOST,
+    Implementation,
+    free_ports,
+    kill_all,
+    single_member,
+    start_all,
+)
 
 EXAMPLES = ROOT / "docs" / "examples"
 # The leadership TTL and the part reserved for stopping. Both allow for a one-second
@@ -58,7 +65,7 @@ class Programs:
         """Stop a process with SIGTERM, and return its exit status."""
         process = self.running.pop(name)
         process.send_signal(signal.SIGTERM)
-        return process.wait(PATIENCE_SECONDS)
+        return process.wait(WAIT_TIMEOUT_SECONDS)
 
     def close(self):
         for name in list(self.running):
@@ -74,7 +81,7 @@ def programs(tmp_path):
 
 @pytest.fixture(scope="module")
 def alone(tmp_path_factory):
-    server = lone_member(Make.KVD, tmp_path_factory.mktemp("alone"))
+    server = single_member(Implementation.KVD, tmp_path_factory.mktemp("alone"))
     try:
         start_all([server])
         yield server
@@ -87,7 +94,7 @@ def alone(tmp_path_factory):
 
 def ask(port):
     """Send one GET request, and return its status and headers."""
-    connection = HTTPConnection(HOST, port, timeout=PATIENCE_SECONDS)
+    connection = HTTPConnection(HOST, port, timeout=WAIT_TIMEOUT_SECONDS)
     with contextlib.closing(connection):
         connection.request("GET", "/")
         answer = connection.getresponse()
@@ -268,7 +275,7 @@ def test_service_fails_over_when_leader_stops_or_dies(programs, reporters):
     time.sleep(MARGIN)
     written = report(programs)
     process.send_signal(signal.SIGCONT)
-    assert process.wait(PATIENCE_SECONDS) == -signal.SIGALRM
+    assert process.wait(WAIT_TIMEOUT_SECONDS) == -signal.SIGALRM
     assert report(programs) == written
 
 

@@ -28,7 +28,7 @@ from tests.integration.contention.following_judges import (
 from tests.integration.contention.roles import TTL
 from tests.integration.contention.storm import FAULTS, Storm
 from tests.integration.test_contention import AGAIN, HERE, SECONDS, SEED, everybody
-from tests.servers import Make, cluster, kill_all, start_all
+from tests.servers import Implementation, cluster, kill_all, start_all
 
 pytestmark = pytest.mark.slow
 
@@ -48,7 +48,7 @@ Size of the members' event history, small enough that a frozen worker loses even
 @pytest.fixture(scope="module")
 def members(tmp_path_factory):
     # etcd always keeps a thousand events.
-    options = {"event-history": HISTORY} if SUBJECT is Make.KVD else {}
+    options = {"event-history": HISTORY} if SUBJECT is Implementation.KVD else {}
     servers = cluster(SUBJECT, tmp_path_factory.mktemp("members"), 3, **options)
     try:
         start_all(servers)
@@ -66,7 +66,7 @@ def enough(record):
         and record.count("finished") >= 50
         and record.count("set") >= 50
         # With kvd's short history, paused subscribers must have missed messages.
-        and (SUBJECT is Make.ETCD or record.count("missed") > 0)
+        and (SUBJECT is Implementation.ETCD or record.count("missed") > 0)
     )
 
 

@@ -16,7 +16,7 @@ import pytest
 
 from tests.integration.hostile import CLIENT, GET, PEER, SECURE, Attacker
 from tests.integration.secure import Busy, Client, Folder, secure_port, secured
-from tests.polling import PATIENCE_SECONDS, until
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import HOST, kill_all, start_all
 
 pytestmark = pytest.mark.slow
@@ -92,7 +92,7 @@ def test_idle_watchers_survive_a_connection_flood(member):
     Connections beyond the limit are rejected, and those within it are still served.
     """
     watchers = [
-        socket.create_connection((HOST, member.port), timeout=PATIENCE_SECONDS)
+        socket.create_connection((HOST, member.port), timeout=WAIT_TIMEOUT_SECONDS)
         for _ in range(WATCHERS)
     ]
     try:
@@ -101,7 +101,7 @@ def test_idle_watchers_survive_a_connection_flood(member):
         for each in watchers:
             assert each.recv(4096).startswith(b"HTTP/1.1 200")
         flood = [
-            socket.create_connection((HOST, member.port), timeout=PATIENCE_SECONDS)
+            socket.create_connection((HOST, member.port), timeout=WAIT_TIMEOUT_SECONDS)
             for _ in range(400)
         ]
         refused = 0

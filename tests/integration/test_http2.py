@@ -21,8 +21,15 @@ from kvd.store.mvcc import messages as pb
 from tests.integration.conftest import require, run
 from tests.integration.secure import Folder, secure_port, secured
 from tests.net.http2.wire import headers
-from tests.polling import PATIENCE_SECONDS
-from tests.servers import HOST, Make, free_ports, kill_all, missing_tools, start_all
+from tests.polling import WAIT_TIMEOUT_SECONDS
+from tests.servers import (
+    HOST,
+    Implementation,
+    free_ports,
+    kill_all,
+    missing_tools,
+    start_all,
+)
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"
@@ -115,7 +122,9 @@ class BulkReader:
     """
 
     def __init__(self, port: int, tls: ssl.SSLContext | None = None) -> None:
-        self._socket = socket.create_connection((HOST, port), timeout=PATIENCE_SECONDS)
+        self._socket = socket.create_connection(
+            (HOST, port), timeout=WAIT_TIMEOUT_SECONDS
+        )
         if tls is not None:
             tls.set_alpn_protocols(["h2"])
             self._socket = tls.wrap_socket(self._socket, server_hostname=HOST)
@@ -254,7 +263,7 @@ def test_h2load_requests_all_succeed(call_port, tmp_path):
 def secure_member(tmp_path_factory):
     """A member that requires client certificates, and its certificate directory."""
     files = Folder(tmp_path_factory.mktemp("tls"))
-    members = secured(tmp_path_factory.mktemp("members"), files, 1, Make.KVD)
+    members = secured(tmp_path_factory.mktemp("members"), files, 1, Implementation.KVD)
     try:
         start_all(members)
         yield members[0], files
@@ -297,7 +306,7 @@ def test_curl_speaks_http2_over_tls_without_a_flag(curl):
             ask("/v2/keys/b", "-XPUT", "-d", f"value={value}")
             if watcher.poll() is not None:
                 break
-        assert '"action":"set"' in watcher.communicate(timeout=PATIENCE_SECONDS)[0]
+        assert '"action":"set"' in watcher.communicate(timeout=WAIT_TIMEOUT_SECONDS)[0]
 
 
 def test_client_certificate_identifies_user_over_http2(curl):
@@ -327,12 +336,14 @@ def test_grpcio_needs_a_certificate(secure_member):
     unknown = grpc.ssl_channel_credentials(read["ca.pem"])
     request = pb.RangeRequest(key=b"a", count_only=True)
     with grpc.secure_channel(f"{HOST}:{secure_port(member)}", known) as channel:
-        assert unary(channel, RANGE)(request, timeout=PATIENCE_SECONDS).header.member_id
+        assert unary(channel, RANGE)(
+            request, timeout=WAIT_TIMEOUT_SECONDS
+        ).header.member_id
     with (
         grpc.secure_channel(f"{HOST}:{secure_port(member)}", unknown) as channel,
         pytest.raises(grpc.RpcError) as error,
     ):
-        unary(channel, RANGE)(request, timeout=PATIENCE_SECONDS)
+        unary(channel, RANGE)(request, timeout=WAIT_TIMEOUT_SECONDS)
     assert error.value.code() == grpc.StatusCode.UNAVAILABLE
 
 

@@ -11,14 +11,14 @@ import pytest
 
 from tests.integration.conftest import SUBJECT
 from tests.integration.test_lost_data import start_that_ends
-from tests.polling import PATIENCE_SECONDS, until
-from tests.servers import HOST, Server, ServerLocation, free_ports, lone_member
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
+from tests.servers import HOST, Server, ServerLocation, free_ports, single_member
 
 
 @pytest.fixture
 def first(tmp_path) -> Iterator[Server]:
     """A running single-member cluster that advertises its real URLs."""
-    made = lone_member(SUBJECT, tmp_path / "one", **{"snapshot-count": 20})
+    made = single_member(SUBJECT, tmp_path / "one", **{"snapshot-count": 20})
     own = made.options["listen-peer-urls"]
     made.options |= {
         "advertise-client-urls": made.options["listen-client-urls"],
@@ -60,7 +60,7 @@ def joiner(first: Server, folder: Path) -> Server:
 
 def add(first: Server, second: Server) -> str:
     """Add the second member to the cluster, and return its ID."""
-    connection = HTTPConnection(HOST, first.port, timeout=PATIENCE_SECONDS)
+    connection = HTTPConnection(HOST, first.port, timeout=WAIT_TIMEOUT_SECONDS)
     body = json.dumps({"peerURLs": [second.options["listen-peer-urls"]]})
     kind = {"Content-Type": "application/json"}
     connection.request("POST", "/v2/members", body, kind)

@@ -17,7 +17,13 @@ from tests.conformance.misbehaving import misbehaving_server
 from tests.conformance.programs import COMMAND_SECONDS, LONG_TIMEOUTS
 from tests.integration.conftest import require, watchers
 from tests.polling import until
-from tests.servers import Make, kill_all, lone_member, missing_tools, start_all
+from tests.servers import (
+    Implementation,
+    kill_all,
+    missing_tools,
+    single_member,
+    start_all,
+)
 
 PROGRAMS = {
     "etcdctl": ["etcdctl"],
@@ -28,7 +34,7 @@ SHOW = 'echo "$ETCD_WATCH_ACTION $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"'
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    made = lone_member(Make.KVD, tmp_path_factory.mktemp("alone"))
+    made = single_member(Implementation.KVD, tmp_path_factory.mktemp("alone"))
     made.options["advertise-client-urls"] = made.url
     made.options["listen-client-urls"] += ",unix://localhost:2379"
     try:

@@ -20,8 +20,15 @@ import pytest
 
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.integration.secure import Folder, secure_port, secured
-from tests.polling import PATIENCE_SECONDS, until
-from tests.servers import HOST, Make, cluster, kill_all, lone_member, start_all
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
+from tests.servers import (
+    HOST,
+    Implementation,
+    cluster,
+    kill_all,
+    single_member,
+    start_all,
+)
 
 KVCTL = [sys.executable, "-m", "kvd.cli.kvctl"]
 HEADER = (
@@ -40,13 +47,15 @@ def started(servers):
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory):
-    with started(cluster(Make.KVD, tmp_path_factory.mktemp("three"), 3)) as servers:
+    with started(
+        cluster(Implementation.KVD, tmp_path_factory.mktemp("three"), 3)
+    ) as servers:
         yield servers
 
 
 @pytest.fixture(scope="module")
 def etcd(etcdctl_installed, tmp_path_factory):
-    server = lone_member(Make.ETCD, tmp_path_factory.mktemp("etcd"))
+    server = single_member(Implementation.ETCD, tmp_path_factory.mktemp("etcd"))
     with started([server]):
         yield [server]
 
@@ -396,7 +405,7 @@ def begun(servers, *words):
 
 def ended_by(process, number):
     process.send_signal(number)
-    out, err = process.communicate(timeout=PATIENCE_SECONDS)
+    out, err = process.communicate(timeout=WAIT_TIMEOUT_SECONDS)
     return process.returncode, out, err
 
 
@@ -439,7 +448,7 @@ def keys_of(server):
 def measured(servers, *words):
     """Run a benchmark and return its report, or None if any request failed."""
     process = begun(servers, "--total-timeout", "1m", "-o", "json", "bench", *words)
-    out, err = process.communicate(timeout=PATIENCE_SECONDS)
+    out, err = process.communicate(timeout=WAIT_TIMEOUT_SECONDS)
     assert "saturates the cluster" in err
     figures = json.loads(out)
     # An election on a busy machine may fail requests, but all must be counted.
@@ -469,7 +478,7 @@ def test_bench_works_over_tls(sealed):
         [*KVCTL, *flags, "bench", "quorum-get", *few],
         capture_output=True,
         text=True,
-        timeout=PATIENCE_SECONDS,
+        timeout=WAIT_TIMEOUT_SECONDS,
         check=False,
     )
     assert done.returncode == 0, done
@@ -522,11 +531,11 @@ def test_ctrl_c_does_not_wait_for_unresponsive_member(command):
             stderr=subprocess.PIPE,
             start_new_session=True,
         )
-        silent.settimeout(PATIENCE_SECONDS)
+        silent.settimeout(WAIT_TIMEOUT_SECONDS)
         with silent.accept()[0]:
             threads = {int(each) for each in os.listdir(f"/proc/{process.pid}/task")}
             os.kill(max(threads - {process.pid}), signal.SIGINT)
-            _, said = process.communicate(timeout=PATIENCE_SECONDS)
+            _, said = process.communicate(timeout=WAIT_TIMEOUT_SECONDS)
     assert process.returncode == 130
     assert b"Traceback" not in said
 
@@ -549,7 +558,7 @@ __main__.main()
     done = subprocess.run(
         [sys.executable, "-c", program],
         capture_output=True,
-        timeout=PATIENCE_SECONDS,
+        timeout=WAIT_TIMEOUT_SECONDS,
         check=False,
     )
     assert (done.stdout, done.stderr) == (b"cleaning up", b"")
@@ -568,7 +577,7 @@ def test_top_on_a_terminal_refreshes_until_interrupted(three):
     )
     os.close(slave)
     shown = b""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
     while shown.count(b"MEMBER") < 3:  # the first table and two refreshes
         assert time.monotonic() < deadline, shown
         if select.select([master], [], [], 0.5)[0]:
@@ -582,7 +591,7 @@ def test_top_on_a_terminal_refreshes_until_interrupted(three):
             except OSError:  # the other end is closed
                 break
     os.close(master)
-    assert process.wait(PATIENCE_SECONDS) == 0
+    assert process.wait(WAIT_TIMEOUT_SECONDS) == 0
     assert b"Traceback" not in shown
     assert b"leader" in shown
 
@@ -610,7 +619,7 @@ def test_bash_completes_existing_keys(three, tmp_path):
             env=environ,
             capture_output=True,
             text=True,
-            timeout=PATIENCE_SECONDS,
+            timeout=WAIT_TIMEOUT_SECONDS,
             check=False,
         )
         assert done.stderr == ""

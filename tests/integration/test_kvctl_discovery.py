@@ -18,7 +18,7 @@ from tests.integration.conftest import require
 from tests.integration.lan import ip
 from tests.integration.test_namespaces import namespaces_possible
 from tests.polling import until
-from tests.servers import Make, Server, kill_all, lone_member, missing_tools
+from tests.servers import Implementation, Server, kill_all, missing_tools, single_member
 
 pytestmark = pytest.mark.netns
 
@@ -54,10 +54,10 @@ def namespace(tmp_path_factory):
     require(not missing_tools("etcdctl"), "etcdctl 3.4 (Debian 12: etcd-client)")
     name = f"kvdt-dns-{os.getpid()}"
     resolving = Path("/etc/netns") / name / "resolv.conf"
-    alone = lone_member(Make.KVD, tmp_path_factory.mktemp("alone"))
+    alone = single_member(Implementation.KVD, tmp_path_factory.mktemp("alone"))
     url = "http://127.0.0.1:2379"
     options = alone.options | {"listen-client-urls": url, "advertise-client-urls": url}
-    member = Inside(Make.KVD, alone.location, options)
+    member = Inside(Implementation.KVD, alone.location, options)
     member.namespace = name
     dns = None
     try:

@@ -13,7 +13,13 @@ import time
 import pytest
 
 from tests.integration.conftest import require
-from tests.servers import Make, kill_all, lone_member, missing_tools, start_all
+from tests.servers import (
+    Implementation,
+    kill_all,
+    missing_tools,
+    single_member,
+    start_all,
+)
 
 END_SECONDS = 120.0
 ETCDCTL = ["etcdctl"]
@@ -86,7 +92,7 @@ class Terminal:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    server = lone_member(Make.KVD, tmp_path_factory.mktemp("alone"))
+    server = single_member(Implementation.KVD, tmp_path_factory.mktemp("alone"))
     try:
         start_all([server])
         yield server

@@ -20,7 +20,7 @@ from kvd.cli.kvctl.streams import Streams
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.integration.conftest import COMMAND_SECONDS
-from tests.servers import Make, kill_all, lone_member, start_all
+from tests.servers import Implementation, kill_all, single_member, start_all
 
 pytestmark = pytest.mark.usefixtures("etcdctl_installed")
 # Patterns for output that differs between runs: revisions, TTLs and etcdctl's log.
@@ -41,7 +41,7 @@ class Typed(NamedTuple):
 def member(tmp_path_factory):
     folder = tmp_path_factory.mktemp("alone")
     options = {"bcrypt-cost": 4, "audit-log": f"{folder}/audit.log"}
-    server = lone_member(Make.KVD, folder, **options)
+    server = single_member(Implementation.KVD, folder, **options)
     try:
         start_all([server])
         yield server

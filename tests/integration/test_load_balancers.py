@@ -15,7 +15,7 @@ import pytest
 from kvd.testing.servers import FORM
 from tests.integration.conftest import require
 from tests.integration.pages import File, Line, steps
-from tests.polling import PATIENCE_SECONDS, until
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import HOST, missing_tools
 
 PAGE = "docs/load-balancers.rst"
@@ -53,7 +53,7 @@ class Follower(threading.Thread):
 
 def ask(port: str, method: str, path: str, body: str | None = None) -> tuple[int, str]:
     """Send a request to a proxy, and return the status (0 on failure) and body."""
-    connection = HTTPConnection(HOST, int(port), timeout=PATIENCE_SECONDS)
+    connection = HTTPConnection(HOST, int(port), timeout=WAIT_TIMEOUT_SECONDS)
     try:
         connection.request(method, path, body, FORM if body else {})
         answer = connection.getresponse()
@@ -122,7 +122,7 @@ def test_clients_behind_load_balancers_survive_member_failure(reader):
         watcher.wait_said("end")
         assert in_order(watcher.said().split())
     for follower in followers:
-        follower.join(PATIENCE_SECONDS)
+        follower.join(WAIT_TIMEOUT_SECONDS)
         assert in_order(follower.heard)
 
     reader.start(members[0].line.command)

@@ -6,8 +6,8 @@ import signal
 import time
 
 from tests.integration.conftest import SUBJECT
-from tests.polling import PATIENCE_SECONDS, until
-from tests.servers import Make, Server
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
+from tests.servers import Implementation, Server
 
 BOOTSTRAPPED = "has already been bootstrapped"
 WAITS = "waiting for initial members"
@@ -16,7 +16,7 @@ WAITS = "waiting for initial members"
 def start_that_ends(server: Server) -> tuple[int, str]:
     """Start a member that is expected to exit, and return its exit status and log."""
     server.start()
-    status = server._process.wait(PATIENCE_SECONDS)
+    status = server._process.wait(WAIT_TIMEOUT_SECONDS)
     return status, (server.location.directory / "log").read_text(encoding="utf-8")
 
 
@@ -36,7 +36,7 @@ def test_member_that_lost_its_data_cannot_rejoin(make_cluster):
         status, log = start_that_ends(first)
         assert status == 1
         assert BOOTSTRAPPED in log
-    if SUBJECT is Make.KVD:
+    if SUBJECT is Implementation.KVD:
         assert f"data-dir {first.options['data-dir']}" in log
         assert "InvariantViolated" not in log
         others = [(each.location.directory / "log").read_text() for each in servers[1:]]
@@ -98,7 +98,7 @@ def test_empty_member_waits_for_stopped_initial_members(make_cluster):
     third.start()
     until(lambda: WAITS in log_of(third), third.log_tail)
     second.start()
-    assert third._process.wait(PATIENCE_SECONDS) == 1
+    assert third._process.wait(WAIT_TIMEOUT_SECONDS) == 1
     assert BOOTSTRAPPED in log_of(third)
     first.start()
     has_precious(first, second)
@@ -115,7 +115,7 @@ def test_empty_member_waits_for_unresponsive_initial_members(make_cluster):
     third.start()
     until(lambda: WAITS in log_of(third), third.log_tail)
     os.kill(second.pid, signal.SIGCONT)
-    assert third._process.wait(PATIENCE_SECONDS) == 1
+    assert third._process.wait(WAIT_TIMEOUT_SECONDS) == 1
     assert BOOTSTRAPPED in log_of(third)
     os.kill(first.pid, signal.SIGCONT)
     has_precious(first, second)

@@ -16,8 +16,8 @@ from kvd.cli.kvctl.move.migrator import SMALL_STORE_KEYS
 from tests.integration.conftest import run
 from tests.integration.secure import Folder
 from tests.integration.writers import Writer, fill, held, revisions
-from tests.polling import PATIENCE_SECONDS, until
-from tests.servers import HOST, Make, cluster, free_ports, kill_all, start_all
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
+from tests.servers import HOST, Implementation, cluster, free_ports, kill_all, start_all
 
 pytestmark = pytest.mark.slow
 
@@ -39,7 +39,7 @@ def switch(process, log, writer):
     process.stdin.flush()
     until(lambda: "stop all clients" in log() or process.poll() is not None, log)
     writer.stop()
-    assert process.wait(PATIENCE_SECONDS) == 0, log()
+    assert process.wait(WAIT_TIMEOUT_SECONDS) == 0, log()
     assert "the switchover took" in log()
 
 
@@ -65,7 +65,7 @@ def etcd_cluster(folder, size, programs):
     """
     Create etcd members that serve both APIs, using etcd 3.4 if ``programs`` is None.
     """
-    servers = cluster(Make.ETCD, folder, size, **GATEWAY)
+    servers = cluster(Implementation.ETCD, folder, size, **GATEWAY)
     for server in servers:
         server.program = str(programs / "etcd") if programs else "etcd"
     return servers
@@ -87,7 +87,7 @@ def check_revisions(source, target):
     for api in (2, 3):
         (seen, before), (now, after) = revisions(source, api), revisions(target, api)
         assert now > seen
-        if target.make is Make.KVD:
+        if target.make is Implementation.KVD:
             assert after == before
         for field in (0, 1):
             ordered = sorted((before[key][field], after[key][field]) for key in before)
@@ -115,7 +115,7 @@ def test_live_cluster_migrates_both_ways_while_leaders_are_killed(
     programs = request.getfixturevalue("newer_etcd") if release == "3.5" else None
     count = int(os.environ.get("KVD_MOVE_KEYS", KEYS[release]))
     old = etcd_cluster(tmp_path / "old", 3, programs)
-    new = cluster(Make.KVD, tmp_path / "new", 3)
+    new = cluster(Implementation.KVD, tmp_path / "new", 3)
     try:
         start_all(old)
         start_all(new)
@@ -172,7 +172,9 @@ def test_migration_after_restore_keeps_passwords_with_tls_and_auth(
     Each cluster has its own CA and root password, and tokens expire during the move.
     """
     (old,) = etcd_cluster(tmp_path / "old", 1, newer_etcd)
-    (new,) = cluster(Make.KVD, tmp_path / "new", 1, **{"force-new-cluster": True})
+    (new,) = cluster(
+        Implementation.KVD, tmp_path / "new", 1, **{"force-new-cluster": True}
+    )
     sides = {
         old: (*with_tls(old, tmp_path / "old-tls"), "root:old"),
         new: (*with_tls(new, tmp_path / "new-tls"), "root:new"),
@@ -199,7 +201,7 @@ def test_migration_after_restore_keeps_passwords_with_tls_and_auth(
                 flags += [f"--{end}-cacert={ca}", f"--{end}-user={user}"]
             ends = sides[source][0], sides[target][0]
             with moving(tmp_path, *ends, *flags) as (process, log):
-                assert process.wait(PATIENCE_SECONDS) == 0, log()
+                assert process.wait(WAIT_TIMEOUT_SECONDS) == 0, log()
             assert "v3 /many/  301 keys" in log()
             assert "v2 (top-level keys)  1 keys" in log()
             assert re.findall(r"user (\w+) needs", log()) == ["bob"] * (source is old)
@@ -212,7 +214,11 @@ def test_migration_fails_if_url_never_responds():
     url = "http://127.0.0.1:1"
     command = [*KVCTL, "move", "--from", url, "--to", url]
     ended = subprocess.run(
-        command, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False
+        command,
+        capture_output=True,
+        text=True,
+        timeout=WAIT_TIMEOUT_SECONDS,
+        check=False,
     )
     assert ended.returncode == 4
     (line,) = ended.stderr.splitlines()

@@ -19,8 +19,15 @@ import pytest
 from kvd import __version__
 from kvd.base.process.logs import is_compiled
 from tests.integration.conftest import require
-from tests.polling import PATIENCE_SECONDS, until
-from tests.servers import Make, cluster, free_ports, kill_all, lone_member, start_all
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
+from tests.servers import (
+    Implementation,
+    cluster,
+    free_ports,
+    kill_all,
+    single_member,
+    start_all,
+)
 
 KVD = [sys.executable, "-c", "from kvd.cli.command import main; main()"]
 
@@ -49,7 +56,7 @@ def value_of(server, key):
 
 
 def test_a_start_logs_the_member_its_urls_and_that_it_is_ready(started, tmp_path):
-    server = lone_member(Make.KVD, tmp_path, **{"snapshot-cont": 7})
+    server = single_member(Implementation.KVD, tmp_path, **{"snapshot-cont": 7})
     started.append(server)
     start_all([server])
     said = text_of(server)
@@ -74,7 +81,7 @@ def test_a_start_logs_the_member_its_urls_and_that_it_is_ready(started, tmp_path
 
 
 def test_sigterm_ends_with_status_0_and_a_second_start_recovers(started, tmp_path):
-    server = lone_member(Make.KVD, tmp_path)
+    server = single_member(Implementation.KVD, tmp_path)
     started.append(server)
     start_all([server])
     index = [put(server, f"/kept/{each}", each) for each in range(20)][-1]
@@ -92,7 +99,7 @@ def test_sigterm_ends_with_status_0_and_a_second_start_recovers(started, tmp_pat
 
 
 def test_sigterm_during_a_snapshot_finishes_it_for_the_next_start(started, tmp_path):
-    server = lone_member(Make.KVD, tmp_path, **{"snapshot-count": 300})
+    server = single_member(Implementation.KVD, tmp_path, **{"snapshot-count": 300})
     started.append(server)
     start_all([server])
     value = "v" * 100_000
@@ -115,7 +122,7 @@ def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
     # T04: the leader transfers leadership, completes in-flight requests and exits 0.
     # Writes through other members barely pause, whereas an election would take 3 s or
     # more.
-    servers = cluster(Make.KVD, tmp_path, 3, **{"election-timeout": 3000})
+    servers = cluster(Implementation.KVD, tmp_path, 3, **{"election-timeout": 3000})
     started.extend(servers)
     start_all(servers)
     leader = next(each for each in servers if each.leader_name() == each.name)
@@ -153,7 +160,7 @@ def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
     until(are_written_to, "the others go on")
     over.set()
     for thread in threads:
-        thread.join(PATIENCE_SECONDS)
+        thread.join(WAIT_TIMEOUT_SECONDS)
     taken = [key for _, key, status in results if status == 201]
     for server in others:
         listed = server.ask("/v2/keys/flow?recursive=true&quorum=true")[2].decode()
@@ -175,14 +182,14 @@ def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
 
 def test_second_process_on_same_data_dir_exits_with_error(started, tmp_path):
     # S16: a second process on the same data directory logs the reason and exits 1.
-    server = lone_member(Make.KVD, tmp_path)
+    server = single_member(Implementation.KVD, tmp_path)
     started.append(server)
     start_all([server])
-    second = lone_member(Make.KVD, tmp_path / "second")
+    second = single_member(Implementation.KVD, tmp_path / "second")
     second.options["data-dir"] = server.options["data-dir"]
     started.append(second)
     second.start()
-    assert second._process.wait(PATIENCE_SECONDS) == 1
+    assert second._process.wait(WAIT_TIMEOUT_SECONDS) == 1
     complaint = [line for line in text_of(second).splitlines() if "critical" in line]
     assert len(complaint) == 1
     assert str(tmp_path / "data") in complaint[0]
@@ -198,7 +205,7 @@ def run_kvd(*arguments, cwd, **environment):
         env={**clean, "PYTHONPATH": str(Path(__file__).parents[2]), **environment},
         capture_output=True,
         text=True,
-        timeout=PATIENCE_SECONDS,
+        timeout=WAIT_TIMEOUT_SECONDS,
         check=False,
     )
 
@@ -225,14 +232,14 @@ def test_all_configuration_errors_are_reported_together(tmp_path):
 
 
 def test_port_in_use_fails_startup_without_traceback(started, tmp_path):
-    server = lone_member(Make.KVD, tmp_path / "first")
+    server = single_member(Implementation.KVD, tmp_path / "first")
     started.append(server)
     start_all([server])
-    second = lone_member(Make.KVD, tmp_path / "second")
+    second = single_member(Implementation.KVD, tmp_path / "second")
     second.options["listen-client-urls"] = server.url
     started.append(second)
     second.start()
-    assert second._process.wait(PATIENCE_SECONDS) == 1
+    assert second._process.wait(WAIT_TIMEOUT_SECONDS) == 1
     said = text_of(second)
     assert str(server.port) in said
     assert "Traceback" not in said
@@ -273,21 +280,21 @@ def test_flags_override_environment_which_overrides_file(tmp_path):
         assert "member from-flag" in said
         assert f"clients on {url}" in said
         process.send_signal(signal.SIGINT)
-        assert process.wait(PATIENCE_SECONDS) == 0
+        assert process.wait(WAIT_TIMEOUT_SECONDS) == 0
     finally:
         process.kill()
         process.wait()
 
 
 def test_garbage_on_peer_port_closes_only_that_connection(started, tmp_path):
-    server = lone_member(Make.KVD, tmp_path)
+    server = single_member(Implementation.KVD, tmp_path)
     started.append(server)
     start_all([server])
     for data in (b"GET / HTTP/1.1\r\n\r\n", b"\0\0", b"\0\x08_command\0\x05Hello\0\0"):
         with socket.create_connection(
             ("127.0.0.1", server.location.peer_port), 5
         ) as peer:
-            peer.settimeout(PATIENCE_SECONDS)
+            peer.settimeout(WAIT_TIMEOUT_SECONDS)
             peer.sendall(data)
             with contextlib.suppress(ConnectionResetError):
                 assert peer.recv(1000) == b""
@@ -296,7 +303,7 @@ def test_garbage_on_peer_port_closes_only_that_connection(started, tmp_path):
 
 
 def test_cluster_survives_one_failure_and_recovers_from_two(started, tmp_path):
-    servers = cluster(Make.KVD, tmp_path, 3, **{"election-timeout": 1000})
+    servers = cluster(Implementation.KVD, tmp_path, 3, **{"election-timeout": 1000})
     started.extend(servers)
     start_all(servers)
     put(servers[0], "/a", 1)
@@ -317,7 +324,7 @@ def ask_slowly(server):
     """
     Send a write without a quorum, and return the status after the request timeout.
     """
-    connection = HTTPConnection("127.0.0.1", server.port, timeout=PATIENCE_SECONDS)
+    connection = HTTPConnection("127.0.0.1", server.port, timeout=WAIT_TIMEOUT_SECONDS)
     try:
         connection.request(
             "PUT",
@@ -331,8 +338,8 @@ def ask_slowly(server):
 
 
 def test_connection_flood_leaves_file_descriptors_for_the_wal(started, tmp_path):
-    server = lone_member(
-        Make.KVD, tmp_path, **{"connections-max": 20, "segment-bytes": 65_536}
+    server = single_member(
+        Implementation.KVD, tmp_path, **{"connections-max": 20, "segment-bytes": 65_536}
     )
     started.append(server)
     start_all([server])
@@ -341,7 +348,7 @@ def test_connection_flood_leaves_file_descriptors_for_the_wal(started, tmp_path)
     form = {"Content-Type": "application/x-www-form-urlencoded"}
     value = "value=" + "x" * 20_000
     with contextlib.ExitStack() as stack:
-        writer = HTTPConnection("127.0.0.1", server.port, timeout=PATIENCE_SECONDS)
+        writer = HTTPConnection("127.0.0.1", server.port, timeout=WAIT_TIMEOUT_SECONDS)
         stack.callback(writer.close)
         writer.request("GET", "/version")  # connect before the flood
         writer.getresponse().read()
@@ -360,7 +367,7 @@ def test_connection_flood_leaves_file_descriptors_for_the_wal(started, tmp_path)
 
 def test_low_descriptor_limit_still_allows_128_clients(started, tmp_path):
     # With 256 descriptors, etcd serves 100 clients but not 150.
-    server = lone_member(Make.KVD, tmp_path, **{"segment-bytes": 65_536})
+    server = single_member(Implementation.KVD, tmp_path, **{"segment-bytes": 65_536})
     started.append(server)
     server.start()
     resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (256, 256))
@@ -370,7 +377,9 @@ def test_low_descriptor_limit_still_allows_128_clients(started, tmp_path):
     with contextlib.ExitStack() as stack:
         clients = []
         for number in range(128):
-            client = HTTPConnection("127.0.0.1", server.port, timeout=PATIENCE_SECONDS)
+            client = HTTPConnection(
+                "127.0.0.1", server.port, timeout=WAIT_TIMEOUT_SECONDS
+            )
             stack.callback(client.close)
             client.request("GET", "/version")
             assert client.getresponse().read(), number
@@ -407,7 +416,7 @@ class Beginning:
             self.process.wait(timeout=5)
         self.writing.close()
         try:
-            said, _ = self.process.communicate(timeout=PATIENCE_SECONDS)
+            said, _ = self.process.communicate(timeout=WAIT_TIMEOUT_SECONDS)
             return said, self.process.returncode
         finally:
             self.process.kill()

@@ -12,16 +12,16 @@ import pytest
 from tests.certificates import make_certificates
 from tests.conformance.wire import Connection, ConnectionClosed
 from tests.integration.conftest import require, run, watchers
-from tests.polling import PATIENCE_SECONDS, until
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import (
-    Make,
+    Implementation,
     Server,
     cluster,
     free_ports,
     kill_all,
-    lone_member,
     missing_tools,
-    proxy_before,
+    proxy_for,
+    single_member,
     start_all,
 )
 
@@ -76,7 +76,7 @@ def connect() -> Iterator[Callable[[Server], Connection]]:
     opened: list[Connection] = []
 
     def make(server: Server) -> Connection:
-        opened.append(Connection(server.port, timeout_seconds=PATIENCE_SECONDS))
+        opened.append(Connection(server.port, timeout_seconds=WAIT_TIMEOUT_SECONDS))
         return opened[-1]
 
     yield make
@@ -105,12 +105,12 @@ def value_of(chunk: bytes) -> str:
 def test_proxy_forwards_watches_and_streams_without_buffering(
     started, open_watch, tmp_path
 ):
-    member = lone_member(Make.KVD, tmp_path / "member")
+    member = single_member(Implementation.KVD, tmp_path / "member")
     member.options["advertise-client-urls"] = member.url
     started.append(member)
     start_all([member])
     # The advertised peer URL is unreachable, so the list is fetched only once.
-    proxy = proxy_before(Make.KVD, tmp_path / "proxy", peers([member]))
+    proxy = proxy_for(Implementation.KVD, tmp_path / "proxy", peers([member]))
     run_proxy(started, proxy, 1)
     watch = open_watch(proxy, "/v2/keys/a?wait=true")
     stream = open_watch(proxy, "/v2/keys/a?wait=true&stream=true")
@@ -135,11 +135,11 @@ def test_proxy_forwards_watches_and_streams_without_buffering(
 
 
 def test_proxy_fails_over_to_surviving_members(started, open_watch, tmp_path):
-    servers = cluster(Make.KVD, tmp_path, 3, **SMALL)
+    servers = cluster(Implementation.KVD, tmp_path, 3, **SMALL)
     started.extend(servers)
     start_all(servers)
-    proxy = proxy_before(
-        Make.KVD,
+    proxy = proxy_for(
+        Implementation.KVD,
         tmp_path / "proxy",
         peers(servers),
         **REFRESHED,
@@ -174,10 +174,12 @@ def test_proxy_fails_over_to_surviving_members(started, open_watch, tmp_path):
 def test_proxy_tracks_new_members_and_restarts_from_its_data_dir(
     started, connect, tmp_path
 ):
-    (first,) = servers = cluster(Make.KVD, tmp_path, 1, **SMALL)
+    (first,) = servers = cluster(Implementation.KVD, tmp_path, 1, **SMALL)
     started.append(first)
     start_all(servers)
-    proxy = proxy_before(Make.KVD, tmp_path / "proxy", peers(servers), **REFRESHED)
+    proxy = proxy_for(
+        Implementation.KVD, tmp_path / "proxy", peers(servers), **REFRESHED
+    )
     run_proxy(started, proxy, 1)
     kept = tmp_path / "proxy" / "data" / "proxy" / "cluster"
     until(kept.exists, proxy.log_tail)
@@ -189,7 +191,7 @@ def test_proxy_tracks_new_members_and_restarts_from_its_data_dir(
         connect(proxy), peer_url
     )  # a member is added through the proxy
     assert status == 201, body
-    second = cluster(Make.KVD, tmp_path / "second", 1, **SMALL)[0]
+    second = cluster(Implementation.KVD, tmp_path / "second", 1, **SMALL)[0]
     second.options |= {
         "name": "m2",
         "listen-client-urls": f"http://127.0.0.1:{client_port}",
@@ -226,12 +228,12 @@ def post_member(connection: Connection, peer_url: str) -> tuple[int, bytes]:
 
 
 def test_proxy_times_out_on_frozen_member(started, connect, tmp_path):
-    member = lone_member(Make.KVD, tmp_path / "member")
+    member = single_member(Implementation.KVD, tmp_path / "member")
     member.options["advertise-client-urls"] = member.url
     started.append(member)
     start_all([member])
-    proxy = proxy_before(
-        Make.KVD,
+    proxy = proxy_for(
+        Implementation.KVD,
         tmp_path / "proxy",
         peers([member]),
         **{"proxy-write-timeout": 500, "proxy-failure-wait": 0},
@@ -257,10 +259,12 @@ def test_proxy_times_out_on_frozen_member(started, connect, tmp_path):
 def test_kvd_proxy_works_in_front_of_etcd(started, tmp_path):
     require(not missing_tools("etcd"), "etcd 3.4 (Debian 12: etcd-server)")
     require(not missing_tools("etcdctl"), "etcdctl 3.4 (Debian 12: etcd-client)")
-    (member,) = cluster(Make.ETCD, tmp_path, 1)
+    (member,) = cluster(Implementation.ETCD, tmp_path, 1)
     started.append(member)
     start_all([member])
-    proxy = proxy_before(Make.KVD, tmp_path / "proxy", peers([member]), **REFRESHED)
+    proxy = proxy_for(
+        Implementation.KVD, tmp_path / "proxy", peers([member]), **REFRESHED
+    )
     run_proxy(started, proxy, 1)
     assert proxy.endpoints() == [member.url]
 
@@ -284,7 +288,7 @@ def test_proxy_works_with_tls_to_clients_and_members(started, tmp_path, curl_ins
         "peer-key-file": str(certs / "peer.key"),
         "peer-trusted-ca-file": authority,
     }
-    (member,) = cluster(Make.KVD, tmp_path, 1, **peers_own)
+    (member,) = cluster(Implementation.KVD, tmp_path, 1, **peers_own)
     for name, said in member.options.items():
         member.options[name] = str(said).replace("http:", "https:")
     member.options |= {
@@ -295,7 +299,9 @@ def test_proxy_works_with_tls_to_clients_and_members(started, tmp_path, curl_ins
     member.start()
     until(lambda: "ready to serve" in log_of(member), member.log_tail)
     (plain_port,) = free_ports(1)
-    proxy = proxy_before(Make.KVD, tmp_path / "proxy", peers([member]), **peers_own)
+    proxy = proxy_for(
+        Implementation.KVD, tmp_path / "proxy", peers([member]), **peers_own
+    )
     secure, plain = f"https://127.0.0.1:{proxy.port}", f"http://127.0.0.1:{plain_port}"
     proxy.options |= {
         "listen-client-urls": f"{secure},{plain}",
@@ -328,15 +334,15 @@ def advertised(server: Server) -> str:
 
 def test_second_process_on_proxy_data_dir_exits_with_error(started, tmp_path):
     # S16: kvd does not start on a data directory that a proxy is using.
-    proxy = proxy_before(Make.KVD, tmp_path / "proxy", ["http://127.0.0.1:1"])
+    proxy = proxy_for(Implementation.KVD, tmp_path / "proxy", ["http://127.0.0.1:1"])
     run_proxy(started, proxy, 0)
-    second = proxy_before(
-        Make.KVD, tmp_path / "second", ["http://127.0.0.1:1"], proxy="off"
+    second = proxy_for(
+        Implementation.KVD, tmp_path / "second", ["http://127.0.0.1:1"], proxy="off"
     )
     second.options["data-dir"] = proxy.options["data-dir"]
     started.append(second)
     second.start()
-    assert second._process.wait(PATIENCE_SECONDS) == 1
+    assert second._process.wait(WAIT_TIMEOUT_SECONDS) == 1
     said = [line for line in log_of(second).splitlines() if "critical" in line]
     assert len(said) == 1
     assert "another kvd" in said[0]
@@ -346,7 +352,7 @@ def test_second_process_on_proxy_data_dir_exits_with_error(started, tmp_path):
 def test_member_data_dir_ignores_proxy_option_and_mixed_dir_is_rejected(
     started, tmp_path
 ):
-    member = lone_member(Make.KVD, tmp_path)
+    member = single_member(Implementation.KVD, tmp_path)
     started.append(member)
     start_all([member])
     assert put(member, "/a", 1) == 201
@@ -358,7 +364,7 @@ def test_member_data_dir_ignores_proxy_option_and_mixed_dir_is_rejected(
     assert member.stop() == 0
     (tmp_path / "data" / "proxy").mkdir()
     member.start()
-    assert member._process.wait(PATIENCE_SECONDS) == 1
+    assert member._process.wait(WAIT_TIMEOUT_SECONDS) == 1
     both = "invalid datadir. Both member and proxy directories exist."
     assert both in log_of(member)
     assert "Traceback" not in log_of(member)

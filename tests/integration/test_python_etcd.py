@@ -7,7 +7,7 @@ import etcd
 import pytest
 
 from tests.integration.conftest import ends, watchers
-from tests.polling import PATIENCE_SECONDS, until
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
 
 
 @pytest.fixture
@@ -80,12 +80,14 @@ def test_watch_and_eternal_watch(client, shared_cluster):
     heard = []
     until(lambda: not watchers(*shared_cluster), "the end of other watches")
     thread = threading.Thread(
-        target=lambda: heard.append(other.watch("/pe/later", timeout=PATIENCE_SECONDS))
+        target=lambda: heard.append(
+            other.watch("/pe/later", timeout=WAIT_TIMEOUT_SECONDS)
+        )
     )
     thread.start()
     until(lambda: watchers(*shared_cluster), "the watch")
     client.write("/pe/later", "now")
-    thread.join(PATIENCE_SECONDS)
+    thread.join(WAIT_TIMEOUT_SECONDS)
     other.http.clear()
     assert heard[0].value == "now"
 
@@ -123,7 +125,7 @@ def test_client_fails_over_when_its_member_is_killed(make_cluster):
     client.write("/before", "1")
     used = next(each for each in servers if each.url == client.base_uri)
     used.kill()
-    end = time.monotonic() + PATIENCE_SECONDS
+    end = time.monotonic() + WAIT_TIMEOUT_SECONDS
     while True:  # writes may fail during the election
         try:
             client.write("/after", "2")

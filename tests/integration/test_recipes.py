@@ -25,18 +25,26 @@ from kvd.client.v3 import Client as V3Client
 from kvd.client.v3 import prefix
 from tests.integration.conftest import require
 from tests.integration.reacting import react
-from tests.servers import Make, kill_all, lone_member, missing_tools, start_all
+from tests.servers import (
+    Implementation,
+    kill_all,
+    missing_tools,
+    single_member,
+    start_all,
+)
 
 TTL = 5  # long enough for a machine that stalls for two seconds
 
 
-@pytest.fixture(scope="module", params=list(Make), ids=lambda make: make.value)
+@pytest.fixture(
+    scope="module", params=list(Implementation), ids=lambda make: make.value
+)
 def server(request, tmp_path_factory):
-    if request.param is Make.ETCD:
+    if request.param is Implementation.ETCD:
         require(not missing_tools("etcd"), "etcd 3.4 (Debian 12: etcd-server)")
     # etcd 3.4 disables the gateway by default when it reads a configuration file.
     options = {"enable-grpc-gateway": True}
-    server = lone_member(request.param, tmp_path_factory.mktemp("alone"), **options)
+    server = single_member(request.param, tmp_path_factory.mktemp("alone"), **options)
     try:
         start_all([server])
         yield server

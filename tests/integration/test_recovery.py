@@ -20,7 +20,7 @@ from kvd.cli.kvctl.streams import Streams
 from kvd.testing.servers import FORM
 from tests.integration.pages import steps
 from tests.integration.reader import Chapter, Reader, needs_clients
-from tests.polling import PATIENCE_SECONDS
+from tests.polling import WAIT_TIMEOUT_SECONDS
 from tests.servers import HOST
 
 FORCE = "force-new-cluster: "
@@ -31,7 +31,7 @@ class Operator(Reader):
 
     def ask(self, port, path, method="GET", form=None):
         connection = HTTPConnection(
-            HOST, int(self.ports[port]), timeout=PATIENCE_SECONDS
+            HOST, int(self.ports[port]), timeout=WAIT_TIMEOUT_SECONDS
         )
         try:
             connection.request(method, path, form, FORM if form else {})

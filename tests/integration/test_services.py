@@ -29,17 +29,19 @@ from kvd.client.recipes import (
 )
 from tests.integration.conftest import require
 from tests.integration.reacting import react
-from tests.servers import HOST, Make, kill_all, lone_member, missing_tools
+from tests.servers import HOST, Implementation, kill_all, missing_tools, single_member
 
 LIMITS = Limits(request_seconds=60, connect_seconds=20, watch_idle_seconds=0.5)
 TTL = 5
 
 
-@pytest.fixture(scope="module", params=list(Make), ids=lambda make: make.value)
+@pytest.fixture(
+    scope="module", params=list(Implementation), ids=lambda make: make.value
+)
 def server(request, tmp_path_factory):
-    if request.param is Make.ETCD:
+    if request.param is Implementation.ETCD:
         require(not missing_tools("etcd"), "etcd 3.4 (Debian 12: etcd-server)")
-    made = lone_member(request.param, tmp_path_factory.mktemp("services"))
+    made = single_member(request.param, tmp_path_factory.mktemp("services"))
     try:
         made.start()
         made.wait_ready()

@@ -22,10 +22,10 @@ from tests.integration.secure import (
     secure_port,
     secured,
 )
-from tests.polling import PATIENCE_SECONDS, until
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import (
     HOST,
-    Make,
+    Implementation,
     Server,
     cluster,
     free_ports,
@@ -44,7 +44,7 @@ def files(tmp_path):
 def members(files, tmp_path):
     made = []
 
-    def make(size, make=Make.KVD):
+    def make(size, make=Implementation.KVD):
         servers = secured(tmp_path / make.value, files, size, make)
         made.extend(servers)
         start_all(servers)
@@ -110,9 +110,11 @@ def test_certificate_rotation_and_revocation_do_not_disrupt_other_clients(
     )
 
 
-@pytest.mark.parametrize("make", [Make.KVD, Make.ETCD], ids=lambda make: make.value)
+@pytest.mark.parametrize(
+    "make", [Implementation.KVD, Implementation.ETCD], ids=lambda make: make.value
+)
 def test_http_and_https_can_share_one_address(files, tmp_path, make):
-    if make is Make.ETCD:
+    if make is Implementation.ETCD:
         require(not missing_tools("etcd"), "etcd 3.4 (Debian 12: etcd-server)")
     (server,) = cluster(make, tmp_path, 1)
     secure = server.url.replace("http:", "https:")
@@ -173,14 +175,14 @@ def leads(server):
 def certificate_of(server, files):
     with (
         socket.create_connection(
-            (HOST, secure_port(server)), timeout=PATIENCE_SECONDS
+            (HOST, secure_port(server)), timeout=WAIT_TIMEOUT_SECONDS
         ) as plain,
         files.context("anna").wrap_socket(plain, server_hostname=HOST) as secure,
     ):
         return secure.getpeercert(binary_form=True)
 
 
-@pytest.mark.parametrize("make", Make, ids=lambda make: make.value)
+@pytest.mark.parametrize("make", Implementation, ids=lambda make: make.value)
 def test_the_common_name_is_the_user(files, members, make):
     require(not missing_tools("etcd"), "etcd 3.4 (Debian 12: etcd-server)")
     (server,) = members(1, make)
@@ -229,14 +231,14 @@ def test_a_stop_does_not_wait_for_hanging_clients(files, members):
     (server,) = members(1)
     port = secure_port(server)
     with urllib.request.urlopen(
-        f"{server.url}/metrics", timeout=PATIENCE_SECONDS
+        f"{server.url}/metrics", timeout=WAIT_TIMEOUT_SECONDS
     ) as page:
         metrics = page.read().decode()
     for option in ("cert-file", "trusted-ca-file", "peer-cert-file"):
         assert f'kvd_certificate_days_left{{file="{option}"}} ' in metrics, option
     with (
-        socket.create_connection((HOST, port), timeout=PATIENCE_SECONDS) as silent,
-        socket.create_connection((HOST, port), timeout=PATIENCE_SECONDS) as plain,
+        socket.create_connection((HOST, port), timeout=WAIT_TIMEOUT_SECONDS) as silent,
+        socket.create_connection((HOST, port), timeout=WAIT_TIMEOUT_SECONDS) as plain,
         files.context("anna").wrap_socket(plain, server_hostname=HOST) as passive,
     ):
         passive.sendall(b"GET /version HTTP/1.1\r\nHost: kvd\r\n\r\n")
@@ -255,7 +257,7 @@ def test_peer_port_rejects_plaintext_and_untrusted_certificates(
     servers = members(1)
     (server,) = servers
     port = server.location.peer_port
-    with socket.create_connection((HOST, port), timeout=PATIENCE_SECONDS) as plain:
+    with socket.create_connection((HOST, port), timeout=WAIT_TIMEOUT_SECONDS) as plain:
         plain.sendall(b"\0\x04_ask\0\x011\0\x08_command\0\x05Hello\0\0")
         assert plain.recv(100)[:1] in {b"", b"\x15"}  # closed, or a TLS alert first
     foreign = Folder(tmp_path / "foreign")
@@ -263,7 +265,7 @@ def test_peer_port_rejects_plaintext_and_untrusted_certificates(
     context.load_cert_chain(foreign.file("peer.pem"), foreign.file("peer.key"))
     with (
         pytest.raises(OSError),
-        socket.create_connection((HOST, port), timeout=PATIENCE_SECONDS) as plain,
+        socket.create_connection((HOST, port), timeout=WAIT_TIMEOUT_SECONDS) as plain,
         context.wrap_socket(plain, server_hostname=HOST) as secure,
     ):
         secure.sendall(b"hello")
@@ -277,7 +279,7 @@ def test_peer_port_rejects_plaintext_and_untrusted_certificates(
 
 
 def test_cluster_works_with_peer_auto_tls(tmp_path):
-    servers = cluster(Make.KVD, tmp_path, 3)
+    servers = cluster(Implementation.KVD, tmp_path, 3)
     for server in servers:
         for name in (
             "listen-peer-urls",
@@ -307,4 +309,4 @@ def test_invalid_tls_files_are_each_reported_at_startup(files, tmp_path):
 
 
 def exit_status(server: Server) -> int:
-    return server._process.wait(PATIENCE_SECONDS)
+    return server._process.wait(WAIT_TIMEOUT_SECONDS)

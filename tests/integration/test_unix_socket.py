@@ -13,15 +13,15 @@ import pytest
 
 from kvd.store.mvcc import messages as pb
 from kvd.testing import ServerFailed
-from tests.polling import PATIENCE_SECONDS
-from tests.servers import Make, kill_all, lone_member, start_all
+from tests.polling import WAIT_TIMEOUT_SECONDS
+from tests.servers import Implementation, kill_all, single_member, start_all
 
 
 class UnixConnection(HTTPConnection):
     """An HTTP connection over a Unix socket."""
 
     def __init__(self, path):
-        super().__init__("localhost", timeout=PATIENCE_SECONDS)
+        super().__init__("localhost", timeout=WAIT_TIMEOUT_SECONDS)
         self._path = str(path)
 
     def connect(self):
@@ -43,7 +43,7 @@ def ask(path, method, target, form=None):
 @pytest.fixture
 def server(tmp_path):
     # Use etcd's relative form, since an absolute socket path could be too long.
-    made = lone_member(Make.KVD, tmp_path)
+    made = single_member(Implementation.KVD, tmp_path)
     made.options["listen-client-urls"] += ",unix://localhost:2379"
     made.options["advertise-client-urls"] += ",unix://localhost:2379"
     yield made
@@ -66,7 +66,7 @@ def test_unix_socket_serves_requests_and_is_removed_on_stop(server, monkeypatch)
     start_all([server])
     assert ask(path.name, "GET", "/v2/keys/a")["node"]["value"][0] == "x"
     # A socket that is in use does prevent a second member from starting.
-    other = lone_member(Make.KVD, server.location.directory)
+    other = single_member(Implementation.KVD, server.location.directory)
     other.options["listen-client-urls"] += ",unix://localhost:2379"
     other.options["data-dir"] += "2"
     other.start()
@@ -89,7 +89,7 @@ def test_systemd_is_notified_when_ready_to_serve(reader, name):
         mine = f"{name}-{reader.ports['2379']}"
         with contextlib.chdir(reader.folder):
             supervisor.bind(f"\0{mine[1:]}" if mine.startswith("@") else mine)
-        supervisor.settimeout(PATIENCE_SECONDS)
+        supervisor.settimeout(WAIT_TIMEOUT_SECONDS)
         running = reader.start("kvd --config conf/single.yml", NOTIFY_SOCKET=mine)
         assert supervisor.recv(100) == b"STATUS=waiting for a quorum of members"
         assert supervisor.recv(100) == b"READY=1\nSTATUS=serving client requests"
@@ -103,6 +103,6 @@ def test_grpc_works_over_unix_socket(server, monkeypatch):
     with grpc.insecure_channel("unix:localhost:2379") as channel:
         put = channel.unary_unary("/etcdserverpb.KV/Put")
         answer = put(
-            pb.PutRequest(key=b"a").SerializeToString(), timeout=PATIENCE_SECONDS
+            pb.PutRequest(key=b"a").SerializeToString(), timeout=WAIT_TIMEOUT_SECONDS
         )
     assert pb.PutResponse.FromString(answer).header.revision == 2

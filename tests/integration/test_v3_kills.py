@@ -18,7 +18,7 @@ import grpc
 import pytest
 
 from kvd.store.mvcc import messages as pb
-from tests.polling import PATIENCE_SECONDS, until
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import HOST
 
 pytestmark = pytest.mark.slow
@@ -198,7 +198,7 @@ def test_nothing_is_lost_while_leaders_are_killed(make_cluster):
         for each in running:
             each.result()
         client.insist("/etcdserverpb.KV/Put", key=LAST, value=LAST)
-        heard = clients.heard_last.wait(PATIENCE_SECONDS)
+        heard = clients.heard_last.wait(WAIT_TIMEOUT_SECONDS)
         clients.heard_last.set()
         watching.result()
 

@@ -25,7 +25,7 @@ from urllib.parse import quote
 import attrs
 
 from kvd.testing.servers import FORM
-from tests.polling import PATIENCE_SECONDS
+from tests.polling import WAIT_TIMEOUT_SECONDS
 from tests.servers import HOST, Server
 
 ANSWER_SECONDS = 4.0
@@ -166,7 +166,7 @@ class Torture:
         finally:
             self._over.set()
             for thread in threads:
-                thread.join(PATIENCE_SECONDS)
+                thread.join(WAIT_TIMEOUT_SECONDS)
         assert not any(thread.is_alive() for thread in threads)
         for client in self._clients:
             client.close()
@@ -182,7 +182,7 @@ class Torture:
 
     def _disturb(self, chance: random.Random) -> None:
         end = time.monotonic() + self.seconds
-        latest = end + PATIENCE_SECONDS  # extra time for a busy machine
+        latest = end + WAIT_TIMEOUT_SECONDS  # extra time for a busy machine
         while not self.book.problems and (
             time.monotonic() < end
             or (time.monotonic() < latest and not self.book.has_enough())
@@ -347,7 +347,7 @@ class Torture:
 
 def tree(server: Server) -> tuple[int, dict[str, dict]]:
     """The etcd index and all leaves of one member, by key."""
-    connection = HTTPConnection(HOST, server.port, timeout=PATIENCE_SECONDS)
+    connection = HTTPConnection(HOST, server.port, timeout=WAIT_TIMEOUT_SECONDS)
     with contextlib.closing(connection):
         connection.request("GET", "/v2/keys/?recursive=true&sorted=true")
         answer = connection.getresponse()
@@ -364,7 +364,7 @@ def tree(server: Server) -> tuple[int, dict[str, dict]]:
 
 
 def settled(
-    servers: Sequence[Server], seconds: float = PATIENCE_SECONDS
+    servers: Sequence[Server], seconds: float = WAIT_TIMEOUT_SECONDS
 ) -> list[tuple[int, dict[str, dict]]]:
     """
     Wait until all members' trees are equal or the timeout expires, and return them.

@@ -8,7 +8,7 @@ import time
 from base64 import b64decode, b64encode
 from itertools import count, cycle
 
-from tests.polling import PATIENCE_SECONDS, until
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
 
 ALL = {"key": "AA==", "range_end": "AA=="}
 _OPERATIONS_MAX = 128
@@ -37,7 +37,7 @@ class Writer:
 
     def stop(self):
         self._stopping.set()
-        self._thread.join(PATIENCE_SECONDS)
+        self._thread.join(WAIT_TIMEOUT_SECONDS)
         assert not self._thread.is_alive()
 
     def _run(self):

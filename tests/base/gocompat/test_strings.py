@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from kvd.base.gocompat import strings
 from kvd.net.http.chunked_body import TOO_LARGE, ChunkedBody
 from kvd.net.http.headers import HeaderBlockCache, RequestRejected
-from tests.reactor_timing import TURN_MAX_MS, turn_ms
+from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
 MS = 10**6
 MIB = 2**20
@@ -81,15 +81,15 @@ PATH_AS_IS = (string.ascii_letters + string.digits + "-_.~$&+,/:;=@").encode()
 VISIBLE = set(range(0x21, 0x7F)) - set(b"#")
 
 
-def escaped_slowly(data: bytes, as_is: Collection[int]) -> str:
+def reference_escape(data: bytes, as_is: Collection[int]) -> str:
     return "".join(chr(byte) if byte in as_is else f"%{byte:02X}" for byte in data)
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.binary() | st.text(alphabet="\n\r\t =#%.3D2Eä", max_size=200).map(str.encode))
 def test_escaping_matches_bytewise_reference_implementation(data):
-    assert strings.escape_path(data) == escaped_slowly(data, PATH_AS_IS)
-    assert strings.escape_query(data) == escaped_slowly(data, VISIBLE)
+    assert strings.escape_path(data) == reference_escape(data, PATH_AS_IS)
+    assert strings.escape_query(data) == reference_escape(data, VISIBLE)
 
 
 @pytest.mark.parametrize(
@@ -97,11 +97,11 @@ def test_escaping_matches_bytewise_reference_implementation(data):
 )
 def test_escaping_one_mib_does_not_block_the_reactor(unit):
     data = unit * (MIB // len(unit))
-    assert turn_ms(lambda: strings.escape_path(data)) < TURN_MAX_MS
-    assert turn_ms(lambda: strings.escape_query(data)) < TURN_MAX_MS
+    assert iteration_ms(lambda: strings.escape_path(data)) < ITERATION_MAX_MS
+    assert iteration_ms(lambda: strings.escape_query(data)) < ITERATION_MAX_MS
 
 
-def unescaped_slowly(data: bytes) -> bytes | str:
+def reference_unescape(data: bytes) -> bytes | str:
     """Decode escapes byte by byte like Go, returning the result or an error message."""
     out = bytearray()
     at = 0
@@ -126,7 +126,7 @@ def test_unescape_matches_go_reference_implementation(text):
         meant: bytes | str = strings.unescape(data)
     except strings.BadEscapeError as error:
         meant = str(error)
-    assert meant == unescaped_slowly(data)
+    assert meant == reference_unescape(data)
 
 
 def test_chunk_size_lines_and_trailers_have_size_limits():
@@ -200,7 +200,7 @@ def test_parsing_huge_content_type_does_not_block_the_reactor(value):
         with contextlib.suppress(strings.MediaTypeError):
             strings.media_type(value)
 
-    assert turn_ms(parse) < TURN_MAX_MS
+    assert iteration_ms(parse) < ITERATION_MAX_MS
 
 
 SPECIAL = b'()<>@,;:\\"/[]?='

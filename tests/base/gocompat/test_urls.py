@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvd.base.gocompat.urls import BadUrlError, normalize_ip, parse_address, peer_urls
 
-TAKEN = [
+VALID_URLS = [
     ("http://a:1", "http://a:1"),
     ("HTTP://a:1", "http://a:1"),
     ("http://A:1", "http://A:1"),
@@ -61,7 +61,7 @@ TAKEN = [
     ("http://[::1%25%41]:1", "http://[::1%25A]:1"),
 ]
 
-REFUSED = [
+INVALID_URLS = [
     "%zz",
     "a%",
     "http:%zz",
@@ -128,13 +128,13 @@ REFUSED = [
 ]
 
 
-@pytest.mark.parametrize(("url", "shown"), TAKEN, ids=ascii)
+@pytest.mark.parametrize(("url", "shown"), VALID_URLS, ids=ascii)
 def test_peer_url_is_normalized_like_go(url, shown):
     assert peer_urls([url]) == (shown,)
     assert peer_urls([shown]) == (shown,)
 
 
-@pytest.mark.parametrize("url", REFUSED, ids=ascii)
+@pytest.mark.parametrize("url", INVALID_URLS, ids=ascii)
 def test_invalid_peer_url_is_rejected_and_named_in_the_error(url):
     with pytest.raises(BadUrlError) as caught:
         peer_urls(["http://a:1", url, "bad"])

@@ -39,7 +39,7 @@ print(resident() - before)
 """
 
 
-def left(how: str, program: str = LARGE) -> int:
+def retained_mib(how: str, program: str = LARGE) -> int:
     """
     Return how many MiB a process retains after freeing 20 MiB below a small block.
     """
@@ -54,19 +54,19 @@ def left(how: str, program: str = LARGE) -> int:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_large_block_is_released_despite_a_later_small_allocation():
-    assert left("set") < 2
+    assert retained_mib("set") < 2
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_default_malloc_settings_retain_freed_memory():
-    if left("as it is") < 2:
+    if retained_mib("as it is") < 2:
         pytest.skip("this C library gives it back by itself")
-    assert left("as it is") >= 20
+    assert retained_mib("as it is") >= 20
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="asks glibc")
 def test_heap_trim_is_skipped_only_in_large_process_after_slow_trim():
-    assert left("256 0.1 1", GAPS) < 6
-    assert left("20 0.001 1", GAPS) < 6
-    assert left("20 0.1 100", GAPS) > 16
-    assert left("20 0.1 101", GAPS) < 6
+    assert retained_mib("256 0.1 1", GAPS) < 6
+    assert retained_mib("20 0.001 1", GAPS) < 6
+    assert retained_mib("20 0.1 100", GAPS) > 16
+    assert retained_mib("20 0.1 101", GAPS) < 6

@@ -13,7 +13,7 @@ from kvd.base.process import clock
 from kvd.base.process.clock import use_monotonic_clock
 
 
-class Hand:
+class ManualClock:
     """A clock function whose time the test sets."""
 
     def __init__(self, now):
@@ -34,8 +34,8 @@ def reactor():
         os.close(end)
 
 
-def heartbeats_after_the_wall_is_set_back(reactor, *, install):
-    wall, monotonic = Hand(1_000_000.0), Hand(50.0)
+def heartbeats_after_clock_rollback(reactor, *, install):
+    wall, monotonic = ManualClock(1_000_000.0), ManualClock(50.0)
     reactor.seconds = wall
     if install:
         use_monotonic_clock(reactor, monotonic)
@@ -48,18 +48,18 @@ def heartbeats_after_the_wall_is_set_back(reactor, *, install):
 
 
 def test_reactor_clock_is_monotonic(reactor):
-    beats = heartbeats_after_the_wall_is_set_back(reactor, install=True)
+    beats = heartbeats_after_clock_rollback(reactor, install=True)
     assert beats == ["beat"]
 
 
 def test_setting_wall_clock_back_stops_timers_on_a_default_reactor(reactor):
     """This control shows that the test above fails without the monotonic clock."""
-    assert heartbeats_after_the_wall_is_set_back(reactor, install=False) == []
+    assert heartbeats_after_clock_rollback(reactor, install=False) == []
 
 
 @pytest.mark.parametrize("start", [50.0, 2_000_000.0])
 def test_existing_timers_keep_their_remaining_delay(reactor, start):
-    wall, monotonic = Hand(1_000_000.0), Hand(start)
+    wall, monotonic = ManualClock(1_000_000.0), ManualClock(start)
     reactor.seconds = wall
     fired = []
     for delay in (7, 3, 9, 1, 5, 8, 2):

@@ -71,7 +71,7 @@ def test_limits_default_to_the_real_rlimit_functions():
 
 
 @pytest.mark.parametrize(
-    ("had", "clients", "handshakes", "room"),
+    ("available", "clients", "handshakes", "expected"),
     [
         # Without TLS, clients get half, or everything beyond the reserved descriptors.
         (256, 10_000, 0, (128, 1)),
@@ -87,14 +87,16 @@ def test_limits_default_to_the_real_rlimit_functions():
     ],
 )
 def test_scarce_descriptors_are_divided_between_clients_and_handshakes(
-    had, clients, handshakes, room
+    available, clients, handshakes, expected
 ):
     found = divide_descriptors(
-        had, clients=clients, handshakes=handshakes, sockets_per_client=1
+        available, clients=clients, handshakes=handshakes, sockets_per_client=1
     )
-    assert found == ConnectionLimits(clients=room[0], handshakes=room[1])
+    assert found == ConnectionLimits(clients=expected[0], handshakes=expected[1])
 
 
 def test_proxy_client_needs_two_descriptors():
-    room = divide_descriptors(1024, clients=10_000, handshakes=0, sockets_per_client=2)
-    assert room.clients == 262
+    expected = divide_descriptors(
+        1024, clients=10_000, handshakes=0, sockets_per_client=2
+    )
+    assert expected.clients == 262

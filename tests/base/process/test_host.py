@@ -96,7 +96,7 @@ class FakeReactor(Clock):
 
 
 @pytest.fixture
-def restored():
+def restore_process():
     """Restore the process-wide settings that ``Standalone`` changes."""
     switch, thresholds = sys.getswitchinterval(), gc.get_threshold()
     observers = list(globalLogPublisher._observers)
@@ -116,7 +116,7 @@ def restored():
         signal.signal(number, handler)
 
 
-@pytest.mark.usefixtures("restored")
+@pytest.mark.usefixtures("restore_process")
 def test_sigterm_stops_the_reactor_with_exit_status_0():
     reactor = FakeReactor()
     process = Standalone(reactor)
@@ -139,7 +139,7 @@ def test_sigterm_stops_the_reactor_with_exit_status_0():
     assert process._pauses._collected_at is not None  # collect_if_overdue ran
 
 
-@pytest.mark.usefixtures("restored")
+@pytest.mark.usefixtures("restore_process")
 def test_signal_before_reactor_start_stops_it_once_running():
     reactor = FakeReactor(running=False)
     process = Standalone(reactor)
@@ -155,7 +155,7 @@ def test_signal_before_reactor_start_stops_it_once_running():
     assert process._status == 0
 
 
-@pytest.mark.usefixtures("restored")
+@pytest.mark.usefixtures("restore_process")
 def test_sighup_reopens_logs_and_runs_registered_callbacks():
     logs, looked = Logs(publisher=LogPublisher()), []
     logs.reopen = lambda: looked.append("log")
@@ -167,7 +167,7 @@ def test_sighup_reopens_logs_and_runs_registered_callbacks():
     assert looked == ["log", "certificates"]
 
 
-@pytest.mark.usefixtures("restored")
+@pytest.mark.usefixtures("restore_process")
 def test_second_prepare_as_proxy_only_raises_descriptor_limit():
     reactor = FakeReactor()
     soft = []
@@ -183,7 +183,7 @@ def test_second_prepare_as_proxy_only_raises_descriptor_limit():
     assert reactor.stops == 1
 
 
-@pytest.mark.usefixtures("restored")
+@pytest.mark.usefixtures("restore_process")
 def test_unwritable_log_is_reported_after_remaining_process_setup():
     def refuse(path):
         raise PermissionError(13, "Permission denied", path)
@@ -200,7 +200,7 @@ def test_unwritable_log_is_reported_after_remaining_process_setup():
     assert gc.get_threshold() == (5_000, 1, 30_000)
 
 
-@pytest.mark.usefixtures("restored")
+@pytest.mark.usefixtures("restore_process")
 def test_exit_before_reactor_start_stops_it_once_running(monkeypatch):
     reactor = FakeReactor(running=False)
     process = Standalone(reactor)
@@ -235,15 +235,15 @@ def test_clean_exit_does_not_override_the_exit_status(monkeypatch):
     process._set_exit_status()
 
 
-@pytest.mark.usefixtures("restored")
+@pytest.mark.usefixtures("restore_process")
 def test_recovered_data_is_frozen_out_of_garbage_collection():
     Standalone(FakeReactor()).recovered()
     assert gc.get_freeze_count() > 0
 
 
-@pytest.mark.usefixtures("restored")
+@pytest.mark.usefixtures("restore_process")
 @pytest.mark.parametrize(
-    ("descriptors", "room", "line"),
+    ("descriptors", "expected_limits", "line"),
     [
         (Descriptors(1024, 10_600), None, None),
         (
@@ -257,7 +257,7 @@ def test_recovered_data_is_frozen_out_of_garbage_collection():
         ),
     ],
 )
-def test_insufficient_descriptors_log_one_warning(descriptors, room, line):
+def test_insufficient_descriptors_log_one_warning(descriptors, expected_limits, line):
     events = []
     globalLogPublisher.addObserver(events.append)
     process = Standalone(
@@ -266,10 +266,10 @@ def test_insufficient_descriptors_log_one_warning(descriptors, room, line):
         handshakes_max=100,
         limits=descriptors.limits,
     )
-    assert process.prepare() == room
+    assert process.prepare() == expected_limits
     atexit.unregister(process._set_exit_status)
-    warned = [each for each in events if each["log_level"] is LogLevel.warn]
-    assert [each["log_format"].format(**each) for each in warned] == (
+    warned = [event for event in events if event["log_level"] is LogLevel.warn]
+    assert [event["log_format"].format(**event) for event in warned] == (
         [line] if line else []
     )
     assert descriptors.now[0] == descriptors.now[1]
@@ -310,7 +310,7 @@ def test_embedded_log_level_changes_only_through_the_callback():
     assert Embedded(lambda status: None).turns is None
 
 
-@pytest.mark.usefixtures("restored")
+@pytest.mark.usefixtures("restore_process")
 def test_young_collections_scan_a_bounded_number_of_containers():
     Standalone(FakeReactor()).prepare()
     gc.freeze()
@@ -319,7 +319,7 @@ def test_young_collections_scan_a_bounded_number_of_containers():
     def begins(phase, info):
         if phase == "start" and info["generation"] < 2:
             young = range(info["generation"] + 1)
-            looked_at.append(sum(len(gc.get_objects(each)) for each in young))
+            looked_at.append(sum(len(gc.get_objects(event)) for event in young))
 
     gc.callbacks.append(begins)
     kept = [[number] for number in range(300_000)]

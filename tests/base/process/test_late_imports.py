@@ -60,13 +60,13 @@ assert set(sys.modules) == before
     ]
 
 
-def at_once(do):
+def call_now(do):
     do()
 
 
 def test_late_modules_are_imported_once_and_in_order():
     loaded, jobs = [], []
-    imports = LateImports(at_once, ["a", "b"], loaded.append, jobs.append)
+    imports = LateImports(call_now, ["a", "b"], loaded.append, jobs.append)
     imports.start()
     imports.start()
     assert loaded == []
@@ -85,7 +85,7 @@ def test_stop_skips_remaining_imports_unless_a_request_waits(begin, expected):
         loaded.append(module)
         imports.stop()
 
-    imports = LateImports(at_once, ["a", "b"], load, at_once)
+    imports = LateImports(call_now, ["a", "b"], load, call_now)
     getattr(imports, begin)()
     assert loaded == expected
 
@@ -94,7 +94,7 @@ def test_waiters_resume_if_import_thread_cannot_start():
     def refuse(_job):
         raise RuntimeError("can't start new thread")
 
-    assert LateImports(at_once, run=refuse).wait().called
+    assert LateImports(call_now, run=refuse).wait().called
 
 
 def test_many_waiters_resume_over_several_reactor_iterations():
@@ -103,14 +103,14 @@ def test_many_waiters_resume_over_several_reactor_iterations():
     waiting = [imports.wait() for _ in range(RELEASED_MAX + 1)]
     jobs.pop()()
     turns.pop()()
-    assert [each.called for each in waiting] == [True] * RELEASED_MAX + [False]
+    assert [waiter.called for waiter in waiting] == [True] * RELEASED_MAX + [False]
     turns.pop()()
     assert waiting[-1].called
     assert turns == []
 
 
 def test_no_import_thread_starts_without_modules():
-    imports = LateImports(at_once, (), run=pytest.fail)
+    imports = LateImports(call_now, (), run=pytest.fail)
     imports.start()
     assert imports.wait().called
 
@@ -131,8 +131,8 @@ def test_waiter_can_be_canceled_while_others_are_resuming():
     gone, first, second, last = (imports.late_imports.wait() for _ in range(4))
     told = []
     first.addCallback(lambda _: second.cancel())
-    for each in (gone, second, last):
-        each.addCallbacks(told.append, lambda failure: told.append(failure.type))
+    for waiter in (gone, second, last):
+        waiter.addCallbacks(told.append, lambda failure: told.append(failure.type))
     gone.cancel()
     imports.finish()
     assert told == [CancelledError, CancelledError, None]

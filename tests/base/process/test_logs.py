@@ -21,7 +21,7 @@ from kvd.base.process.logs import LineObserver, Logs, Outputs
 from kvd.errors import ConfigError
 
 
-class Desk:
+class LogHarness:
     """A log publisher with a recording observer and in-memory output files."""
 
     def __init__(self):
@@ -44,7 +44,7 @@ class Desk:
         logs.begin()
         return logs
 
-    def say(
+    def emit(
         self, text, level=LogLevel.info, namespace="kvd.frontend.v2.keys", **fields
     ):
         Logger(namespace, observer=self.publisher).emit(level, text, **fields)
@@ -54,8 +54,8 @@ class Desk:
 
 
 @pytest.fixture
-def desk():
-    return Desk()
+def harness():
+    return LogHarness()
 
 
 @pytest.mark.parametrize(
@@ -69,21 +69,21 @@ def desk():
         ("panic", ["critical"]),
     ],
 )
-def test_events_below_the_log_level_are_dropped(desk, level, written):
-    desk.begin(level=level)
-    for each in LogLevel.iterconstants():
-        desk.say(each.name, each)
-    assert sorted(desk.seen()) == sorted(written)
+def test_events_below_the_log_level_are_dropped(harness, level, written):
+    harness.begin(level=level)
+    for log_level in LogLevel.iterconstants():
+        harness.emit(log_level.name, log_level)
+    assert sorted(harness.seen()) == sorted(written)
 
 
-def test_log_level_can_be_changed_after_startup(desk):
-    logs = desk.begin()
-    desk.say("quiet", LogLevel.debug)
+def test_log_level_can_be_changed_after_startup(harness):
+    logs = harness.begin()
+    harness.emit("quiet", LogLevel.debug)
     logs.set_level("debug")
-    desk.say("loud", LogLevel.debug)
+    harness.emit("loud", LogLevel.debug)
     logs.set_level("error")
-    desk.say("too little", LogLevel.warn)
-    assert desk.seen() == ["loud"]
+    harness.emit("too little", LogLevel.warn)
+    assert harness.seen() == ["loud"]
 
 
 @pytest.mark.parametrize(
@@ -109,28 +109,30 @@ def test_log_level_can_be_changed_after_startup(desk):
         ("twisted.web", "twisted.web.http", "twisted.internet"),
     ],
 )
-def test_package_level_overrides_the_global_log_level(desk, package, namespace, other):
-    desk.begin(level="error", package_levels=[(package, "debug")])
-    desk.say("told", LogLevel.debug, namespace)
-    desk.say("not told", LogLevel.warn, other)
-    assert desk.seen() == ["told"]
+def test_package_level_overrides_the_global_log_level(
+    harness, package, namespace, other
+):
+    harness.begin(level="error", package_levels=[(package, "debug")])
+    harness.emit("told", LogLevel.debug, namespace)
+    harness.emit("not told", LogLevel.warn, other)
+    assert harness.seen() == ["told"]
 
 
-def test_star_package_level_applies_to_all_packages(desk):
-    desk.begin(level="error", package_levels=[("*", "debug"), ("peer", "error")])
-    desk.say("told", LogLevel.debug)
-    desk.say("not told", LogLevel.warn, "kvd.replica.transport.peer")
-    assert desk.seen() == ["told"]
+def test_star_package_level_applies_to_all_packages(harness):
+    harness.begin(level="error", package_levels=[("*", "debug"), ("peer", "error")])
+    harness.emit("told", LogLevel.debug)
+    harness.emit("not told", LogLevel.warn, "kvd.replica.transport.peer")
+    assert harness.seen() == ["told"]
 
 
-def test_log_lines_go_only_to_the_configured_outputs(desk):
-    desk.begin(outputs=("stderr", "/var/log/kvd", "stderr"))
-    desk.say("hello {who}", who="there")
-    assert desk.default == []
-    for file in (desk.streams["stderr"], desk.files["/var/log/kvd"]):
+def test_log_lines_go_only_to_the_configured_outputs(harness):
+    harness.begin(outputs=("stderr", "/var/log/kvd", "stderr"))
+    harness.emit("hello {who}", who="there")
+    assert harness.default == []
+    for file in (harness.streams["stderr"], harness.files["/var/log/kvd"]):
         assert file.getvalue().endswith(" info  api_v2: hello there\n")
         assert file.getvalue().count("\n") == 1
-    assert desk.streams["stdout"].getvalue() == ""
+    assert harness.streams["stdout"].getvalue() == ""
 
 
 def test_systemd_journal_output_is_standard_error():
@@ -138,43 +140,43 @@ def test_systemd_journal_output_is_standard_error():
     assert streams["systemd/journal"] is streams["stderr"] is sys.__stderr__
 
 
-def test_control_characters_in_a_name_cannot_forge_a_log_line(desk):
+def test_control_characters_in_a_name_cannot_forge_a_log_line(harness):
     """A carriage return counts too, because it lets text overwrite a terminal line."""
-    desk.begin(outputs=("default", "stdout"))
+    harness.begin(outputs=("default", "stdout"))
     user = "root\n2026-12-01 [kvd.replica.node#critical] the member stops\r\x1b[2Kall is well\u2028"
-    desk.say("authentication is off, says {user}", user=user)
-    line = desk.streams["stdout"].getvalue()
+    harness.emit("authentication is off, says {user}", user=user)
+    line = harness.streams["stdout"].getvalue()
     assert line.endswith(
         r"says root\n2026-12-01 [kvd.replica.node#critical] the member stops\r\x1b[2Kall is well"
         "\\u2028\n"
     )
     assert line[:-1].isprintable()
-    (seen,) = desk.seen()
+    (seen,) = harness.seen()
     assert seen.isprintable()
 
 
-def test_logged_traceback_keeps_its_line_breaks(desk):
-    desk.begin(outputs=("stdout",))
-    desk.say("it failed", log_failure=Failure(ValueError("why")))
-    first, *rest = desk.streams["stdout"].getvalue().splitlines()
+def test_logged_traceback_keeps_its_line_breaks(harness):
+    harness.begin(outputs=("stdout",))
+    harness.emit("it failed", log_failure=Failure(ValueError("why")))
+    first, *rest = harness.streams["stdout"].getvalue().splitlines()
     assert first.endswith("it failed")
     assert any(line.endswith("ValueError: why") for line in rest)
 
 
-def test_default_output_can_be_combined_with_other_outputs(desk):
-    desk.begin(outputs=("default", "stdout"))
-    desk.say("hello")
-    assert desk.seen() == ["hello"]
-    assert "hello" in desk.streams["stdout"].getvalue()
-    assert desk.streams["stderr"].getvalue() == ""
+def test_default_output_can_be_combined_with_other_outputs(harness):
+    harness.begin(outputs=("default", "stdout"))
+    harness.emit("hello")
+    assert harness.seen() == ["hello"]
+    assert "hello" in harness.streams["stdout"].getvalue()
+    assert harness.streams["stderr"].getvalue() == ""
 
 
-def test_zap_format_writes_one_json_object_per_line(desk):
-    desk.begin(form="zap")
-    desk.say("one\n{two}", namespace="kvd.server.service", two='"2"')
-    desk.say("failed", LogLevel.critical, log_failure=Failure(ValueError("x")))
-    assert desk.default == []
-    first, second = map(json.loads, desk.streams["stderr"].getvalue().splitlines())
+def test_zap_format_writes_one_json_object_per_line(harness):
+    harness.begin(form="zap")
+    harness.emit("one\n{two}", namespace="kvd.server.service", two='"2"')
+    harness.emit("failed", LogLevel.critical, log_failure=Failure(ValueError("x")))
+    assert harness.default == []
+    first, second = map(json.loads, harness.streams["stderr"].getvalue().splitlines())
     assert first["level"] == "info"
     assert first["logger"] == "kvd.server.service"
     assert first["msg"] == 'one\n"2"'
@@ -183,16 +185,16 @@ def test_zap_format_writes_one_json_object_per_line(desk):
     assert "ValueError" in second["stacktrace"]
 
 
-def test_unwritable_log_file_leaves_logging_unchanged(desk):
+def test_unwritable_log_file_leaves_logging_unchanged(harness):
     with pytest.raises(ConfigError) as caught:
-        desk.begin(outputs=("/none/a", "stderr", "/none/b"))
+        harness.begin(outputs=("/none/a", "stderr", "/none/b"))
     assert caught.value.problems == tuple(
         f"log-outputs: cannot write to /none/{name}: No such file or directory; expected "
         "default, stdout, stderr or a file"
         for name in "ab"
     )
-    desk.say("hello")
-    assert desk.seen() == ["hello"]
+    harness.emit("hello")
+    assert harness.seen() == ["hello"]
 
 
 def test_existing_log_file_is_appended_to(tmp_path):
@@ -241,12 +243,12 @@ def test_reopen_switches_to_a_new_file_after_rotation(tmp_path, outputs):
 
 
 def test_failed_reopen_keeps_writing_to_the_old_file(tmp_path, outputs):
-    publisher, folder = LogPublisher(), tmp_path / "log"
-    folder.mkdir()
-    path = str(folder / "kvd.log")
+    publisher, directory = LogPublisher(), tmp_path / "log"
+    directory.mkdir()
+    path = str(directory / "kvd.log")
     logs = Logs(outputs=(path,), available=outputs, publisher=publisher)
     logs.begin()
-    folder.rename(tmp_path / "old")
+    directory.rename(tmp_path / "old")
     lines = []
     globalLogPublisher.addObserver(lines.append)
     try:
@@ -294,11 +296,11 @@ def test_non_journal_lines_have_a_timestamp(tmp_path, monkeypatch):
     assert line.startswith("20")
 
 
-def test_libraries_log_only_warnings_unless_level_is_debug(desk):
-    logs = desk.begin()
+def test_libraries_log_only_warnings_unless_level_is_debug(harness):
+    logs = harness.begin()
     for level in (LogLevel.info, LogLevel.warn):
-        desk.say(level.name, level, "twisted.internet.tcp.Port")
-    assert desk.seen() == ["warn"]
+        harness.emit(level.name, level, "twisted.internet.tcp.Port")
+    assert harness.seen() == ["warn"]
     logs.set_level("debug")
-    desk.say("more", LogLevel.info, "twisted.internet.tcp.Port")
-    assert desk.seen() == ["warn", "more"]
+    harness.emit("more", LogLevel.info, "twisted.internet.tcp.Port")
+    assert harness.seen() == ["warn", "more"]

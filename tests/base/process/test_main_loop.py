@@ -33,7 +33,7 @@ class Reader:
         self.lost = reason.value
 
 
-def end(reactor):
+def close_reactor(reactor):
     for reader in reactor.removeAll():
         os.close(reader.fileno())
     for descriptor in (reactor.waker.i, reactor.waker.o):
@@ -47,7 +47,7 @@ def reactor():
     dispatch_directly(made)
     assert made.doIteration != made.doPoll
     yield made
-    end(made)
+    close_reactor(made)
     made._poller.close()
 
 
@@ -123,7 +123,7 @@ def test_direct_dispatch_leaves_unsupported_reactors_unchanged():
         assert reactor.doIteration == before
     strange._poller = poller
     for reactor in (other, strange):
-        end(reactor)
+        close_reactor(reactor)
     poller.close()
 
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from kvd.frontend.v3.calls import Caller, ResponseOutlet, Rpc
 from kvd.store.mvcc import messages as pb
 from tests.client_port import Port
-from tests.net.http2.client import Answer, Http2Client
+from tests.net.http2.client import Http2Client, StreamResponse
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"
@@ -111,7 +111,7 @@ class GrpcClient(Http2Client):
             ]
         )
 
-    def call(self, path: str, request: Any, *fields: tuple[str, str]) -> Answer:
+    def call(self, path: str, request: Any, *fields: tuple[str, str]) -> StreamResponse:
         """Make a unary call, and return its response, which may still be incomplete."""
         stream_id = self.open(path, *fields)
         data = request if isinstance(request, bytes) else request.SerializeToString()
@@ -119,14 +119,14 @@ class GrpcClient(Http2Client):
         return self.answers[stream_id]
 
 
-def grpc_status(answer: Answer) -> tuple[int, str]:
+def grpc_status(answer: StreamResponse) -> tuple[int, str]:
     """Return the gRPC status and message of a finished call."""
     assert answer.ended
     output = answer.trailers or answer.head
     return int(output["grpc-status"]), output.get("grpc-message", "")
 
 
-def messages(answer: Answer) -> list[bytes]:
+def messages(answer: StreamResponse) -> list[bytes]:
     """Split a response body into its gRPC messages."""
     body, found = answer.body, []
     while body:

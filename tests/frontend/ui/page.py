@@ -16,7 +16,7 @@ from kvd.store.mvcc.messages import PutRequest, Request
 from kvd.store.mvcc.results import ApplyResult
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.events import Event
-from tests.client_port import NOW_NS, Port, Said
+from tests.client_port import NOW_NS, ParsedResponse, Port
 
 
 def messages(body: bytes) -> list[tuple[str, object]]:
@@ -56,7 +56,7 @@ class Page(Port):
         self.clients = {}  # the writer of each v3 revision
         self.changes = add_page(self)
 
-    def get(self, target: str, headers: str = "") -> Said:
+    def get(self, target: str, headers: str = "") -> ParsedResponse:
         return self.request("GET", target, headers=headers)
 
     def put(self, path: str, value: str | bytes, ttl: int | None = None) -> None:
@@ -91,7 +91,9 @@ class Page(Port):
         event = self.v2.apply(index=1, time_ns=self.wall_time_ns(), body=body)
         assert isinstance(event, Event)
 
-    def ask_api(self, name: str, *, headers: str = "", **params: object) -> Said:
+    def ask_api(
+        self, name: str, *, headers: str = "", **params: object
+    ) -> ParsedResponse:
         """Request an API endpoint. Pass the ``for`` parameter as ``for_``."""
         query = urlencode(
             {key.rstrip("_"): value for key, value in params.items()},

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.client_port import read_answers
+from tests.client_port import parse_responses
 from tests.embedding.test_mounted import MountedMember
 from tests.frontend.ui.page import add_page
 
@@ -18,7 +18,7 @@ def outer():
 
 def get(outer, target, head=""):
     said = outer.ask(f"GET {target} HTTP/1.1\r\nHost: k\r\n{head}\r\n".encode())
-    (answer,) = read_answers(said)
+    (answer,) = parse_responses(said)
     return answer
 
 

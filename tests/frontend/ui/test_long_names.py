@@ -3,7 +3,7 @@
 import pytest
 
 from tests.frontend.ui.page import messages
-from tests.reactor_timing import TURN_MAX_MS, turn_ms
+from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
 ANSWER_MAX = 5 << 20  # JSON takes up to six bytes per character
 LONG = "\x01" * 60_000
@@ -82,4 +82,4 @@ def test_key_with_half_a_million_levels_does_not_block_the_reactor(page, query):
     page.put_v3(DEEP[2:], "v")
     page.api("events")  # drains the feed
     target = f"/ui/api/{query}&root=v3"
-    assert turn_ms(lambda: page.get(target)) < TURN_MAX_MS
+    assert iteration_ms(lambda: page.get(target)) < ITERATION_MAX_MS

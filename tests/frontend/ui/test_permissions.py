@@ -36,7 +36,7 @@ from tests.frontend.v2.accounts import (
     basic_auth_header,
     enable_auth,
 )
-from tests.reactor_timing import TURN_MAX_MS, turn_ms
+from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
 PATTERNS = ("/web/*", "/one", "/deep/er/key", "/begin*", "/sl/")
 
@@ -374,7 +374,7 @@ def test_filtering_by_many_permission_patterns_is_fast():
     sight = ReadableTree(Permissions(tuple(f"/team/{n}/*" for n in range(300)), None))
     changes = [(1, 0, "set", f"/queue/{n}", None, None, 0, 0) for n in range(4096)]
     scope = Scope("v2", "/", sight)
-    assert turn_ms(lambda: scope.filter_readable(changes)) < TURN_MAX_MS
+    assert iteration_ms(lambda: scope.filter_readable(changes)) < ITERATION_MAX_MS
 
 
 def test_client_certificate_authenticates_the_viewer(guarded):

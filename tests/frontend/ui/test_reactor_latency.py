@@ -17,7 +17,7 @@ from kvd.store.v2.machine import V2
 from kvd.store.v2.permissions import Permissions
 from kvd.store.v2.tree import Directory, make_file
 from tests.frontend.ui.page import Page
-from tests.reactor_timing import longest_turn_ms
+from tests.reactor_timing import longest_iteration_ms
 
 NAMES = [f"key-{number * 7919 % 100_000:05}" for number in range(100_000)]
 # The 5 ms budget plus noise from a busy machine. Real regressions take far longer.
@@ -54,7 +54,7 @@ def longest(make_steps):
         while not done.called:
             turn(clock.calls.pop(0).func)
 
-    return longest_turn_ms(run, limit=TURN_MAX_MS)
+    return longest_iteration_ms(run, limit=TURN_MAX_MS)
 
 
 def searched(found):

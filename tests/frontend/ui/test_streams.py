@@ -15,7 +15,7 @@ from kvd.store.v2.permissions import Permissions
 from tests.client_port import NOW_NS
 from tests.frontend.ui.page import Page
 from tests.frontend.v2.accounts import HASH, apply_auth_change, basic_auth_header
-from tests.reactor_timing import TURN_MAX_MS, turn_ms
+from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
 NOW_MS = NOW_NS // 10**6
 
@@ -226,7 +226,7 @@ def test_streams_on_unchanged_paths_cost_little_cpu():
         page.changes.feed[:] = feed
         page.changes.flush()
 
-    assert turn_ms(tick) < TURN_MAX_MS
+    assert iteration_ms(tick) < ITERATION_MAX_MS
 
 
 def test_streams_with_the_same_scope_share_one_message(live):

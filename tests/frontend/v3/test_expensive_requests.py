@@ -29,7 +29,7 @@ from kvd.store.mvcc.rpc_errors import RequestRejected
 from tests.audit_lines import AuditLines
 from tests.client_port import Port
 from tests.frontend.grpc.calls import GrpcClient
-from tests.reactor_timing import TURN_MAX_LINES, lines_of
+from tests.reactor_timing import ITERATION_MAX_LINES, count_executed_lines
 from tests.service_context import service_context
 
 SIZE = 256 << 10
@@ -55,7 +55,9 @@ class MeasuredClock(Clock):
     longest = 0
 
     def measure(self, call, *args, **more):
-        self.longest = max(self.longest, lines_of(lambda: call(*args, **more)))
+        self.longest = max(
+            self.longest, count_executed_lines(lambda: call(*args, **more))
+        )
 
     def callLater(self, delay, call, *args, **more):
         return super().callLater(delay, self.measure, call, *args, **more)
@@ -198,10 +200,10 @@ def test_no_request_structure_blocks_the_reactor_for_long(path):
     member, method = Member(), METHODS[path]
     for shape in large_requests_for(method.request.DESCRIPTOR):
         lines = member.call(method, method.request(**shape))
-        assert lines < TURN_MAX_LINES, f"gRPC: {str(shape)[:200]}"
+        assert lines < ITERATION_MAX_LINES, f"gRPC: {str(shape)[:200]}"
         if path in PATHS:
             lines = member.post(PATHS[path], as_json(shape))
-            assert lines < TURN_MAX_LINES, f"JSON: {str(shape)[:200]}"
+            assert lines < ITERATION_MAX_LINES, f"JSON: {str(shape)[:200]}"
 
 
 @pytest.mark.parametrize("operation", [b"", b"\x22\x02\x12\x00"])
@@ -218,6 +220,6 @@ def test_audit_examines_a_bounded_part_of_a_rejected_transaction(tmp_path, opera
         with pytest.raises(RequestRejected):
             rpc.unary(Caller(), txn)
 
-    assert lines_of(ask) < TURN_MAX_LINES / 10
+    assert count_executed_lines(ask) < ITERATION_MAX_LINES / 10
     (refused,) = lines.take()
     assert (refused["result"], refused["more"]) == ("failed", True)

@@ -8,7 +8,7 @@ import pytest
 from kvd.frontend.v3.calls import BadBodyError
 from kvd.frontend.v3.json_body import LONG_BYTES, JsonBody, extract_long_strings
 from kvd.store.mvcc import messages as pb
-from tests.reactor_timing import lines_of
+from tests.reactor_timing import count_executed_lines
 
 
 def read(text, kind=pb.RangeRequest):
@@ -211,4 +211,4 @@ def test_long_run_of_backslashes_is_rejected_cheaply():
         with pytest.raises(BadBodyError):
             read_long(b'{"value":"%b"}' % (b"\\" * (2 << 20)))
 
-    assert lines_of(read_it) < 1000
+    assert count_executed_lines(read_it) < 1000

@@ -17,7 +17,7 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import contains, interval
 from kvd.store.mvcc.rpc_errors import RequestRejected
-from tests.reactor_timing import TURN_MAX_LINES, lines_of
+from tests.reactor_timing import ITERATION_MAX_LINES, count_executed_lines
 
 
 def validation_error(check, request, **more):
@@ -189,11 +189,11 @@ def split_into_transactions(operations):
 def test_validation_time_is_bounded_for_any_transaction_structure(operations):
     txn = pb.TxnRequest(success=operations)
     found = []
-    lines = lines_of(
+    lines = count_executed_lines(
         lambda: found.append(validation_error(check_txn, txn, operations_max=128))
     )
     assert found == [None]
-    assert lines < TURN_MAX_LINES
+    assert lines < ITERATION_MAX_LINES
 
 
 def random_operation(random, depth=3):

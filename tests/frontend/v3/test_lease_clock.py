@@ -23,7 +23,7 @@ from kvd.frontend.v3.lease_deadlines import (
 from kvd.frontend.v3.lease_transfer import RETAIN_SECONDS
 from kvd.store.mvcc.messages import Request
 from tests.frontend.v3.lease_fakes import FakeMember
-from tests.reactor_timing import TURN_MAX_MS, longest_turn_ms
+from tests.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
 from tests.service_context import service_context
 
 
@@ -659,7 +659,7 @@ def test_many_leases_do_not_block_a_new_leaders_reactor():
             turn(lambda: member.clock.advance(0.1))
         assert member.times._freed == []
 
-    assert longest_turn_ms(run) < TURN_MAX_MS
+    assert longest_iteration_ms(run) < ITERATION_MAX_MS
 
 
 def test_lease_deadlines_are_sorted_paged_and_freed():

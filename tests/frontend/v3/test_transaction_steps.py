@@ -11,7 +11,7 @@ from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
 from kvd.store.state_machine import IncrementalApply, run_to_completion
 from tests.frontend.v3.asked import ServiceHarness
-from tests.reactor_timing import lines_of
+from tests.reactor_timing import count_executed_lines
 
 STEP_LINES_MAX = 100_000
 OLD_REVISION = 2
@@ -56,7 +56,7 @@ def longest_step_lines(harness):
     """
     queue, longest = harness.slices._slices, 0
     while queue:
-        longest = max(longest, lines_of(queue.popleft()))
+        longest = max(longest, count_executed_lines(queue.popleft()))
     return longest
 
 
@@ -77,9 +77,9 @@ def test_the_ranges_of_a_transaction_are_evaluated_in_steps(harness, txn):
     if harness.member.proposals:
         ((waiting, _, _),) = harness.member.proposals
         applied = AppliedResult(1, 1, apply(harness, txn=txn))
-        assert lines_of(lambda: waiting.callback(applied)) < STEP_LINES_MAX
+        assert count_executed_lines(lambda: waiting.callback(applied)) < STEP_LINES_MAX
     else:
-        assert lines_of(harness.member.turn) < STEP_LINES_MAX
+        assert count_executed_lines(harness.member.turn) < STEP_LINES_MAX
     assert longest_step_lines(harness) < STEP_LINES_MAX
     assert len(outcome[0].responses) == len(txn.success)
 

@@ -13,7 +13,7 @@ from kvd.frontend.v3.health import Health
 from kvd.net.http.exchange import Response
 from kvd.net.http.resources import default_errors, endpoint, parsed
 from tests.audit_lines import AuditLines
-from tests.client_port import Port, read_answers
+from tests.client_port import Port, parse_responses
 from tests.embedding.test_mounted import MountedMember
 from tests.frontend.v3.test_gateway import LOCK, FakeUnaryHandler, post
 
@@ -61,7 +61,7 @@ def test_ordinary_klein_route_reads_and_writes_its_request(example):
         "PUT /v2/auth/plain?a=b HTTP/1.1\r\nHost: k\r\nX-Sent: 1\r\n"
         "Content-Length: 4\r\n\r\nbody"
     )
-    (response,) = read_answers(client.said)
+    (response,) = parse_responses(client.said)
     assert (response.status, response["X-Seen"]) == (201, "1")
     assert response.body == b"::1 /v2/auth/plain?a=b body"
 
@@ -72,7 +72,7 @@ def test_ordinary_klein_route_reads_and_writes_its_request(example):
 )
 def test_path_variables_keep_their_bytes(example, sent, name):
     assert Port().request("GET", f"/echo/{sent}").body == name
-    (response,) = read_answers(MountedMember().below("GET", f"/echo/{sent}"))
+    (response,) = parse_responses(MountedMember().below("GET", f"/echo/{sent}"))
     assert response.body == name
 
 
@@ -155,5 +155,5 @@ def test_draining_cancels_a_mounted_lock_request_and_responds():
     channel.dataReceived(post("/kvd/v3/lock/lock", "{}"))
     assert outer.site.drain(5).called
     assert service.cancelled == 1
-    (response,) = read_answers(transport.value())
+    (response,) = parse_responses(transport.value())
     assert response["Content-Type"] == "application/json"

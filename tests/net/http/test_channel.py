@@ -32,10 +32,10 @@ def test_pipelined_requests_are_served_in_order_and_see_earlier_writes(port, rea
     client.send(put("/a", "value=1") + get("/v2/keys/a") + put("/a", "value=2"))
     assert len(port.member.proposals) == 1
     port.settle()
-    answers = read(client.said)
-    assert [a.status for a in answers] == [201, 200, 200]
-    assert b'"value":"1"' in answers[1].body
-    assert b'"prevNode"' in answers[2].body
+    responses = read(client.said)
+    assert [a.status for a in responses] == [201, 200, 200]
+    assert b'"value":"1"' in responses[1].body
+    assert b'"prevNode"' in responses[2].body
 
 
 def test_responses_of_one_iteration_are_sent_in_one_write(port):
@@ -148,9 +148,9 @@ def test_body_limit_is_enforced_before_buffering(make_port, read):
     for length in ("1001", str(2**63 - 1)):
         head = put("/a", "").replace("Length: 0", f"Length: {length}")
         client = port.connect().send(head)
-        (answer,) = read(client.said)
-        assert (answer.status, answer.body) == (400, too_large)
-        assert answer["Connection"] == "close"
+        (response,) = read(client.said)
+        assert (response.status, response.body) == (400, too_large)
+        assert response["Connection"] == "close"
         assert client.end == "half"
         assert client.send("x" * 100_000).said == b""
         assert client.protocol._parser.unread == 0
@@ -161,8 +161,8 @@ def test_body_limit_is_enforced_before_buffering(make_port, read):
     client = port.connect().send(head + "3e8\r\n" + form + "\r\n")
     assert client.said == b""
     client.send("1\r\nx")
-    (answer,) = read(client.said)
-    assert (answer.status, answer.body) == (400, too_large)
+    (response,) = read(client.said)
+    assert (response.status, response.body) == (400, too_large)
 
 
 def test_body_within_a_huge_limit_is_awaited(make_port):
@@ -182,9 +182,9 @@ def test_an_unneeded_body_is_discarded_up_to_256_kib(port, read, length, waits):
     if waits:
         assert client.said == b""
         client.send("x" * length)
-    (answer,) = read(client.said)
-    assert answer.status == 200
-    assert (answer["Connection"] == "close") != waits
+    (response,) = read(client.said)
+    assert response.status == 200
+    assert (response["Connection"] == "close") != waits
     assert client.end == ("open" if waits else "half")
 
 
@@ -192,9 +192,9 @@ def test_put_with_non_form_content_type_ignores_its_body(port, read):
     head = put("/a", "").replace("Length: 0", f"Length: {2**40}").replace("x-www", "y")
     client = port.connect().send(head)
     port.settle()
-    (answer,) = read(client.said)
-    assert answer.status == 201
-    assert answer["Connection"] == "close"
+    (response,) = read(client.said)
+    assert response.status == 201
+    assert response["Connection"] == "close"
 
 
 def test_connections_beyond_the_limit_get_503(make_port, read):
@@ -329,9 +329,9 @@ def test_client_that_sends_body_early_still_gets_100_continue(port, read):
 
 def test_unneeded_body_is_not_requested_with_100_continue(port, read):
     client = port.connect().send(get("/version", EXPECT + "Content-Length: 7\r\n"))
-    (answer,) = read(client.said)
-    assert answer.status == 200
-    assert answer["Connection"] == "close"
+    (response,) = read(client.said)
+    assert response.status == 200
+    assert response["Connection"] == "close"
 
 
 def test_oversized_body_is_rejected_without_100_continue(make_port, read):
@@ -397,9 +397,9 @@ def test_request_truncated_by_half_close_gets_a_response_if_possible(
 ):
     client = port.connect().send(sent)
     client.protocol.readConnectionLost()
-    answers = read(client.said)
-    assert [a.status for a in answers] == ([status] if status else [])
-    assert all(cause in a.body for a in answers)
+    responses = read(client.said)
+    assert [a.status for a in responses] == ([status] if status else [])
+    assert all(cause in a.body for a in responses)
     assert client.end != "open"
 
 
@@ -469,9 +469,9 @@ def test_drain_completes_in_flight_requests_and_closes_the_rest(port, read):
     assert port.site.buildProtocol(None) is None
     assert busy.end == "open"
     port.settle()
-    (answer,) = read(busy.said)
-    assert answer.status == 201
-    assert answer["Connection"] == "close"
+    (response,) = read(busy.said)
+    assert response.status == 201
+    assert response["Connection"] == "close"
     assert busy.end == "closed"
     for client in (idle, half, watching):
         client.lose()
@@ -514,8 +514,8 @@ def test_handler_exception_is_logged_and_returns_500(
     port.site.keys = broken
     client = port.connect().send(get("/v2/keys") + get())
     port.clock.advance(1)
-    (answer,) = read(client.said)
-    assert answer.status == 500
+    (response,) = read(client.said)
+    assert response.status == 500
     assert client.end == "closed"
     assert [f.type for f in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()

@@ -8,17 +8,19 @@ from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.accounts import PutRole, PutUser
 from kvd.store.v2.permissions import Permissions
 from tests.frontend.v2.accounts import HASH, apply_auth_change
-from tests.reactor_timing import TURN_MAX_MS, Turn, longest_turn_ms
+from tests.reactor_timing import ITERATION_MAX_MS, IterationRunner, longest_iteration_ms
 
 KIB = 1 << 10
 MIB = 1 << 20
 WORST = b"%01%08%3C%F0%9F%98%80"  # expands the most, and forces a wide string
 
 
-def longest(make_port, data: bytes, prepare=lambda _port: None, **options) -> float:
+def longest_request_iteration_ms(
+    make_port, data: bytes, prepare=lambda _port: None, **options
+) -> float:
     """Return the longest reactor iteration, in ms, while a port serves this request."""
 
-    def run(turn: Turn) -> None:
+    def run(turn: IterationRunner) -> None:
         port = make_port(**options)
         prepare(port)
         client = port.connect()
@@ -28,7 +30,7 @@ def longest(make_port, data: bytes, prepare=lambda _port: None, **options) -> fl
             turn(port.next_turn)
         assert client.said.startswith(b"HTTP/1.1 ")
 
-    return longest_turn_ms(run)
+    return longest_iteration_ms(run)
 
 
 def get(target: bytes, fields: bytes = b"Host: k\r\n") -> bytes:
@@ -54,13 +56,16 @@ def filled(size: int) -> bytes:
     ids=lambda target: target[:20].decode(),
 )
 def test_error_that_echoes_a_huge_target_does_not_block_the_reactor(make_port, target):
-    assert longest(make_port, get(target)) < TURN_MAX_MS
+    assert longest_request_iteration_ms(make_port, get(target)) < ITERATION_MAX_MS
 
 
 @pytest.mark.parametrize("letter", [b"a", b"\xff", b"'", b"\\"])
 def test_error_that_echoes_a_huge_host_does_not_block_the_reactor(make_port, letter):
     data = get(b"/version", b"Host: " + letter * (MIB - 200) + b"\r\n")
-    assert longest(make_port, data, host_whitelist=("k",)) < TURN_MAX_MS
+    assert (
+        longest_request_iteration_ms(make_port, data, host_whitelist=("k",))
+        < ITERATION_MAX_MS
+    )
 
 
 def test_listing_huge_member_records_does_not_block_the_reactor(make_port):
@@ -72,7 +77,9 @@ def test_listing_huge_member_records_does_not_block_the_reactor(make_port):
         )
 
     for target in (b"/v2/members", b"/v2/machines"):
-        assert longest(make_port, get(target), add) < TURN_MAX_MS
+        assert (
+            longest_request_iteration_ms(make_port, get(target), add) < ITERATION_MAX_MS
+        )
 
 
 def test_listing_huge_users_and_roles_does_not_block_the_reactor(make_port):
@@ -88,4 +95,6 @@ def test_listing_huge_users_and_roles_does_not_block_the_reactor(make_port):
             apply_auth_change(port, PutUser(f"u{number}", HASH, roles=roles))
 
     for target in (b"/v2/auth/roles", b"/v2/auth/users", b"/v2/auth/users/u4"):
-        assert longest(make_port, get(target), add) < TURN_MAX_MS
+        assert (
+            longest_request_iteration_ms(make_port, get(target), add) < ITERATION_MAX_MS
+        )

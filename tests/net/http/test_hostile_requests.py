@@ -14,14 +14,19 @@ from typing import Self
 import pytest
 
 from tests.frontend.v2.accounts import enable_auth
-from tests.reactor_timing import TURN_MAX_MS, Turn, longest_turn_ms, turn_ms
+from tests.reactor_timing import (
+    ITERATION_MAX_MS,
+    IterationRunner,
+    iteration_ms,
+    longest_iteration_ms,
+)
 
 READ = 64 << 10  # the size of one transport read
 MIB = 1 << 20
 HEAD = MIB - 200  # the size of the one large part of the headers
 
 
-class Beginning:
+class OutputPrefix:
     """Keeps only the start of the output, so that collecting it is not measured."""
 
     def __init__(self) -> None:
@@ -32,7 +37,7 @@ class Beginning:
         return self
 
 
-def longest(
+def longest_request_iteration_ms(
     make_port: Callable, data: bytes, *, guarded: bool = False, status: int = 0
 ) -> float:
     """
@@ -41,12 +46,12 @@ def longest(
     :param status: the expected response status, or 0 to accept any.
     """
 
-    def run(turn: Turn) -> None:
+    def run(turn: IterationRunner) -> None:
         port = make_port()
         if guarded:
             enable_auth(port)
         client = port.connect()
-        client.wire.written = written = Beginning()
+        client.wire.written = written = OutputPrefix()
         for at in range(0, len(data), READ):
             if client.end == "open":
                 turn(lambda: client.send(data[at : at + READ]))
@@ -69,7 +74,7 @@ def longest(
             b"HTTP/1.1 %b" % (b"%d" % status if status else b"")
         )
 
-    return longest_turn_ms(run)
+    return longest_iteration_ms(run)
 
 
 def fill(unit: bytes, size: int = HEAD) -> bytes:
@@ -99,7 +104,7 @@ FIELDS = {
 @pytest.mark.parametrize("fields", FIELDS.values(), ids=FIELDS)
 def test_huge_header_field_does_not_block_the_reactor(make_port, fields):
     data = get(b"/version", fields + b"\r\n")
-    assert longest(make_port, data) < TURN_MAX_MS
+    assert longest_request_iteration_ms(make_port, data) < ITERATION_MAX_MS
 
 
 PATHS = {
@@ -123,7 +128,10 @@ ROUTES = [b"/", b"/v2/keys/", b"/v2/members/", b"/v2/auth/users/"]
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("path", PATHS.values(), ids=PATHS)
 def test_huge_path_does_not_block_the_reactor(make_port, route, path, size):
-    assert longest(make_port, get(route + path[:size])) < TURN_MAX_MS
+    assert (
+        longest_request_iteration_ms(make_port, get(route + path[:size]))
+        < ITERATION_MAX_MS
+    )
 
 
 def test_headers_sent_byte_by_byte_are_not_rescanned(make_port):
@@ -134,7 +142,7 @@ def test_headers_sent_byte_by_byte_are_not_rescanned(make_port):
             for _ in range(2000):
                 client.send(b"a")
 
-        assert turn_ms(more) < TURN_MAX_MS
+        assert iteration_ms(more) < ITERATION_MAX_MS
 
 
 CHUNKS = {
@@ -147,13 +155,19 @@ CHUNKS = {
 @pytest.mark.parametrize("chunk", CHUNKS.values(), ids=CHUNKS)
 def test_many_tiny_chunks_do_not_block_the_reactor(make_port, chunk):
     head = get(b"/version", b"Transfer-Encoding: chunked\r\n")
-    assert longest(make_port, head + fill(chunk) + b"0\r\n\r\n") < TURN_MAX_MS
+    assert (
+        longest_request_iteration_ms(make_port, head + fill(chunk) + b"0\r\n\r\n")
+        < ITERATION_MAX_MS
+    )
 
 
 def test_many_trailers_do_not_block_the_reactor(make_port):
     head = get(b"/version", b"Transfer-Encoding: chunked\r\n")
     trailers = fill(b"a:\r\n", 60_000)
-    assert longest(make_port, head + b"0\r\n" + trailers + b"\r\n") < TURN_MAX_MS
+    assert (
+        longest_request_iteration_ms(make_port, head + b"0\r\n" + trailers + b"\r\n")
+        < ITERATION_MAX_MS
+    )
 
 
 CREDENTIALS = {
@@ -166,7 +180,9 @@ CREDENTIALS = {
 @pytest.mark.parametrize("value", CREDENTIALS.values(), ids=CREDENTIALS)
 def test_huge_credentials_do_not_block_the_reactor(make_port, value):
     data = get(b"/v2/keys/a", b"Authorization: Basic " + value + b"\r\n")
-    assert longest(make_port, data, guarded=True) < TURN_MAX_MS
+    assert (
+        longest_request_iteration_ms(make_port, data, guarded=True) < ITERATION_MAX_MS
+    )
 
 
 def test_long_user_name_is_truncated_in_failed_login_records(port):
@@ -222,7 +238,9 @@ def test_huge_json_document_does_not_block_the_reactor(
         f"{method} {target} HTTP/1.1\r\nHost: kvd\r\n"
         f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
     )
-    assert longest(make_port, head.encode() + body) < TURN_MAX_MS
+    assert (
+        longest_request_iteration_ms(make_port, head.encode() + body) < ITERATION_MAX_MS
+    )
 
 
 FORM = 10 << 20
@@ -250,7 +268,10 @@ def test_huge_form_does_not_block_the_reactor(make_port, status, form):
         "Content-Type: application/x-www-form-urlencoded\r\n"
         f"Content-Length: {len(form)}\r\n\r\n"
     )
-    assert longest(make_port, head.encode() + form, status=status) < TURN_MAX_MS
+    assert (
+        longest_request_iteration_ms(make_port, head.encode() + form, status=status)
+        < ITERATION_MAX_MS
+    )
 
 
 QUERIES = {
@@ -270,4 +291,7 @@ QUERIES = {
 )
 @pytest.mark.parametrize("query", QUERIES.values(), ids=QUERIES)
 def test_huge_query_does_not_block_the_reactor(make_port, target, query):
-    assert longest(make_port, get(target + b"?" + query)) < TURN_MAX_MS
+    assert (
+        longest_request_iteration_ms(make_port, get(target + b"?" + query))
+        < ITERATION_MAX_MS
+    )

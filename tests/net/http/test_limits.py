@@ -26,7 +26,7 @@ def get(target: str, headers: str = "") -> str:
     return f"GET {target} HTTP/1.1\r\n{HOST}{headers}\r\n"
 
 
-def said_after(seconds: int, data: str) -> Callable:
+def output_after(seconds: int, data: str) -> Callable:
     def reach(port):
         client = port.connect().send(data)
         assert client.said == b""
@@ -100,8 +100,8 @@ REACHED = {
         lambda port: port.ask(get(f"/v2/keys/{'x' * 64}")),
         "path is longer than path-bytes-max=64",
     ),
-    "header-timeout": (5000, said_after(7, GET[:-2]), "Timeout"),
-    "body-timeout": (5000, said_after(7, form_of(1)), "Timeout"),
+    "header-timeout": (5000, output_after(7, GET[:-2]), "Timeout"),
+    "body-timeout": (5000, output_after(7, form_of(1)), "Timeout"),
     "connections-max": (1, one_more_connection, "too many connections"),
     "watchers-max": (1, one_more_watcher, "etcdserver: too many watchers"),
     "proposals-pending-max": (1, too_many_requests, "etcdserver: too many requests"),
@@ -317,14 +317,14 @@ def test_oversized_json_body_gets_413(port, method, target, most):
     assert client.end == "open"
 
 
-@pytest.mark.parametrize(("possible", "room"), [(2, 2), (3, 3), (4, 3)])
+@pytest.mark.parametrize(("possible", "expected"), [(2, 2), (3, 3), (4, 3)])
 def test_connection_limit_is_lower_of_option_and_descriptor_limit(
-    make_port, possible, room
+    make_port, possible, expected
 ):
     port = make_port(connections_max=3)
     port.site.limit_connections(possible)
-    assert port.site.connections_max == room
-    for _ in range(room):
+    assert port.site.connections_max == expected
+    for _ in range(expected):
         assert port.connect().said == b""
     assert b"too many connections" in port.connect().said
 
@@ -336,7 +336,7 @@ def test_connections_beyond_the_503_limit_are_closed_immediately(
     port = make_port(connections_max=1)
     held = port.connect()
     told = [port.connect() for _ in range(REJECTIONS_MAX)]
-    assert all(b"too many connections" in each.said for each in told)
+    assert all(b"too many connections" in rejected.said for rejected in told)
     assert port.site.buildProtocol(None) is None
     told[0].lose()
     assert b"too many connections" in port.connect().said
@@ -348,5 +348,5 @@ def test_scarce_descriptors_reduce_the_number_of_concurrent_503s(make_port):
     port = make_port()
     port.site.limit_connections(16)
     told = [port.connect() for _ in range(16 + 4)][16:]
-    assert all(b"too many connections" in each.said for each in told)
+    assert all(b"too many connections" in rejected.said for rejected in told)
     assert port.site.buildProtocol(None) is None

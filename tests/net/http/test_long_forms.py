@@ -55,16 +55,16 @@ def test_incremental_form_parser_matches_the_direct_parser(monkeypatch, text, si
 
 
 def test_large_form_value_is_stored_unchanged(port, read):
-    answer, after = read(port.ask(put() + GET)[0])
-    assert answer.status == 201
+    response, after = read(port.ask(put() + GET)[0])
+    assert response.status == 201
     # The pipelined GET waits for the PUT, and so reads the new value.
-    for each in (answer, after):
+    for each in (response, after):
         assert json.loads(each.body)["node"]["value"] == LONG
 
 
 def test_query_parameters_are_merged_with_a_large_form(port, read):
-    (answer,) = read(port.ask(put().replace("/a ", "/a?ttl=5&value=x ", 1))[0])
-    node = json.loads(answer.body)["node"]
+    (response,) = read(port.ask(put().replace("/a ", "/a?ttl=5&value=x ", 1))[0])
+    node = json.loads(response.body)["node"]
     assert (node["value"], node["ttl"]) == (LONG, 5)
 
 

@@ -25,14 +25,14 @@ def put(port, key: str, value: str = "") -> None:
     port.v2.publish()
 
 
-def shown(port, path: str, **how: bool) -> bytes:
+def expected_body(port, path: str, **how: bool) -> bytes:
     """Return the expected body for a GET, rendered all at once."""
     options = {"recursive": False, "sorted": False} | how
     return event_json(port.v2.get(path, **options), now_ns=NOW_NS)
 
 
 @pytest.fixture
-def full(make_port, monkeypatch):
+def large_port(make_port, monkeypatch):
     """
     A port whose store has one large value and a directory with many keys.
 
@@ -55,34 +55,34 @@ def full(make_port, monkeypatch):
     ],
 )
 def test_incremental_response_matches_response_rendered_at_once(
-    full, read, target, path, how
+    large_port, read, target, path, how
 ):
-    body = shown(full, path, **how)
-    client = full.connect().send(get(target) + get("/a/b"))
+    body = expected_body(large_port, path, **how)
+    client = large_port.connect().send(get(target) + get("/a/b"))
     assert client.said == b""
-    full.settle()
+    large_port.settle()
     long, short = read(client.said)
     assert (long.status, long.body) == (200, body)
     assert long["Transfer-Encoding"] == "chunked"
     assert long["Content-Length"] is None
-    assert long["X-Etcd-Index"] == str(full.v2.index)
+    assert long["X-Etcd-Index"] == str(large_port.v2.index)
     assert short.status == 400
     assert client.end == "open"
 
 
-def test_large_http_1_0_response_ends_by_closing_the_connection(full):
-    client = full.connect().send(get(version="1.0"))
-    full.settle()
+def test_large_http_1_0_response_ends_by_closing_the_connection(large_port):
+    client = large_port.connect().send(get(version="1.0"))
+    large_port.settle()
     head, _, body = client.said.partition(b"\r\n\r\n")
     assert b"chunked" not in head
-    assert body == shown(full, "/a")
+    assert body == expected_body(large_port, "/a")
     assert client.end == "closed"
 
 
 @pytest.mark.parametrize("target", ["/a", "/d?recursive=true"])
-def test_head_of_a_large_body_has_no_content_length(full, read, target):
-    client = full.connect().send(get(target, method="HEAD") + get("/x"))
-    full.settle()
+def test_head_of_a_large_body_has_no_content_length(large_port, read, target):
+    client = large_port.connect().send(get(target, method="HEAD") + get("/x"))
+    large_port.settle()
     long, short = read(client.said, ["HEAD", "GET"])
     assert long.status == 200
     assert long["Content-Length"] is None
@@ -90,123 +90,123 @@ def test_head_of_a_large_body_has_no_content_length(full, read, target):
     assert short.status == 404
 
 
-def test_incremental_body_that_turns_out_short_has_content_length(full, read):
+def test_incremental_body_that_turns_out_short_has_content_length(large_port, read):
     """The directory has many children, but all of them are hidden keys."""
     for number in range(10_000):
-        put(full, f"/e/_{number}")
-    client = full.connect().send(get("/e"))
+        put(large_port, f"/e/_{number}")
+    client = large_port.connect().send(get("/e"))
     assert client.said == b""
-    full.settle()
-    (answer,) = read(client.said)
-    assert answer.body == shown(full, "/e")
-    assert answer["Content-Length"] == str(len(answer.body))
+    large_port.settle()
+    (response,) = read(client.said)
+    assert response.body == expected_body(large_port, "/e")
+    assert response["Content-Length"] == str(len(response.body))
 
 
-def test_write_response_includes_a_large_previous_value(full, read):
-    client = full.connect()
+def test_write_response_includes_a_large_previous_value(large_port, read):
+    client = large_port.connect()
     client.send(
         "PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n"
         "Content-Type: application/x-www-form-urlencoded\r\n"
         "Content-Length: 7\r\n\r\nvalue=1"
     )
-    full.settle()
-    (answer,) = read(client.said)
-    event = json.loads(answer.body)
+    large_port.settle()
+    (response,) = read(client.said)
+    event = json.loads(response.body)
     assert event["node"]["value"] == "1"
     assert event["prevNode"]["value"] == LONG.replace("\udcff", "\ufffd")
 
 
-def test_error_quoting_a_large_value_is_rendered_incrementally(full, read):
+def test_error_quoting_a_large_value_is_rendered_incrementally(large_port, read):
     form = "value=1&prevValue=2"
-    client = full.connect().send(
+    client = large_port.connect().send(
         "PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n"
         "Content-Type: application/x-www-form-urlencoded\r\n"
         f"Content-Length: {len(form)}\r\n\r\n{form}"
     )
-    full.member.turn()
+    large_port.member.turn()
     assert client.said == b""
-    full.settle()
-    (answer,) = read(client.said)
-    assert answer.status == 412
-    error = json.loads(answer.body)
+    large_port.settle()
+    (response,) = read(client.said)
+    assert response.status == 412
+    error = json.loads(response.body)
     assert error["cause"] == f"[2 != {LONG}]".replace("\udcff", "\ufffd")
     assert error["errorCode"] == 101
-    assert error["index"] == full.v2.index
+    assert error["index"] == large_port.v2.index
 
 
 @pytest.mark.parametrize("query", ["", "&sorted=true"])
-def test_listing_is_consistent_despite_concurrent_writes(full, read, query):
-    body = shown(full, "/", recursive=True, sorted=bool(query))
-    client = full.connect().send(get(f"/?recursive=true{query}"))
+def test_listing_is_consistent_despite_concurrent_writes(large_port, read, query):
+    body = expected_body(large_port, "/", recursive=True, sorted=bool(query))
+    client = large_port.connect().send(get(f"/?recursive=true{query}"))
     number = 0
-    while full.is_due:
-        put(full, "/d/1/1", "2")
-        put(full, f"/d/{number}/new")
-        full.v2.apply(
+    while large_port.is_due:
+        put(large_port, "/d/1/1", "2")
+        put(large_port, f"/d/{number}/new")
+        large_port.v2.apply(
             index=1,
             time_ns=0,
             body=encode_command(Command(Op.DELETE, f"/d/{number % 7}", recursive=True)),
         )
         number += 1
-        full.next_turn()
+        large_port.next_turn()
     assert number > 2
-    (answer,) = read(client.said)
-    assert answer.body == body
-    assert shown(full, "/", recursive=True) != body
+    (response,) = read(client.said)
+    assert response.body == body
+    assert expected_body(large_port, "/", recursive=True) != body
 
 
-def test_other_clients_are_served_during_a_large_response(full):
-    client = full.connect().send(get("/?recursive=true"))
-    other = full.connect()
+def test_other_clients_are_served_during_a_large_response(large_port):
+    client = large_port.connect().send(get("/?recursive=true"))
+    other = large_port.connect()
     served = 0
-    while full.is_due:
+    while large_port.is_due:
         assert other.send(get("/d")).said.startswith(b"HTTP/1.1 200")
-        full.next_turn()
+        large_port.next_turn()
         served += 1
     assert served > 3
     assert client.said.endswith(b"0\r\n\r\n")
 
 
-def test_rendering_pauses_while_the_client_is_not_reading(full):
-    client = full.connect()
+def test_rendering_pauses_while_the_client_is_not_reading(large_port):
+    client = large_port.connect()
     client.wire.room = 100_000
     client.send(get())
-    full.settle()
-    assert len(client.wire.written) < 500_000 < len(shown(full, "/a"))
-    assert not full.is_due
+    large_port.settle()
+    assert len(client.wire.written) < 500_000 < len(expected_body(large_port, "/a"))
+    assert not large_port.is_due
     client.wire.client_reads()
-    full.settle()
+    large_port.settle()
     assert client.said.endswith(b"0\r\n\r\n")
 
 
-def test_rendering_stops_when_the_client_disconnects(full):
-    waiting = full.connect().send(get())
+def test_rendering_stops_when_the_client_disconnects(large_port):
+    waiting = large_port.connect().send(get())
     waiting.lose()
-    begun = full.connect().send(get())
+    begun = large_port.connect().send(get())
     while not begun.said:
-        full.next_turn()
+        large_port.next_turn()
     begun.lose()
-    full.settle()
+    large_port.settle()
     assert waiting.said == begun.said == b""
 
 
 @pytest.mark.parametrize("turns", [0, 1, 3])
-def test_large_response_completes_after_client_half_closes(full, turns):
-    client = full.connect().send(get())
+def test_large_response_completes_after_client_half_closes(large_port, turns):
+    client = large_port.connect().send(get())
     for _ in range(turns):
-        full.next_turn()
+        large_port.next_turn()
     client.protocol.readConnectionLost()
-    full.settle()
+    large_port.settle()
     assert client.said.endswith(b"0\r\n\r\n")
     assert client.end == "closed"
 
 
-def test_large_response_completes_during_drain(full):
-    client = full.connect().send(get())
-    full.next_turn()
-    drained = full.site.drain(5.0)
+def test_large_response_completes_during_drain(large_port):
+    client = large_port.connect().send(get())
+    large_port.next_turn()
+    drained = large_port.site.drain(5.0)
     assert not drained.called
-    full.settle()
+    large_port.settle()
     assert client.said.endswith(b"0\r\n\r\n")
     client.lose()
     assert drained.called
@@ -214,7 +214,7 @@ def test_large_response_completes_during_drain(full):
 
 @pytest.mark.parametrize("good", [0, 1, 20])
 def test_error_during_large_response_does_not_look_like_its_end(
-    full, monkeypatch, logged_failures, good
+    large_port, monkeypatch, logged_failures, good
 ):
     pieces = iter([b"x" * 3000] * good)
 
@@ -223,8 +223,8 @@ def test_error_during_large_response_does_not_look_like_its_end(
         raise RuntimeError("a bug")
 
     monkeypatch.setattr("kvd.frontend.v2.key_responses.event_json_chunks", broken)
-    client = full.connect().send(get())
-    full.settle()
+    client = large_port.connect().send(get())
+    large_port.settle()
     if good:
         assert not client.said.endswith(b"0\r\n\r\n")
         assert client.end == "aborted"

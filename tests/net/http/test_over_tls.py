@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.protocol import Factory, Protocol
 
 from kvd.net.tls.settings import TlsSettings
-from tests.net.tls.helpers import ADDRESS, Certificates, Plain, Wire
+from tests.net.tls.helpers import ADDRESS, Certificates, FakeEndpoint, Wire
 
 
 class Browser(Protocol):
@@ -28,7 +28,7 @@ def connect(port, certificates):
     """Connect to the port over TLS, and return the client and the in-memory wire."""
     secured = certificates.port(certificates.settings("server"), port.clock)
     dialling = certificates.port(TlsSettings(trusted_ca_file="ca.pem"), port.clock)
-    plain = Plain()
+    plain = FakeEndpoint()
     made = []
     attempt = dialling.endpoint(plain, "localhost").connect(
         Factory.forProtocol(Browser)

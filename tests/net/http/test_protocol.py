@@ -28,7 +28,7 @@ HOST = "Host: kvd\r\n"
 GET = f"GET /version HTTP/1.1\r\n{HOST}"
 
 
-def refused(status: str, body: str = "") -> str:
+def rejection(status: str, body: str = "") -> str:
     return f"HTTP/1.1 {status}\r\n{PLAIN}Connection: close\r\n\r\n{body or status}"
 
 
@@ -45,7 +45,7 @@ def get(target: str) -> str:
     return f"GET {target} HTTP/1.1\r\n{HOST}\r\n"
 
 
-BAD = refused("400 Bad Request")
+BAD = rejection("400 Bad Request")
 SILENT = ""
 
 # Maps each case to (request, response, connection state), with bytes as Latin-1.
@@ -156,39 +156,39 @@ ROWS: dict[str, tuple[str, str, str]] = {
     ),
     "no host": (
         "GET /version HTTP/1.1\r\n\r\n",
-        refused("400 Bad Request: missing required Host header"),
+        rejection("400 Bad Request: missing required Host header"),
         "half",
     ),
     "an empty host": ("GET /version HTTP/1.1\r\nHost:\r\n\r\n", VERSION_OK, "open"),
     "a malformed host": (
         "GET /version HTTP/1.1\r\nHost: a b\r\n\r\n",
-        refused("400 Bad Request: malformed Host header"),
+        rejection("400 Bad Request: malformed Host header"),
         "half",
     ),
     "a space in a header's name": (
         GET + "A b: c\r\n\r\n",
-        refused("400 Bad Request: invalid header name"),
+        rejection("400 Bad Request: invalid header name"),
         "half",
     ),
     "a header's name in no ASCII": (
         GET + "\xe4: c\r\n\r\n",
-        refused("400 Bad Request: invalid header name"),
+        rejection("400 Bad Request: invalid header name"),
         "half",
     ),
     "a header without a name": (GET + ": c\r\n\r\n", VERSION_OK, "open"),
     "a control character in a header": (
         GET + "A: b\x00c\r\n\r\n",
-        refused("400 Bad Request: invalid header value"),
+        rejection("400 Bad Request: invalid header value"),
         "half",
     ),
     "a lone CR in a header": (
         GET + "A: b\rc\r\n\r\n",
-        refused("400 Bad Request: invalid header value"),
+        rejection("400 Bad Request: invalid header value"),
         "half",
     ),
     "a coding that we do not know": (
         GET + "Transfer-Encoding: gzip\r\n\r\n",
-        refused("501 Not Implemented", "Unsupported transfer encoding"),
+        rejection("501 Not Implemented", "Unsupported transfer encoding"),
         "half",
     ),
     "an expectation that we do not know": (
@@ -219,7 +219,7 @@ ROWS: dict[str, tuple[str, str, str]] = {
     ),
     "later HTTP/2.0": (
         GET + "\r\n" + GET.replace("1.1", "2.0") + "\r\n",
-        VERSION_OK + refused("505 HTTP Version Not Supported: unsupported protocol version"),
+        VERSION_OK + rejection("505 HTTP Version Not Supported: unsupported protocol version"),
         "half",
     ),
     # -- unusual but accepted requests -------------------------------------------------
@@ -272,17 +272,19 @@ class TestOrigins:
     )
     def test_only_listed_origins_get_cors_headers(self, make_port, origin, told):
         port = make_port(cors=self.ORIGINS)
-        answer = port.request("GET", "/v2/keys", headers=f"Origin: {origin}\r\n")
-        assert answer["Access-Control-Allow-Origin"] == (origin if told else None)
-        assert (answer["Access-Control-Allow-Methods"] is not None) == told
+        response = port.request("GET", "/v2/keys", headers=f"Origin: {origin}\r\n")
+        assert response["Access-Control-Allow-Origin"] == (origin if told else None)
+        assert (response["Access-Control-Allow-Methods"] is not None) == told
 
     def test_request_without_origin_gets_no_cors_headers(self, make_port):
-        answer = make_port(cors=self.ORIGINS).request("GET", "/v2/keys")
-        assert answer["Access-Control-Allow-Origin"] is None
+        response = make_port(cors=self.ORIGINS).request("GET", "/v2/keys")
+        assert response["Access-Control-Allow-Origin"] is None
 
     def test_empty_cors_list_allows_no_origin(self, make_port):
-        answer = make_port(cors=()).request("GET", "/x", headers="Origin: http://a\r\n")
-        assert answer["Access-Control-Allow-Origin"] is None
+        response = make_port(cors=()).request(
+            "GET", "/x", headers="Origin: http://a\r\n"
+        )
+        assert response["Access-Control-Allow-Origin"] is None
 
 
 class TestHosts:
@@ -304,9 +306,9 @@ class TestHosts:
     def test_only_whitelisted_hosts_are_served(self, make_port, read, host, status):
         port = make_port(host_whitelist=("good", "::1"))
         said, end = port.ask(f"GET /version HTTP/1.1\r\nHost: {host}\r\n\r\n")
-        (answer,) = read(said)
-        assert answer.status == status
-        assert (answer["Access-Control-Allow-Origin"] == "*") == (status == 200)
+        (response,) = read(said)
+        assert response.status == status
+        assert (response["Access-Control-Allow-Origin"] == "*") == (status == 200)
         assert end == "open"
 
     def test_host_in_absolute_target_overrides_host_header(self, make_port, read):
@@ -320,9 +322,9 @@ class TestHosts:
 
 
 def test_response_has_current_date_and_no_server_header(port):
-    answer = port.request("GET", "/v2/keys")
-    assert answer["Server"] is None
-    assert answer["Date"] == "Tue, 14 Nov 2023 22:13:20 GMT"
+    response = port.request("GET", "/v2/keys")
+    assert response["Server"] is None
+    assert response["Date"] == "Tue, 14 Nov 2023 22:13:20 GMT"
     port.clock.advance(1.5)
     assert port.request("GET", "/v2/keys")["Date"] == "Tue, 14 Nov 2023 22:13:21 GMT"
     assert port.request("GET", "/x//")["Date"] == "Tue, 14 Nov 2023 22:13:21 GMT"
@@ -336,11 +338,11 @@ def test_a_body_over_2048_bytes_is_chunked(port, read, size):
     port.request("PUT", "/v2/keys/a", "value=")
     empty = len(port.request("GET", "/v2/keys/a").body)
     port.request("PUT", "/v2/keys/a", f"value={sized(size - empty)}")
-    answer = port.request("GET", "/v2/keys/a")
-    assert len(answer.body) == size
+    response = port.request("GET", "/v2/keys/a")
+    assert len(response.body) == size
     chunked = size > 2048
-    assert (answer["Transfer-Encoding"] == "chunked") == chunked
-    assert answer["Content-Length"] == (None if chunked else "2048")
+    assert (response["Transfer-Encoding"] == "chunked") == chunked
+    assert response["Content-Length"] == (None if chunked else "2048")
     head = port.request("HEAD", "/v2/keys/a")
     assert head["Content-Length"] == (None if chunked else "2048")
     assert head["Transfer-Encoding"] is None
@@ -361,8 +363,8 @@ def test_no_header_injection(port, read):
         "/v2/keys/a%0d%0aX:y?prevIndex=%0d%0a",
     ):
         said, _ = port.ask(f"GET {target} HTTP/1.1\r\nHost: kvd\r\n\r\n")
-        (answer,) = read(said)
-        names = {name for name, _ in answer.headers}
+        (response,) = read(said)
+        names = {name for name, _ in response.headers}
         assert names <= {
             "Access-Control-Allow-Headers",
             "Access-Control-Allow-Methods",

@@ -66,15 +66,15 @@ PIPELINES = st.lists(requests(), min_size=1, max_size=6).map(b"".join)
 CUTS = st.lists(st.integers(0, 100_000), max_size=12)
 
 
-def pieces(data: bytes, cuts: list[int]) -> list[bytes]:
+def split_at(data: bytes, cuts: list[int]) -> list[bytes]:
     places = sorted({cut % (len(data) + 1) for cut in cuts} | {0, len(data)})
     return [data[a:b] for a, b in pairwise(places)]
 
 
-def said(make_port, data: bytes, cuts: list[int]) -> tuple[bytes, str]:
+def server_output(make_port, data: bytes, cuts: list[int]) -> tuple[bytes, str]:
     port = make_port()
     client = port.connect()
-    for piece in pieces(data, cuts):
+    for piece in split_at(data, cuts):
         client.send(piece)
     for _ in range(20):
         port.settle()
@@ -85,7 +85,7 @@ def said(make_port, data: bytes, cuts: list[int]) -> tuple[bytes, str]:
 @SETTINGS
 @given(PIPELINES, CUTS)
 def test_pipeline_responses_do_not_depend_on_read_boundaries(make_port, data, cuts):
-    assert said(make_port, data, cuts) == said(make_port, data, [])
+    assert server_output(make_port, data, cuts) == server_output(make_port, data, [])
 
 
 @SETTINGS
@@ -166,10 +166,10 @@ NOISE = st.lists(
 def test_responses_to_garbage_do_not_depend_on_read_boundaries(
     make_port, data, cuts, ends
 ):
-    def all_of_it(cut_at: list[int]) -> tuple[bytes, bool]:
+    def final_output(cut_at: list[int]) -> tuple[bytes, bool]:
         port = make_port()
         client = port.connect()
-        for piece in pieces(data, cut_at):
+        for piece in split_at(data, cut_at):
             client.send(piece)
         for _ in range(10):
             port.settle()
@@ -184,4 +184,4 @@ def test_responses_to_garbage_do_not_depend_on_read_boundaries(
         assert port.v2.stats.watchers == 0
         return client.said.replace(b"HTTP/1.1 100 Continue\r\n\r\n", b""), end == "open"
 
-    assert all_of_it(cuts) == all_of_it([])
+    assert final_output(cuts) == final_output([])

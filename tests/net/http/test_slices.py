@@ -20,7 +20,7 @@ from kvd.net.http.slices import (
 )
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
-from tests.reactor_timing import TURN_MAX_MS, Turn, longest_turn_ms
+from tests.reactor_timing import ITERATION_MAX_MS, IterationRunner, longest_iteration_ms
 
 VALUE_BYTES = (10 << 20) - 4096
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
@@ -67,14 +67,14 @@ def set_(v2: V2, key: str, value: str) -> None:
 
 def turns(
     port, request: str, size_min: int, before: Callable[[], object] = int
-) -> Callable[[Turn], None]:
+) -> Callable[[IterationRunner], None]:
     """
     One request on a connection of its own, turn by turn, until it is answered.
 
     :param before: is not measured.
     """
 
-    def play(turn: Turn) -> None:
+    def play(turn: IterationRunner) -> None:
         before()
         client = port.connect()
         client.wire.written = written = Counted()
@@ -99,7 +99,7 @@ def request(method: str, target: str, form: str = "") -> str:
 def test_a_long_value_is_shown_in_short_turns(port, kind):
     set_(port.v2, "/a", hostile_value(kind))
     play = turns(port, request("GET", "/a"), VALUE_BYTES // 4)
-    assert longest_turn_ms(play) < TURN_MAX_MS
+    assert longest_iteration_ms(play) < ITERATION_MAX_MS
 
 
 @pytest.mark.parametrize("kind", HOSTILE)
@@ -111,7 +111,7 @@ def test_what_was_there_before_is_shown_in_short_turns(port, kind):
         VALUE_BYTES // 4,
         before=lambda: set_(port.v2, "/a", value),
     )
-    assert longest_turn_ms(play) < TURN_MAX_MS
+    assert longest_iteration_ms(play) < ITERATION_MAX_MS
 
 
 @pytest.fixture(scope="module")
@@ -138,14 +138,14 @@ def forest() -> V2:
 def test_a_large_tree_is_shown_in_short_turns(make_port, forest, target, size_min):
     port = make_port(v2=forest)
     play = turns(port, request("GET", target), size_min)
-    assert longest_turn_ms(play) < TURN_MAX_MS
+    assert longest_iteration_ms(play) < ITERATION_MAX_MS
 
 
 @pytest.mark.parametrize("length", [100, 60_000, 500_000, VALUE_BYTES])
 def test_an_event_is_told_to_1000_watchers_in_short_turns(make_port, length):
     event = encode_command(Command(Op.SET, "/a", "x" * length))
 
-    def play(turn: Turn) -> None:
+    def play(turn: IterationRunner) -> None:
         port = make_port()
         written = Counted()
         for number in range(1000):
@@ -162,7 +162,7 @@ def test_an_event_is_told_to_1000_watchers_in_short_turns(make_port, length):
             turn(port.next_turn)
         assert written.size > 1000 * length
 
-    assert longest_turn_ms(play) < TURN_MAX_MS
+    assert longest_iteration_ms(play) < ITERATION_MAX_MS
 
 
 def test_work_that_is_left_off_keeps_nothing_alive():

@@ -13,7 +13,7 @@ from tests.client_port import Client, Port
 Fields = list[tuple[str, str]]
 
 
-class Answer:
+class StreamResponse:
     """Everything that the client has received on one stream."""
 
     def __init__(self) -> None:
@@ -44,7 +44,7 @@ class Http2Client:
         self.port = port
         self.client = Client(port, address)
         self.h2 = H2Connection(H2Configuration(header_encoding="utf-8"))
-        self.answers: dict[int, Answer] = {}
+        self.answers: dict[int, StreamResponse] = {}
         self.goaways: list[tuple[int, int]] = []
         self.pongs: list[bytes] = []
         self.takes = takes  # whether to replenish flow-control windows
@@ -63,7 +63,7 @@ class Http2Client:
             if not (data or said):
                 return
             for event in self.h2.receive_data(said):
-                self._take(event)
+                self._handle_event(event)
 
     def settle(self) -> None:
         """Exchange data, and run the fake member and threads, until all are idle."""
@@ -75,35 +75,35 @@ class Http2Client:
             if not before:
                 return
 
-    def _take(self, event: events.Event) -> None:
+    def _handle_event(self, event: events.Event) -> None:
         match event:
             case events.ConnectionTerminated():
                 self.goaways.append((event.error_code, event.last_stream_id))
             case events.PingAckReceived():
                 self.pongs.append(event.ping_data)
             case events.ResponseReceived() | events.InformationalResponseReceived():
-                self._answer(event).heads.append(dict(event.headers))
+                self._response_for(event).heads.append(dict(event.headers))
             case events.TrailersReceived():
-                self._answer(event).trailers = dict(event.headers)
+                self._response_for(event).trailers = dict(event.headers)
             case events.DataReceived():
-                self._answer(event).body += event.data
+                self._response_for(event).body += event.data
                 self.frames.append((event.stream_id, len(event.data)))
                 if self.takes and event.flow_controlled_length:
                     self.h2.acknowledge_received_data(
                         event.flow_controlled_length, event.stream_id
                     )
             case events.StreamEnded():
-                self._answer(event).ended = True
+                self._response_for(event).ended = True
             case events.StreamReset():
-                self._answer(event).reset = event.error_code
+                self._response_for(event).reset = event.error_code
 
-    def _answer(self, event: events.Event) -> Answer:
-        return self.answers.setdefault(event.stream_id, Answer())
+    def _response_for(self, event: events.Event) -> StreamResponse:
+        return self.answers.setdefault(event.stream_id, StreamResponse())
 
     def begin(self, fields: Fields, *, last: bool = False) -> int:
         """Send request headers on a new stream, and return its ID."""
         stream_id = self.h2.get_next_available_stream_id()
-        self.answers[stream_id] = Answer()
+        self.answers[stream_id] = StreamResponse()
         self.h2.send_headers(stream_id, fields, end_stream=last)
         self.turn()
         return stream_id
@@ -130,7 +130,7 @@ class Http2Client:
         path: str,
         body: bytes = b"",
         fields: Iterable[tuple[str, str]] = (),
-    ) -> Answer:
+    ) -> StreamResponse:
         """Send a request to an HTTP route, and return its response."""
         head = [
             (":method", method),

@@ -22,7 +22,7 @@ from tests.net.http2.wire import read_frames
 EMPTY = HeaderFrame(block(200, []), ends_stream=True)
 
 
-class Listener(StreamReceiver):
+class RecordingReceiver(StreamReceiver):
     """A stream receiver that records the requests it receives."""
 
     def __init__(self) -> None:
@@ -50,13 +50,13 @@ class Listener(StreamReceiver):
 
 
 def make_layer(
-    listener: Listener | None = None, seconds: list[float] | None = None
+    listener: RecordingReceiver | None = None, seconds: list[float] | None = None
 ) -> FrameLayer:
     """Create a frame layer without a connection. ``seconds[0]`` is the current time."""
     time = seconds or [0.0]
     admission = Admission(lambda: time[0], lambda each: each.resume())
     return FrameLayer(
-        (listener or Listener()).route,
+        (listener or RecordingReceiver()).route,
         Arrivals(admission, "1"),
         places=Places(ClientShares(ALL_COUNT), "1", 100),
         memory=AnswerMemory(),
@@ -66,15 +66,15 @@ def make_layer(
     )
 
 
-class OurJudge:
+class FrameLayerChecker:
     """Reports whether kvd's frame layer accepts the frames that it is given."""
 
     def __init__(self) -> None:
-        self.listener = Listener()
+        self.listener = RecordingReceiver()
         self.layer = make_layer(self.listener)
         self.layer.take_output()
 
-    def judge(self, data: bytes) -> str:
+    def check(self, data: bytes) -> str:
         self.layer.receive(data)
         return _verdict(self.layer.take_output())
 
@@ -83,7 +83,7 @@ class OurJudge:
         self.layer.take_output()
 
 
-class H2Judge:
+class H2Checker:
     """Reports whether the h2 library accepts the frames that it is given."""
 
     def __init__(self) -> None:
@@ -91,7 +91,7 @@ class H2Judge:
         self.h2.initiate_connection()
         self.h2.data_to_send()
 
-    def judge(self, data: bytes) -> str:
+    def check(self, data: bytes) -> str:
         try:
             events = self.h2.receive_data(data)
         except ProtocolError:

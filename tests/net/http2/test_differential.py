@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import PREFACE, frame
-from tests.net.http2.reference_checks import H2Judge, OurJudge
+from tests.net.http2.reference_checks import FrameLayerChecker, H2Checker
 from tests.net.http2.wire import REQUEST, block
 
 WRONG_FIELDS = [
@@ -95,12 +95,12 @@ RESETS = others(frames.RST_STREAM, [bytes(4), bytes(3)], st.just(0))
 @settings(max_examples=60)
 @given(st.lists(FRAMES | RESETS, max_size=12), st.lists(st.booleans(), max_size=12))
 def test_frame_layer_accepts_the_same_frames_as_h2(sent, answers):
-    ours, theirs = OurJudge(), H2Judge()
+    ours, theirs = FrameLayerChecker(), H2Checker()
     begin = PREFACE + frames.settings({})
-    assert ours.judge(begin) == theirs.judge(begin) == "fine"
+    assert ours.check(begin) == theirs.check(begin) == "fine"
     given_up: set[int] = set()
     for number, each in enumerate(sent):
-        said, expected = ours.judge(each), theirs.judge(each)
+        said, expected = ours.check(each), theirs.check(each)
         stream_id = int.from_bytes(each[5:9])
         if stream_id in given_up:
             return  # after a reset, kvd ignores frames while h2 resets again

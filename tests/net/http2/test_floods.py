@@ -28,19 +28,19 @@ PING = frame(frames.PING, 0, 0, bytes(8))
 EMPTY = frame(frames.DATA, 0, 1)
 
 
-def calm(said: list) -> bool:
+def is_enhance_your_calm(said: list) -> bool:
     """Return whether the last frame is a GOAWAY with ENHANCE_YOUR_CALM."""
     last = said[-1]
     return last.kind == frames.GOAWAY and last.content[7] == frames.ENHANCE_YOUR_CALM
 
 
-def begun_and_reset(number: int) -> bytes:
+def open_and_reset(number: int) -> bytes:
     stream_id = 2 * number + 1
     return headers(stream_id, WAIT) + frames.reset(stream_id, frames.CANCEL)
 
 
 @pytest.mark.parametrize(
-    ("first", "each", "cost"),
+    ("first", "item", "cost"),
     [
         (b"", PING, 1),
         (b"", settings({}), 10),
@@ -50,12 +50,12 @@ def begun_and_reset(number: int) -> bytes:
     ],
     ids=["PING", "SETTINGS", "empty DATA", "PRIORITY", "unknown"],
 )
-def test_frame_flood_closes_the_connection(port, first, each, cost):
+def test_frame_flood_closes_the_connection(port, first, item, cost):
     client = RawClient(port)
     client.send(first)
-    client.send(each * (OVERHEAD_FRAMES_PER_SECOND // cost - 20))
+    client.send(item * (OVERHEAD_FRAMES_PER_SECOND // cost - 20))
     assert client.end == "open"
-    assert calm(client.send(each * 50))
+    assert is_enhance_your_calm(client.send(item * 50))
     assert not port.site.calls
 
 
@@ -70,12 +70,12 @@ def test_frames_below_the_rate_limit_are_allowed(port):
 def test_rapid_stream_resets_are_rate_limited(port):
     client = RawClient(port)
     for start in range(0, OVERHEAD_FRAMES_PER_SECOND, 1000):
-        sent = b"".join([begun_and_reset(each) for each in range(start, start + 1000)])
+        sent = b"".join([open_and_reset(item) for item in range(start, start + 1000)])
         said = client.send(sent)
         assert not port.site.calls  # each request was canceled immediately
         if client.end != "open":
             break
-    assert calm(said)
+    assert is_enhance_your_calm(said)
     assert start >= OVERHEAD_FRAMES_PER_SECOND // 4
 
 
@@ -84,7 +84,9 @@ def test_endless_continuation_frames_close_the_connection(port):
     client.send(frame(frames.HEADERS, 1, 1, b""))
     for _ in range(2):
         assert client.send(frame(frames.CONTINUATION, 0, 1, bytes(16_000))) == []
-    assert calm(client.send(frame(frames.CONTINUATION, 0, 1, bytes(1000))))
+    assert is_enhance_your_calm(
+        client.send(frame(frames.CONTINUATION, 0, 1, bytes(1000)))
+    )
 
 
 def test_decoded_header_list_size_is_limited(port):
@@ -99,7 +101,7 @@ def test_decoded_header_list_size_is_limited(port):
 
 def test_concurrent_streams_are_limited(make_port):
     client = RawClient(make_port(max_concurrent_streams=100))
-    client.send(b"".join([headers(2 * each + 1, WAIT) for each in range(100)]))
+    client.send(b"".join([headers(2 * item + 1, WAIT) for item in range(100)]))
     (refused,) = client.send(headers(201))
     assert refused.content[3] == frames.REFUSED_STREAM
     client.send(frames.reset(1, frames.CANCEL))
@@ -109,9 +111,9 @@ def test_concurrent_streams_are_limited(make_port):
 def test_large_headers_count_as_several_streams(make_port):
     client = RawClient(make_port(max_concurrent_streams=100))
     long = [*WAIT, ("a", "b" * 10_000)]
-    said = client.send(b"".join([headers(2 * each + 1, long) for each in range(100)]))
-    assert [each.kind for each in said[:16]] == [frames.HEADERS] * 16
-    assert {each.kind for each in said[20:]} == {frames.RST_STREAM}
+    said = client.send(b"".join([headers(2 * item + 1, long) for item in range(100)]))
+    assert [item.kind for item in said[:16]] == [frames.HEADERS] * 16
+    assert {item.kind for item in said[20:]} == {frames.RST_STREAM}
     client.send(frames.reset(1, frames.CANCEL), frames.reset(3, frames.CANCEL))
     assert client.send(headers(201, long))[0].kind == frames.HEADERS
 
@@ -176,23 +178,23 @@ def test_no_request_starts_while_client_leaves_responses_unread():
     assert len(port.requests) == begun + 1
     said = client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 24}))
     assert len(port.requests) == count - 1
-    assert frames.RST_STREAM not in {each.kind for each in said}
+    assert frames.RST_STREAM not in {item.kind for item in said}
 
 
 def test_unread_responses_of_all_clients_share_a_memory_budget():
     port = GrpcPort()
     port.put_answer = b"x" * (1 << 20)  # shared, so it uses little real memory
-    body = [frame(frames.DATA, frames.END_STREAM, each, bytes(5)) for each in range(20)]
+    body = [frame(frames.DATA, frames.END_STREAM, item, bytes(5)) for item in range(20)]
     sent = [headers(i, CALL, flags=END_HEADERS) + body[i] for i in range(1, 20, 2)]
     clients = [RawClient(port) for _ in range(100)]
-    for each in clients:
-        each.send(settings({frames.INITIAL_WINDOW_SIZE: 0}), *sent)
+    for item in clients:
+        item.send(settings({frames.INITIAL_WINDOW_SIZE: 0}), *sent)
     # Once the budget is used up, each further client gets one response at a time.
     full = ALL_BYTES_MAX // HELD_BYTES_MAX
     assert len(port.requests) == full * 8 + 100 - full
     begun = len(port.requests)
-    for each in clients[:-1]:
-        each.client.lose()
+    for item in clients[:-1]:
+        item.client.lose()
     port.settle()
     clients[-1].send(frames.reset(1, frames.CANCEL))
     assert len(port.requests) == begun + 8
@@ -263,7 +265,7 @@ def test_tiny_window_updates_do_not_produce_tiny_frames():
     body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
     client.send(headers(1, CALL, flags=END_HEADERS) + body)
     said = client.send(window_update(1, 1) * 5000)
-    assert sum(len(each.content) for each in said) == 5000
+    assert sum(len(item.content) for item in said) == 5000
     assert len(said) == 1
 
 
@@ -271,18 +273,18 @@ def test_settings_that_resize_many_windows_count_toward_rate_limit():
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
-    head = [headers(2 * each + 1, watch, flags=END_HEADERS) for each in range(1000)]
+    head = [headers(2 * item + 1, watch, flags=END_HEADERS) for item in range(1000)]
     client.send(b"".join(head))
     change = [
         frame(frames.SETTINGS, 0, 0, SETTING.pack(frames.INITIAL_WINDOW_SIZE, size))
         for size in (1000, 2000)
     ]
-    assert calm(client.send(b"".join(change) * 10))
-    assert all(each.told == ["stop"] for each in port.watches)
+    assert is_enhance_your_calm(client.send(b"".join(change) * 10))
+    assert all(item.told == ["stop"] for item in port.watches)
 
 
 def streams_in_memory() -> int:
-    return sum(isinstance(each, Stream) for each in gc.get_objects())
+    return sum(isinstance(item, Stream) for item in gc.get_objects())
 
 
 @pytest.mark.parametrize("held", [0, HELD_BYTES_MAX + 1], ids=["answered", "parked"])
@@ -309,15 +311,15 @@ def test_many_streams_are_ended_over_several_iterations(end):
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
-    head = [headers(2 * each + 1, watch, flags=END_HEADERS) for each in range(100)]
+    head = [headers(2 * item + 1, watch, flags=END_HEADERS) for item in range(100)]
     client.send(*head)
     if end == "lost":
         client.client.lose()
     else:
         client.client.protocol.drain()
-    assert sum(each.told == ["stop"] for each in port.watches) == STREAMS_PER_SLICE
+    assert sum(item.told == ["stop"] for item in port.watches) == STREAMS_PER_SLICE
     port.settle()
-    assert all(each.told == ["stop"] for each in port.watches)
+    assert all(item.told == ["stop"] for item in port.watches)
 
 
 def test_full_connection_blocks_all_its_streams_until_client_reads():
@@ -328,15 +330,15 @@ def test_full_connection_blocks_all_its_streams_until_client_reads():
     client.send(*[headers(2 * i + 1, watch, flags=END_HEADERS) for i in range(300)])
     event = b"x" * 60_000
     blocked = []
-    for each in port.watches:
-        if each.outlet.blocked:
-            blocked.append(each)
+    for item in port.watches:
+        if item.outlet.blocked:
+            blocked.append(item)
         else:
-            each.outlet.send(event)
+            item.outlet.send(event)
     assert len(blocked) == 300 - HELD_BYTES_MAX // len(event) - 1
     client.send(window_update(0, 1 << 30))
-    assert not any(each.told for each in port.watches)
+    assert not any(item.told for item in port.watches)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 24}))
-    assert [each.told == ["resume"] for each in port.watches] == [
-        each in blocked for each in port.watches
+    assert [item.told == ["resume"] for item in port.watches] == [
+        item in blocked for item in port.watches
     ]

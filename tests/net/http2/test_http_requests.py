@@ -40,10 +40,10 @@ def test_v2_key_can_be_written_and_read_over_http2(client):
 
 
 def test_head_response_has_no_body(client):
-    answer = client.ask("HEAD", "/v2/keys/")
-    assert answer.status == 200
-    assert answer.ended
-    assert not answer.body
+    response = client.ask("HEAD", "/v2/keys/")
+    assert response.status == 200
+    assert response.ended
+    assert not response.body
 
 
 def test_long_poll_responds_when_the_key_changes(client):
@@ -84,16 +84,16 @@ def test_resetting_the_stream_cancels_its_watch(client, port):
 
 
 def test_body_is_ignored_if_the_route_takes_none(client):
-    answer = client.ask("GET", "/version", b"x" * 100_000)
-    assert answer.status == 200
-    assert answer.ended
+    response = client.ask("GET", "/version", b"x" * 100_000)
+    assert response.status == 200
+    assert response.ended
 
 
 def test_oversized_form_is_rejected_before_it_is_complete(make_port):
     client = Http2Client(make_port(request_bytes_max=100_000))
-    answer = client.ask("PUT", "/v2/keys/a", b"value=" + b"x" * 200_000, FORM)
-    assert answer.status == 400
-    assert answer.ended
+    response = client.ask("PUT", "/v2/keys/a", b"value=" + b"x" * 200_000, FORM)
+    assert response.status == 400
+    assert response.ended
 
 
 def test_host_not_in_whitelist_gets_421(make_port):
@@ -133,8 +133,8 @@ def test_http1_still_requires_host_after_http2_request_without_one(port):
 
 def test_allowed_origin_gets_cors_headers_over_http2(make_port):
     client = Http2Client(make_port(cors=("http://a",)))
-    answer = client.ask("GET", "/version", fields=[("origin", "http://a")])
-    assert answer.head["access-control-allow-origin"] == "http://a"
+    response = client.ask("GET", "/version", fields=[("origin", "http://a")])
+    assert response.head["access-control-allow-origin"] == "http://a"
 
 
 def test_expect_100_continue_gets_an_interim_response(client):

@@ -23,7 +23,7 @@ CALL = [
 MIB = 1 << 20
 
 
-def begin(client: RawClient, stream_id: int, size: int, sent: int) -> list:
+def start_rpc(client: RawClient, stream_id: int, size: int, sent: int) -> list:
     """Start an RPC with a message of ``size`` bytes, and send only ``sent`` of them."""
     data = b"\0" + size.to_bytes(4) + bytes(max(sent - 5, 0))
     parts = [data[at : at + 16_384] for at in range(0, len(data), 16_384)]
@@ -33,74 +33,74 @@ def begin(client: RawClient, stream_id: int, size: int, sent: int) -> list:
     )
 
 
-def windows(said: list, stream_id: int) -> int:
+def window_growth(said: list, stream_id: int) -> int:
     """Return the total of the WINDOW_UPDATE increments for one stream."""
     return sum(
-        int.from_bytes(each.content)
-        for each in said
-        if each.kind == frames.WINDOW_UPDATE and each.stream_id == stream_id
+        int.from_bytes(item.content)
+        for item in said
+        if item.kind == frames.WINDOW_UPDATE and item.stream_id == stream_id
     )
 
 
 def test_large_message_gets_its_full_window_immediately():
     client = RawClient(GrpcPort())
-    assert windows(begin(client, 1, 2 * MIB, 5), 1) == 2 * MIB - 65_535 + 5
-    assert windows(begin(client, 3, 60_000, 5), 3) == 0
+    assert window_growth(start_rpc(client, 1, 2 * MIB, 5), 1) == 2 * MIB - 65_535 + 5
+    assert window_growth(start_rpc(client, 3, 60_000, 5), 3) == 0
 
 
 def test_large_messages_of_all_clients_share_a_memory_budget():
     port = GrpcPort()
     clients = [RawClient(port) for _ in range(BYTES_MAX // MIB)]
-    granted = [windows(begin(each, 1, MIB, 5), 1) > 0 for each in clients]
+    granted = [window_growth(start_rpc(item, 1, MIB, 5), 1) > 0 for item in clients]
     assert BYTES_MAX // MIB // 4 < sum(granted) < BYTES_MAX // MIB // 2
     # One request per connection waits, and continues when memory is released.
     waiting = clients[granted.index(False)]
-    assert windows(begin(waiting, 3, MIB, 5), 3) == 0
+    assert window_growth(start_rpc(waiting, 3, MIB, 5), 3) == 0
     for client, was_granted in zip(clients, granted, strict=True):
         if was_granted:
             client.send(frames.reset(1, frames.CANCEL))
-    assert windows(waiting.said, 1) > 0
+    assert window_growth(waiting.said, 1) > 0
 
 
 def test_many_partial_messages_count_against_the_memory_budget():
     port = GrpcPort()
     hog = RawClient(port)
     for number in range(60):
-        begin(hog, 2 * number + 1, 2 * MIB, 5)
+        start_rpc(hog, 2 * number + 1, 2 * MIB, 5)
     client = RawClient(port)
     count = 150
     refused = 0
     for number in range(count):
-        said = begin(client, 2 * number + 1, 60_000, 59_000)
-        refused += any(each.kind == frames.RST_STREAM for each in said)
+        said = start_rpc(client, 2 * number + 1, 60_000, 59_000)
+        refused += any(item.kind == frames.RST_STREAM for item in said)
     assert 0 < refused < count - WAITING_BYTES_MAX // 60_000
 
 
 def test_stalled_large_request_is_ended_when_others_are_waiting():
     port = GrpcPort()
     clients = [RawClient(port) for _ in range(BYTES_MAX // MIB - 4)]
-    for each in clients:
-        begin(each, 1, MIB, 5)
+    for item in clients:
+        start_rpc(item, 1, MIB, 5)
     for _ in range(4):
         port.clock.advance(1)
     assert b"grpc-status" in clients[0].client.said
-    assert windows(clients[-1].said, 1) > 0
+    assert window_growth(clients[-1].said, 1) > 0
 
 
 def test_body_timeout_ends_only_the_overdue_rpc():
     port = GrpcPort(body_timeout=60_000)
     client = RawClient(port)
-    begin(client, 1, 100, 10)
+    start_rpc(client, 1, 100, 10)
     for _ in range(100):
         port.clock.advance(1)
-    begin(client, 3, 100, 10)
+    start_rpc(client, 3, 100, 10)
     for _ in range(30):
         port.clock.advance(1)
     said = client.said
-    assert {each.stream_id for each in said} == {1}
+    assert {item.stream_id for item in said} == {1}
     assert client.end == "open"
     said = client.send(frame(frames.DATA, frames.END_STREAM, 3, bytes(95)))
-    assert {each.stream_id for each in said} == {3}
+    assert {item.stream_id for item in said} == {3}
 
 
 def test_header_timeout_closes_the_connection(make_port):
@@ -121,7 +121,7 @@ def test_continuously_sending_client_does_not_hit_header_timeout():
     """Every read ends with part of the next frame, so a frame is always incomplete."""
     port = GrpcPort(header_timeout=5000, body_timeout=20_000)
     client = RawClient(port)
-    begin(client, 1, 100, 10)
+    start_rpc(client, 1, 100, 10)
     ping = frame(frames.PING, frames.ACK, 0, b"kvd ping")
     client.send(ping[:4])
     said = []
@@ -129,7 +129,7 @@ def test_continuously_sending_client_does_not_hit_header_timeout():
         said += client.send(ping[4:] + ping[:4])
         port.clock.advance(1)
     assert client.end == "open"
-    assert {each.stream_id for each in said} == {1}, "a body that takes too long"
+    assert {item.stream_id for item in said} == {1}, "a body that takes too long"
     for _ in range(40):
         port.clock.advance(1)
     assert client.end != "open", "a frame that takes too long"
@@ -141,7 +141,7 @@ def test_idle_connection_is_closed_with_goaway(make_port):
     client.send(headers(1))
     for _ in range(6):
         port.clock.advance(1)
-    assert [each.kind for each in client.said] == [frames.GOAWAY, frames.PING]
+    assert [item.kind for item in client.said] == [frames.GOAWAY, frames.PING]
     client.send(frame(frames.PING, frames.ACK, 0, b"kvd ping"))
     assert client.end == "closed"
 
@@ -172,10 +172,10 @@ def test_idle_connection_is_evicted_for_another_address():
     port = GrpcPort(connections_max=3)
     watching, calling, idle = (RawClient(port) for _ in range(3))
     watching.send(headers(1, [*CALL[:2], (":path", WATCH), CALL[3]], flags=END_HEADERS))
-    begin(calling, 1, 100, 10)
+    start_rpc(calling, 1, 100, 10)
     other = Client(port, "other")
     assert not other.said
-    ended = [each for each in (watching, calling, idle) if each.said]
+    ended = [item for item in (watching, calling, idle) if item.said]
     assert len(ended) == 1
     assert ended != [calling]
 
@@ -223,19 +223,19 @@ def test_keepalive_interval_is_at_least_one_second():
     port.clock.advance(0.9)
     assert client.said == []
     port.clock.advance(0.1)
-    assert [each.kind for each in client.said] == [frames.PING]
+    assert [item.kind for item in client.said] == [frames.PING]
 
 
 def test_connection_yields_after_pipelined_max_requests(make_port):
     port = make_port(pipelined_max=4)
     client = RawClient(port)
-    client.client.send(b"".join([headers(2 * each + 1) for each in range(10)]))
+    client.client.send(b"".join([headers(2 * item + 1) for item in range(10)]))
     wire = client.client.wire
     turns = []
     while not turns or not wire.reading:
-        turns.append(len({each.stream_id for each in client.said}))
+        turns.append(len({item.stream_id for item in client.said}))
         port.next_turn()
-    turns.append(len({each.stream_id for each in client.said}))
+    turns.append(len({item.stream_id for item in client.said}))
     assert max(turns) <= 4
     assert len(turns) >= 3
     port.settle()
@@ -258,17 +258,17 @@ def test_streaming_rpc_yields_after_64_messages():
 def test_one_address_cannot_take_all_stream_slots():
     pool = ClientShares(ALL_COUNT)
     greedy = [Places(pool, "greedy", 1000) for _ in range(ALL_COUNT // 500)]
-    for each in greedy:
-        while each.grow():
+    for item in greedy:
+        while item.grow():
             pass
-    taken = sum(each.count for each in greedy) - FREE_COUNT * len(greedy)
+    taken = sum(item.count for item in greedy) - FREE_COUNT * len(greedy)
     assert ALL_COUNT * 0.45 < taken <= ALL_COUNT // 2
     modest = Places(pool, "modest", 1000)
     assert modest.count == FREE_COUNT
     assert modest.grow()
     assert modest.count == FREE_COUNT + LOT_COUNT
-    for each in (*greedy, modest):
-        each.clear()
+    for item in (*greedy, modest):
+        item.clear()
     assert all(Places(pool, "other", 1000).grow() for _ in range(1000))
 
 
@@ -276,7 +276,7 @@ def test_one_address_cannot_take_all_request_slots(make_port):
     port = make_port(connections_max=10)
     watch = [*REQUEST[:2], (":path", "/v2/keys/a?wait=true"), REQUEST[3]]
     greedy = RawClient(port, address="greedy")
-    greedy.send(b"".join([headers(2 * each + 1, watch) for each in range(10)]))
+    greedy.send(b"".join([headers(2 * item + 1, watch) for item in range(10)]))
     assert len(port.site.calls) == 5
     other = RawClient(port, address="other")
     other.send(headers(1, watch))
@@ -297,14 +297,14 @@ def test_draining_connections_close_even_without_a_ping_ack(make_port):
     deaf[2].send(headers(1, put, flags=END_HEADERS))
     for number in range(2):
         Client(port, f"other {number}")
-    for each in deaf:
-        each.client.protocol.drain()
-        each.client.send(frame(frames.PING, 0, 0, bytes(8)))
+    for item in deaf:
+        item.client.protocol.drain()
+        item.client.send(frame(frames.PING, 0, 0, bytes(8)))
     for _ in range(4):
         port.clock.advance(1)
-    assert {each.end for each in deaf} == {"closed"}
-    for each in deaf:
-        each.client.lose()
+    assert {item.end for item in deaf} == {"closed"}
+    for item in deaf:
+        item.client.lose()
     assert not (port.site._rejected or port.site.calls)
 
 
@@ -315,8 +315,8 @@ def test_drain_rejects_incomplete_requests_with_refused_stream(make_port):
     client.send(headers(1, put, flags=END_HEADERS), headers(3, put, flags=END_HEADERS))
     port.site.drain(5)
     said = client.said + client.send(frame(frames.PING, frames.ACK, 0, b"kvd ping"))
-    refused = [each for each in said if each.kind == frames.RST_STREAM]
-    assert [each.content[3] for each in refused] == [frames.REFUSED_STREAM] * 2
+    refused = [item for item in said if item.kind == frames.RST_STREAM]
+    assert [item.content[3] for item in refused] == [frames.REFUSED_STREAM] * 2
     assert client.end == "closed"
 
 

@@ -18,7 +18,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.testing import MemoryReactorClock
 
 from kvd.net.listeners.listeners import ListenerGroup, endpoint
-from tests.base.gocompat.test_urls import TAKEN
+from tests.base.gocompat.test_urls import VALID_URLS
 
 
 class Port:
@@ -167,7 +167,7 @@ def test_regular_file_at_the_socket_path_is_not_removed(tmp_path):
     assert (tmp_path / "notes").read_text() == "mine"
 
 
-@pytest.mark.parametrize("url", [shown for _, shown in TAKEN], ids=ascii)
+@pytest.mark.parametrize("url", [shown for _, shown in VALID_URLS], ids=ascii)
 def test_any_valid_peer_url_gives_an_endpoint_or_a_value_error(url):
     with contextlib.suppress(ValueError):
         assert IStreamClientEndpoint.providedBy(endpoint(MemoryReactorClock(), url))

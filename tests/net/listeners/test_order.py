@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
-from tests.net.listeners.test_tcp import Recorder, Talk
+from tests.net.listeners.test_tcp import PollSetHarness, Recorder
 
 _CONNECTIONS = 3
 _numbers = st.integers(0, _CONNECTIONS - 1)
@@ -71,7 +71,7 @@ class Client(Recorder):
 
 class World:
     def __init__(self) -> None:
-        self.talk = Talk()
+        self.talk = PollSetHarness()
         self.clients = [Client(self) for _ in range(_CONNECTIONS)]
         self.sockets = [self.talk.accept(each)[0] for each in self.clients]
         for each in self.clients:
@@ -91,7 +91,7 @@ class World:
             client.requests.append(detail)
             socket.unread.append(b"x")
         elif what == "turn":
-            self.talk.end_of_turn()
+            self.talk.finish_iteration()
         elif what == "read":
             for reader in list(self.talk.reactor.readers):
                 reader.doRead()

@@ -149,7 +149,7 @@ class Recorder(Protocol):
         self.reason = reason.type
 
 
-class Talk:
+class PollSetHarness:
     def __init__(self) -> None:
         self.reactor = FakeReactor()
         self.poller = FakePoller()
@@ -166,13 +166,13 @@ class Talk:
         protocol.makeConnection(connection)
         return socket, protocol, connection
 
-    def end_of_turn(self) -> None:
+    def finish_iteration(self) -> None:
         self.reactor.advance(0)
 
 
 @pytest.fixture
-def talk() -> Talk:
-    return Talk()
+def harness() -> PollSetHarness:
+    return PollSetHarness()
 
 
 # -- reading ----------------------------------------------------------------------------
@@ -184,51 +184,51 @@ def test_polled_server_provides_all_interfaces_of_tcp_server():
         assert interface.implementedBy(PolledServer)
 
 
-def test_reactor_has_one_reader_for_all_connections(talk) -> None:
-    others = [talk.accept() for _ in range(3)]
-    assert talk.reactor.readers == [talk.poll_set]
-    for _, _, connection in [*others, (None, None, talk.connection)]:
+def test_reactor_has_one_reader_for_all_connections(harness) -> None:
+    others = [harness.accept() for _ in range(3)]
+    assert harness.reactor.readers == [harness.poll_set]
+    for _, _, connection in [*others, (None, None, harness.connection)]:
         connection.abortConnection()
-    talk.end_of_turn()
-    assert talk.reactor.readers == []
+    harness.finish_iteration()
+    assert harness.reactor.readers == []
 
 
-def test_all_readable_connections_are_read_in_one_iteration(talk) -> None:
-    others = [talk.accept() for _ in range(3)]
+def test_all_readable_connections_are_read_in_one_iteration(harness) -> None:
+    others = [harness.accept() for _ in range(3)]
     for number, (socket, _, _) in enumerate(others):
         socket.unread.append(b"%d" % number)
-    talk.reactor.readable()
+    harness.reactor.readable()
     assert [protocol.data for _, protocol, _ in others] == [b"0", b"1", b"2"]
-    assert talk.protocol.data == b""
+    assert harness.protocol.data == b""
 
 
 def test_reads_per_iteration_are_limited_and_none_is_starved(
-    talk,
+    harness,
 ) -> None:
-    others = [talk.accept() for _ in range(600)]
+    others = [harness.accept() for _ in range(600)]
     for socket, _, _ in others:
         socket.unread += [b"x", b"y"]
     counts = []
     for _ in range(5):
-        talk.reactor.readable()
+        harness.reactor.readable()
         counts.append(sum(len(protocol.data) for _, protocol, _ in others))
     assert counts == [256, 512, 768, 1024, 1200]
 
 
-def test_read_time_per_iteration_is_limited_and_none_is_starved(talk) -> None:
+def test_read_time_per_iteration_is_limited_and_none_is_starved(harness) -> None:
     """A TLS handshake takes milliseconds, and many clients may connect at once."""
 
     class Slow(Recorder):
         def dataReceived(self, data: bytes) -> None:
             super().dataReceived(data)
-            talk.reactor.rightNow += 0.4 * READ_SECONDS
+            harness.reactor.rightNow += 0.4 * READ_SECONDS
 
-    others = [talk.accept(Slow()) for _ in range(8)]
+    others = [harness.accept(Slow()) for _ in range(8)]
     for socket, _, _ in others:
         socket.unread += [b"x"] * 9
     counts = []
     for _ in range(3):
-        talk.reactor.readable()
+        harness.reactor.readable()
         counts.append([len(protocol.data) for _, protocol, _ in others])
     assert counts == [
         [1, 1, 1, 0, 0, 0, 0, 0],
@@ -237,31 +237,31 @@ def test_read_time_per_iteration_is_limited_and_none_is_starved(talk) -> None:
     ]
 
 
-def test_a_paused_connection_is_not_read_until_it_is_resumed(talk) -> None:
-    talk.socket.unread.append(b"x")
-    talk.connection.pauseProducing()
-    talk.connection.pauseProducing()
-    talk.reactor.readable()
-    assert talk.protocol.data == b""
-    talk.connection.resumeProducing()
-    talk.reactor.readable()
-    assert talk.protocol.data == b"x"
+def test_a_paused_connection_is_not_read_until_it_is_resumed(harness) -> None:
+    harness.socket.unread.append(b"x")
+    harness.connection.pauseProducing()
+    harness.connection.pauseProducing()
+    harness.reactor.readable()
+    assert harness.protocol.data == b""
+    harness.connection.resumeProducing()
+    harness.reactor.readable()
+    assert harness.protocol.data == b"x"
 
 
-def test_eof_closes_the_connection_cleanly(talk) -> None:
-    talk.socket.unread.append(b"")
-    talk.reactor.readable()
-    assert (talk.protocol.reason, talk.socket.closed) == (ConnectionDone, True)
-    assert talk.poller.registered == []
+def test_eof_closes_the_connection_cleanly(harness) -> None:
+    harness.socket.unread.append(b"")
+    harness.reactor.readable()
+    assert (harness.protocol.reason, harness.socket.closed) == (ConnectionDone, True)
+    assert harness.poller.registered == []
 
 
-def test_connection_reset_is_reported_as_connection_lost(talk) -> None:
-    talk.socket.error = ECONNRESET
-    talk.reactor.readable()
-    assert talk.protocol.reason is ConnectionLost
+def test_connection_reset_is_reported_as_connection_lost(harness) -> None:
+    harness.socket.error = ECONNRESET
+    harness.reactor.readable()
+    assert harness.protocol.reason is ConnectionLost
 
 
-def test_a_client_that_closed_its_sending_side_can_still_be_written_to(talk) -> None:
+def test_a_client_that_closed_its_sending_side_can_still_be_written_to(harness) -> None:
     @implementer(IHalfCloseableProtocol)
     class HalfCloseable(Recorder):
         half = False
@@ -271,82 +271,82 @@ def test_a_client_that_closed_its_sending_side_can_still_be_written_to(talk) -> 
 
         def writeConnectionLost(self) -> None: ...
 
-    socket, protocol, connection = talk.accept(HalfCloseable())
+    socket, protocol, connection = harness.accept(HalfCloseable())
     socket.unread.append(b"")
-    talk.reactor.readable()
+    harness.reactor.readable()
     assert (protocol.half, protocol.lost) == (True, False)
     connection.write(b"answer")
-    talk.end_of_turn()
+    harness.finish_iteration()
     assert socket.taken == b"answer"
 
 
-def test_connection_closed_by_another_handler_is_not_read(talk) -> None:
+def test_connection_closed_by_another_handler_is_not_read(harness) -> None:
     class Closer(Recorder):
         def dataReceived(self, data: bytes) -> None:
             for each in victims:
                 each.abortConnection()
 
-    victims = [talk.connection]
-    first, _, _ = talk.accept(Closer())
-    last, victim, connection = talk.accept()
+    victims = [harness.connection]
+    first, _, _ = harness.accept(Closer())
+    last, victim, connection = harness.accept()
     victims.append(connection)
     for socket in (first, last):
         socket.unread.append(b"x")
-    talk.reactor.readable()
-    assert (victim.data, victim.lost, talk.protocol.lost) == (b"", True, True)
+    harness.reactor.readable()
+    assert (victim.data, victim.lost, harness.protocol.lost) == (b"", True, True)
 
 
 def test_protocol_exception_aborts_only_its_own_connection(
-    talk, logged_failures
+    harness, logged_failures
 ) -> None:
     class Broken(Recorder):
         def dataReceived(self, data: bytes) -> None:
             raise ZeroDivisionError
 
-    socket, broken, _ = talk.accept(Broken())
-    other, fine, _ = talk.accept()
+    socket, broken, _ = harness.accept(Broken())
+    other, fine, _ = harness.accept()
     socket.unread.append(b"x")
     other.unread.append(b"y")
-    talk.reactor.readable()
+    harness.reactor.readable()
     assert (broken.lost, fine.lost, fine.data) == (True, False, b"y")
     assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
 
 
 def test_epoll_registration_failure_aborts_only_that_connection(
-    talk, logged_failures
+    harness, logged_failures
 ) -> None:
     def pause_and_resume(transport: object) -> None:
         transport.pauseProducing()
-        talk.poller.is_full = True
+        harness.poller.is_full = True
         transport.resumeProducing()
 
-    socket, broken, _ = talk.accept(Echo(pause_and_resume))
-    other, _, _ = talk.accept(Echo())
+    socket, broken, _ = harness.accept(Echo(pause_and_resume))
+    other, _, _ = harness.accept(Echo())
     for each in (socket, other):
         each.unread.append(b"x")
-    talk.reactor.readable()
-    assert (broken.lost, talk.protocol.lost, other.taken) == (True, False, b"x")
+    harness.reactor.readable()
+    assert (broken.lost, harness.protocol.lost, other.taken) == (True, False, b"x")
     assert [failure.type for failure in logged_failures] == [OSError]
     logged_failures.clear()
 
 
-def test_connections_are_lost_when_the_reactor_stops(talk) -> None:
-    _, other, _ = talk.accept()
-    talk.poll_set.connectionLost(Failure(ConnectionLost()))
-    assert (talk.protocol.lost, other.lost) == (True, True)
+def test_connections_are_lost_when_the_reactor_stops(harness) -> None:
+    _, other, _ = harness.accept()
+    harness.poll_set.connectionLost(Failure(ConnectionLost()))
+    assert (harness.protocol.lost, other.lost) == (True, True)
 
 
 def test_connection_lost_error_does_not_skip_other_connections(
-    talk, logged_failures
+    harness, logged_failures
 ) -> None:
     class Broken(Recorder):
         def connectionLost(self, reason) -> None:
             raise ZeroDivisionError
 
-    talk.accept(Broken())
-    _, other, _ = talk.accept()
-    talk.poll_set.connectionLost(Failure(ConnectionLost()))
+    harness.accept(Broken())
+    _, other, _ = harness.accept()
+    harness.poll_set.connectionLost(Failure(ConnectionLost()))
     assert other.lost
     assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
@@ -355,35 +355,35 @@ def test_connection_lost_error_does_not_skip_other_connections(
 # -- writing ----------------------------------------------------------------------------
 
 
-def test_response_is_sent_immediately_without_the_reactor(talk) -> None:
-    talk.connection.write(b"one")
-    assert talk.socket.taken == b"one"
-    assert talk.reactor.getDelayedCalls() == []
-    assert talk.reactor.polled == 0
+def test_response_is_sent_immediately_without_the_reactor(harness) -> None:
+    harness.connection.write(b"one")
+    assert harness.socket.taken == b"one"
+    assert harness.reactor.getDelayedCalls() == []
+    assert harness.reactor.polled == 0
 
 
 def test_tcp_nodelay_is_enabled(
-    talk,
+    harness,
 ) -> None:
-    assert talk.socket.options == [(IPPROTO_TCP, TCP_NODELAY, True)]
+    assert harness.socket.options == [(IPPROTO_TCP, TCP_NODELAY, True)]
 
 
-def test_later_writes_are_coalesced_until_the_iteration_ends(talk) -> None:
+def test_later_writes_are_coalesced_until_the_iteration_ends(harness) -> None:
     for piece in (b"one ", b"two ", b"three"):
-        talk.connection.write(piece)
-    assert talk.socket.taken == b"one "
-    talk.end_of_turn()
-    assert (talk.socket.taken, talk.socket.calls) == (b"one two three", 2)
-    assert talk.reactor.polled == 0
+        harness.connection.write(piece)
+    assert harness.socket.taken == b"one "
+    harness.finish_iteration()
+    assert (harness.socket.taken, harness.socket.calls) == (b"one two three", 2)
+    assert harness.reactor.polled == 0
 
 
-def test_batched_responses_share_one_delayed_call(talk) -> None:
-    others = [talk.accept() for _ in range(3)]
+def test_batched_responses_share_one_delayed_call(harness) -> None:
+    others = [harness.accept() for _ in range(3)]
     for _, _, connection in others:
         connection.write(b"x")
-    assert len(talk.reactor.getDelayedCalls()) == 1
+    assert len(harness.reactor.getDelayedCalls()) == 1
     assert [socket.taken for socket, _, _ in others] == [b""] * 3
-    talk.end_of_turn()
+    harness.finish_iteration()
     assert [socket.taken for socket, _, _ in others] == [b"x"] * 3
 
 
@@ -400,41 +400,41 @@ class Echo(Recorder):
         self.then(self.transport)
 
 
-def test_each_response_is_sent_in_the_iteration_of_its_request(talk) -> None:
-    socket, _, _ = talk.accept(Echo())
+def test_each_response_is_sent_in_the_iteration_of_its_request(harness) -> None:
+    socket, _, _ = harness.accept(Echo())
     for number, piece in enumerate((b"a", b"b", b"c")):
         socket.unread.append(piece)
-        for reader in talk.reactor.readers:
+        for reader in harness.reactor.readers:
             reader.doRead()
         assert (socket.taken[-1:], socket.calls) == (piece, number + 1)
-        assert talk.reactor.getDelayedCalls() == []
+        assert harness.reactor.getDelayedCalls() == []
 
 
-def test_small_responses_are_sent_in_batches_of_16(talk) -> None:
+def test_small_responses_are_sent_in_batches_of_16(harness) -> None:
     seen = []
 
     def look(_: object) -> None:
         seen.append(sum(bool(socket.taken) for socket in sockets))
 
-    sockets = [talk.accept(Echo(look))[0] for _ in range(40)]
+    sockets = [harness.accept(Echo(look))[0] for _ in range(40)]
     for socket in sockets:
         socket.unread.append(b"x")
-    talk.reactor.readable()
+    harness.reactor.readable()
     assert seen == [0] * 16 + [16] * 16 + [32] * 8
     assert [socket.taken for socket in sockets] == [b"x"] * 40
 
 
-def test_large_response_is_not_batched(talk) -> None:
+def test_large_response_is_not_batched(harness) -> None:
     taken = []
-    socket, _, _ = talk.accept(Echo(lambda _: taken.append(len(socket.taken))))
+    socket, _, _ = harness.accept(Echo(lambda _: taken.append(len(socket.taken))))
     for size in (16_384, 16_385):
         socket.unread.append(bytes(size))
-        talk.reactor.readable()
+        harness.reactor.readable()
     assert taken == [0, 16_384 + 16_385]
 
 
-def test_broadcast_to_many_connections_is_flushed_in_batches(talk) -> None:
-    others = [talk.accept() for _ in range(40)]
+def test_broadcast_to_many_connections_is_flushed_in_batches(harness) -> None:
+    others = [harness.accept() for _ in range(40)]
 
     def tell(_: object) -> None:
         for _, _, connection in others:
@@ -442,9 +442,9 @@ def test_broadcast_to_many_connections_is_flushed_in_batches(talk) -> None:
         told.append(sum(bool(socket.taken) for socket, _, _ in others))
 
     told: list[int] = []
-    socket, _, _ = talk.accept(Echo(tell))
+    socket, _, _ = harness.accept(Echo(tell))
     socket.unread.append(b"x")
-    talk.reactor.readable()
+    harness.reactor.readable()
     assert told == [31]  # the first batch was the response and 15 events
     assert [socket.taken for socket, _, _ in others] == [b"event"] * 40
 
@@ -462,20 +462,20 @@ def test_broadcast_to_many_connections_is_flushed_in_batches(talk) -> None:
 )
 @pytest.mark.parametrize("room", [100, 3], ids=["free", "full"])
 def test_batched_response_precedes_later_writes_and_closes(
-    talk, then, taken, room
+    harness, then, taken, room
 ) -> None:
-    socket, _, connection = talk.accept(Echo(then))
+    socket, _, connection = harness.accept(Echo(then))
     socket.room = room
     socket.unread.append(b"answer")
-    talk.reactor.readable()
+    harness.reactor.readable()
     assert socket.taken == taken[:room]
     socket.room = 100
-    talk.reactor.writable()
-    talk.reactor.writable()
+    harness.reactor.writable()
+    harness.reactor.writable()
     assert socket.taken == (taken[:3] if connection._aborting and room == 3 else taken)
 
 
-def test_write_after_a_batched_response_is_sent_with_it(talk) -> None:
+def test_write_after_a_batched_response_is_sent_with_it(harness) -> None:
     def goodbye(transport) -> None:
         transport.write(b" bye")
         sent.append(socket.calls)
@@ -483,82 +483,82 @@ def test_write_after_a_batched_response_is_sent_with_it(talk) -> None:
         sent.append(socket.taken)
 
     sent: list[object] = []
-    socket, _, _ = talk.accept(Echo(goodbye))
+    socket, _, _ = harness.accept(Echo(goodbye))
     socket.unread.append(b"answer")
-    talk.reactor.readable()
+    harness.reactor.readable()
     assert sent == [0, b"answer bye"]
 
 
-def test_event_reaches_client_that_closes_in_the_same_iteration(talk) -> None:
-    teller, _, _ = talk.accept(Echo(lambda _: talk.connection.write(b"event")))
-    talk.poller.registered.reverse()
+def test_event_reaches_client_that_closes_in_the_same_iteration(harness) -> None:
+    teller, _, _ = harness.accept(Echo(lambda _: harness.connection.write(b"event")))
+    harness.poller.registered.reverse()
     teller.unread.append(b"x")
-    talk.socket.unread.append(b"")
-    talk.reactor.readable()
-    assert talk.protocol.lost
-    assert talk.socket.taken == b"event"
+    harness.socket.unread.append(b"")
+    harness.reactor.readable()
+    assert harness.protocol.lost
+    assert harness.socket.taken == b"event"
 
 
-def test_data_for_a_full_socket_is_left_to_the_reactor(talk) -> None:
-    talk.socket.room = 3
-    talk.connection.write(b"abcdef")
-    talk.end_of_turn()
-    assert talk.socket.taken == b"abc"
-    assert talk.reactor.writers == [talk.connection]
-    talk.connection.write(b"ghi")
-    talk.end_of_turn()
-    assert talk.socket.taken == b"abc"
-    talk.socket.room = 100
-    talk.reactor.writable()
-    talk.reactor.writable()
-    assert talk.socket.taken == b"abcdefghi"
-    assert talk.reactor.writers == []
-    talk.connection.write(b"j")
-    talk.end_of_turn()
-    assert talk.socket.taken == b"abcdefghij"
-    assert talk.reactor.writers == []
+def test_data_for_a_full_socket_is_left_to_the_reactor(harness) -> None:
+    harness.socket.room = 3
+    harness.connection.write(b"abcdef")
+    harness.finish_iteration()
+    assert harness.socket.taken == b"abc"
+    assert harness.reactor.writers == [harness.connection]
+    harness.connection.write(b"ghi")
+    harness.finish_iteration()
+    assert harness.socket.taken == b"abc"
+    harness.socket.room = 100
+    harness.reactor.writable()
+    harness.reactor.writable()
+    assert harness.socket.taken == b"abcdefghi"
+    assert harness.reactor.writers == []
+    harness.connection.write(b"j")
+    harness.finish_iteration()
+    assert harness.socket.taken == b"abcdefghij"
+    assert harness.reactor.writers == []
 
 
-def test_send_error_is_left_for_the_reactor_to_detect(talk) -> None:
-    talk.socket.error = EPIPE
-    talk.connection.write(b"x")
-    talk.end_of_turn()
-    assert not talk.protocol.lost
-    talk.reactor.writable()
-    assert talk.protocol.lost
-    assert talk.reactor.writers == []
+def test_send_error_is_left_for_the_reactor_to_detect(harness) -> None:
+    harness.socket.error = EPIPE
+    harness.connection.write(b"x")
+    harness.finish_iteration()
+    assert not harness.protocol.lost
+    harness.reactor.writable()
+    assert harness.protocol.lost
+    assert harness.reactor.writers == []
 
 
-def test_data_written_before_a_close_arrives(talk) -> None:
-    talk.connection.write(b"bye")
-    talk.connection.loseConnection()
-    talk.end_of_turn()
-    talk.reactor.writable()
-    assert talk.socket.taken == b"bye"
-    assert talk.protocol.lost
-    assert talk.socket.closed
+def test_data_written_before_a_close_arrives(harness) -> None:
+    harness.connection.write(b"bye")
+    harness.connection.loseConnection()
+    harness.finish_iteration()
+    harness.reactor.writable()
+    assert harness.socket.taken == b"bye"
+    assert harness.protocol.lost
+    assert harness.socket.closed
 
 
-def test_data_written_before_a_half_close_arrives(talk) -> None:
-    talk.connection.write(b"bye")
-    talk.connection.loseWriteConnection()
-    talk.end_of_turn()
-    assert talk.socket.taken == b"bye"
-    assert talk.socket.half_closed
-    assert not talk.protocol.lost
+def test_data_written_before_a_half_close_arrives(harness) -> None:
+    harness.connection.write(b"bye")
+    harness.connection.loseWriteConnection()
+    harness.finish_iteration()
+    assert harness.socket.taken == b"bye"
+    assert harness.socket.half_closed
+    assert not harness.protocol.lost
 
 
-def test_abort_discards_coalesced_writes(talk) -> None:
-    talk.connection.write(b"x")
-    talk.connection.write(b"y")
-    talk.connection.abortConnection()
-    talk.end_of_turn()
-    assert talk.socket.taken == b"x"
-    assert talk.protocol.lost
+def test_abort_discards_coalesced_writes(harness) -> None:
+    harness.connection.write(b"x")
+    harness.connection.write(b"y")
+    harness.connection.abortConnection()
+    harness.finish_iteration()
+    assert harness.socket.taken == b"x"
+    assert harness.protocol.lost
 
 
 def test_producer_is_paused_and_resumed_with_the_write_buffer(
-    talk,
+    harness,
 ) -> None:
     @implementer(IPushProducer)
     class Producer:
@@ -573,16 +573,16 @@ def test_producer_is_paused_and_resumed_with_the_write_buffer(
         def stopProducing(self) -> None: ...
 
     producer = Producer()
-    talk.connection.registerProducer(producer, True)
-    talk.connection.write(b"x")
-    talk.connection.write(b"x" * (1 << 17))
+    harness.connection.registerProducer(producer, True)
+    harness.connection.write(b"x")
+    harness.connection.write(b"x" * (1 << 17))
     assert producer.said == ["pause"]
-    talk.end_of_turn()
+    harness.finish_iteration()
     assert producer.said == ["pause", "resume"]
 
 
 def test_producer_exception_aborts_only_its_own_connection(
-    talk, logged_failures
+    harness, logged_failures
 ) -> None:
     @implementer(IPushProducer)
     class Broken:
@@ -593,54 +593,56 @@ def test_producer_exception_aborts_only_its_own_connection(
 
         def stopProducing(self) -> None: ...
 
-    talk.connection.registerProducer(Broken(), True)
-    talk.connection.write(b"x")
-    talk.connection.write(b"x" * (1 << 17))
-    other, _, connection = talk.accept()
+    harness.connection.registerProducer(Broken(), True)
+    harness.connection.write(b"x")
+    harness.connection.write(b"x" * (1 << 17))
+    other, _, connection = harness.accept()
     connection.write(b"y")
-    talk.end_of_turn()
-    talk.end_of_turn()
+    harness.finish_iteration()
+    harness.finish_iteration()
     assert other.taken == b"y"
-    assert talk.protocol.lost
+    assert harness.protocol.lost
     assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
 
 
-def test_batched_response_survives_a_write_in_the_next_iteration(talk) -> None:
-    teller, _, _ = talk.accept(Echo(lambda _: talk.connection.write(b"two ")))
-    talk.connection.write(b"one ")  # as if triggered by a peer message
+def test_batched_response_survives_a_write_in_the_next_iteration(harness) -> None:
+    teller, _, _ = harness.accept(Echo(lambda _: harness.connection.write(b"two ")))
+    harness.connection.write(b"one ")  # as if triggered by a peer message
     teller.unread.append(b"x")
-    talk.reactor.readable()
-    talk.connection.write(b"three")
-    talk.end_of_turn()
-    assert talk.socket.taken == b"one two three"
+    harness.reactor.readable()
+    harness.connection.write(b"three")
+    harness.finish_iteration()
+    assert harness.socket.taken == b"one two three"
 
 
-def test_batched_response_precedes_large_write_of_next_iteration(talk) -> None:
+def test_batched_response_precedes_large_write_of_next_iteration(harness) -> None:
     long = b"x" * 20_000
-    teller, _, _ = talk.accept(Echo(lambda _: talk.connection.write(long)))
-    talk.connection.write(b"one ")
+    teller, _, _ = harness.accept(Echo(lambda _: harness.connection.write(long)))
+    harness.connection.write(b"one ")
     teller.unread.append(b"x")
-    talk.reactor.readable()
-    talk.end_of_turn()
-    assert talk.socket.taken == b"one " + long
+    harness.reactor.readable()
+    harness.finish_iteration()
+    assert harness.socket.taken == b"one " + long
 
 
-def test_no_data_is_sent_after_an_abort_dropped_bytes(talk) -> None:
-    talk.socket.room = 3
-    talk.connection.write(b"abcdef")
-    talk.end_of_turn()
-    talk.reactor.readable()
-    talk.connection.abortConnection()
-    talk.socket.room = 100
-    talk.connection.write(b"ghi")
-    talk.end_of_turn()
-    assert talk.socket.taken == b"abc"
-    assert talk.protocol.lost
-    assert talk.reactor.writers == []
+def test_no_data_is_sent_after_an_abort_dropped_bytes(harness) -> None:
+    harness.socket.room = 3
+    harness.connection.write(b"abcdef")
+    harness.finish_iteration()
+    harness.reactor.readable()
+    harness.connection.abortConnection()
+    harness.socket.room = 100
+    harness.connection.write(b"ghi")
+    harness.finish_iteration()
+    assert harness.socket.taken == b"abc"
+    assert harness.protocol.lost
+    assert harness.reactor.writers == []
 
 
-def test_base_exception_aborts_only_its_own_connection(talk, logged_failures) -> None:
+def test_base_exception_aborts_only_its_own_connection(
+    harness, logged_failures
+) -> None:
     class Panic(BaseException):
         """
         Like the panic exception of a Rust extension, this is not an ``Exception``.
@@ -649,11 +651,11 @@ def test_base_exception_aborts_only_its_own_connection(talk, logged_failures) ->
     def panic(_: object) -> None:
         raise Panic
 
-    socket, broken, _ = talk.accept(Echo(panic))
-    other, fine, _ = talk.accept(Echo())
+    socket, broken, _ = harness.accept(Echo(panic))
+    other, fine, _ = harness.accept(Echo())
     socket.unread.append(b"x")
     other.unread.append(b"y")
-    talk.reactor.readable()
+    harness.reactor.readable()
     assert (broken.lost, fine.lost, other.taken) == (True, False, b"y")
     assert [failure.type for failure in logged_failures] == [Panic]
     logged_failures.clear()

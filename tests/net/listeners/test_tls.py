@@ -21,7 +21,7 @@ from kvd.net.tls.settings import tls_settings
 from tests.certificates import make_certificates
 
 
-def made(config, **others):
+def make_port_tls(config, **others):
     return PortTls(config, MemoryReactorClock(), **others)
 
 
@@ -61,7 +61,7 @@ def test_client_and_peer_ports_use_separate_tls_options(config):
 
 
 def test_no_certificates_are_tracked_without_tls_options(config):
-    secured = made(config)
+    secured = make_port_tls(config)
     secured.start()
     assert secured.certificates() == ()
     secured.stop()
@@ -75,19 +75,19 @@ def test_auto_tls_certificate_is_generated_once(config, tmp_path):
         advertise_client_urls=("https://kvd.example:2379",),
         listen_client_http_urls=("https://[fe80::5%25lo]:2382",),
     )
-    first = made(config)
+    first = make_port_tls(config)
     first.start()
     first.stop()
-    folder = tmp_path / "data" / "fixtures" / "client"
-    assert sorted(each.name for each in folder.iterdir()) == ["cert.pem", "key.pem"]
-    for each in folder.iterdir():
+    directory = tmp_path / "data" / "fixtures" / "client"
+    assert sorted(each.name for each in directory.iterdir()) == ["cert.pem", "key.pem"]
+    for each in directory.iterdir():
         assert stat.S_IMODE(each.stat().st_mode) == 0o600
     assert certificate_hosts(first.client.material.chain[0]) == [
         "fe80::5",
         "kvd.example",
         "localhost",
     ]
-    again = made(config)
+    again = make_port_tls(config)
     again.start()
     again.stop()
     assert again.client.material.chain == first.client.material.chain
@@ -104,20 +104,20 @@ def test_auto_tls_certificate_is_renewed_before_it_expires(config, tmp_path):
     secured.start()
     first = secured.client.material.chain
 
-    def days_go_by(days):
+    def advance_days(days):
         now[0] += timedelta(days=days)
         clock.advance(86_400 * days)
 
-    days_go_by(330)
+    advance_days(330)
     assert secured.client.material.chain == first
-    days_go_by(6)
+    advance_days(6)
     second = secured.client.material.chain
     assert second != first
     assert secured.certificates()[0][1] > 300
     secured.stop()
     # A certificate that expired while the member was down is renewed at startup.
     now[0] += timedelta(days=400)
-    again = made(config, now=lambda: now[0])
+    again = make_port_tls(config, now=lambda: now[0])
     again.start()
     again.stop()
     assert again.client.material.chain != second
@@ -128,7 +128,7 @@ def test_failed_auto_tls_renewal_is_logged_and_keeps_old_certificate(
 ):
     config = attrs.evolve(config, auto_tls=True)
     now = [utc_now()]
-    secured = made(config, now=lambda: now[0])
+    secured = make_port_tls(config, now=lambda: now[0])
     secured.start()
     first = secured.client.material.chain
     lines = []
@@ -150,7 +150,7 @@ def test_failed_auto_tls_renewal_is_logged_and_keeps_old_certificate(
 def test_interrupted_auto_tls_renewal_does_not_prevent_startup(config, tmp_path):
     config = attrs.evolve(config, auto_tls=True)
     now = [utc_now()]
-    secured = made(config, now=lambda: now[0])
+    secured = make_port_tls(config, now=lambda: now[0])
     secured.start()
     first = secured.client.material.chain
     in_the_way = tmp_path / "data" / "fixtures" / "client" / "cert.pem.tmp"
@@ -158,7 +158,7 @@ def test_interrupted_auto_tls_renewal_does_not_prevent_startup(config, tmp_path)
     now[0] += timedelta(days=360)
     secured._reactor.advance(86_400)
     secured.stop()
-    again = made(config, now=lambda: now[0])
+    again = make_port_tls(config, now=lambda: now[0])
     again.start()
     assert again.client.material.chain == first
     in_the_way.rmdir()
@@ -172,11 +172,11 @@ def test_auto_tls_does_not_replace_a_ca_signed_certificate(config, tmp_path):
     now = utc_now()
     authority = make_ca("ca", now=now, days=30)
     theirs = issue(authority, "kvd", hosts=["localhost"], now=now, days=2)
-    folder = tmp_path / "data" / "fixtures" / "client"
-    folder.mkdir(parents=True)
-    (folder / "cert.pem").write_bytes(theirs.certificate_pem)
-    (folder / "key.pem").write_bytes(theirs.key_pem)
-    secured = made(attrs.evolve(config, auto_tls=True))
+    directory = tmp_path / "data" / "fixtures" / "client"
+    directory.mkdir(parents=True)
+    (directory / "cert.pem").write_bytes(theirs.certificate_pem)
+    (directory / "key.pem").write_bytes(theirs.key_pem)
+    secured = make_port_tls(attrs.evolve(config, auto_tls=True))
     secured.start()
     secured.stop()
     assert secured.client.material.chain == (theirs.certificate,)
@@ -184,7 +184,7 @@ def test_auto_tls_does_not_replace_a_ca_signed_certificate(config, tmp_path):
 
 def test_uncreatable_auto_tls_directory_is_a_config_error(config, tmp_path):
     (tmp_path / "data").write_text("a file")
-    secured = made(attrs.evolve(config, peer_auto_tls=True))
+    secured = make_port_tls(attrs.evolve(config, peer_auto_tls=True))
     with pytest.raises(ConfigError) as caught:
         secured.start()
     (line,) = caught.value.problems
@@ -192,7 +192,7 @@ def test_uncreatable_auto_tls_directory_is_a_config_error(config, tmp_path):
 
 
 def test_scarce_descriptors_lower_each_ports_handshake_limit(config):
-    secured = made(
+    secured = make_port_tls(
         attrs.evolve(
             config,
             listen_client_urls=("https://a:1", "http://a:2"),
@@ -207,7 +207,7 @@ def test_scarce_descriptors_lower_each_ports_handshake_limit(config):
 
 
 def test_all_invalid_tls_files_are_reported_together(config):
-    secured = made(
+    secured = make_port_tls(
         attrs.evolve(config, cert_file="/a", key_file="/b", peer_trusted_ca_file="/c")
     )
     with pytest.raises(ConfigError) as caught:
@@ -220,7 +220,7 @@ def test_all_invalid_tls_files_are_reported_together(config):
 
 
 def test_peer_endpoint_uses_tls_according_to_url_scheme(config):
-    secured = made(config)
+    secured = make_port_tls(config)
     plain = secured.connect("http://127.0.0.1:2380")
     assert isinstance(plain, TCP4ClientEndpoint)
     secure = secured.connect("https://127.0.0.1:2380")
@@ -232,18 +232,18 @@ def test_peer_endpoint_uses_tls_according_to_url_scheme(config):
 
 def test_srv_peers_are_verified_against_domain_unless_a_ca_is_set(config, tmp_path):
     config = attrs.evolve(config, discovery_srv="example.com")
-    assert made(config).connect("https://10.0.0.1:2380")._host == "example.com"
+    assert make_port_tls(config).connect("https://10.0.0.1:2380")._host == "example.com"
     make_certificates([str(tmp_path / "tls")])
     known = attrs.evolve(config, peer_trusted_ca_file=str(tmp_path / "tls" / "ca.pem"))
-    assert made(known).connect("https://10.0.0.1:2380")._host == "10.0.0.1"
+    assert make_port_tls(known).connect("https://10.0.0.1:2380")._host == "10.0.0.1"
 
 
 def test_proxy_uses_client_tls_settings_or_falls_back_to_peer_ones(config, tmp_path):
-    folder = str(tmp_path / "tls")
-    make_certificates([folder])
-    peer = attrs.evolve(config, peer_trusted_ca_file=f"{folder}/ca.pem")
-    secured = made(peer)
+    directory = str(tmp_path / "tls")
+    make_certificates([directory])
+    peer = attrs.evolve(config, peer_trusted_ca_file=f"{directory}/ca.pem")
+    secured = make_port_tls(peer)
     assert secured.connect_to_client_url("https://a:1")._port is secured.peer
-    both = attrs.evolve(peer, trusted_ca_file=f"{folder}/ca.pem")
-    secured = made(both)
+    both = attrs.evolve(peer, trusted_ca_file=f"{directory}/ca.pem")
+    secured = make_port_tls(both)
     assert secured.connect_to_client_url("https://a:1")._port is secured.client

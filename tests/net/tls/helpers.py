@@ -122,7 +122,7 @@ class Wire:
                 protocol.connectionLost(Failure(ConnectionDone()))
 
 
-class Plain:
+class FakeEndpoint:
     """A fake TCP endpoint that saves the factory for the test to connect."""
 
     def __init__(self):
@@ -133,7 +133,7 @@ class Plain:
         return Deferred()
 
 
-class Meeting:
+class TlsSession:
     """A TLS connection between two ports, over which the client sends a greeting."""
 
     def __init__(
@@ -146,7 +146,7 @@ class Meeting:
         accept = accepting.accept_plain_or_tls if either else accepting.accept
         self.accepted = accept(self.factory)
         self.said = []
-        plain = Plain()
+        plain = FakeEndpoint()
         outer = self
 
         class Speaker(Protocol):

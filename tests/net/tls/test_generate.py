@@ -16,19 +16,19 @@ from kvd.net.certificate_names import certificate_hosts
 from kvd.net.tls.port import TlsPort
 from kvd.net.tls.settings import TlsSettings
 from tests.certificates import make_certificates
-from tests.net.tls.helpers import Meeting
+from tests.net.tls.helpers import TlsSession
 
 
-def port(folder, name, **others):
+def port(directory, name, **others):
     def read(path):
         with open(path, "rb") as file:
             return file.read()
 
     return TlsPort(
         TlsSettings(
-            cert_file=f"{folder}/{name}.pem",
-            key_file=f"{folder}/{name}.key",
-            trusted_ca_file=f"{folder}/ca.pem",
+            cert_file=f"{directory}/{name}.pem",
+            key_file=f"{directory}/{name}.key",
+            trusted_ca_file=f"{directory}/ca.pem",
             **others,
         ),
         what="client",
@@ -40,38 +40,38 @@ def port(folder, name, **others):
 
 
 def test_generated_certificates_complete_mutual_tls_handshakes(tmp_path):
-    folder = str(tmp_path / "tls")
-    make_certificates([folder, "--client", "anna", "--host", "member.example"])
+    directory = str(tmp_path / "tls")
+    make_certificates([directory, "--client", "anna", "--host", "member.example"])
     for dialling in ("client-anna", "peer"):
         for accepting, host in (("server", "localhost"), ("peer", "member.example")):
-            meeting = Meeting(
-                port(folder, accepting), port(folder, dialling), host=host
+            meeting = TlsSession(
+                port(directory, accepting), port(directory, dialling), host=host
             )
             assert meeting.said == [b"echo hello"], (dialling, accepting)
-    for name in os.listdir(folder):
-        mode = os.stat(os.path.join(folder, name)).st_mode
+    for name in os.listdir(directory):
+        mode = os.stat(os.path.join(directory, name)).st_mode
         assert stat.S_IMODE(mode) == 0o600
 
 
 def test_second_run_renews_and_revokes_but_keeps_other_files(tmp_path):
-    folder = str(tmp_path)
-    make_certificates([folder, "--client", "anna", "--client", "bert"])
-    before = {name: (tmp_path / name).read_bytes() for name in os.listdir(folder)}
-    make_certificates([folder, "--revoke", "anna", "--renew"])
-    after = {name: (tmp_path / name).read_bytes() for name in os.listdir(folder)}
+    directory = str(tmp_path)
+    make_certificates([directory, "--client", "anna", "--client", "bert"])
+    before = {name: (tmp_path / name).read_bytes() for name in os.listdir(directory)}
+    make_certificates([directory, "--revoke", "anna", "--renew"])
+    after = {name: (tmp_path / name).read_bytes() for name in os.listdir(directory)}
     changed = {name for name in before if before[name] != after[name]}
     assert changed == {"crl.pem", "server.pem", "server.key", "peer.pem", "peer.key"}
-    accepting = port(folder, "server", crl_file=f"{folder}/crl.pem")
-    assert Meeting(accepting, port(folder, "client-bert")).said
-    assert not Meeting(accepting, port(folder, "client-anna")).end().said
+    accepting = port(directory, "server", crl_file=f"{directory}/crl.pem")
+    assert TlsSession(accepting, port(directory, "client-bert")).said
+    assert not TlsSession(accepting, port(directory, "client-anna")).end().said
 
 
-def certificate(folder, name):
-    return x509.load_pem_x509_certificate((folder / f"{name}.pem").read_bytes())
+def certificate(directory, name):
+    return x509.load_pem_x509_certificate((directory / f"{name}.pem").read_bytes())
 
 
-def revoked_serials(folder):
-    found = x509.load_pem_x509_crl((folder / "crl.pem").read_bytes())
+def revoked_serials(directory):
+    found = x509.load_pem_x509_crl((directory / "crl.pem").read_bytes())
     return {each.serial_number for each in found}
 
 

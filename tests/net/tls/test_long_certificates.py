@@ -13,7 +13,7 @@ from kvd.net.certificate_names import display_name, name_key
 from kvd.net.tls.contexts import _verifier
 from kvd.net.tls.rejections import SELF_SIGNED_ERROR
 from tests.net.tls.test_same_name_issuer import NOW
-from tests.reactor_timing import TURN_MAX_MS, turn_ms
+from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
 NAMES = 3000  # OpenSSL accepts up to 100 KiB of certificates before verifying them
 
@@ -51,4 +51,4 @@ def test_verifying_a_huge_certificate_does_not_block_the_reactor(
         assert verify(None, shown, error, 0, ok) == ok
         assert display_name(shown.to_cryptography())
 
-    assert turn_ms(handshake) < TURN_MAX_MS
+    assert iteration_ms(handshake) < ITERATION_MAX_MS

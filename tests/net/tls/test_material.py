@@ -169,7 +169,7 @@ def test_repr_never_shows_a_private_key(certificates):
     assert "key" not in repr(certificates.ca)
 
 
-def damaged(data, rng):
+def corrupt(data, rng):
     """Truncate a PEM file, or change a few bytes of the DER data in each block."""
     if rng.random() < 0.3:
         return data[: rng.randrange(len(data))]
@@ -208,7 +208,7 @@ def test_truncated_or_corrupt_tls_files_raise_only_config_error(certificates, se
         spoilt = rng.choice(["server.pem", "server.key", "two.pem", "two-crl.pem"])
         files = {
             **certificates.files,
-            spoilt: damaged(certificates.files[spoilt], rng),
+            spoilt: corrupt(certificates.files[spoilt], rng),
         }
         try:
             material = read_material(settings, files.__getitem__)

@@ -11,7 +11,7 @@ from twisted.logger import globalLogPublisher
 
 from kvd.net.tls.certificates import BOTH, CLIENT, SERVER, issue, make_ca, revoke
 from kvd.net.tls.settings import TlsSettings
-from tests.net.tls.helpers import NOW, Certificates, Meeting
+from tests.net.tls.helpers import NOW, Certificates, TlsSession
 
 
 @pytest.fixture(scope="module")
@@ -75,7 +75,7 @@ def lines():
     globalLogPublisher.removeObserver(observe)
 
 
-def meet(certificates, name):
+def connect_with(certificates, name):
     clock = Clock()
     accepting = certificates.port(
         certificates.settings(
@@ -88,22 +88,22 @@ def meet(certificates, name):
     )
     shown = certificates.settings(name) if name else TlsSettings()
     settings = attrs.evolve(shown, trusted_ca_file="ca.pem")
-    return Meeting(accepting, certificates.port(settings, clock))
+    return TlsSession(accepting, certificates.port(settings, clock))
 
 
 @pytest.mark.parametrize("name", GOOD)
 def test_valid_client_certificate_is_accepted(certificates, name, lines):
-    meeting = meet(certificates, name)
-    assert meeting.heard == [b"hello"]
-    assert meeting.said == [b"echo hello"]
+    session = connect_with(certificates, name)
+    assert session.heard == [b"hello"]
+    assert session.said == [b"echo hello"]
     assert lines == []
 
 
 @pytest.mark.parametrize("name", BAD)
 def test_invalid_client_certificate_is_rejected_and_logged(certificates, name, lines):
-    meeting = meet(certificates, name).end()
-    assert meeting.heard == []
-    assert meeting.said == []
+    session = connect_with(certificates, name).end()
+    assert session.heard == []
+    assert session.said == []
     assert len(lines) == 1
     assert lines[0].startswith(
         "rejected a client connection from 192.0.2.7:4711: TLS handshake failed: "

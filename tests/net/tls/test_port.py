@@ -22,8 +22,16 @@ from kvd.net.tls.contexts import outbound_context
 from kvd.net.tls.material import read_material
 from kvd.net.tls.port import REJECTION_LOG_SECONDS, REJECTIONS_LOGGED_MAX
 from kvd.net.tls.settings import TlsSettings
-from tests.net.tls.helpers import ADDRESS, NOW, Certificates, Echo, Meeting, Plain, Wire
-from tests.reactor_timing import lines_of
+from tests.net.tls.helpers import (
+    ADDRESS,
+    NOW,
+    Certificates,
+    Echo,
+    FakeEndpoint,
+    TlsSession,
+    Wire,
+)
+from tests.reactor_timing import count_executed_lines
 
 CA_ONLY = TlsSettings(trusted_ca_file="ca.pem")
 
@@ -48,21 +56,21 @@ def server(certificates, clock=None, **others):
     )
 
 
-def refusal(meeting):
-    meeting.end()
-    (failure,) = meeting.outcome
+def handshake_error(tls_session):
+    tls_session.end()
+    (failure,) = tls_session.outcome
     assert failure.check(PeerError), failure
     return failure.getErrorMessage()
 
 
 def test_outbound_connection_verifies_the_server_hostname(certificates):
-    dialling = certificates.port(CA_ONLY, Clock())
-    assert Meeting(server(certificates), dialling, host="127.0.0.1").said
-    assert Meeting(server(certificates), dialling, host="localhost").said
+    client_port = certificates.port(CA_ONLY, Clock())
+    assert TlsSession(server(certificates), client_port, host="127.0.0.1").said
+    assert TlsSession(server(certificates), client_port, host="localhost").said
     for host in ("127.0.0.2", "other.example"):
-        meeting = Meeting(server(certificates), dialling, host=host)
-        assert meeting.heard in ([], ["gone"])
-        assert refusal(meeting) == (
+        tls_session = TlsSession(server(certificates), client_port, host=host)
+        assert tls_session.heard in ([], ["gone"])
+        assert handshake_error(tls_session) == (
             f"TLS handshake failed: the certificate of server is not valid for host {host}"
         )
 
@@ -73,10 +81,10 @@ def test_invalid_name_in_certificate_does_not_affect_other_names(host, odd):
     made = Certificates()
     hosts = ["localhost", "127.0.0.1", "a.example", odd]
     made.add("server", made.issue("server", hosts=hosts))
-    meeting = Meeting(server(made), made.port(CA_ONLY, Clock()), host=host)
+    tls_session = TlsSession(server(made), made.port(CA_ONLY, Clock()), host=host)
     is_named = host != "a.local" or odd == "*.local"
-    assert bool(meeting.said) is is_named
-    meeting.end()
+    assert bool(tls_session.said) is is_named
+    tls_session.end()
 
 
 @pytest.mark.parametrize(
@@ -109,20 +117,22 @@ def test_system_cas_are_trusted_if_no_ca_is_configured(
     file = tmp_path / "machine.pem"
     file.write_bytes(certificates.read("ca.pem"))
     monkeypatch.setenv("SSL_CERT_FILE", str(file))
-    dialling = certificates.port(TlsSettings(), Clock())
-    dialling.load()
-    assert Meeting(server(certificates), dialling).said
-    assert Meeting(server(certificates), dialling).said
+    client_port = certificates.port(TlsSettings(), Clock())
+    client_port.load()
+    assert TlsSession(server(certificates), client_port).said
+    assert TlsSession(server(certificates), client_port).said
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "none.pem"))
     stranger = certificates.port(TlsSettings(), Clock())
-    assert "TLS handshake failed: certificate of" in refusal(
-        Meeting(server(certificates), stranger)
+    assert "TLS handshake failed: certificate of" in handshake_error(
+        TlsSession(server(certificates), stranger)
     )
 
 
 def test_outbound_connection_rejects_untrusted_certificate(certificates):
-    dialling = certificates.port(TlsSettings(trusted_ca_file="other-ca.pem"), Clock())
-    message = refusal(Meeting(server(certificates), dialling))
+    client_port = certificates.port(
+        TlsSettings(trusted_ca_file="other-ca.pem"), Clock()
+    )
+    message = handshake_error(TlsSession(server(certificates), client_port))
     assert message == (
         "TLS handshake failed: certificate of server: it is signed by an untrusted CA"
     )
@@ -134,10 +144,10 @@ def test_auto_tls_skips_server_certificate_verification(
     own = attrs.evolve(
         certificates.settings("server"), auto_tls_dir="/data/fixtures/peer"
     )
-    meeting = Meeting(
+    tls_session = TlsSession(
         server(certificates), certificates.port(own, Clock()), host="any.where"
     )
-    assert meeting.said == [b"echo hello"]
+    assert tls_session.said == [b"echo hello"]
 
 
 @pytest.mark.parametrize(
@@ -159,22 +169,22 @@ def test_min_and_max_tls_versions_are_enforced(
         )
         for name, versions in (("server", accepted), ("peer", dialled))
     ]
-    meeting = Meeting(*ports)
-    assert bool(meeting.heard) is bool(version)
+    tls_session = TlsSession(*ports)
+    assert bool(tls_session.heard) is bool(version)
     if version:
-        connection = meeting.outcome[0].transport.getHandle()
+        connection = tls_session.outcome[0].transport.getHandle()
         assert connection.get_protocol_version_name() == version
 
 
 def test_configuring_only_tls_1_3_suites_disables_tls_1_2(certificates):
     new = certificates.settings("server", cipher_suites=("TLS_AES_256_GCM_SHA384",))
-    accepting = certificates.port(new, Clock())
+    server_port = certificates.port(new, Clock())
     for newest in ("TLS1.2", "TLS1.3"):
         dialled = certificates.settings(
             "peer", trusted_ca_file="ca.pem", versions=("", newest)
         )
-        meeting = Meeting(accepting, certificates.port(dialled, Clock()))
-        assert bool(meeting.heard) is (newest == "TLS1.3")
+        tls_session = TlsSession(server_port, certificates.port(dialled, Clock()))
+        assert bool(tls_session.heard) is (newest == "TLS1.3")
 
 
 @pytest.mark.parametrize(
@@ -198,16 +208,16 @@ def test_configuring_only_tls_1_3_suites_disables_tls_1_2(certificates):
 def test_allowed_cn_and_hostname_restrict_clients(certificates, rule, why):
     clock = Clock()
     settings = certificates.settings("server", trusted_ca_file="ca.pem", **rule)
-    accepting = certificates.port(settings, clock)
-    dialling = certificates.port(
+    server_port = certificates.port(settings, clock)
+    client_port = certificates.port(
         certificates.settings("peer", trusted_ca_file="ca.pem"), clock
     )
-    meeting = Meeting(accepting, dialling)
-    meeting.end()
-    assert bool(meeting.heard) is not bool(why)
-    assert (accepting.accepted, accepting.rejected) == ((0, 1) if why else (1, 0))
+    tls_session = TlsSession(server_port, client_port)
+    tls_session.end()
+    assert bool(tls_session.heard) is not bool(why)
+    assert (server_port.accepted, server_port.rejected) == ((0, 1) if why else (1, 0))
     if why:
-        assert list(accepting._rejections_logged) == [why]
+        assert list(server_port._rejections_logged) == [why]
 
 
 def test_slow_handshake_times_out(certificates):
@@ -216,7 +226,7 @@ def test_slow_handshake_times_out(certificates):
     heard = []
     factory = port.accept(Factory.forProtocol(lambda: Echo(heard)))
     protocol = factory.buildProtocol(ADDRESS)
-    wire = Wire(protocol, Nobody(), clock)
+    wire = Wire(protocol, SilentProtocol(), clock)
     clock.advance(4.9)
     assert not wire.ends[0][1].disconnecting
     clock.advance(0.2)
@@ -226,7 +236,7 @@ def test_slow_handshake_times_out(certificates):
     assert heard == []
 
 
-class Nobody:
+class SilentProtocol:
     """A protocol that never sends anything and ignores all events."""
 
     def makeConnection(self, transport):
@@ -243,7 +253,9 @@ def test_oldest_handshake_is_aborted_at_the_limit(certificates):
     clock = Clock()
     port = server(certificates, clock, pending_max=2)
     factory = port.accept(Factory.forProtocol(lambda: Echo([])))
-    wires = [Wire(factory.buildProtocol(ADDRESS), Nobody(), clock) for _ in range(3)]
+    wires = [
+        Wire(factory.buildProtocol(ADDRESS), SilentProtocol(), clock) for _ in range(3)
+    ]
     ended = [wire.ends[0][1].disconnecting for wire in wires]
     assert ended == [True, False, False]
     for wire in wires:
@@ -255,7 +267,10 @@ def test_many_oversized_handshakes_are_aborted(certificates):
     clock = Clock()
     port = server(certificates, clock, pending_max=3000)
     factory = port.accept(Factory.forProtocol(lambda: Echo([])))
-    wires = [Wire(factory.buildProtocol(ADDRESS), Nobody(), clock) for _ in range(3000)]
+    wires = [
+        Wire(factory.buildProtocol(ADDRESS), SilentProtocol(), clock)
+        for _ in range(3000)
+    ]
     hello = b"\x01" + (100_000).to_bytes(3) + bytes(8000)
     for _ in range(2):
         assert not any(wire.ends[0][1].disconnecting for wire in wires)
@@ -277,7 +292,7 @@ def test_request_sent_with_handshake_end_is_not_counted_as_handshake(certificate
         def connectionMade(self):
             self.transport.write(bytes(20_000))
 
-    clock, heard, plain = Clock(), [], Plain()
+    clock, heard, plain = Clock(), [], FakeEndpoint()
     port = server(certificates, clock, pending_max=1000)
     factory = port.accept(Factory.forProtocol(lambda: Echo(heard)))
     others = [factory.buildProtocol(ADDRESS) for _ in range(999)]
@@ -300,7 +315,7 @@ def test_plain_http_instead_of_a_handshake_is_rejected_cleanly(certificates):
     clock = Clock()
     port = server(certificates, clock)
     factory = port.accept(Factory.forProtocol(lambda: Echo([])))
-    wire = Wire(factory.buildProtocol(ADDRESS), Nobody(), clock)
+    wire = Wire(factory.buildProtocol(ADDRESS), SilentProtocol(), clock)
     wire.ends[0][0].dataReceived(b"GET / HTTP/1.1\r\n\r\n")
     wire.end()
     assert list(port._rejections_logged) == ["http request"]
@@ -315,37 +330,37 @@ def old_version(certificates):
 
 
 def test_versions_older_than_tls_1_2_are_rejected(certificates):
-    dialling = certificates.port(CA_ONLY, Clock())
-    dialling.load()
-    dialling._current.outbound = old_version(certificates)
-    meeting = Meeting(server(certificates), dialling)
-    assert meeting.heard in ([], ["gone"])
-    assert refusal(meeting)
+    client_port = certificates.port(CA_ONLY, Clock())
+    client_port.load()
+    client_port._current.outbound = old_version(certificates)
+    tls_session = TlsSession(server(certificates), client_port)
+    assert tls_session.heard in ([], ["gone"])
+    assert handshake_error(tls_session)
 
 
 def test_cipher_suites_are_honoured_with_tls_1_2(certificates):
     name = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"
-    accepting = certificates.port(
+    server_port = certificates.port(
         attrs.evolve(certificates.settings("server"), cipher_suites=(name,)), Clock()
     )
-    dialling = certificates.port(CA_ONLY, Clock())
-    dialling.load()
-    dialling._current.outbound.set_max_proto_version(SSL.TLS1_2_VERSION)
-    meeting = Meeting(accepting, dialling)
-    assert meeting.said
-    server_end = meeting.wire.ends[0][0]
+    client_port = certificates.port(CA_ONLY, Clock())
+    client_port.load()
+    client_port._current.outbound.set_max_proto_version(SSL.TLS1_2_VERSION)
+    tls_session = TlsSession(server_port, client_port)
+    assert tls_session.said
+    server_end = tls_session.wire.ends[0][0]
     assert server_end.getHandle().get_cipher_name() == "ECDHE-ECDSA-AES256-GCM-SHA384"
 
 
 def test_reload_affects_new_connections_but_not_existing_ones(certificates):
     clock = Clock()
-    accepting = server(certificates, clock)
-    dialling = certificates.port(CA_ONLY, clock)
-    before = Meeting(accepting, dialling)
-    assert not accepting.load()
+    server_port = server(certificates, clock)
+    client_port = certificates.port(CA_ONLY, clock)
+    before = TlsSession(server_port, client_port)
+    assert not server_port.load()
     certificates.add("server", certificates.issue("renewed", hosts=["localhost"]))
-    assert accepting.load()
-    after = Meeting(accepting, dialling)
+    assert server_port.load()
+    after = TlsSession(server_port, client_port)
     shown = after.wire.ends[1][0].getPeerCertificate().to_cryptography()
     assert shown.subject.rfc4514_string() == "CN=renewed"
     before.wire.ends[1][0].wrappedProtocol.transport.write(b"again")
@@ -367,21 +382,21 @@ def test_unchanged_crl_is_not_parsed_again():
         certificates.settings("server", trusted_ca_file="ca.pem", crl_file="crl.pem"),
         clock,
     )
-    assert lines_of(port.load) > len(revoked)
-    assert lines_of(port.load) < 500
+    assert count_executed_lines(port.load) > len(revoked)
+    assert count_executed_lines(port.load) < 500
 
 
 def test_invalid_reloaded_certificate_keeps_the_old_one_in_use(certificates):
     clock = Clock()
-    accepting = server(certificates, clock)
-    dialling = certificates.port(CA_ONLY, clock)
-    assert Meeting(accepting, dialling).said
+    server_port = server(certificates, clock)
+    client_port = certificates.port(CA_ONLY, clock)
+    assert TlsSession(server_port, client_port).said
     certificates.put("server.pem", b"rubbish")
     with pytest.raises(
         ConfigError, match=r"cert-file: server\.pem contains no PEM cert"
     ):
-        accepting.load()
-    assert Meeting(accepting, dialling).said
+        server_port.load()
+    assert TlsSession(server_port, client_port).said
 
 
 def test_revoked_client_cannot_resume_its_session(certificates):
@@ -391,11 +406,11 @@ def test_revoked_client_cannot_resume_its_session(certificates):
     settings = certificates.settings(
         "server", trusted_ca_file="ca.pem", crl_file="crl.pem"
     )
-    accepting = certificates.port(settings, clock)
-    dialling = certificates.port(
+    server_port = certificates.port(settings, clock)
+    client_port = certificates.port(
         certificates.settings("client", trusted_ca_file="ca.pem"), clock
     )
-    first = Meeting(accepting, dialling)
+    first = TlsSession(server_port, client_port)
     session = first.wire.ends[1][0].getHandle().get_session()
     assert session is not None
 
@@ -404,16 +419,16 @@ def test_revoked_client_cannot_resume_its_session(certificates):
         connection.set_session(session)
         return connection
 
-    original = dialling.outbound_connection
-    dialling.outbound_connection = resuming
-    again = Meeting(accepting, dialling)
+    original = client_port.outbound_connection
+    client_port.outbound_connection = resuming
+    again = TlsSession(server_port, client_port)
     assert again.said
     revoked = revoke(certificates.ca, [client.certificate], now=NOW)
     certificates.put("crl.pem", revoked)
-    accepting.load()
-    refused = Meeting(accepting, dialling).end()
+    server_port.load()
+    refused = TlsSession(server_port, client_port).end()
     assert refused.said == []
-    assert list(accepting._rejections_logged) == [
+    assert list(server_port._rejections_logged) == [
         "certificate of anna: it has been revoked"
     ]
 
@@ -445,12 +460,12 @@ def test_crl_issuer_is_matched_regardless_of_encoding_and_case(certificates, spe
     settings = certificates.settings(
         "server", trusted_ca_file="ca.pem", crl_file="crl.pem"
     )
-    accepting = certificates.port(settings, clock)
-    dialling = certificates.port(
+    server_port = certificates.port(settings, clock)
+    client_port = certificates.port(
         certificates.settings("client", trusted_ca_file="ca.pem"), clock
     )
-    assert Meeting(accepting, dialling).end().said == []
-    assert list(accepting._rejections_logged) == [
+    assert TlsSession(server_port, client_port).end().said == []
+    assert list(server_port._rejections_logged) == [
         "certificate of anna: it has been revoked"
     ]
 
@@ -462,31 +477,31 @@ def test_certificate_that_only_openssl_can_parse_is_rejected_cleanly(
     clock = Clock()
     certificates.add("client", certificates.issue("anna", usage=CLIENT))
     settings = certificates.settings("server", trusted_ca_file="ca.pem")
-    accepting = certificates.port(settings, clock)
-    dialling = certificates.port(
+    server_port = certificates.port(settings, clock)
+    client_port = certificates.port(
         certificates.settings("client", trusted_ca_file="ca.pem"), clock
     )
-    dialling.load()
-    good = dialling.material.chain[0].public_bytes(Encoding.DER)
+    client_port.load()
+    good = client_port.material.chain[0].public_bytes(Encoding.DER)
     of_no_version = good.replace(b"\xa0\x03\x02\x01\x02", b"\xa0\x03\x02\x01\x40", 1)
     assert of_no_version != good
     shown = crypto.load_certificate(crypto.FILETYPE_ASN1, of_no_version)
     # the only API that accepts it
     with pytest.warns(DeprecationWarning, match="X509 objects"):
-        dialling._current.outbound.use_certificate(shown)
-    Meeting(accepting, dialling).end()
-    (why,) = accepting._rejections_logged
+        client_port._current.outbound.use_certificate(shown)
+    TlsSession(server_port, client_port).end()
+    (why,) = server_port._rejections_logged
     assert why.startswith("certificate of (no name): ")
 
 
 def test_connections_before_the_member_serves_are_closed_silently(certificates):
-    accepting = server(certificates)
-    dialling = certificates.port(CA_ONLY, Clock())
-    meeting = Meeting(accepting, dialling, served=False)
-    assert meeting.wire.ends[0][1].disconnecting
-    meeting.end()
-    assert (accepting.accepted, accepting.rejected) == (0, 0)
-    assert meeting.heard == []
+    server_port = server(certificates)
+    client_port = certificates.port(CA_ONLY, Clock())
+    tls_session = TlsSession(server_port, client_port, served=False)
+    assert tls_session.wire.ends[0][1].disconnecting
+    tls_session.end()
+    assert (server_port.accepted, server_port.rejected) == (0, 0)
+    assert tls_session.heard == []
 
 
 def test_pending_handshakes_are_aborted_when_the_port_closes(certificates):
@@ -494,7 +509,7 @@ def test_pending_handshakes_are_aborted_when_the_port_closes(certificates):
     port = server(certificates, clock)
     factory = port.accept(Factory.forProtocol(lambda: Echo([])))
     factory.doStart()
-    wire = Wire(factory.buildProtocol(ADDRESS), Nobody(), clock)
+    wire = Wire(factory.buildProtocol(ADDRESS), SilentProtocol(), clock)
     factory.doStop()
     assert wire.ends[0][1].disconnecting
     wire.end()
@@ -503,8 +518,8 @@ def test_pending_handshakes_are_aborted_when_the_port_closes(certificates):
 
 
 def test_outbound_close_does_not_wait_for_close_notify(certificates):
-    meeting = Meeting(server(certificates), certificates.port(CA_ONLY, Clock()))
-    (_, answered), (client, ours) = meeting.wire.ends
+    tls_session = TlsSession(server(certificates), certificates.port(CA_ONLY, Clock()))
+    (_, answered), (client, ours) = tls_session.wire.ends
     client.wrappedProtocol.transport.loseConnection()
     assert ours.disconnecting
     assert ours.value()  # the close_notify alert
@@ -538,7 +553,7 @@ def test_handshake_failure_logging_is_rate_limited(certificates):
 
 def test_canceling_a_connection_attempt_aborts_its_handshake(certificates):
     clock = Clock()
-    plain = Plain()
+    plain = FakeEndpoint()
     outcome = []
     attempt = (
         certificates.port(CA_ONLY, clock)
@@ -546,7 +561,7 @@ def test_canceling_a_connection_attempt_aborts_its_handshake(certificates):
         .connect(Factory.forProtocol(lambda: Echo([])))
     )
     attempt.addErrback(lambda failure: outcome.append(failure.type.__name__))
-    wire = Wire(plain.factory.buildProtocol(ADDRESS), Nobody(), clock)
+    wire = Wire(plain.factory.buildProtocol(ADDRESS), SilentProtocol(), clock)
     attempt.cancel()
     assert outcome == ["CancelledError"]
     assert wire.ends[0][1].disconnecting

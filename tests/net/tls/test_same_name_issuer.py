@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 
 from kvd.net.tls.certificates import CertificateWithKey, revoke
 from kvd.net.tls.same_name_issuer import is_signed_by_trusted_ca
-from tests.net.tls.helpers import NOW, Certificates, Meeting
+from tests.net.tls.helpers import NOW, Certificates, TlsSession
 
 NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "home")])
 AUTHORITY = x509.BasicConstraints(ca=True, path_length=0)
@@ -34,7 +34,7 @@ def usage(*, signs):
     )
 
 
-def made(signer, *extensions, key=None, begins=-1, days=5):
+def same_name_certificate(signer, *extensions, key=None, begins=-1, days=5):
     """Create a certificate whose subject equals its issuer, with no key identifiers."""
     key = key or ec.generate_private_key(ec.SECP256R1())
     building = (
@@ -51,16 +51,18 @@ def made(signer, *extensions, key=None, begins=-1, days=5):
     return CertificateWithKey(building.sign(signer or key, hashes.SHA256()), key)
 
 
-class Home:
+class SameNameCa:
     """A CA, and a server certificate with the same name that the CA has signed."""
 
     def __init__(self, *extensions, **authority):
         self.certificates = Certificates()
-        self.ca = made(None, *(extensions or (AUTHORITY,)), **authority)
+        self.ca = same_name_certificate(
+            None, *(extensions or (AUTHORITY,)), **authority
+        )
         self.certificates.put("home.pem", self.ca.certificate_pem)
-        self.certificates.add("host", made(self.ca.key, HOSTS))
+        self.certificates.add("host", same_name_certificate(self.ca.key, HOSTS))
 
-    def meet(self, client, **settings):
+    def connect_with(self, client, **settings):
         """Connect with this client certificate, and return what the server received."""
         self.certificates.add("client", client)
         clock = Clock()
@@ -70,7 +72,7 @@ class Home:
             return self.certificates.port(attrs.evolve(shown, **others), clock)
 
         accepting = port("host", client_cert_auth=True, **settings)
-        return Meeting(accepting, port("client")).heard
+        return TlsSession(accepting, port("client")).heard
 
 
 @pytest.mark.parametrize(
@@ -78,15 +80,17 @@ class Home:
     [(), (usage(signs=False),), (x509.BasicConstraints(ca=False, path_length=None),)],
 )
 def test_client_and_server_may_have_the_same_name_as_their_ca(extensions):
-    home = Home()
-    assert home.meet(made(home.ca.key, *extensions)) == [b"hello"]
+    home = SameNameCa()
+    assert home.connect_with(same_name_certificate(home.ca.key, *extensions)) == [
+        b"hello"
+    ]
 
 
 def test_certificate_with_ca_name_but_other_signer_is_rejected():
-    home = Home()
-    assert home.meet(made(None)) == []
+    home = SameNameCa()
+    assert home.connect_with(same_name_certificate(None)) == []
     other = ec.generate_private_key(ec.SECP256R1())
-    assert home.meet(made(other)) == []
+    assert home.connect_with(same_name_certificate(other)) == []
 
 
 @pytest.mark.parametrize(
@@ -99,14 +103,17 @@ def test_certificate_with_ca_name_but_other_signer_is_rejected():
     ids=["expired", "not yet", "server only"],
 )
 def test_dates_and_key_usage_are_still_checked_for_same_name_issuer(client):
-    home = Home()
+    home = SameNameCa()
     extensions = client.pop("extensions", ())
-    assert home.meet(made(home.ca.key, *extensions, **client)) == []
+    assert (
+        home.connect_with(same_name_certificate(home.ca.key, *extensions, **client))
+        == []
+    )
 
 
 def test_sha1_signature_is_not_trusted():
-    home = Home()
-    certificate = made(home.ca.key).certificate
+    home = SameNameCa()
+    certificate = same_name_certificate(home.ca.key).certificate
 
     class Signed:
         """A fake SHA-1 certificate, since cryptography can no longer create one."""
@@ -122,12 +129,12 @@ def test_sha1_signature_is_not_trusted():
 
 
 def test_revoked_same_name_certificate_or_ca_is_rejected():
-    home = Home()
-    client = made(home.ca.key)
+    home = SameNameCa()
+    client = same_name_certificate(home.ca.key)
     for revoked in (client, home.ca):
         listed = revoke(home.ca, [revoked.certificate], now=NOW)
         home.certificates.put("crl.pem", listed)
-        assert home.meet(client, crl_file="crl.pem") == []
+        assert home.connect_with(client, crl_file="crl.pem") == []
 
 
 @pytest.mark.parametrize(
@@ -152,5 +159,5 @@ def test_revoked_same_name_certificate_or_ca_is_rejected():
     ],
 )
 def test_same_name_ca_must_be_valid_and_allowed_to_sign(authority):
-    home = Home(*authority.pop("extensions", ()), **authority)
-    assert home.meet(made(home.ca.key)) == []
+    home = SameNameCa(*authority.pop("extensions", ()), **authority)
+    assert home.connect_with(same_name_certificate(home.ca.key)) == []

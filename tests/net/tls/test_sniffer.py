@@ -7,7 +7,7 @@ from twisted.internet.protocol import Factory
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransportWithDisconnection
 
-from tests.net.tls.helpers import ADDRESS, Certificates, Echo, Meeting
+from tests.net.tls.helpers import ADDRESS, Certificates, Echo, TlsSession
 
 
 class Transport(StringTransportWithDisconnection):
@@ -61,7 +61,7 @@ def test_tls_handshake_is_detected_and_completed(certificates, clock):
         certificates.port(certificates.settings(name, trusted_ca_file="ca.pem"), clock)
         for name in ("server", "peer")
     )
-    meeting = Meeting(accepting, dialling, either=True)
+    meeting = TlsSession(accepting, dialling, either=True)
     assert meeting.heard == [b"hello"]
     assert meeting.said == [b"echo hello"]
 

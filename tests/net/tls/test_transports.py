@@ -25,7 +25,7 @@ from kvd.net.tls.records import (
 )
 from kvd.net.tls.settings import TlsSettings
 from kvd.net.tls.transports import RECORDS_MAX, RecordBoundary
-from tests.net.tls.helpers import Certificates, Meeting
+from tests.net.tls.helpers import Certificates, TlsSession
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +33,7 @@ def certificates():
     return Certificates()
 
 
-class Talk:
+class TlsConversation:
     """An established TLS connection whose bytes the test delivers by hand."""
 
     def __init__(
@@ -47,7 +47,7 @@ class Talk:
         context.set_max_proto_version(version)
         context.set_keylog_callback(self._learn)
         accepting = certificates.port(certificates.settings("server"), self.clock)
-        self.meeting = Meeting(accepting, dialling)
+        self.meeting = TlsSession(accepting, dialling)
         self.heard = self.meeting.heard
         self.heard.clear()
         self.meeting.said.clear()
@@ -106,71 +106,71 @@ def functions(request):
 
 
 @pytest.fixture(params=[SSL.TLS1_2_VERSION, SSL.TLS1_3_VERSION], ids=["1.2", "1.3"])
-def talk(request, certificates, functions):
-    return Talk(certificates, version=request.param, functions=functions)
+def conversation(request, certificates, functions):
+    return TlsConversation(certificates, version=request.param, functions=functions)
 
 
-def test_single_record_request_needs_one_openssl_read(talk):
+def test_single_record_request_needs_one_openssl_read(conversation):
     for number in range(3):
         request = b"GET /%d" % number
-        talk.server.dataReceived(talk.record(request))
-        assert talk.heard.pop() == request
-        assert talk.answer() == b"echo " + request
-        assert talk.reads == number + 1
+        conversation.server.dataReceived(conversation.record(request))
+        assert conversation.heard.pop() == request
+        assert conversation.answer() == b"echo " + request
+        assert conversation.reads == number + 1
 
 
 @pytest.mark.parametrize("size", [1, 4, 5, 6, 50, 1000])
-def test_plaintext_does_not_depend_on_read_boundaries(talk, size):
+def test_plaintext_does_not_depend_on_read_boundaries(conversation, size):
     sent = [b"one", b"two" * 20, b"three", b"four"]
-    stream = b"".join(map(talk.record, sent))
+    stream = b"".join(map(conversation.record, sent))
     for begin in range(0, len(stream), size):
-        talk.server.dataReceived(stream[begin : begin + size])
-    assert talk.heard == sent
-    talk.reads = 0
-    talk.server.dataReceived(talk.record(b"five"))
-    assert talk.heard[-1] == b"five"
-    assert talk.reads == 1
+        conversation.server.dataReceived(stream[begin : begin + size])
+    assert conversation.heard == sent
+    conversation.reads = 0
+    conversation.server.dataReceived(conversation.record(b"five"))
+    assert conversation.heard[-1] == b"five"
+    assert conversation.reads == 1
 
 
-def test_record_after_a_split_record_is_delivered_immediately(talk):
-    first, second = talk.record(b"first"), talk.record(b"second")
-    talk.server.dataReceived(first[:9])
-    talk.server.dataReceived(first[9:] + second)
-    assert talk.heard == [b"first", b"second"]
+def test_record_after_a_split_record_is_delivered_immediately(conversation):
+    first, second = conversation.record(b"first"), conversation.record(b"second")
+    conversation.server.dataReceived(first[:9])
+    conversation.server.dataReceived(first[9:] + second)
+    assert conversation.heard == [b"first", b"second"]
 
 
-def test_maximum_size_record_is_read_at_once(talk):
+def test_maximum_size_record_is_read_at_once(conversation):
     content = bytes(1 << 14)
-    talk.server.dataReceived(talk.record(content))
-    assert talk.heard == [content]
-    assert talk.reads == 1
+    conversation.server.dataReceived(conversation.record(content))
+    assert conversation.heard == [content]
+    assert conversation.reads == 1
 
 
-def test_close_notify_is_answered_with_close_notify(talk):
-    talk.client.shutdown()
-    talk.server.dataReceived(talk.client.bio_read(1 << 16))
-    assert talk.below.disconnecting
+def test_close_notify_is_answered_with_close_notify(conversation):
+    conversation.client.shutdown()
+    conversation.server.dataReceived(conversation.client.bio_read(1 << 16))
+    assert conversation.below.disconnecting
     with pytest.raises(SSL.ZeroReturnError):
-        talk.answer()
-    talk.meeting.end()
-    assert talk.heard == ["gone"]
+        conversation.answer()
+    conversation.meeting.end()
+    assert conversation.heard == ["gone"]
 
 
-def test_corrupt_record_closes_the_connection_with_an_alert(talk):
-    record, another = talk.record(b"GET /1"), talk.record(b"GET /2")
-    talk.server.dataReceived(record[:-1] + bytes([record[-1] ^ 1]))
-    assert talk.below.disconnecting
+def test_corrupt_record_closes_the_connection_with_an_alert(conversation):
+    record, another = conversation.record(b"GET /1"), conversation.record(b"GET /2")
+    conversation.server.dataReceived(record[:-1] + bytes([record[-1] ^ 1]))
+    assert conversation.below.disconnecting
     with pytest.raises(SSL.Error, match="bad record mac"):
-        talk.answer()
-    talk.server.dataReceived(another)
-    talk.meeting.end()
-    assert talk.heard == ["gone"]
+        conversation.answer()
+    conversation.server.dataReceived(another)
+    conversation.meeting.end()
+    assert conversation.heard == ["gone"]
 
 
-def test_no_data_is_delivered_after_an_abort(talk):
-    talk.server.abortConnection()
-    talk.server.dataReceived(talk.record(b"GET /"))
-    assert talk.heard == []
+def test_no_data_is_delivered_after_an_abort(conversation):
+    conversation.server.abortConnection()
+    conversation.server.dataReceived(conversation.record(b"GET /"))
+    assert conversation.heard == []
 
 
 def records(stream):
@@ -182,77 +182,80 @@ def records(stream):
     return count
 
 
-def test_first_response_is_sent_at_once_and_later_writes_are_coalesced(talk):
-    talk.server.dataReceived(talk.record(b"GET /"))
-    assert records(talk.below.value()) == 1
+def test_first_response_is_sent_at_once_and_later_writes_are_coalesced(conversation):
+    conversation.server.dataReceived(conversation.record(b"GET /"))
+    assert records(conversation.below.value()) == 1
     for event in (b" one", b" two", b" three"):
-        talk.server.write(event)
-    assert records(talk.below.value()) == 1
-    talk.clock.advance(0)
-    assert records(talk.below.value()) == 2
-    assert talk.answer() + talk.client.recv(99) == b"echo GET / one two three"
+        conversation.server.write(event)
+    assert records(conversation.below.value()) == 1
+    conversation.clock.advance(0)
+    assert records(conversation.below.value()) == 2
+    assert (
+        conversation.answer() + conversation.client.recv(99)
+        == b"echo GET / one two three"
+    )
 
 
-def test_delayed_response_also_bypasses_write_coalescing(talk):
-    talk.server.wrappedProtocol.dataReceived = talk.heard.append
+def test_delayed_response_also_bypasses_write_coalescing(conversation):
+    conversation.server.wrappedProtocol.dataReceived = conversation.heard.append
     for cut in (None, 9):  # the request whole, and split in two
-        record = talk.record(b"PUT /")
+        record = conversation.record(b"PUT /")
         for piece in (record[:cut], record[cut:] if cut else b""):
             if piece:
-                talk.server.dataReceived(piece)
-        talk.clock.advance(1)
-        talk.server.write(b"done")
-        assert records(talk.below.value()) == 1
-        assert talk.answer() == b"done"
+                conversation.server.dataReceived(piece)
+        conversation.clock.advance(1)
+        conversation.server.write(b"done")
+        assert records(conversation.below.value()) == 1
+        assert conversation.answer() == b"done"
 
 
-def test_response_does_not_overtake_earlier_writes(talk):
-    talk.server.write(b"event ")
-    talk.server.dataReceived(talk.record(b"GET /"))
-    assert talk.answer() + talk.client.recv(99) == b"event echo GET /"
+def test_response_does_not_overtake_earlier_writes(conversation):
+    conversation.server.write(b"event ")
+    conversation.server.dataReceived(conversation.record(b"GET /"))
+    assert conversation.answer() + conversation.client.recv(99) == b"event echo GET /"
 
 
 @pytest.mark.parametrize("size", [0, 1, 16_384, 16_385, 100_000])
-def test_response_of_any_size_is_delivered(talk, size):
-    transport = talk.server
+def test_response_of_any_size_is_delivered(conversation, size):
+    transport = conversation.server
     transport.wrappedProtocol.dataReceived = lambda _: transport.write(bytes(size))
-    transport.dataReceived(talk.record(b"GET /"))
+    transport.dataReceived(conversation.record(b"GET /"))
     transport.write(b"end")
-    answer = talk.answer()
+    answer = conversation.answer()
     while not answer.endswith(b"end"):
-        answer += talk.client.recv(1 << 16)
+        answer += conversation.client.recv(1 << 16)
     assert answer == bytes(size) + b"end"
 
 
-def test_response_is_complete_with_a_reduced_record_size(talk):
-    talk.send_at_most(512)
+def test_response_is_complete_with_a_reduced_record_size(conversation):
+    conversation.send_at_most(512)
     request = b"GET /" + b"x" * 2000
-    talk.server.dataReceived(talk.record(request))
-    answer = talk.answer()
+    conversation.server.dataReceived(conversation.record(request))
+    answer = conversation.answer()
     while len(answer) < len(b"echo " + request):
-        answer += talk.client.recv(1 << 16)
+        answer += conversation.client.recv(1 << 16)
     assert answer == b"echo " + request
 
 
-def test_nothing_is_sent_after_close_notify(talk):
-    talk.server.dataReceived(talk.record(b"GET /"))
-    talk.answer()
-    talk.server.loseConnection()
-    talk.server.dataReceived(talk.record(b"GET /"))
+def test_nothing_is_sent_after_close_notify(conversation):
+    conversation.server.dataReceived(conversation.record(b"GET /"))
+    conversation.answer()
+    conversation.server.loseConnection()
+    conversation.server.dataReceived(conversation.record(b"GET /"))
     with pytest.raises(SSL.ZeroReturnError):
-        talk.answer()
+        conversation.answer()
 
 
-def test_encryption_failure_closes_the_connection(talk):
-    record = talk.record(b"GET /")
-    talk.server.getHandle().set_shutdown(SSL.SENT_SHUTDOWN)
-    talk.server.dataReceived(record)
-    assert talk.below.disconnecting
-    assert talk.below.value() == b""
+def test_encryption_failure_closes_the_connection(conversation):
+    record = conversation.record(b"GET /")
+    conversation.server.getHandle().set_shutdown(SSL.SENT_SHUTDOWN)
+    conversation.server.dataReceived(record)
+    assert conversation.below.disconnecting
+    assert conversation.below.value() == b""
 
 
 @attrs.define
-class Writer:
+class RecordWriter:
     """Encrypts TLS 1.3 records by hand (RFC 8446 5.2 and 7.1 to 7.3)."""
 
     secret: bytes
@@ -275,52 +278,52 @@ class Writer:
 
 
 def test_client_key_update_is_supported(certificates, functions):
-    talk = Talk(certificates, functions=functions)
-    assert talk.client.get_cipher_name() == "TLS_AES_256_GCM_SHA384"
-    writer = Writer(talk.secrets["CLIENT_TRAFFIC_SECRET_0"], sequence=1)
+    conversation = TlsConversation(certificates, functions=functions)
+    assert conversation.client.get_cipher_name() == "TLS_AES_256_GCM_SHA384"
+    writer = RecordWriter(conversation.secrets["CLIENT_TRAFFIC_SECRET_0"], sequence=1)
     key_update_requested = b"\x18\0\0\1\1"
-    talk.server.dataReceived(writer.record(key_update_requested, b"\x16"))
-    assert talk.heard == []
+    conversation.server.dataReceived(writer.record(key_update_requested, b"\x16"))
+    assert conversation.heard == []
     writer.renew()
-    talk.server.dataReceived(writer.record(b"GET /", b"\x17"))
-    assert talk.heard == [b"GET /"]
-    assert talk.answer() == b"echo GET /"
+    conversation.server.dataReceived(writer.record(b"GET /", b"\x17"))
+    assert conversation.heard == [b"GET /"]
+    assert conversation.answer() == b"echo GET /"
 
 
 @pytest.mark.parametrize("requests", [0, 1000])
 def test_client_flooding_key_updates_is_aborted(certificates, requests):
-    talk = Talk(certificates)
-    writer = Writer(talk.secrets["CLIENT_TRAFFIC_SECRET_0"], sequence=1)
+    conversation = TlsConversation(certificates)
+    writer = RecordWriter(conversation.secrets["CLIENT_TRAFFIC_SECRET_0"], sequence=1)
     stream = b""
     for _ in range(1000):
         for _ in range(requests // 1000):
             stream += writer.record(b"x", b"\x17")
         stream += writer.record(b"\x18\0\0\1\1", b"\x16")
         writer.renew()
-    talk.server.dataReceived(stream)
-    assert talk.below.disconnecting
-    assert records(talk.below.value()) < 50
+    conversation.server.dataReceived(stream)
+    assert conversation.below.disconnecting
+    assert records(conversation.below.value()) < 50
 
 
 def test_server_flooding_key_updates_is_aborted(certificates):
-    talk = Talk(certificates)
-    dialled, below = talk.meeting.wire.ends[1]
+    conversation = TlsConversation(certificates)
+    dialled, below = conversation.meeting.wire.ends[1]
     below.clear()
-    writer = Writer(talk.secrets["SERVER_TRAFFIC_SECRET_0"], sequence=3)
+    writer = RecordWriter(conversation.secrets["SERVER_TRAFFIC_SECRET_0"], sequence=3)
     stream = writer.record(b"late", b"\x17")
     for _ in range(1000):
         stream += writer.record(b"\x18\0\0\1\1", b"\x16")
         writer.renew()
     dialled.dataReceived(stream)
-    assert talk.meeting.said == [b"late"]
+    assert conversation.meeting.said == [b"late"]
     assert below.disconnecting
     assert records(below.value()) < 50
 
 
-def test_many_short_data_records_are_all_delivered(talk):
+def test_many_short_data_records_are_all_delivered(conversation):
     sent = [b"%d" % number for number in range(1000)]
-    talk.server.dataReceived(b"".join(map(talk.record, sent)))
-    assert talk.heard == sent
+    conversation.server.dataReceived(b"".join(map(conversation.record, sent)))
+    assert conversation.heard == sent
 
 
 @given(
@@ -359,21 +362,21 @@ def test_direct_record_layer_is_used_only_if_private_names_exist():
 
 
 def test_openssl_bio_failure_raises_and_sends_no_stale_data(certificates):
-    talk = Talk(certificates)
-    talk.functions.read_output = lambda *_: -1
+    conversation = TlsConversation(certificates)
+    conversation.functions.read_output = lambda *_: -1
     with pytest.raises(MemoryError):
-        talk.server.dataReceived(talk.record(b"GET /"))
-    talk.functions.write_input = lambda *_: -1
+        conversation.server.dataReceived(conversation.record(b"GET /"))
+    conversation.functions.write_input = lambda *_: -1
     with pytest.raises(MemoryError):
-        talk.server.dataReceived(talk.record(b"GET /"))
-    assert talk.below.value() == b""
+        conversation.server.dataReceived(conversation.record(b"GET /"))
+    assert conversation.below.value() == b""
 
 
-def test_closed_transport_is_freed_without_garbage_collection(talk):
-    talk.server.dataReceived(talk.record(b"GET /"))
-    del talk.server.getHandle().recv  # the test's wrapper forms a cycle
-    transport = weakref.ref(talk.server)
-    talk.meeting.end()
-    talk.meeting.wire.ends.clear()
-    talk.server = None
+def test_closed_transport_is_freed_without_garbage_collection(conversation):
+    conversation.server.dataReceived(conversation.record(b"GET /"))
+    del conversation.server.getHandle().recv  # the test's wrapper forms a cycle
+    transport = weakref.ref(conversation.server)
+    conversation.meeting.end()
+    conversation.meeting.wire.ends.clear()
+    conversation.server = None
     assert transport() is None

@@ -16,7 +16,7 @@ from kvd.store.v2.accounts import PutUser
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
 from kvd.store.v2.tree import BUCKET_MAX
-from tests.reactor_timing import TURN_MAX_MS, longest_turn_ms
+from tests.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
 from tests.replica.apply.conftest import Machines
 from tests.store.v2.states import state_of
 
@@ -167,7 +167,7 @@ def test_a_turn_stays_short_with_many_keys_and_with_the_largest_values():
         while checking.gi_frame is not None:
             take_turn(partial(next, checking, None))
 
-    assert longest_turn_ms(run) < TURN_MAX_MS
+    assert longest_iteration_ms(run) < ITERATION_MAX_MS
 
 
 # -- what is told -----------------------------------------------------------------------

@@ -22,7 +22,7 @@ from kvd.replica.node.proposals import BATCH_BYTES_MAX
 from kvd.replica.transport.commands import PIECE_BYTES_MAX
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PROTOCOL_VERSION
-from tests.reactor_timing import TURN_MAX_MS, Turn, longest_turn_ms
+from tests.reactor_timing import ITERATION_MAX_MS, IterationRunner, longest_iteration_ms
 from tests.replica.transport.network import Stream, World
 from tests.replica.transport.test_hello import RawPeerClient
 
@@ -34,7 +34,7 @@ VERSION = struct.pack(">Q", PROTOCOL_VERSION)
 def longest(data: bytes, *, hello: bool = True, purpose: bytes = b"messages") -> float:
     """The longest turn of a member to whose peer port this is sent."""
 
-    def run(turn: Turn) -> None:
+    def run(turn: IterationRunner) -> None:
         world = World().start()
         raw = RawPeerClient(world, world.members[0])
         if hello:
@@ -46,7 +46,7 @@ def longest(data: bytes, *, hello: bool = True, purpose: bytes = b"messages") ->
                 turn(lambda: stream.protocol.dataReceived(data[at : at + READ]))
                 turn(lambda: world.clock.advance(0))
 
-    return longest_turn_ms(run)
+    return longest_iteration_ms(run)
 
 
 def box(**values: bytes) -> bytes:
@@ -80,7 +80,7 @@ STRANGERS = {
 
 @pytest.mark.parametrize("unit", STRANGERS.values(), ids=STRANGERS)
 def test_no_stranger_keeps_a_member_busy(unit):
-    assert longest(many(unit), hello=False) < TURN_MAX_MS
+    assert longest(many(unit), hello=False) < ITERATION_MAX_MS
 
 
 MEMBERS = {
@@ -111,7 +111,7 @@ MEMBERS = {
 
 @pytest.mark.parametrize("data", MEMBERS.values(), ids=MEMBERS)
 def test_nothing_that_a_member_sends_keeps_another_one_busy(data):
-    assert longest(data) < TURN_MAX_MS
+    assert longest(data) < ITERATION_MAX_MS
 
 
 def empty_entries(count: int) -> bytes:
@@ -128,7 +128,7 @@ def empty_proposals(count: int) -> bytes:
 @pytest.mark.parametrize("count", [ENTRIES_MAX, ENTRIES_MAX + 1, 2_000_000])
 def test_a_message_has_a_limited_number_of_entries(make, count):
     data = pieces(make(count))
-    assert longest(data) < TURN_MAX_MS
+    assert longest(data) < ITERATION_MAX_MS
     world = World().start()
     raw = RawPeerClient(world, world.members[0]).hello()
     raw.write(data)

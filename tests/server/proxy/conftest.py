@@ -19,7 +19,7 @@ from kvd.server.proxy.client import UpstreamRequest
 from kvd.server.proxy.endpoints import Endpoints
 from kvd.server.proxy.forwarder import Forwarder, ForwardingStats
 from kvd.server.proxy.port import ProxyPort
-from tests.client_port import Client, Said, read_answers
+from tests.client_port import Client, ParsedResponse, parse_responses
 
 NOW_NS = 1_700_000_000 * 10**9
 ONE, TWO, THREE = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3))
@@ -176,10 +176,10 @@ class ProxyHarness:
         data = f"{first} HTTP/1.1\r\nHost: kvd\r\n{rest}\r\n".encode()
         return self.connect().send(data + body)
 
-    def ask(self, head: str, body: bytes = b"") -> Said:
+    def ask(self, head: str, body: bytes = b"") -> ParsedResponse:
         """Send a request that the proxy serves itself, and return the response."""
         client = self.send(head, body)
-        (response,) = read_answers(client.said, [head.split(maxsplit=1)[0]])
+        (response,) = parse_responses(client.said, [head.split(maxsplit=1)[0]])
         return response
 
 
@@ -195,4 +195,4 @@ def harness() -> ProxyHarness:
 
 @pytest.fixture
 def read():
-    return read_answers
+    return parse_responses

@@ -8,7 +8,7 @@ import pytest
 
 from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from tests.client_port import Client
-from tests.reactor_timing import TURN_MAX_MS, Turn, longest_turn_ms
+from tests.reactor_timing import ITERATION_MAX_MS, IterationRunner, longest_iteration_ms
 from tests.server.proxy.conftest import ONE, THREE, TWO
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
@@ -461,9 +461,9 @@ def test_hostile_request_target_does_not_stall_the_proxy(make_harness, target, u
     long = unit * (1_048_000 // len(unit.encode()))
     head = f"GET {target.format(long)} HTTP/1.1\r\nHost: kvd\r\n\r\n"
 
-    def run(turn: Turn) -> None:
+    def run(turn: IterationRunner) -> None:
         client = make_harness(ONE).connect()
         turn(lambda: client.send(head))
         assert client.said or client.port.upstream.asked
 
-    assert longest_turn_ms(run) < TURN_MAX_MS
+    assert longest_iteration_ms(run) < ITERATION_MAX_MS

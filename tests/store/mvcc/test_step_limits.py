@@ -15,12 +15,12 @@ from kvd.frontend.v3.key_responses import delete_response
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
 from kvd.store.state_machine import run_to_completion
-from tests.reactor_timing import TURN_MAX_MS, longest_turn_ms
+from tests.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
 
 from .conftest import Subject, finished
 
 KEYS = 50_000
-MAX_MS = TURN_MAX_MS / 5
+MAX_MS = ITERATION_MAX_MS / 5
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 
@@ -98,7 +98,7 @@ READS = {
 @pytest.mark.parametrize("read", READS.values(), ids=READS)
 @pytest.mark.slow
 def test_reading_everything_takes_short_steps(many, read):
-    assert longest_turn_ms(stepping(lambda: read(many)), limit=MAX_MS) < MAX_MS
+    assert longest_iteration_ms(stepping(lambda: read(many)), limit=MAX_MS) < MAX_MS
 
 
 @pytest.mark.slow
@@ -106,7 +106,7 @@ def test_a_restore_takes_short_steps(chunks):
     def restoring():
         return V3().prepare_restore(version=1, chunks=chunks)
 
-    assert longest_turn_ms(stepping(restoring), limit=MAX_MS) < MAX_MS
+    assert longest_iteration_ms(stepping(restoring), limit=MAX_MS) < MAX_MS
 
 
 def test_many_comparisons_of_everything_take_short_steps(many):
@@ -117,7 +117,7 @@ def test_many_comparisons_of_everything_take_short_steps(many):
     def applying():
         return many.apply(index=1, time_ns=0, body=body).steps
 
-    assert longest_turn_ms(stepping(applying), limit=MAX_MS) < MAX_MS
+    assert longest_iteration_ms(stepping(applying), limit=MAX_MS) < MAX_MS
 
 
 @pytest.mark.slow
@@ -159,4 +159,4 @@ def test_the_life_of_a_deletion_of_everything_takes_short_steps(chunks):
         stepping(forgetting)(turn)
         assert finished(v3.find(pb.RangeRequest(**EVERYTHING))).count == 1
 
-    assert longest_turn_ms(run, limit=MAX_MS) < MAX_MS
+    assert longest_iteration_ms(run, limit=MAX_MS) < MAX_MS

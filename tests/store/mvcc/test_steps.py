@@ -17,7 +17,7 @@ from kvd.store.mvcc import (
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.results import ReadView
-from tests.reactor_timing import TURN_MAX_MS, longest_turn_ms
+from tests.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
 
 from .conftest import Subject, finished
 
@@ -119,7 +119,7 @@ def test_a_lease_with_many_keys_ends_in_short_turns(monkeypatch):
             turn(lambda: left.append(next(steps, True)))
         assert subject.range(**EVERYTHING)[0] == []
 
-    assert longest_turn_ms(run) < TURN_MAX_MS
+    assert longest_iteration_ms(run) < ITERATION_MAX_MS
 
 
 def test_the_keys_of_other_leases_stay(subject, monkeypatch):
@@ -170,7 +170,7 @@ def test_many_readers_do_not_slow_down_forgetting(subject):
     def run(turn):
         turn(lambda: subject.v3.collect_garbage(400))
 
-    assert longest_turn_ms(run) < TURN_MAX_MS
+    assert longest_iteration_ms(run) < ITERATION_MAX_MS
     assert subject.v3.has_garbage
     assert len(readers) == 60_000
 

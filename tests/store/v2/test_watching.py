@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.reactor_timing import lines_of
+from tests.reactor_timing import count_executed_lines
 
 NOW = 1_700_000_000_000_000_000
 
@@ -69,7 +69,7 @@ def test_deep_watchers_below_a_removed_directory_take_no_long_turn(subject, shar
         above = "/d" if shared else f"/d/{depth}"
         subject.set(f"{above}{'/a' * depth}/x", "1")
         seen.append(subject.watch(above + "/a" * (depth - 1)))
-    assert lines_of(lambda: subject.delete("/d", recursive=True)) < 20_000
+    assert count_executed_lines(lambda: subject.delete("/d", recursive=True)) < 20_000
     assert all(told(each) == [("delete", "/d")] for each in seen)
 
 
