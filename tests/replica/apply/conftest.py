@@ -1,4 +1,4 @@
-"""A member's machines without a member: entries in, outcomes out."""
+"""Fixtures that apply Raft entries to the state machines without running a member."""
 
 from __future__ import annotations
 
@@ -23,7 +23,9 @@ GUEST = Principal()
 
 
 class Machines:
-    """An applier with v2 and cluster; ``log`` is what it was given."""
+    """
+    An applier with the auth, v2 and cluster machines; ``log`` records its entries.
+    """
 
     def __init__(self, make=Applier) -> None:
         self.make = make

@@ -1,4 +1,4 @@
-"""The applier: one position once, refusals as values, S13 and S15."""
+"""The applier: exactly-once apply (S13), determinism (S15), errors and snapshots."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from kvd.store.v2.permissions import Permissions
 from .conftest import GUEST, NOW, SECOND, Machines
 
 
-def test_a_request_reaches_its_machine_and_its_answer_knows_its_asker(machines):
+def test_apply_returns_the_machines_result_with_the_request_id(machines):
     outcome = machines.set("/k", "1")
     assert outcome.request == RequestId(1, 1)
     assert isinstance(outcome.value, Event)
@@ -38,14 +38,14 @@ def test_a_no_op_only_moves_the_applied_index(machines):
     assert machines.v2.index == 0
 
 
-def test_an_unknown_machine_is_a_refusal_that_reaches_its_asker(machines):
+def test_request_to_unknown_state_machine_returns_an_error_with_its_id(machines):
     outcome = machines.request("v9", b"body")
     assert outcome.request == RequestId(1, 1)
     assert isinstance(outcome.value, RequestError)
     assert machines.applier.applied_index == 1
 
 
-def test_garbage_is_a_refusal_without_an_asker(machines):
+def test_undecodable_entry_returns_an_error_without_a_request_id(machines):
     for data in (b"", b"\x02" + bytes(40), bytes(25), b"\x01" + bytes(24) + b"\x05ab"):
         outcome = machines.deliver(
             Entry(machines.applier.applied_index + 1, 1, EntryKind.NORMAL, data)
@@ -54,7 +54,7 @@ def test_garbage_is_a_refusal_without_an_asker(machines):
         assert isinstance(outcome.value, RequestError)
 
 
-def test_a_change_and_a_request_do_not_change_places(machines):
+def test_apply_and_apply_change_reject_the_wrong_entry_kind(machines):
     change = ConfigChange(ChangeKind.REMOVE, 1)
     with pytest.raises(InvariantViolated):
         machines.applier.apply(Entry(1, 1, EntryKind.CHANGE, b""))
@@ -63,17 +63,17 @@ def test_a_change_and_a_request_do_not_change_places(machines):
     assert machines.applier.applied_index == 0
 
 
-def test_two_machines_of_one_name_are_refused():
+def test_duplicate_state_machine_names_are_rejected():
     with pytest.raises(InvariantViolated):
         Applier([V2(), V2()], ClusterMachine())
 
 
-def test_the_cluster_may_be_among_the_machines():
+def test_applier_accepts_the_cluster_machine_in_its_machine_list():
     cluster = ClusterMachine()
     Applier([cluster, V2()], cluster)
 
 
-def test_what_is_due_comes_with_the_name_of_its_machine(machines):
+def test_due_expirations_are_returned_with_their_state_machine_name(machines):
     machines.set("/k", "1", expiration_ns=NOW)
     assert machines.applier.due(NOW - 1) == []
     ((name, body),) = machines.applier.due(NOW)
@@ -81,7 +81,7 @@ def test_what_is_due_comes_with_the_name_of_its_machine(machines):
     assert event.action == "expire"
 
 
-def test_a_machine_that_raises_is_not_taken_for_applied(machines):
+def test_exception_in_a_state_machine_does_not_advance_the_applied_index(machines):
     class Broken:
         name = "broken"
 
@@ -95,8 +95,8 @@ def test_a_machine_that_raises_is_not_taken_for_applied(machines):
 
 
 @pytest.mark.parametrize(("members", "index"), [(1, 3), (3, 7)])
-def test_a_new_cluster_is_at_the_index_of_etcds(machines, members, index):
-    """One step for each member added, one for each published, and one for the version."""
+def test_new_cluster_starts_at_the_same_v2_index_as_etcd(machines, members, index):
+    """Each added member, each published member and the version add 1 to the index."""
     machines.bootstrap(members)
     assert machines.v2.index == index
     event = machines.set("/k", "1").value
@@ -105,7 +105,7 @@ def test_a_new_cluster_is_at_the_index_of_etcds(machines, members, index):
     assert (stats.creates_success, stats.sets_success) == (members, members + 2)
 
 
-def test_bookkeeping_costs_what_it_costs_in_etcd_and_shows_nothing(machines):
+def test_membership_changes_advance_the_v2_index_like_etcd_without_events(machines):
     machines.bootstrap(3)
     seen = []
     machines.v2.watch("/", recursive=True, stream=True, since=0, callback=seen.append)
@@ -141,7 +141,7 @@ def test_bookkeeping_costs_what_it_costs_in_etcd_and_shows_nothing(machines):
 
 
 def apply_is_atomic(make_machines, make) -> None:
-    """Restore and replay from any point; the wrong position is never accepted."""
+    """Check that replay from any snapshot works, and rejects out-of-order entries."""
     reference = make_machines(make)
     reference.bootstrap()
     for step in range(6):
@@ -155,10 +155,10 @@ def apply_is_atomic(make_machines, make) -> None:
         after = make_machines(make)
         run_to_completion(after.applier.restoring(chunks))()
         assert after.applier.applied_index == crash
-        for entry, change in log[:crash]:  # everything once more: refused
+        for entry, change in log[:crash]:  # Duplicate entries are rejected.
             with pytest.raises(InvariantViolated):
                 after.deliver(entry, change)
-        for entry, change in log[crash + 1 :]:  # one left out: refused
+        for entry, change in log[crash + 1 :]:  # Entries after a gap are rejected.
             with pytest.raises(InvariantViolated):
                 after.deliver(entry, change)
         for entry, change in log[crash:]:
@@ -204,7 +204,9 @@ print(hashlib.sha256(snapshot).hexdigest())
 
 
 def apply_long_history(machines: Machines) -> list[object]:
-    """TTLs, in-order keys, removals and failures, with a watcher of it all."""
+    """
+    Apply TTLs, in-order keys, deletions and failures, and return the watch events.
+    """
     events: list[object] = []
     machines.bootstrap(3)
     machines.v2.watch("/", recursive=True, stream=True, since=0, callback=events.append)
@@ -226,7 +228,7 @@ def apply_long_history(machines: Machines) -> list[object]:
 
 
 def apply_auth_changes(machines: Machines, step: int) -> None:
-    """Users and roles come and go, the switch is on now and then."""
+    """Add and remove users and roles, and toggle authentication."""
     root = Principal("root", machines.auth.index)
     if step == 99:
         machines.authorise(PutUser("root", "hash"))
@@ -236,7 +238,7 @@ def apply_auth_changes(machines: Machines, step: int) -> None:
     machines.authorise(PutRole(f"r{step % 5}", patterns), by=root)
     machines.authorise(RemoveRole(f"r{step % 3}"), by=root)
     machines.authorise(SetAuthEnabled(step % 200 == 99), by=root)
-    # While it is on, a guest may, and a user whom nobody knows may not.
+    # With authentication enabled, the guest may write but an unknown user may not.
     by = Principal(("", "nobody")[step % 400 == 99], machines.auth.index - 1)
     machines.set("/d1/by", f"{step}", by=by)
 
@@ -265,7 +267,7 @@ def replay_is_deterministic(make_machines, make) -> None:
 
 
 class NondeterministicApplier(Applier):
-    """Time taken from something that a restart does not bring back."""
+    """A planted bug that derives time from a counter which a restart resets."""
 
     count = 0
 
@@ -287,8 +289,8 @@ def test_replay_is_deterministic(make_machines):
 
 
 @pytest.mark.slow
-def test_nothing_depends_on_the_hash_seed(request):
-    """S15: the same state and the same bytes of a snapshot in other processes."""
+def test_state_and_snapshot_do_not_depend_on_the_python_hash_seed(request):
+    """S15: separate processes produce the same state and the same snapshot bytes."""
     root = request.config.rootpath
     printed = {
         subprocess.run(
@@ -304,10 +306,10 @@ def test_nothing_depends_on_the_hash_seed(request):
     assert len(printed.pop().split()) == 2
 
 
-# -- the whole snapshot --
+# -- Snapshots -------------------------------------------------------------------------
 
 
-def test_a_snapshot_brings_back_all_machines(machines):
+def test_snapshot_restores_all_state_machines(machines):
     machines.bootstrap(3)
     machines.set("/k", "1")
     machines.change(ConfigChange(ChangeKind.REMOVE, machines.record(0).member_id))
@@ -319,7 +321,7 @@ def test_a_snapshot_brings_back_all_machines(machines):
     assert isinstance(rejected.value, RejectedChange)
 
 
-def test_a_snapshot_of_before_authentication_has_no_users_and_the_switch_off(machines):
+def test_snapshot_without_auth_section_restores_with_auth_disabled(machines):
     machines.set("/k", "1")
     before = Applier([machines.v2], machines.cluster)
     before.applied_index = 1
@@ -335,19 +337,21 @@ def test_a_snapshot_of_before_authentication_has_no_users_and_the_switch_off(mac
 # -- authentication --
 
 
-def test_the_first_auth_write_costs_five_of_the_stores_steps_and_others_one(machines):
-    """etcd keeps users in its v2 store, where the first one also makes three directories."""
+def test_auth_writes_advance_the_v2_index_like_etcd(machines):
+    """
+    etcd keeps users in its v2 store, where the first one also creates directories.
+    """
 
     def cost(change, *, by=GUEST) -> int:
         before = machines.v2.index
         machines.authorise(change, by=by)
         return machines.v2.index - before
 
-    assert cost(SetAuthEnabled(True)) == 0  # no user root
+    assert cost(SetAuthEnabled(True)) == 0  # The root user does not exist yet.
     assert cost(PutUser("root", "hash")) == 5
     assert cost(PutUser("ann", "hash")) == 1
     assert cost(PutUser("ann", "hash", roles=("r",))) == 0
-    assert cost(SetAuthEnabled(True)) == 2  # and the guest role
+    assert cost(SetAuthEnabled(True)) == 2  # This also creates the guest role.
     assert cost(PutUser("bob", "hash")) == 0
     root = Principal("root", machines.auth.index)
     assert cost(SetAuthEnabled(False), by=root) == 1
@@ -357,7 +361,7 @@ def test_the_first_auth_write_costs_five_of_the_stores_steps_and_others_one(mach
     assert (stats.updates_success, stats.sets_success) == (3, 0)
 
 
-def test_a_removal_in_vain_makes_etcds_folders_all_the_same(machines):
+def test_failed_role_removal_still_advances_the_v2_index_like_etcd(machines):
     rejected = machines.authorise(RemoveRole("r")).value
     assert rejected == AuthRejection(404, "auth: Role r doesn't exist.")
     assert machines.v2.index == 4
@@ -365,8 +369,8 @@ def test_a_removal_in_vain_makes_etcds_folders_all_the_same(machines):
     assert (machines.auth.written, machines.auth.index) == (True, 0)
 
 
-def test_auth_decided_at_log_index(make_machines):
-    """Behind a revocation in the log no write of the user is carried out."""
+def test_permissions_are_checked_at_the_log_index_of_the_write(make_machines):
+    """A write that follows a revocation in the log is denied."""
     machines = make_machines()
     assert machines.authorise(PutUser("root", "hash")).value == AuthResult(
         machines.auth.user("root"), created=True
@@ -390,21 +394,23 @@ def test_auth_decided_at_log_index(make_machines):
         return False
 
     assert not rejected("/a/k", ann)
-    assert rejected("/a/k", None)  # let in before there was a switch
+    # This write was admitted before authentication was enabled.
+    assert rejected("/a/k", None)
     revoke = PutUser("ann", revoke=("r",))
     machines.authorise(revoke, by=root)
-    # Another member let them in before it knew of the revocation.
+    # Another member admitted these writes before it applied the revocation.
     assert rejected("/a/k", ann)
     assert not rejected("/a/k", root)
     machines.authorise(PutUser("ann", grant=("r",)), by=root)
     assert not rejected("/a/k", ann)
     assert rejected("/b", ann)
     assert rejected("/a", ann)
-    # Whoever knew the old password is nobody, also if the name exists again.
+    # A login with the old password is invalid, even though the user still exists.
     machines.authorise(PutUser("ann", "new"), by=root)
     assert rejected("/a/k", ann)
     assert not rejected("/a/k", Principal("ann", machines.auth.index))
-    # Expiry asks nobody; and a root that is none any more cannot turn it off.
+    # Expiry needs no permissions. Only a currently valid root can disable
+    # authentication.
     sync = encode_command(Command(Op.SYNC, "", expiration_ns=NOW))
     assert machines.request("v2", sync).value == ()
     rejection = AuthRejection(401, "Insufficient credentials")
@@ -418,7 +424,9 @@ def test_auth_decided_at_log_index(make_machines):
     ("path", "slash", "pattern"),
     [("/", False, ""), ("/", True, "/"), ("/a", False, "/a"), ("/a", True, "/a/")],
 )
-def test_a_write_is_judged_by_the_path_as_it_was_sent(machines, path, slash, pattern):
+def test_write_permission_is_checked_against_the_path_as_sent(
+    machines, path, slash, pattern
+):
     machines.authorise(PutUser("root", "hash"))
     machines.authorise(PutRole("guest", Permissions(None, (pattern,))))
     machines.authorise(SetAuthEnabled(True))
@@ -427,12 +435,12 @@ def test_a_write_is_judged_by_the_path_as_it_was_sent(machines, path, slash, pat
         post = Command(Op.CREATE_IN_ORDER, path, by=GUEST, slash=slash)
         return machines.request("v2", encode_command(post)).value
 
-    # The root's pattern is empty, and an empty pattern is none.
+    # The root directory's pattern is empty, and an empty pattern matches nothing.
     assert isinstance(result_of_post(slash), RequestError) is (pattern == "")
     assert isinstance(result_of_post(not slash), RequestError)
 
 
-def test_a_snapshot_shows_the_moment_of_its_capture(machines):
+def test_snapshot_excludes_writes_made_after_its_capture(machines):
     machines.bootstrap()
     for n in range(3_000):
         machines.set(f"/k/{n}", "1")
@@ -449,7 +457,7 @@ def test_a_snapshot_shows_the_moment_of_its_capture(machines):
     assert again.digest() == digest
 
 
-def test_machines_are_replaced_together_or_not_at_all(machines):
+def test_snapshot_restore_replaces_all_state_machines_atomically(machines):
     machines.bootstrap()
     machines.set("/k", "1")
     chunks = list(machines.applier.snapshot())
@@ -462,12 +470,12 @@ def test_machines_are_replaced_together_or_not_at_all(machines):
     restoring = again.applier.restoring(chunks)
     for _ in restoring:
         assert again.digest() == digest
-    assert again.digest() == digest  # nobody has taken what it returned
+    assert again.digest() == digest  # The returned install function was never called.
     run_to_completion(again.applier.restoring(chunks))()
     assert again.digest() == machines.digest()
 
 
-def test_a_snapshot_of_other_machines_is_refused(machines):
+def test_snapshot_with_unknown_or_missing_sections_is_rejected(machines):
     class Other(V2):
         name = "v3"
 
@@ -480,7 +488,7 @@ def test_a_snapshot_of_other_machines_is_refused(machines):
         )()
 
 
-def test_a_request_is_encoded_to_the_bytes_that_are_documented():
+def test_request_envelope_has_the_documented_byte_layout():
     data = encode_request(Request("v2", RequestId(2, 3), 4, b"body"))
     assert (
         data.hex()

@@ -1,4 +1,4 @@
-"""Checksums of states, and how members tell each other of them through the log."""
+"""State checksums, and their exchange through the Raft log."""
 
 from __future__ import annotations
 
@@ -30,13 +30,15 @@ def run_checksum(checking):
 
 
 def request_checksum(machines):
-    """The checksum that a question brings about."""
+    """Apply a check request and return the resulting checksum."""
     machines.request(NAME, CHECK_REQUEST)
     return run_checksum(machines.applier.checksums.checking)
 
 
 def machines_with_keys(count=20, order=1):
-    """The same state, whatever the order in which its keys came."""
+    """
+    Return state machines whose content does not depend on the insertion ``order``.
+    """
     machines = Machines()
     machines.bootstrap(3)
     for number in range(count):
@@ -66,7 +68,8 @@ def test_a_checksum_does_not_depend_on_chains_of_directories():
     machines.set(f"/{path}/end", "x")
     other.set(f"/{path}/end", "x")
     above = other.v2._store.root
-    for name in path.split("/"):  # each becomes a directory of its own
+    # Split the compressed chain into separate directories.
+    for name in path.split("/"):
         above.put(name, below := above.get(name).clone(above.epoch))
         above = below
     assert (
@@ -101,7 +104,7 @@ def test_a_checksum_leaves_out_the_history_and_the_counters():
         lambda m: setattr(m.v2._store.root.get("a"), "expiration_ns", 1),
     ],
 )
-def test_every_part_of_the_state_counts(change):
+def test_any_state_change_changes_the_checksum(change):
     machines = machines_with_keys()
     before = request_checksum(machines)
     change(machines)
@@ -110,7 +113,7 @@ def test_every_part_of_the_state_counts(change):
 
 @settings(max_examples=60, deadline=None)
 @given(number=st.integers(0, 19), bit=st.integers(0, 30 * 8 - 1))
-def test_a_flipped_bit_changes_it(number, bit):
+def test_flipped_bit_changes_the_checksum(number, bit):
     machines = machines_with_keys()
     before = request_checksum(machines)
     directory = machines.v2._store.root.get("a")
@@ -120,7 +123,7 @@ def test_a_flipped_bit_changes_it(number, bit):
     assert request_checksum(machines) != before
 
 
-def test_two_values_that_changed_places_change_it():
+def test_swapping_two_values_changes_the_checksum():
     machines = machines_with_keys()
     directory = machines.v2._store.root.get("a")
     directory.put("one", b"1" * 30)
@@ -131,7 +134,7 @@ def test_two_values_that_changed_places_change_it():
     assert request_checksum(machines) != before
 
 
-def test_a_checksum_is_of_the_moment_of_the_question():
+def test_checksum_ignores_writes_after_the_check_request():
     machines = machines_with_keys()
     before = request_checksum(machines)
     machines.request(NAME, CHECK_REQUEST)
@@ -142,7 +145,7 @@ def test_a_checksum_is_of_the_moment_of_the_question():
     assert run_checksum(checking) == before
 
 
-def test_a_step_is_short_however_large_nodes_are(monkeypatch):
+def test_checksum_of_large_values_is_computed_in_many_steps(monkeypatch):
     monkeypatch.setattr(checksum, "STEP_BYTES", 1 << 16)
     machines = Machines()
     for number in range(30):
@@ -153,7 +156,7 @@ def test_a_step_is_short_however_large_nodes_are(monkeypatch):
     assert steps > 15
 
 
-def test_a_turn_stays_short_with_many_keys_and_with_the_largest_values():
+def test_checksum_steps_do_not_block_the_reactor_on_a_large_store():
     machines = Machines()
     root = machines.v2._store.root
     for number in range(60_000):
@@ -170,7 +173,7 @@ def test_a_turn_stays_short_with_many_keys_and_with_the_largest_values():
     assert longest_iteration_ms(run) < ITERATION_MAX_MS
 
 
-# -- what is told -----------------------------------------------------------------------
+# -- Checksum reports ------------------------------------------------------------------
 
 
 def report_checksum(machines, member_id, request_index, checksum_value=b"c" * 16):
@@ -182,7 +185,7 @@ def report_checksum(machines, member_id, request_index, checksum_value=b"c" * 16
     )
 
 
-def test_answers_to_the_newest_question_are_kept_one_for_each_member():
+def test_one_report_per_member_is_kept_for_the_latest_check():
     machines = machines_with_keys()
     machines.request(NAME, CHECK_REQUEST)
     sums = machines.applier.checksums
@@ -200,7 +203,7 @@ def test_answers_to_the_newest_question_are_kept_one_for_each_member():
     assert sums.by_member == {}
 
 
-def test_questions_of_an_earlier_life_are_none():
+def test_check_requests_from_before_a_restart_are_ignored():
     machines = machines_with_keys()
     sums = machines.applier.checksums
     sums.ignore_through = machines.applier.applied_index + 1
@@ -214,7 +217,7 @@ def test_questions_of_an_earlier_life_are_none():
     "body",
     [b"", b"\x02\x01", b"\x01\x03", b"\x02" + encode_checksum_report(1, b"c" * 16)[1:]],
 )
-def test_what_another_version_says_changes_nothing(body):
+def test_checksum_entries_of_an_unknown_version_are_ignored(body):
     machines = machines_with_keys()
     machines.request(NAME, CHECK_REQUEST)
     sums = machines.applier.checksums
@@ -223,7 +226,7 @@ def test_what_another_version_says_changes_nothing(body):
     assert (sums.request_index, sums.by_member) == (1, {})
 
 
-def test_a_state_that_is_replaced_was_never_asked_about():
+def test_restoring_a_snapshot_discards_the_current_check():
     machines = machines_with_keys()
     machines.request(NAME, CHECK_REQUEST)
     sums = machines.applier.checksums
@@ -234,8 +237,8 @@ def test_a_state_that_is_replaced_was_never_asked_about():
     assert (sums.request_index, sums.checking, sums.mismatch_seen) == (0, None, False)
 
 
-def test_these_checksums_are_the_format():
-    """Another number here is another version of what members tell each other."""
+def test_checksum_and_entry_encoding_are_stable():
+    """Changing these values requires a new version of the checksum entries."""
     machines = Machines()
     machines.bootstrap(1)
     machines.set("/a/b", "c")

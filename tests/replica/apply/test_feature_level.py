@@ -17,7 +17,7 @@ from .conftest import NOW, Machines
 
 
 class NewerMachine:
-    """A machine from level 2 on; from 3 on it takes long requests, and says so."""
+    """A state machine that needs feature level 2, or level 3 for long requests."""
 
     name = "later"
     required = False
@@ -62,7 +62,7 @@ class NewerMachine:
 
 
 class ReleaseMachines(Machines):
-    """The machines of a release that can apply up to a feature level."""
+    """The state machines of a release that supports the given feature level."""
 
     def __init__(self, known):
         super().__init__()
@@ -101,21 +101,25 @@ def new():
 
 
 def apply_on_both(one, other, machine, body):
-    """The outcome, which must be the same."""
+    """
+    Apply a request on both releases, assert that the results match, and return it.
+    """
     values = {repr(machines.request(machine, body).value) for machines in (one, other)}
     assert len(values) == 1
     return values.pop()
 
 
 def level(machines, known, to):
-    """All members tell that they can apply so much, and the cluster's level rises."""
+    """
+    Publish support for level ``known`` on all members, then raise the level to ``to``.
+    """
     for record in machines.cluster.members():
         body = encode_publish(record.member_id, "", (), feature_level=known)
         machines.request("cluster", body)
     return machines.request("cluster", encode_level(to)).value
 
 
-def test_below_its_level_a_machine_is_unknown_to_the_releases_that_have_it(old, new):
+def test_state_machine_is_inactive_below_its_feature_level(old, new):
     for machines in (old, new):
         machines.bootstrap(2)
     assert "unknown state machine 'later'" in apply_on_both(old, new, "later", b"x")
@@ -125,7 +129,7 @@ def test_below_its_level_a_machine_is_unknown_to_the_releases_that_have_it(old, 
     assert new.applier.due(NOW) == []
 
 
-def test_a_proposal_is_not_taken_before_its_level(new):
+def test_proposal_is_unsupported_below_its_feature_level(new):
     new.bootstrap(1)
     takes = new.applier.is_supported
     assert takes("v2", b"")
@@ -138,7 +142,7 @@ def test_a_proposal_is_not_taken_before_its_level(new):
     assert takes("later", b"long")
 
 
-def test_from_its_level_on_a_machine_takes_part(new):
+def test_state_machine_is_active_from_its_feature_level(new):
     new.bootstrap(1)
     level(new, 2, 2)
     assert new.request("later", b"1").value == 1
@@ -151,7 +155,7 @@ def test_from_its_level_on_a_machine_takes_part(new):
     assert new.checksum() != before
 
 
-def test_a_new_form_of_a_request_changes_nothing_before_its_level(new):
+def test_new_request_form_is_rejected_below_its_feature_level(new):
     new.bootstrap(1)
     level(new, 2, 2)
     assert isinstance(new.request("later", b"long").value, RequestError)
@@ -161,7 +165,7 @@ def test_a_new_form_of_a_request_changes_nothing_before_its_level(new):
     assert new.later.level == new.restarted().later.level == 3
 
 
-def test_an_old_member_stops_before_the_raise_and_a_newer_release_goes_on(old, new):
+def test_old_release_stops_at_a_level_raise_and_resumes_after_upgrade(old, new):
     for machines in (old, new):
         machines.bootstrap(2)
         machines.set("/k", "1")
@@ -188,7 +192,7 @@ def test_an_old_member_stops_before_the_raise_and_a_newer_release_goes_on(old, n
     assert upgraded.everything() == new.everything()
 
 
-def test_a_snapshot_from_below_the_raise_is_read_by_old_and_new(old, new):
+def test_snapshot_of_a_lower_feature_level_is_readable_by_both_releases(old, new):
     new.bootstrap(2)
     new.set("/k", "1")
     chunks = list(new.applier.snapshot())
@@ -201,7 +205,7 @@ def test_a_snapshot_from_below_the_raise_is_read_by_old_and_new(old, new):
     assert not new.applier.is_supported("later", b"1")
 
 
-def test_a_snapshot_from_above_its_level_leaves_an_old_member_as_it_is(old, new):
+def test_snapshot_of_a_higher_feature_level_requires_an_upgrade(old, new):
     for machines in (old, new):
         machines.bootstrap(2)
     level(new, 2, 2)
@@ -211,8 +215,8 @@ def test_a_snapshot_from_above_its_level_leaves_an_old_member_as_it_is(old, new)
     assert old.digest() == before
 
 
-def test_another_machine_is_no_matter_of_levels(new):
-    """An unknown section at a level that is known is damage."""
+def test_unknown_section_at_a_supported_level_is_a_storage_error(new):
+    """At a supported feature level, an unknown section means corruption."""
     other = ReleaseMachines(3)
     other.later.name = "other"
     other.applier = Applier([other.later], other.cluster)

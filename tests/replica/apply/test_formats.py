@@ -1,4 +1,4 @@
-"""The envelope and the frames of a snapshot."""
+"""The encodings of the request envelope and of snapshot frames."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ unsigned = st.integers(min_value=0, max_value=2**64 - 1)
     st.binary(max_size=50),
 )
 @settings(max_examples=60, deadline=None)
-def test_an_envelope_is_decoded_to_what_was_encoded(name, member, sequence, now, body):
+def test_request_envelope_round_trips(name, member, sequence, now, body):
     request = Request(name, RequestId(member, sequence), now, body)
     data = encode_request(request)
     assert decode_request(data) == request
@@ -46,13 +46,13 @@ def test_an_envelope_is_decoded_to_what_was_encoded(name, member, sequence, now,
 
 @given(st.binary(max_size=60))
 @settings(max_examples=100, deadline=None)
-def test_no_garbage_gets_through_or_stops_anything(data):
+def test_decoding_random_bytes_raises_only_request_error(data):
     for decode in (decode_request, peek_request_id):
         with suppress(RequestError):
             decode(data)
 
 
-def test_other_versions_and_cut_or_foreign_names_are_refused():
+def test_envelope_with_bad_version_or_machine_name_is_rejected():
     good = encode_request(Request("v2", RequestId(1, 2), 3, b""))
     bad = [b"\x02" + good[1:], good[:-1], good[:10], good[:-1] + b"\xff", b""]
     for data in bad:
@@ -79,7 +79,7 @@ EXAMPLE = sections(("v2", 1, [b"a" * 100, b"b"]), ("cluster", 65_535, []))
 
 @given(st.integers(1, 40))
 @settings(max_examples=30, deadline=None)
-def test_chunk_borders_do_not_matter(size):
+def test_snapshot_decoding_ignores_chunk_boundaries(size):
     chunks = [EXAMPLE[at : at + size] for at in range(0, len(EXAMPLE), size)]
     found = [("v2", 1, b"a" * 100 + b"b"), ("cluster", 65_535, b"")]
     assert read(chunks) == (7, found)
@@ -100,7 +100,7 @@ def test_frames_are_at_most_64_kib_and_lazy():
     assert made == [0, 1, 2]
 
 
-def test_every_truncation_is_refused():
+def test_truncated_or_extended_snapshot_is_rejected():
     for size in range(len(EXAMPLE)):
         with pytest.raises(StorageError):
             read([EXAMPLE[:size]])
@@ -110,7 +110,7 @@ def test_every_truncation_is_refused():
         read([EXAMPLE, b"", b"x"])
 
 
-def test_every_flipped_bit_is_noticed():
+def test_every_flipped_bit_in_a_snapshot_is_detected():
     for at in range(len(EXAMPLE)):
         for bit in (1, 128):
             bad = bytearray(EXAMPLE)
@@ -128,7 +128,7 @@ def frames_of(data: bytes) -> list[bytes]:
     return found
 
 
-def test_frames_that_are_swapped_left_out_or_repeated_are_noticed():
+def test_swapped_missing_or_repeated_snapshot_frames_are_detected():
     frames = frames_of(EXAMPLE)
     for n in range(len(frames) - 1):
         for bad in (
@@ -141,7 +141,7 @@ def test_frames_that_are_swapped_left_out_or_repeated_are_noticed():
 
 
 def stream(*frames: tuple[int, bytes]) -> list[bytes]:
-    """Frames with the right checksums, whatever they say."""
+    """Encode arbitrary frames with valid CRCs."""
     crc, out = 0, []
     for kind, payload in frames:
         head = struct.pack(">BI", kind, len(payload))
@@ -172,18 +172,18 @@ END = (4, struct.pack(">Q", 0))
         [HEAD, (3, bytes(70_000))],
     ],
 )
-def test_frames_that_make_no_sense_are_refused(frames):
+def test_malformed_snapshot_frames_are_rejected(frames):
     with pytest.raises(StorageError):
         read(stream(*frames))
 
 
-def test_a_machine_that_does_not_read_its_section_is_noticed():
+def test_unread_snapshot_section_data_is_an_error():
     reader = SectionReader([EXAMPLE])
     with pytest.raises(StorageError, match="unexpected trailing data"):
         list(reader.sections())
 
 
-def test_changes_carry_their_askers_id():
+def test_membership_change_round_trips_with_its_request_id():
     change = ConfigChange(ChangeKind.REMOVE, 9, b"record")
     request_id = NO_REQUEST._replace(member_id=1, sequence=2)
     assert untag_change(tag_change(change, request_id)) == (request_id, change)

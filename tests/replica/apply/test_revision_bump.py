@@ -29,7 +29,7 @@ def member(level=REVISION_BUMP):
 @pytest.mark.parametrize(
     ("minimum", "index", "revision"), [(900, 900, 900), (5, 105, 5), (0, 105, 102)]
 )
-def test_a_store_moves_to_the_minimum_or_else_by_the_increment(
+def test_bump_raises_the_revision_to_the_minimum_or_by_the_increment(
     minimum, index, revision
 ):
     machines, v3 = member()

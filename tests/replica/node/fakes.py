@@ -1,4 +1,4 @@
-"""A disk, a network and a member for tests: one clock, no sockets, no threads."""
+"""An in-memory disk, network and cluster for node tests, driven by a fake clock."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class MemoryReader:
 
 
 class MemoryDisk:
-    """The durable data of a member; outlives the member."""
+    """An in-memory ``Persistence`` whose data survives a member's restart."""
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
@@ -149,7 +149,9 @@ class MemoryDisk:
 
 
 class Network:
-    """Delivers in a later turn, through the codec; links can be cut one way."""
+    """
+    Delivers encoded Raft messages with a delay. Links can be cut in one direction.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
@@ -167,7 +169,7 @@ class Network:
         self.clock.callLater(0.0005, self._arrive, target, copy)
 
     def ask(self, sender: int, to: int, kind: bytes, body: bytes) -> Deferred:
-        """Each way takes as long as a message; one that does not pass fails."""
+        """Deliver an RPC and its response with a delay, or fail it if a link is cut."""
         answer: Deferred = Deferred()
         target = self.members.get(to)
 
@@ -211,7 +213,7 @@ class Network:
 
 
 class FakeTransport:
-    """One member's Transport."""
+    """One member's ``Transport`` on the in-memory network."""
 
     def __init__(self, network: Network, member_id: int) -> None:
         self.network, self.member_id = network, member_id
@@ -241,7 +243,7 @@ class FakeTransport:
 
 
 class FakeMember:
-    """A member with a life that may end and begin again on the same disk."""
+    """A member that can be stopped and restarted on the same in-memory disk."""
 
     def __init__(self, world: World, member_id: int, **settings) -> None:
         self.world, self.member_id = world, member_id
@@ -249,7 +251,7 @@ class FakeMember:
         self.settings = settings
         self.feature_level_max = 1
         self.running = False
-        self.remotes = ()  # what one that joins was told of the others
+        self.remotes = ()  # The member list that a joining member received.
         self.fatal: list[BaseException] = []
         self.removed: list[str] = []
 
@@ -275,7 +277,8 @@ class FakeMember:
                 name=f"m{self.member_id}",
                 client_urls=(f"http://client-{self.member_id}:2379",),
                 cluster_version="3.4.0",
-                # Small snapshots take several turns, too, so that a test can come between.
+                # Make small snapshots take several iterations, so that tests can
+                # interleave with them.
                 **{"snapshot_write_bytes": 0, **self.settings},
             ),
             raft=raft,
@@ -305,7 +308,7 @@ class FakeMember:
 
 
 class World:
-    """Some members on one clock."""
+    """A cluster of in-memory members that share one fake clock."""
 
     def __init__(self, count: int, *, founded_level: int = FIRST, **settings) -> None:
         self.clock = Clock()
@@ -351,7 +354,9 @@ class World:
         return [o for o in self.all() if o.running and o is not leader]
 
     def step(self) -> None:
-        """The next call alone; ``advance`` makes all that are due, and theirs."""
+        """
+        Run only the next delayed call, unlike ``advance``, which runs all that are due.
+        """
         clock = self.clock
         call = clock.calls.pop(0)
         clock.rightNow = max(clock.rightNow, call.getTime())
@@ -359,7 +364,9 @@ class World:
         call.func(*call.args, **call.kw)
 
     def run(self, seconds: float) -> None:
-        """From deadline to deadline."""
+        """
+        Advance the clock by ``seconds``, running each delayed call at its own time.
+        """
         end = self.clock.seconds() + seconds
         while True:
             calls = self.clock.getDelayedCalls()
@@ -378,7 +385,7 @@ class World:
             self.run(0.01)
 
     def result(self, deferred: Deferred, seconds: float = 30.0):
-        """Run until it fires; failures are returned as exceptions."""
+        """Run until a Deferred fires, and return its result or exception."""
         got: list = []
         deferred.addCallbacks(got.append, lambda failure: got.append(failure.value))
         self.run_until(lambda: bool(got), seconds)

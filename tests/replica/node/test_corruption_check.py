@@ -1,4 +1,4 @@
-"""Members that compare their states, and the one that is wrong."""
+"""The periodic corruption check, which compares the members' state checksums."""
 
 import pytest
 
@@ -10,10 +10,10 @@ from kvd.replica.node.corruption_check import REPORT_TIMEOUT_SECONDS
 from tests.replica.node.fakes import World
 from tests.replica.node.test_node import put
 
-PERIOD = 60.0  # seconds between two comparisons; each costs a test all its ticks
+PERIOD = 60.0  # The check interval, kept short because tests run every tick of it.
 LONG_PERIOD = (
     3.3 * REPORT_TIMEOUT_SECONDS
-)  # for tests that wait until a comparison is given up
+)  # For tests that wait until a check times out.
 
 
 def cluster_with_keys(count, **settings):
@@ -26,7 +26,7 @@ def cluster_with_keys(count, **settings):
 
 
 def flip_bit(one):
-    """A bit in the memory of one member."""
+    """Flip one bit in a member's in-memory v2 store."""
     root = one.v2._store.root
     node = bytearray(root.get("k7"))
     node[-1] ^= 4
@@ -45,7 +45,7 @@ def errors(log_lines):
     return [line for line in log_lines if line.startswith(("error", "critical"))]
 
 
-def test_members_that_agree_say_nothing(log_lines):
+def test_matching_checksums_log_no_errors(log_lines):
     world = cluster_with_keys(3)
     assert all(one.node.comparison.index == 0 for one in world.all())
     world.run(PERIOD + 1)
@@ -61,9 +61,7 @@ def test_members_that_agree_say_nothing(log_lines):
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_a_member_that_differs_from_two_others_stops_after_a_second_comparison(
-    role, log_lines
-):
+def test_corrupt_member_stops_after_a_second_checksum_mismatch(role, log_lines):
     world = cluster_with_keys(3)
     corrupt = world.leader if role == "leader" else world.followers[0]
     flip_bit(corrupt)
@@ -96,8 +94,8 @@ def wrong_checksum():
     return b"x" * 16
 
 
-def test_a_checksum_that_was_wrong_once_stops_no_member():
-    """It may be the sum that was wrong, and not the state."""
+def test_single_checksum_mismatch_does_not_stop_a_member():
+    """The checksum computation may have been faulty, rather than the state."""
     world = cluster_with_keys(3)
     one = world.followers[0]
     request_check(one)
@@ -109,7 +107,7 @@ def test_a_checksum_that_was_wrong_once_stops_no_member():
     assert not any(differing(one).values())
 
 
-def test_two_members_only_say_that_they_differ(log_lines):
+def test_mismatch_in_a_two_member_cluster_is_only_logged(log_lines):
     world = cluster_with_keys(2, state_check_seconds=LONG_PERIOD)
     flip_bit(world[1])
     request_check(world[1])
@@ -123,7 +121,7 @@ def test_two_members_only_say_that_they_differ(log_lines):
     assert differing(world[2]) == {1: True}
 
 
-def test_one_of_three_does_not_stop_while_another_is_away(log_lines):
+def test_corrupt_member_keeps_running_until_a_majority_disagrees(log_lines):
     world = cluster_with_keys(3, state_check_seconds=LONG_PERIOD)
     away, corrupt = world.followers
     away.stop()
@@ -138,8 +136,8 @@ def test_one_of_three_does_not_stop_while_another_is_away(log_lines):
     assert away.fatal == []
 
 
-def test_a_member_cannot_answer_in_the_name_of_others():
-    """Answers in the name of the majority, on the connection of one member."""
+def test_member_cannot_report_checksums_for_other_members():
+    """One member forwards forged reports with the IDs of a majority."""
     world = cluster_with_keys(3)
     leader, victim = world.leader, world.followers[0]
     liar = world.followers[1]
@@ -163,7 +161,7 @@ def test_a_member_cannot_answer_in_the_name_of_others():
     assert [one.fatal for one in world.all()] == [[], [], []]
 
 
-def test_what_was_judged_in_an_earlier_life_is_not_judged_again():
+def test_checks_from_before_a_restart_are_not_evaluated_again():
     world = cluster_with_keys(3)
     corrupt = world.followers[0]
     flip_bit(corrupt)
@@ -172,7 +170,8 @@ def test_what_was_judged_in_an_earlier_life_is_not_judged_again():
     assert corrupt.fatal
     corrupt.stop()
     corrupt.fatal.clear()
-    corrupt.start()  # an operator said so; its state comes from the log, and is right
+    # An operator lifted the quarantine. Replaying the log restores a correct state.
+    corrupt.start()
     world.run(30.0)
     assert corrupt.fatal == []
     request_check(corrupt)
@@ -182,20 +181,20 @@ def test_what_was_judged_in_an_earlier_life_is_not_judged_again():
     assert not any(differing(world.leader).values())
 
 
-def test_the_comparison_can_be_switched_off():
+def test_corruption_check_can_be_disabled():
     world = cluster_with_keys(3, state_check_seconds=0.0)
     world.run(2 * PERIOD)
     assert world[1].node.comparison.index == 0
 
 
-def test_a_single_member_compares_nothing():
+def test_single_member_cluster_runs_no_corruption_check():
     world = cluster_with_keys(1)
     before = world[1].node.applied_index
     world.run(2 * PERIOD)
     assert world[1].node.applied_index == before
 
 
-def test_a_newer_question_ends_the_work_on_the_last_one():
+def test_new_check_request_cancels_the_previous_checksum_computation():
     world = cluster_with_keys(1)
     one = world[1]
     for number in range(8000):
@@ -212,7 +211,7 @@ def test_a_newer_question_ends_the_work_on_the_last_one():
     world.run(1.0)
 
 
-def test_a_state_that_cannot_be_walked_through_stops_the_member(logged_failures):
+def test_exception_while_computing_the_checksum_stops_the_member(logged_failures):
     world = cluster_with_keys(1)
     one = world[1]
     one.v2._store.root.put("broken", None)
@@ -222,7 +221,7 @@ def test_a_state_that_cannot_be_walked_through_stops_the_member(logged_failures)
     logged_failures.clear()
 
 
-def test_it_stops_also_when_the_disk_cannot_take_a_note_of_it():
+def test_corrupt_member_stops_even_if_quarantine_cannot_be_written():
     world = cluster_with_keys(3)
     corrupt = world.followers[0]
     flip_bit(corrupt)

@@ -1,4 +1,4 @@
-"""Proposals on a member whose disk is nearly full: each kind has its row in one table."""
+"""Which proposals a member accepts when its disk is nearly full."""
 
 from typing import get_args
 
@@ -92,8 +92,8 @@ SAMPLES = [
 ]
 
 
-def test_every_kind_of_proposal_has_a_row_and_every_row_a_kind():
-    """A new request of any machine fails here until it is decided what it may take."""
+def test_required_space_table_lists_exactly_all_proposal_types():
+    """A new request type fails this test until it is added to the table."""
     assert [(machine, kind) for machine, kind, _ in SAMPLES] == list(
         dict.fromkeys((machine, kind) for machine, kind, _ in SAMPLES)
     )
@@ -121,7 +121,7 @@ def test_every_kind_of_proposal_has_a_row_and_every_row_a_kind():
 @pytest.mark.parametrize(
     ("machine", "kind", "body"), SAMPLES, ids=[f"{row[0]} {row[1]}" for row in SAMPLES]
 )
-def test_a_proposal_passes_as_long_as_its_row_says(machine, kind, body):
+def test_proposal_is_accepted_only_with_its_required_free_space(machine, kind, body):
     least = REQUIRED_SPACE_BY_PROPOSAL[machine, kind]
     guard = DiskSpaceGuard(FLOOR)
     data = encode_request(Envelope(machine, RequestId(2, 7), 0, body))
@@ -161,18 +161,18 @@ def test_a_proposal_passes_as_long_as_its_row_says(machine, kind, body):
         ("of another program", b""),
     ],
 )
-def test_what_the_table_does_not_know_is_what_clients_add(machine, body):
+def test_unknown_proposal_requires_the_whole_disk_reserve(machine, body):
     assert required_space(machine, body) is RequiredSpace.FLOOR
 
 
-def test_a_forwarded_request_that_cannot_be_read_finds_no_room():
+def test_undecodable_forwarded_request_is_rejected_on_a_low_disk():
     guard = DiskSpaceGuard(FLOOR)
     guard.record_free_space(FLOOR - 1)
     assert not guard.try_reserve_entry(EntryKind.NORMAL, b"")
 
 
-def test_a_key_that_is_swapped_for_its_own_value_is_refreshed():
-    """Clients from before there was refresh=true renew their locks that way."""
+def test_swap_with_the_same_value_counts_as_a_refresh():
+    """Clients that predate ``refresh=true`` renew their locks this way."""
 
     def swap(value, **fields):
         return encode_command(Command(Op.COMPARE_AND_SWAP, "/a", value, **fields))
@@ -182,13 +182,13 @@ def test_a_key_that_is_swapped_for_its_own_value_is_refreshed():
     assert required_space("v2", swap("", prev_index=7)) is RequiredSpace.FLOOR
 
 
-def test_a_put_inside_of_a_branch_of_a_branch_is_a_put():
+def test_put_in_a_nested_txn_requires_the_whole_disk_reserve():
     inner = pb.RequestOp(request_txn=pb.TxnRequest(failure=[PUT]))
     assert required_space("v3", txn(inner)) is RequiredSpace.FLOOR
 
 
-def test_what_is_proposed_between_two_checks_is_counted():
-    """So a fast client does not fill the disk before the next one."""
+def test_proposals_between_disk_measurements_reduce_the_free_space():
+    """Otherwise, a fast client could fill the disk before the next measurement."""
     guard = DiskSpaceGuard(FLOOR)
     guard.record_free_space(FLOOR + (1 << 20))
     put_ = pb.Request(put=pb.PutRequest(value=b"v" * 100_000)).SerializeToString()
@@ -206,7 +206,7 @@ def test_what_is_proposed_between_two_checks_is_counted():
     guard.reserve("v3", put_)
 
 
-def test_a_snapshot_leaves_the_floor_free_and_below_it_a_quarter():
+def test_snapshot_leaves_the_reserve_free_or_a_quarter_when_space_is_low():
     guard = DiskSpaceGuard(FLOOR)
     guard.record_free_space(FLOOR + 10)
     assert (guard.has_space_for_snapshot(10), guard.has_space_for_snapshot(11)) == (
@@ -221,7 +221,7 @@ def test_a_snapshot_leaves_the_floor_free_and_below_it_a_quarter():
     ) == (True, False)
 
 
-def test_a_floor_of_many_gigabytes_leaves_members_what_they_need():
+def test_required_space_for_essential_requests_is_capped():
     guard = DiskSpaceGuard(1 << 50)
     guard.record_free_space(1 << 30)
     assert guard.is_low
@@ -231,7 +231,7 @@ def test_a_floor_of_many_gigabytes_leaves_members_what_they_need():
         guard.reserve("v3", request_of("issue_token"))
 
 
-# -- whole members -----------------------------------------------------------------
+# -- Whole clusters --------------------------------------------------------------------
 
 
 def set_free_space(world: World, free: int = FLOOR - 1) -> None:
@@ -245,19 +245,19 @@ def delete(one: FakeMember):
 
 
 @pytest.mark.parametrize("free", [FLOOR - 1, 1000])
-def test_members_that_are_started_anew_serve_although_all_disks_are_full(free):
+def test_restarted_members_serve_reads_although_all_disks_are_full(free):
     world = World(3).start()
     world.result(put(world.leader, "/a", "1"))
     set_free_space(world, free)
     for one in world.all():
         one.stop()
-    world.start()  # it waits until all of them are ready
+    world.start()  # Waits until all members are ready.
     for one in world.all():
         assert one.node.status().out_of_space
         assert isinstance(world.result(one.node.read_index()), int)
 
 
-def test_where_all_disks_are_nearly_full_a_new_member_with_room_gets_a_vote_and_leads():
+def test_new_member_with_free_space_takes_over_from_a_full_leader():
     world = World(1).start()
     world.result(put(world[1], "/a", "1"))
     set_free_space(world)
@@ -270,7 +270,7 @@ def test_where_all_disks_are_nearly_full_a_new_member_with_room_gets_a_vote_and_
     assert isinstance(world.result(put(spacious, "/a", "2")), AppliedResult)
 
 
-def test_what_makes_room_passes_through_every_member():
+def test_deletes_succeed_on_every_member_when_disk_space_is_low():
     world = World(3).start()
     for one in world.all():
         world.result(put(world.leader, "/a", "1"))
@@ -280,7 +280,7 @@ def test_what_makes_room_passes_through_every_member():
         set_free_space(world, 1 << 40)
 
 
-def test_below_half_of_the_floor_nothing_of_clients_passes():
+def test_below_half_the_reserve_only_membership_changes_succeed():
     world = World(3).start()
     set_free_space(world, FLOOR // 2 - 1)
     for one in world.all():
@@ -291,7 +291,7 @@ def test_below_half_of_the_floor_nothing_of_clients_passes():
     )
 
 
-def test_a_leader_without_room_refuses_a_forwarded_membership_change():
+def test_full_leader_rejects_a_forwarded_membership_change():
     world = World(3).start()
     leader, follower = world.leader, world.followers[0]
     leader.node.disk_space.record_free_space(0)
@@ -299,7 +299,7 @@ def test_a_leader_without_room_refuses_a_forwarded_membership_change():
     assert str(rejected) == "the leader is low on disk space"
 
 
-def test_a_leader_submits_nothing_for_which_there_is_no_room():
+def test_submit_as_leader_respects_the_required_disk_space():
     world = World(1).start()
     one = world[1]
     set_free_space(world)

@@ -1,4 +1,4 @@
-"""The leader raises the cluster's feature level, and what is too new is not proposed."""
+"""How the leader raises the cluster's feature level."""
 
 from types import SimpleNamespace
 
@@ -30,7 +30,7 @@ def test_a_ready_member_has_the_feature_level_of_its_cluster():
     assert [each.feature_level for each in world[1].cluster.members()] == [3, 2, 3]
 
 
-def test_a_new_cluster_has_the_level_of_its_founders_although_one_is_lost_at_once():
+def test_new_cluster_uses_the_bootstrap_feature_level_with_a_member_down():
     world = releases(2, 2, 2, founded_level=2)
     here = world.all()[:2]
     for one in here:
@@ -40,11 +40,11 @@ def test_a_new_cluster_has_the_level_of_its_founders_although_one_is_lost_at_onc
 
 
 def raises(one):
-    """Entries on its disk that raise the level."""
+    """Count the entries on a member's disk that raise the feature level to 2."""
     return sum(b'{"level":2}' in entry.data for entry in one.disk.entries.values())
 
 
-def test_a_raise_that_is_lost_is_proposed_again_and_one_at_a_time():
+def test_lost_feature_level_raise_is_retried_one_at_a_time():
     world = releases(2, 2, 1).start()
     assert levels(world) == {1}
     leader, last = world.leader, world[3]
@@ -64,7 +64,7 @@ def test_a_raise_that_is_lost_is_proposed_again_and_one_at_a_time():
     assert max(map(raises, world.all())) <= 2
 
 
-def test_a_learner_that_is_too_old_is_given_no_vote():
+def test_learner_below_the_cluster_feature_level_is_not_promoted():
     cluster = ClusterMachine()
     cluster.feature_level = 2
     cluster._members = {

@@ -1,4 +1,4 @@
-"""Requests that the leader answers itself: who is asked, again, and for how long."""
+"""RPCs to the leader: routing, retries, timeouts and limits."""
 
 from types import SimpleNamespace
 
@@ -21,7 +21,7 @@ def with_leader_rpc(
     return world
 
 
-def test_every_member_gets_the_leaders_answer():
+def test_leader_rpc_from_any_member_reaches_the_leader():
     world = with_leader_rpc(World(3).start())
     leader = world.leader.member_id
     for one in world.all():
@@ -41,7 +41,7 @@ def test_a_request_waits_for_a_leader():
     assert world.result(answer) == b"%d " % world.leader.member_id
 
 
-def test_a_request_to_a_leader_that_is_lost_goes_to_the_next():
+def test_leader_rpc_is_resent_to_the_new_leader_after_a_failover():
     answers = []
 
     def never(one, body):
@@ -57,7 +57,7 @@ def test_a_request_to_a_leader_that_is_lost_goes_to_the_next():
     assert answers[0] == leader.member_id != answers[1]
 
 
-def test_a_request_that_failed_is_tried_again_after_a_while():
+def test_failed_leader_rpc_is_retried_after_a_delay():
     times = []
 
     def second_time(_, body):
@@ -69,7 +69,7 @@ def test_a_request_that_failed_is_tried_again_after_a_while():
     assert 0.5 <= times[1] - times[0] < 0.7
 
 
-def test_without_an_answer_it_times_out_and_frees_its_place():
+def test_leader_rpc_without_a_response_times_out_and_is_released():
     world = with_leader_rpc(World(3).start(), lambda *_: Deferred())
     one = world.followers[0]
     began = world.clock.seconds()
@@ -79,7 +79,7 @@ def test_without_an_answer_it_times_out_and_frees_its_place():
     assert len(one.node._leader_requests) == 0
 
 
-def test_a_fault_of_the_leader_is_logged_there(logged_failures):
+def test_exception_in_a_leader_rpc_handler_is_logged(logged_failures):
     def broken(*_):
         raise ZeroDivisionError
 
@@ -90,13 +90,13 @@ def test_a_fault_of_the_leader_is_logged_there(logged_failures):
     logged_failures.clear()
 
 
-def test_an_unknown_kind_and_another_member_are_refused():
+def test_unknown_rpc_kind_and_leader_rpc_to_a_follower_are_rejected():
     world = World(3).start()
     for one, why in ((world.leader, "does not support"), (world.followers[0], "lead")):
         assert why in str(world.result(one.node.rpc_received(b"what", b"")))
 
 
-def test_any_member_answers_questions_that_are_for_any():
+def test_peer_rpc_is_served_by_any_member():
     world = World(3).start()
     leader, (one, other) = world.leader, world.followers
     for member in world.all():
@@ -121,7 +121,7 @@ def requests():
     return LeaderRequests(context)
 
 
-def test_requests_that_wait_are_limited(requests):
+def test_pending_leader_rpcs_are_limited(requests):
     answers = [requests.call_leader("who", b"") for _ in range(PENDING_MAX)]
     errors = []
     requests.call_leader("who", b"").addErrback(
@@ -142,7 +142,7 @@ def test_requests_that_wait_are_limited(requests):
 
 
 @pytest.mark.parametrize("end", ["stop", "time-out"])
-def test_who_gets_no_answer_may_give_up_others(requests, end):
+def test_errback_of_a_failed_rpc_may_cancel_other_rpcs(requests, end):
     first, second, third = (requests.call_leader("who", b"") for _ in "123")
     failures = []
     first.addErrback(lambda _: second.cancel())
@@ -155,7 +155,7 @@ def test_who_gets_no_answer_may_give_up_others(requests, end):
     assert failures == [CancelledError, Unavailable]
 
 
-def test_what_a_leader_submits_is_never_forwarded():
+def test_submit_as_leader_never_forwards_proposals():
     world = World(3).start()
     leader, follower = world.leader, world.followers[0]
     commands = [encode_command(Command(Op.SET, f"/{n}", value="x")) for n in (1, 2)]

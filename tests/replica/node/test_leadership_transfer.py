@@ -1,4 +1,4 @@
-"""Handover of leadership: at a stop, and while a leader's disk is full or stuck."""
+"""Leadership transfer at shutdown, and when the leader's disk is full or stuck."""
 
 import attrs
 import pytest
@@ -17,7 +17,7 @@ PLENTY = 1 << 40
 
 
 def status_of(*progress):
-    """Of member 1, which leads 2, 3 and 4."""
+    """Return the Raft status of leader 1, with voters 2 to 4 and learner 5."""
     return RaftStatus(
         member_id=1,
         role=Role.LEADER,
@@ -55,12 +55,12 @@ def other(member_id, **fields):
         ({"recently_active": False}, {"writable": False, "match": 1}),
     ],
 )
-def test_the_successor_has_room_before_it_is_furthest(worse, better):
+def test_successor_choice_prefers_free_disk_space_over_log_length(worse, better):
     assert choose_successor(status_of(other(2, **worse), other(3, **better))) == 3
     assert choose_successor(status_of(other(3, **worse), other(2, **better))) == 2
 
 
-def test_a_member_without_room_leads_after_a_stop_and_not_after_a_full_disk():
+def test_full_member_is_a_successor_only_if_writable_is_not_required():
     status = status_of(other(2, writable=False), other(5))
     assert choose_successor(status) == 2
     assert choose_successor(status, writable=True) == 0
@@ -68,7 +68,7 @@ def test_a_member_without_room_leads_after_a_stop_and_not_after_a_full_disk():
 
 
 def record_leader_changes(world):
-    """The leaders, as member 1 hears of them."""
+    """Return a list that collects the leader changes that member 1 sees."""
     leaders = []
     world[1].node.on_leader_changed(leaders.append)
     return leaders
@@ -78,7 +78,7 @@ def put(one, path="/k"):
     return one.node.propose("v2", encode_command(Command(Op.SET, path, "v")))
 
 
-def test_where_no_disk_has_room_the_leader_stays_and_says_so_once(log_lines):
+def test_leader_stays_and_warns_once_when_all_disks_are_full(log_lines):
     world = World(3).start()
     leader, changes = world.leader, record_leader_changes(world)
     stays = "warn cannot transfer leadership, because no other member"
@@ -99,7 +99,7 @@ def test_where_no_disk_has_room_the_leader_stays_and_says_so_once(log_lines):
     assert isinstance(world.result(put(leader)), AppliedResult)
 
 
-def test_a_leader_makes_way_as_soon_as_another_member_has_room():
+def test_full_leader_transfers_as_soon_as_a_follower_has_space():
     world = World(3).start()
     leader, roomy = world.leader, world.followers[0]
     for one in world.all():
@@ -112,7 +112,7 @@ def test_a_leader_makes_way_as_soon_as_another_member_has_room():
     assert isinstance(world.result(put(roomy)), AppliedResult)
 
 
-def test_a_leader_with_a_stuck_disk_stays_where_the_others_are_stuck(log_lines):
+def test_leader_stays_when_all_disks_are_stuck(log_lines):
     world = World(3).start()
     leader, changes = world.leader, record_leader_changes(world)
     for one in world.all():
@@ -126,7 +126,7 @@ def test_a_leader_with_a_stuck_disk_stays_where_the_others_are_stuck(log_lines):
     assert len(stuck) == 3, "each member says it once"
 
 
-def test_leadership_goes_where_it_is_asked_to_go_even_without_room():
+def test_explicit_transfer_succeeds_even_if_the_target_disk_is_full():
     world = World(3).start()
     leader, target = world.leader, world.followers[0]
     for one in world.all():
@@ -137,20 +137,20 @@ def test_leadership_goes_where_it_is_asked_to_go_even_without_room():
     assert world.leader is target
 
 
-def test_a_handover_under_way_is_not_diverted_by_a_full_disk():
+def test_full_disk_does_not_redirect_a_transfer_in_progress():
     world = World(3).start()
     leader, (target, roomy) = world.leader, world.followers
     leader.disk.free = target.disk.free = FULL
-    target.disk.sync_seconds = 0.5  # it is complete only after a while
+    target.disk.sync_seconds = 0.5  # Delays the completion of the transfer.
     world.run_until(lambda: leader.node.status().out_of_space)
-    # Just before the leader looks whether it should make way.
+    # Start the transfer just before the leader checks its disk.
     leader.node.transfer_leadership(target.member_id)
     leader.node._yield_leadership()
     assert leader.node.status().raft.transferring_to == target.member_id
     assert roomy.node.status().raft.leader == leader.member_id
 
 
-def test_a_full_leader_that_is_elected_again_makes_way_again_after_a_while():
+def test_reelected_full_leader_transfers_again_after_a_pause():
     world = World(3).start()
     leader, changes = world.leader, record_leader_changes(world)
     leader.disk.free = FULL

@@ -1,4 +1,4 @@
-"""Rounds of ReadIndex: shared, never used twice, released by apply."""
+"""Batching, retrying and releasing of ReadIndex rounds."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from kvd.replica.node.linearizable_reads import LinearizableReads
 
 
 class FakeRaftCore:
-    """Records contexts; says no while there is no leader."""
+    """Records ReadIndex contexts, and rejects them while there is no leader."""
 
     def __init__(self) -> None:
         self.asked: list[int] = []
@@ -39,7 +39,7 @@ def release(reads, applied_index):
     assert not reads.release(applied_index, has_time=lambda: True)
 
 
-def test_reads_of_one_turn_share_a_round(core, reads):
+def test_reads_of_one_iteration_share_a_read_index_round(core, reads):
     first, second = reads.wait(now=0.0), reads.wait(now=0.0)
     reads.start_round(now=0.0)
     assert core.asked == [1]
@@ -49,7 +49,7 @@ def test_reads_of_one_turn_share_a_round(core, reads):
 
 
 def test_read_waits_for_apply(core, reads):
-    """R24."""
+    """R24: a read is served only after its read index has been applied."""
     read_result = reads.wait(now=0.0)
     reads.start_round(now=0.0)
     reads.confirm(1, 5)
@@ -59,7 +59,7 @@ def test_read_waits_for_apply(core, reads):
     assert result(read_result) == 6
 
 
-def test_reads_for_which_time_is_short_are_left_for_the_next_turn(core, reads):
+def test_reads_beyond_the_time_budget_wait_for_the_next_iteration(core, reads):
     first, second = reads.wait(now=0.0), reads.wait(now=0.0)
     reads.start_round(now=0.0)
     reads.confirm(1, 5)
@@ -70,7 +70,7 @@ def test_reads_for_which_time_is_short_are_left_for_the_next_turn(core, reads):
 
 
 def test_read_index_retry_takes_new_index(core, reads):
-    """R22: a late answer to the first round must not answer the retried read."""
+    """R22: a late confirmation of the first round must not release the retried read."""
     read_result = reads.wait(now=0.0)
     reads.start_round(now=0.0)
     reads.retry(requested_before=0.5)
@@ -84,7 +84,7 @@ def test_read_index_retry_takes_new_index(core, reads):
     assert result(read_result) == 100
 
 
-def test_a_round_still_young_is_not_retried(core, reads):
+def test_recent_read_index_round_is_not_retried(core, reads):
     reads.wait(now=0.0)
     reads.start_round(now=1.0)
     reads.retry(requested_before=0.5)
@@ -92,7 +92,7 @@ def test_a_round_still_young_is_not_retried(core, reads):
 
 
 def test_read_index_dropped_on_leader_change(core, reads):
-    """R23: the owner asks again, in a new round."""
+    """R23: the reads of a dropped round are retried in a new round."""
     read_result = reads.wait(now=0.0)
     reads.start_round(now=0.0)
     reads.drop(1)
@@ -104,7 +104,7 @@ def test_read_index_dropped_on_leader_change(core, reads):
     assert result(read_result) == 1
 
 
-def test_without_a_leader_reads_wait_and_then_ask(core, reads):
+def test_reads_stay_queued_until_there_is_a_leader(core, reads):
     core.has_leader = False
     reads.wait(now=0.0)
     reads.start_round(now=0.0)
@@ -116,7 +116,7 @@ def test_without_a_leader_reads_wait_and_then_ask(core, reads):
     assert len(core.asked) == 1, "nothing gathered, nothing asked"
 
 
-def test_beyond_the_limit_a_read_is_refused(reads):
+def test_read_beyond_the_pending_limit_is_rejected(reads):
     for _ in range(3):
         reads.wait(now=0.0)
     with pytest.raises(Unavailable) as caught:
@@ -124,7 +124,7 @@ def test_beyond_the_limit_a_read_is_refused(reads):
     assert caught.value.reason is UnavailableReason.TOO_MANY_REQUESTS
 
 
-def test_late_reads_expire_wherever_they_wait(core, reads):
+def test_reads_time_out_in_every_stage(core, reads):
     confirmed = reads.wait(now=0.0)
     reads.start_round(now=0.0)
     reads.confirm(1, 9)
@@ -137,7 +137,7 @@ def test_late_reads_expire_wherever_they_wait(core, reads):
     assert len(reads) == 0
 
 
-def test_young_reads_survive_an_expiry(core, reads):
+def test_expiry_keeps_reads_that_have_not_timed_out(core, reads):
     old = reads.wait(now=0.0)
     young = reads.wait(now=5.0)
     reads.start_round(now=5.0)
@@ -148,7 +148,7 @@ def test_young_reads_survive_an_expiry(core, reads):
     assert result(young) == 2
 
 
-def test_cancelled_reads_free_their_place(core, reads):
+def test_canceled_reads_no_longer_count_as_pending(core, reads):
     answers = [reads.wait(now=0.0) for _ in range(3)]
     for read_result in answers:
         read_result.addErrback(lambda _: None)
@@ -163,7 +163,7 @@ def test_cancelled_reads_free_their_place(core, reads):
     assert len(reads) == 0
 
 
-def test_a_release_below_every_index_answers_nobody(core, reads):
+def test_read_is_not_released_before_its_index_is_applied(core, reads):
     release(reads, 1)
     read_result = reads.wait(now=0.0)
     reads.start_round(now=0.0)

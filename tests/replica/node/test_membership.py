@@ -1,4 +1,4 @@
-"""Removed members: when they stop, and whose reports count."""
+"""When a removed member stops, and which removal reports it believes."""
 
 import attrs
 import pytest
@@ -25,7 +25,7 @@ def remove(world: World, one: FakeMember):
 
 
 def report_removal(one: FakeMember, *others: FakeMember, times: int = 1) -> list[str]:
-    """The log lines that come of being told that it was removed."""
+    """Have ``others`` report that ``one`` was removed, and return the log lines."""
     with capturedLogs() as events:
         for _ in range(times):
             for other in others:
@@ -42,8 +42,8 @@ def isolate(world: World, one: FakeMember) -> None:
             }
 
 
-def test_one_report_does_not_stop_a_member_of_a_majority():
-    # As when the third one was started with force-new-cluster.
+def test_one_removal_report_does_not_stop_a_healthy_member():
+    # This happens when the third member is started with force-new-cluster.
     world = World(3).start()
     leader, follower = world.leader, world.followers[0]
     forced = next(one for one in world.followers if one is not follower)
@@ -70,7 +70,7 @@ def test_a_member_without_a_leader_needs_more_than_one_report_of_its_removal():
     assert one.removed == ["it is gone"]
 
 
-def test_a_member_that_accepts_us_again_reports_no_removal_any_more():
+def test_reconnecting_to_a_peer_discards_its_removal_report():
     world = World(3).start()
     one, *others = world.all()
     isolate(world, one)
@@ -87,8 +87,8 @@ def test_a_member_that_knows_no_voters_believes_the_first_report():
     assert newcomer.removed == ["it is gone"]
 
 
-def test_a_newcomer_believes_a_majority_of_those_it_was_told_of():
-    # Its log says nothing yet, and one of them was started with force-new-cluster.
+def test_joining_member_stops_when_a_majority_reports_its_removal():
+    # Its log is still empty, and one peer was started with force-new-cluster.
     world = World(3).start()
     newcomer = world.network.members[4] = FakeMember(world, 4)
     newcomer.remotes = world.leader.cluster.members()
@@ -101,8 +101,8 @@ def test_a_newcomer_believes_a_majority_of_those_it_was_told_of():
 
 
 @pytest.mark.parametrize("was_told", [True, False], ids=["joined", "started again"])
-def test_a_newcomer_does_not_count_the_voters_of_the_time_before_it(was_told):
-    # Of two voters one is no majority; with the newcomer they are three.
+def test_joining_member_counts_itself_as_a_voter_for_removal_reports(was_told):
+    # With the joining member there are three voters, so one report is not enough.
     world = World(2).start()
     newcomer = world.network.members[3] = FakeMember(world, 3)
     members = world.leader.cluster.members()
@@ -119,8 +119,8 @@ def test_a_newcomer_does_not_count_the_voters_of_the_time_before_it(was_told):
     assert newcomer.removed == ["it is gone"]
 
 
-def test_a_newcomer_counts_the_learners_that_it_was_told_of():
-    # They may have their votes by now; of the two voters alone one is no majority.
+def test_joining_member_counts_listed_learners_for_removal_reports():
+    # The learners may have been promoted. Without them, one report would be enough.
     world = World(2).start()
     newcomer = world.network.members[3] = FakeMember(world, 3)
     members = world.leader.cluster.members()
@@ -134,7 +134,7 @@ def test_a_newcomer_counts_the_learners_that_it_was_told_of():
     assert newcomer.removed == ["it is gone"]
 
 
-def test_a_newcomer_counts_itself_although_its_list_is_older_than_it():
+def test_joining_member_counts_itself_when_missing_from_its_member_list():
     world = World(2).start()
     newcomer = world.network.members[3] = FakeMember(world, 3)
     newcomer.remotes = world.leader.cluster.members()
@@ -166,15 +166,15 @@ def test_a_learner_counts_itself_since_it_may_have_been_promoted():
     assert learner.removed == ["it is gone"]
 
 
-def test_a_newcomer_dials_all_whose_report_it_counts_on():
-    # Its log ends at a time at which the cluster had one member.
+def test_joining_member_connects_to_all_members_in_its_join_list():
+    # Its log ends at a point at which the cluster had one member.
     world = World(3).start()
     newcomer = world.network.members[4] = FakeMember(world, 4)
     newcomer.remotes = world.leader.cluster.members()
     newcomer.disk.entries = {1: world[1].disk.entries[1]}
     newcomer.disk.hard_state = HardState(term=1, commit=1)
     isolate(world, newcomer.start())
-    newcomer.node.driver.raft.established = 1  # former members are dialled no more
+    newcomer.node.driver.raft.established = 1  # Former members are no longer dialed.
     world.run(1.0)
     assert [each.member_id for each in newcomer.cluster.members()] == [1]
     assert set(newcomer.link.peers) == {1, 2, 3}
@@ -184,7 +184,8 @@ LOST = "member 2 has already been bootstrapped"
 
 
 def test_a_member_that_joined_again_with_an_empty_disk_stops():
-    # Those it asked did not know of its first life; those who do never talk to it.
+    # It joined through peers that did not know its old directory ID. The others reject
+    # it.
     newcomer = FakeMember(World(1).start(), 2).start()
     newcomer.node.on_already_bootstrapped(LOST)
     (error,) = newcomer.fatal
@@ -193,8 +194,8 @@ def test_a_member_that_joined_again_with_an_empty_disk_stops():
     )
 
 
-def test_a_member_that_joined_again_stops_also_after_it_was_sent_entries():
-    # What its first life published of itself is applied only then.
+def test_rejoined_member_with_log_entries_stops_after_repeated_reports():
+    # Only the received entries reveal the directory ID that it published before.
     world = World(3, directory_id=7).start()
     one = world.followers[0]
     one.stop()
@@ -204,20 +205,20 @@ def test_a_member_that_joined_again_stops_also_after_it_was_sent_entries():
     one.node.on_already_bootstrapped(LOST)
     world.run(1.0)
     one.node.on_already_bootstrapped(LOST)
-    assert one.fatal == []  # what it published may come into force in a moment
+    assert one.fatal == []  # The ID that it published may be about to be applied.
     world.run(1.0)
     one.node.on_already_bootstrapped(LOST)
     assert [str(error).partition(",")[0] for error in one.fatal] == [LOST]
 
 
-def test_a_member_whose_folder_is_in_the_log_goes_on_whoever_disowns_it():
+def test_member_with_a_recorded_directory_id_ignores_bootstrap_reports():
     world = World(3, directory_id=7).start()
     world[2].node.on_already_bootstrapped(LOST)
     assert world[2].fatal == []
     assert isinstance(world.result(put(world[2], "/a", "1")), AppliedResult)
 
 
-def test_a_removed_member_votes_on_until_it_is_told_that_it_may_go():
+def test_removed_member_keeps_voting_until_its_removal_is_confirmed():
     world = World(3).start()
     victim = world.followers[0]
     with capturedLogs() as events:
@@ -239,7 +240,7 @@ def test_a_removed_member_votes_on_until_it_is_told_that_it_may_go():
     assert victim.removed == ["it is gone"]
 
 
-def test_a_member_that_is_asked_for_its_own_removal_answers_before_it_goes():
+def test_member_acknowledges_its_own_removal_before_it_stops():
     world = World(3).start()
     victim = world.followers[0]
     change = ConfigChange(ChangeKind.REMOVE, victim.member_id)
@@ -250,7 +251,7 @@ def test_a_member_that_is_asked_for_its_own_removal_answers_before_it_goes():
     assert isinstance(world.result(result), AppliedResult)
 
 
-def test_a_removal_is_answered_when_the_disks_of_the_others_know():
+def test_removal_is_acknowledged_once_the_others_have_persisted_it():
     world = World(3).start()
     victim, slow = world.followers
     slow.disk.sync_seconds = 0.4
@@ -265,7 +266,7 @@ def test_a_removal_is_answered_when_the_disks_of_the_others_know():
     assert isinstance(world.result(result, seconds=1.0), AppliedResult)
 
 
-def test_a_leader_that_is_removed_and_stopped_waits_until_it_may_go():
+def test_removed_leader_steps_down_only_when_the_removal_is_established():
     world = World(3).start()
     leader, followers = world.leader, world.followers
     for follower in followers:
@@ -281,7 +282,7 @@ def test_a_leader_that_is_removed_and_stopped_waits_until_it_may_go():
     world.run_until(lambda: any(one.node.is_leader for one in followers), seconds=0.9)
 
 
-def test_a_write_at_a_follower_outlives_the_removal_of_the_leader():
+def test_write_at_a_follower_survives_the_removal_of_the_leader():
     world = World(3).start()
     leader, follower = world.leader, world.followers[0]
     for one in world.followers:
@@ -297,14 +298,14 @@ def test_a_write_at_a_follower_outlives_the_removal_of_the_leader():
 
 
 def no_quorum_warnings(world: World, ticks: int) -> list[str]:
-    """Log lines about a missing majority in so many ticks."""
+    """Run for ``ticks`` ticks, and return the "no quorum" log lines."""
     with capturedLogs() as events:
         world.run(ticks * TICK_SECONDS)
     lines = map(formatEvent, events)
     return [line for line in lines if line.startswith("no quorum")]
 
 
-def test_a_lost_majority_is_told_with_the_step_that_loses_least():
+def test_lost_quorum_is_logged_with_recovery_advice():
     world = World(3).start()
     _, second, third = world.all()
     second.stop()
@@ -321,13 +322,13 @@ def test_a_lost_majority_is_told_with_the_step_that_loses_least():
     assert no_quorum_warnings(world, 2 * REPEAT_TICKS) == []
 
 
-def test_a_new_member_without_a_log_misses_no_voter():
+def test_new_member_without_a_log_does_not_warn_about_quorum():
     world = World(1)
     world.network.members[2] = FakeMember(world, 2).start()
     assert no_quorum_warnings(world, 2 * LEADERLESS_TICKS) == []
 
 
-def test_an_election_that_takes_long_is_no_lost_majority():
+def test_slow_election_is_not_logged_as_a_lost_quorum():
     world = World(3).start()
     world.network.lost = lambda message: isinstance(message, RequestVote)
     world.leader.stop()

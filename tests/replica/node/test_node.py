@@ -1,4 +1,4 @@
-"""Whole members on a Clock: what the door promises, and what happens when it cannot."""
+"""The node's guarantees and failure handling, in clusters on a fake clock."""
 
 from itertools import pairwise
 from types import SimpleNamespace
@@ -58,7 +58,7 @@ def value_of(one: FakeMember, path: str) -> str:
     return one.v2.get(path, recursive=False, sorted=False).node.value
 
 
-def test_one_member_serves_by_itself():
+def test_single_member_cluster_applies_a_write():
     world = World(1).start()
     applied = world.result(put(world[1], "/a", "1"))
     assert isinstance(applied, AppliedResult)
@@ -68,14 +68,14 @@ def test_one_member_serves_by_itself():
     assert world[1].node.applied_term == applied.term
 
 
-def test_three_members_start_at_index_seven():
+def test_three_member_cluster_starts_at_v2_index_seven():
     world = World(3).start()
     world.run(2.0)
     applied = world.result(put(world.leader, "/a", "1"))
     assert applied.value.node.modified_index == 8
 
 
-def test_a_follower_forwards_and_answers_after_its_own_apply():
+def test_follower_acknowledges_a_forwarded_write_after_applying_it():
     world = World(3).start()
     follower = world.followers[0]
     world.result(put(follower, "/a", "1"))
@@ -89,7 +89,7 @@ def test_a_write_through_a_follower_does_not_wait_for_a_heartbeat():
     assert world.clock.seconds() - before < 0.05
 
 
-def test_many_writes_share_a_sync():
+def test_concurrent_writes_share_an_fsync():
     world = World(1).start()
     before = world[1].disk.saves
     pending = [put(world[1], f"/k{n}", "v") for n in range(100)]
@@ -97,7 +97,7 @@ def test_many_writes_share_a_sync():
     assert world[1].disk.saves - before < 5
 
 
-def test_what_takes_long_to_apply_is_applied_in_several_turns():
+def test_slow_entries_are_applied_over_several_reactor_iterations():
     world = World(1).start()
     world.run(1.0)
     one = world[1]
@@ -121,8 +121,8 @@ def test_what_takes_long_to_apply_is_applied_in_several_turns():
     assert [applied.index for applied in answered] == list(range(first + 1, first + 11))
 
 
-def test_what_takes_long_to_send_is_sent_in_several_turns():
-    """After an election there may be as much as 256 MiB that no leader has taken."""
+def test_large_outbox_is_forwarded_over_several_reactor_iterations():
+    """After an election, the outbox may hold up to 256 MiB of requests."""
     world = World(3).start()
     one, taken = world.followers[0], []
     send = one.link.send
@@ -133,14 +133,14 @@ def test_what_takes_long_to_send_is_sent_in_several_turns():
         send(messages)
 
     one.link.send = send_slowly
-    for number in range(8):  # each fills a message
+    for number in range(8):  # Each value fills one message.
         put(one, f"/{number}", "v" * (600 << 10))
     while not taken:
         world.step()
     assert len(taken) == 3
 
 
-def test_many_watchers_are_told_in_several_turns_before_more_is_applied():
+def test_watchers_are_notified_in_batches_before_more_entries_apply():
     world = World(1).start()
     world.run(1.0)
     one, told = world[1], []
@@ -160,7 +160,7 @@ def test_many_watchers_are_told_in_several_turns_before_more_is_applied():
     assert seen == [0, 500, 1000, 1200, 1700, 2200, 2400]
 
 
-def test_watchers_that_are_told_in_later_turns_wait_for_no_tick():
+def test_batched_watch_notifications_do_not_wait_for_a_tick():
     world = World(1).start()
     one, told = world[1], []
     for _ in range(2400):
@@ -171,7 +171,7 @@ def test_watchers_that_are_told_in_later_turns_wait_for_no_tick():
     assert len(told) == 2400
 
 
-def test_a_stream_has_all_events_of_a_machine_that_applies_thousands_in_a_turn():
+def test_streaming_watch_gets_every_event_of_a_write_burst():
     world = World(1).start()
     one, told = world[1], []
     how = {"recursive": True, "stream": True, "since": 0}
@@ -205,7 +205,7 @@ def test_writes_wait_a_second_for_watchers_and_no_longer():
     assert told_then[1] >= 5000, "so much is not applied before all have heard"
 
 
-def test_quorum_read_sees_every_write_answered_before_it():
+def test_quorum_read_sees_every_write_acknowledged_before_it():
     world = World(3).start()
     world.result(put(world.leader, "/a", "1"))
     for one in world.all():
@@ -214,7 +214,7 @@ def test_quorum_read_sees_every_write_answered_before_it():
         assert value_of(one, "/a") == "1"
 
 
-def test_many_reads_are_answered_in_several_turns():
+def test_many_reads_are_served_over_several_reactor_iterations():
     world = World(1).start()
     answered = []
 
@@ -230,7 +230,7 @@ def test_many_reads_are_answered_in_several_turns():
         assert len(answered) <= before + 2
 
 
-def test_a_lost_read_answer_is_asked_again():
+def test_lost_read_index_response_is_retried():
     world = World(3).start()
     lost = []
 
@@ -245,7 +245,7 @@ def test_a_lost_read_answer_is_asked_again():
     assert lost
 
 
-def test_everything_survives_the_restart_of_all():
+def test_data_survives_a_restart_of_all_members():
     world = World(3).start()
     world.result(put(world.leader, "/a", "1"))
     term = world.leader.node.status().raft.term
@@ -257,7 +257,7 @@ def test_everything_survives_the_restart_of_all():
     assert world.leader.node.status().raft.term > term
 
 
-def test_writes_without_quorum_time_out_as_unknown():
+def test_write_without_quorum_times_out_and_may_take_effect():
     world = World(3).start()
     leader = world.leader
     for one in world.followers:
@@ -270,7 +270,7 @@ def test_writes_without_quorum_time_out_as_unknown():
     assert 6.9 < world.clock.seconds() - started_at < 7.3
 
 
-def test_without_a_leader_a_write_waits_and_then_certainly_has_no_effect():
+def test_write_without_a_leader_times_out_with_no_effect():
     world = World(3).start()
     follower, *others = world.followers
     world.leader.stop()
@@ -282,7 +282,7 @@ def test_without_a_leader_a_write_waits_and_then_certainly_has_no_effect():
     assert not error.may_take_effect
 
 
-def test_a_write_that_waited_for_a_leader_is_carried_out():
+def test_write_queued_without_a_leader_is_applied_after_the_election():
     world = World(3).start()
     follower, other = world.followers
     world.leader.stop()
@@ -295,7 +295,7 @@ def test_a_write_that_waited_for_a_leader_is_carried_out():
     assert isinstance(world.result(result), AppliedResult)
 
 
-def test_a_timeout_over_a_leader_failure_says_so():
+def test_timeout_during_a_failover_reports_leader_failure():
     world = World(3).start()
     follower = world.followers[0]
     leader = world.leader
@@ -306,7 +306,7 @@ def test_a_timeout_over_a_leader_failure_says_so():
     assert error.reason is UnavailableReason.LEADER_FAILURE
 
 
-def test_a_timeout_without_connection_to_the_leader_says_so():
+def test_timeout_while_disconnected_reports_the_lost_connection():
     world = World(3).start()
     follower = world.followers[0]
     world.run(3.0)
@@ -319,7 +319,7 @@ def test_a_timeout_without_connection_to_the_leader_says_so():
     )
 
 
-def test_a_plain_timeout_is_a_plain_timeout():
+def test_timeout_with_a_healthy_leader_reports_timed_out():
     world = World(3).start()
     follower = world.followers[0]
     world.run(3.0)
@@ -339,7 +339,7 @@ def test_a_read_without_quorum_times_out():
 
 
 def test_forwarded_write_never_proposed_twice():
-    """R26: a network that delivers twice does not make one request happen twice."""
+    """R26: a message that is delivered twice does not execute a request twice."""
     world = World(3).start()
     follower, leader = world.followers[0], world.leader
     kept = []
@@ -361,7 +361,7 @@ def test_forwarded_write_never_proposed_twice():
     assert len(list(queue)) == 1
 
 
-def test_a_forwarded_change_is_deduplicated_too():
+def test_forwarded_membership_change_is_deduplicated():
     world = World(3).start()
     leader = world.leader
     change = tag_change(
@@ -377,7 +377,7 @@ def test_a_forwarded_change_is_deduplicated_too():
     assert leader.node.status().raft.last_index == before + 1
 
 
-def test_what_was_seen_is_bounded(monkeypatch):
+def test_forwarded_request_id_cache_is_bounded(monkeypatch):
     monkeypatch.setattr("kvd.replica.node.forwarded_requests.SEEN_MAX", 3)
     world = World(3).start()
     for n in range(10):
@@ -385,7 +385,7 @@ def test_what_was_seen_is_bounded(monkeypatch):
     assert len(world.leader.node._forwarded) <= 3
 
 
-def test_a_request_too_large_is_refused_at_once():
+def test_oversized_request_is_rejected_immediately():
     world = World(1, request_bytes_max=500).start()
     error = world.result(put(world[1], "/a", "x" * 1000))
     assert isinstance(error, RequestError)
@@ -401,7 +401,7 @@ def test_waiting_reads_do_not_keep_a_leader_from_confirming_its_leadership():
     assert world.result(confirmed) == node.commit_index
 
 
-def test_too_many_waiting_requests_are_refused_at_once():
+def test_requests_beyond_the_pending_limit_are_rejected_immediately():
     world = World(1, proposals_pending_max=2).start()
     pending = [put(world[1], "/a", "1") for _ in range(3)]
     assert world.result(pending[2]).reason is UnavailableReason.TOO_MANY_REQUESTS
@@ -445,7 +445,7 @@ def test_a_failed_save_stops_the_member_and_acknowledges_nothing():
     )
 
 
-def test_a_stop_ends_behind_the_save_under_way():
+def test_stop_waits_for_the_wal_write_in_flight():
     world = World(1).start()
     one = world[1]
     waiting = put(one, "/a", "1")
@@ -461,7 +461,7 @@ def test_a_stop_ends_behind_the_save_under_way():
 
 
 def test_exception_in_raft_core_is_fatal(logged_failures):
-    """T03: no half-updated state lives on behind a logged failure."""
+    """T03: a member never keeps running with partly updated Raft state."""
     world = World(3).start()
     follower = world.followers[0]
 
@@ -488,7 +488,7 @@ def test_an_exception_in_a_machine_is_fatal(logged_failures):
     logged_failures.clear()
 
 
-def test_a_failure_while_watchers_are_told_is_not(logged_failures):
+def test_exception_while_notifying_watchers_is_not_fatal(logged_failures):
     world = World(1).start()
     publish = world[1].v2.publish
     failures = [WatchersFailed(), WatchersFailed()]
@@ -511,7 +511,7 @@ def test_a_failure_while_watchers_are_told_is_not(logged_failures):
     logged_failures.clear()
 
 
-def test_too_little_room_refuses_writes_and_serves_reads_until_it_returns():
+def test_low_disk_space_rejects_writes_but_serves_reads():
     world = World(1).start()
     one = world[1]
     world.result(put(one, "/a", "1"))
@@ -528,7 +528,7 @@ def test_too_little_room_refuses_writes_and_serves_reads_until_it_returns():
     assert isinstance(world.result(put(one, "/a", "3")), AppliedResult)
 
 
-def test_a_leader_without_room_makes_way_and_takes_no_forwarded_write():
+def test_full_leader_steps_down_and_drops_forwarded_writes():
     world = World(3).start()
     leader = world.leader
     leader.disk.free = 0
@@ -543,8 +543,11 @@ def test_a_leader_without_room_makes_way_and_takes_no_forwarded_write():
     assert leader.node.status().raft.last_index == before
 
 
-def test_a_leader_whose_disk_is_stuck_makes_way():
-    """Its heartbeats go on: without that it would lead, and apply nothing, for ever."""
+def test_leader_with_a_stuck_disk_transfers_leadership():
+    """
+    Its heartbeats continue, so it would otherwise stay leader without applying
+    anything.
+    """
     world = World(3).start()
     leader = world.leader
     leader.disk.sync_seconds = 6.0
@@ -562,7 +565,7 @@ def test_a_leader_whose_disk_is_stuck_makes_way():
     assert world.result(result).may_take_effect
 
 
-def test_a_single_member_keeps_its_leadership():
+def test_single_member_stays_leader_with_a_stuck_disk():
     world = World(1).start()
     world[1].disk.sync_seconds = 20.0
     result = put(world[1], "/a", "1")
@@ -572,7 +575,7 @@ def test_a_single_member_keeps_its_leadership():
     assert isinstance(world.result(world[1].node.read_index()), int)
 
 
-def test_a_snapshot_waits_for_room():
+def test_snapshot_is_postponed_until_there_is_disk_space():
     world = World(1, snapshot_count=50, disk_floor_bytes=1000).start()
     one = world[1]
     for n in range(100):
@@ -592,8 +595,8 @@ def test_a_snapshot_waits_for_room():
     assert one.disk.snapshot[0].index > first.index
 
 
-def test_below_the_floor_snapshots_are_made_all_the_same():
-    """Or the log of what goes on there would fill the disk."""
+def test_snapshots_are_still_taken_below_the_disk_reserve():
+    """Otherwise, the WAL of the requests that are still allowed would fill the disk."""
     world = World(1, snapshot_count=20, disk_floor_bytes=100_000).start()
     one = world[1]
     one.disk.free = 99_999
@@ -605,7 +608,7 @@ def test_below_the_floor_snapshots_are_made_all_the_same():
     assert one.disk.snapshot is not None
 
 
-def test_a_snapshot_is_given_up_when_the_floor_is_reached():
+def test_snapshot_is_abandoned_when_the_disk_fills_up():
     world = World(1, snapshot_count=50).start()
     one = world[1]
     one.disk.write_seconds = 2.0
@@ -619,10 +622,10 @@ def test_a_snapshot_is_given_up_when_the_floor_is_reached():
     assert one.fatal == []
 
 
-def test_a_snapshot_for_which_there_was_no_room_is_tried_again_after_a_minute(
+def test_snapshot_that_ran_out_of_space_is_retried_after_a_minute(
     log_lines,
 ):
-    """Free bytes say nothing of a quota: only the attempt finds that out."""
+    """The free space does not reflect a quota, so only a write can detect one."""
     world = World(1, snapshot_count=50).start()
     one = world[1]
     one.disk.quota = True
@@ -650,7 +653,7 @@ def test_a_restarted_member_knows_how_large_its_snapshot_is():
     assert one.node.snapshots.newest_bytes == len(one.disk.snapshot[1])
 
 
-def test_a_member_without_others_serves_again_within_a_tick():
+def test_restarted_single_member_is_ready_within_a_tick():
     world = World(1, snapshot_count=50).start()
     one = world[1]
     for n in range(100):
@@ -662,7 +665,7 @@ def test_a_member_without_others_serves_again_within_a_tick():
     assert world.clock.seconds() - stopped < one.node._settings.tick_seconds
 
 
-def test_a_forwarded_request_without_an_id_is_the_peers_mistake():
+def test_forwarded_request_without_an_id_is_a_peer_error():
     world = World(3).start()
     leader = world.leader
     change = encode_change(ConfigChange(ChangeKind.REMOVE, 9))
@@ -677,7 +680,7 @@ def test_a_forwarded_request_without_an_id_is_the_peers_mistake():
     assert leader.fatal == []
 
 
-def test_a_snapshot_of_an_earlier_term_leaves_its_room_to_the_next():
+def test_received_snapshot_of_an_earlier_term_is_deleted():
     world = World(3).start()
     one, leader = world.followers[0], world.leader.member_id
     meta = SnapshotMeta(999, 1, one.node.driver.raft.configuration)
@@ -686,7 +689,7 @@ def test_a_snapshot_of_an_earlier_term_leaves_its_room_to_the_next():
     assert one.disk.received == {}
 
 
-def test_a_snapshot_is_made_and_the_log_forgotten():
+def test_snapshot_compacts_the_raft_log_and_the_wal():
     world = World(1, snapshot_count=50, catchup_entries=10).start()
     one = world[1]
     for n in range(200):
@@ -715,12 +718,12 @@ def test_entries_before_a_snapshot_stay_in_memory_for_other_members(count, kept)
 
 
 def log_bytes_in_memory(one: FakeMember) -> int:
-    """Bytes of the entries that the log in memory has."""
+    """Return the size of the entries in a member's in-memory Raft log."""
     log = one.node._raft.log
     return log.bytes_between(log.offset, log.last)
 
 
-def test_large_entries_make_a_snapshot_and_are_forgotten():
+def test_large_entries_trigger_a_snapshot_and_log_compaction():
     world = World(1, snapshot_log_bytes=100_000, catchup_bytes=25_000).start()
     one = world[1]
     for n in range(200):
@@ -735,7 +738,7 @@ def test_large_entries_make_a_snapshot_and_are_forgotten():
     assert last - first < 20, "not the 5,000 that small entries may be"
 
 
-def test_a_long_log_is_freed_in_several_turns(monkeypatch):
+def test_long_raft_log_is_freed_over_several_reactor_iterations(monkeypatch):
     monkeypatch.setattr(driver, "COMPACTED_BYTES_MAX", 25_000)
     world = World(1, snapshot_log_bytes=100_000).start()
     one = world[1]
@@ -743,7 +746,7 @@ def test_a_long_log_is_freed_in_several_turns(monkeypatch):
     one.node.on_log_compacted(lambda: firsts.append(one.node.status().raft.first_index))
     while not one.disk.writers:
         world.result(put(one, "/k", "x" * 10_000))
-    world.run(1.0)  # without requests
+    world.run(1.0)  # Compaction must continue without requests.
     assert firsts[-1] == one.disk.snapshot[0].index + 1
     assert [later - first for first, later in pairwise(firsts[1:-1])] == [2, 2, 2]
 
@@ -777,8 +780,8 @@ def test_a_small_snapshot_count_does_not_keep_rewriting_a_large_store(snapshot_c
     assert 1 <= one.disk.writers - made <= 5
 
 
-def test_a_snapshot_is_made_earlier_once_hardly_anything_is_written():
-    """Beside a few small writes, but not between two large ones."""
+def test_idle_member_takes_a_snapshot_earlier():
+    """A few small writes count as idle, but the gaps between large writes do not."""
     world = World(1, snapshot_log_bytes=8_000_000).start()
     one = world[1]
     for n in range(7):
@@ -801,7 +804,8 @@ def test_a_snapshot_is_written_faster_than_the_log_grows():
     for n in range(200):
         world.result(put(one, f"/{n}", "x" * 10_000))
     world.run(1.0)
-    one.disk.write_seconds = one.disk.sync_seconds = 0.1  # a turn, and a piece with it
+    # Each reactor iteration then writes one snapshot batch.
+    one.disk.write_seconds = one.disk.sync_seconds = 0.1
     made = one.disk.writers
     while one.disk.writers == made:
         world.result(put(one, "/k", "x" * 300_000))
@@ -814,7 +818,7 @@ def test_a_snapshot_is_written_faster_than_the_log_grows():
 @pytest.mark.parametrize(
     ("chunk_seconds", "chunks_in_piece"), [(0.0, 8), (0.6 * SHORT_BATCH_SECONDS, 2)]
 )
-def test_chunks_of_a_snapshot_are_written_together_while_they_are_quick(
+def test_quickly_encoded_snapshot_chunks_are_batched_into_one_write(
     chunk_seconds, chunks_in_piece
 ):
     world = World(1, snapshot_write_bytes=8_000).start()
@@ -828,7 +832,7 @@ def test_chunks_of_a_snapshot_are_written_together_while_they_are_quick(
     assert len(snapshots._next_batch(chunks(), 0)) == chunks_in_piece * 1_000
 
 
-def test_a_leader_sends_entries_before_it_hands_them_to_its_own_disk():
+def test_leader_sends_entries_before_writing_them_to_its_wal():
     world = World(3).start()
     world.run(1.0)
     leader, order = world.leader, []
@@ -865,7 +869,7 @@ def test_every_member_seals_its_wal_shortly_after_a_save():
         assert member.disk.sealed_saves == member.disk.saves > 0
 
 
-def test_what_can_be_read_of_a_running_node():
+def test_node_exposes_proposal_read_and_snapshot_metrics():
     world = World(3, snapshot_count=20, catchup_entries=5)
     before = world[1].start().node
     assert before.disk_space.free_bytes is None
@@ -914,7 +918,7 @@ def test_what_can_be_read_of_a_running_node():
 
 
 def follower_restoring_snapshot() -> tuple[World, FakeMember]:
-    """A world in which somebody is sent a snapshot, at the moment when it has come."""
+    """Return a cluster, and a follower that has just started to restore a snapshot."""
     world = World(3, snapshot_count=20, catchup_entries=5).start()
     leader, follower = world.leader, world.followers[0]
     follower.stop()
@@ -928,7 +932,7 @@ def follower_restoring_snapshot() -> tuple[World, FakeMember]:
     return world, follower
 
 
-def test_a_member_does_other_things_while_it_restores():
+def test_snapshot_restore_yields_to_the_reactor():
     world, follower = follower_restoring_snapshot()
     turns = 0
     while follower.node.driver.is_restoring:
@@ -941,7 +945,7 @@ def test_a_member_does_other_things_while_it_restores():
     assert state_of(follower.v2) == state_of(world.leader.v2)
 
 
-def test_a_member_that_is_stopped_while_it_restores_gives_it_up():
+def test_stopping_a_member_aborts_its_snapshot_restore():
     world, follower = follower_restoring_snapshot()
     restored = follower.node.driver
     for _ in range(3):
@@ -951,7 +955,7 @@ def test_a_member_that_is_stopped_while_it_restores_gives_it_up():
     assert value_or_none(follower, "/last") is None
 
 
-def test_requests_that_were_given_up_on_are_counted():
+def test_timed_out_proposals_and_reads_are_counted():
     world = World(3).start()
     leader = world.leader
     for follower in world.followers:
@@ -970,7 +974,7 @@ def value_or_none(one: FakeMember, path: str) -> str | None:
         return None
 
 
-def test_a_ttl_ends_through_the_log_by_the_leaders_clock():
+def test_leader_expires_keys_on_all_members_through_the_log():
     world = World(3).start()
     now = int((1_700_000_000 + world.clock.seconds()) * 1e9)
     command = Command(Op.SET, "/a", "1", expiration_ns=now + 2 * 10**9)
@@ -981,7 +985,7 @@ def test_a_ttl_ends_through_the_log_by_the_leaders_clock():
     assert all(value_or_none(one, "/a") is None for one in world.all())
 
 
-def test_leadership_is_handed_over():
+def test_leadership_transfer_elects_the_target():
     world = World(3).start()
     leader = world.leader
     target = leader.node.successor()
@@ -992,11 +996,11 @@ def test_leadership_is_handed_over():
     assert world.result(world.leader.node.transfer_leadership(99)) is False
 
 
-def test_a_forwarded_write_waits_for_the_handover_and_happens_once():
+def test_write_forwarded_during_a_leadership_transfer_is_applied_once():
     world = World(3).start()
     leader, follower = world.leader, world.followers[0]
     target = next(o for o in world.followers if o is not follower)
-    # The target's disk is slow, so that the handover takes a while.
+    # A slow disk on the target prolongs the transfer.
     target.disk.sync_seconds = 0.3
     put(leader, "/first", "1")
     world.run(0.01)
@@ -1016,7 +1020,7 @@ def test_a_forwarded_write_waits_for_the_handover_and_happens_once():
     assert len(list(queue)) == 1
 
 
-def test_a_handover_to_somebody_gone_ends_with_false():
+def test_leadership_transfer_to_a_stopped_member_fails():
     world = World(3).start()
     leader = world.leader
     target = world.followers[0]
@@ -1024,7 +1028,7 @@ def test_a_handover_to_somebody_gone_ends_with_false():
     assert world.result(leader.node.transfer_leadership(target.member_id)) is False
 
 
-def test_leader_changes_are_told():
+def test_leader_change_callbacks_receive_the_new_leader():
     world = World(3).start()
     follower = world.followers[0]
     seen = []
@@ -1041,7 +1045,7 @@ def learner_9(**fields):
 
 
 def test_a_learner_joins_and_is_promoted_by_the_leader():
-    # M14, M15: it costs no index that clients could count, and nobody asks for it.
+    # M14, M15: promotion is automatic, and does not advance the etcd index.
     world = World(3).start()
     leader = world.leader
     record, change = learner_9()
@@ -1064,8 +1068,8 @@ def test_a_learner_joins_and_is_promoted_by_the_leader():
 
 
 def test_a_learner_without_client_urls_is_not_promoted():
-    # Should it lose its disk now, it is let in again with nothing, and whatever it
-    # voted for and acknowledged would be forgotten.
+    # If it lost its disk now, it would be readmitted empty, without its votes and the
+    # entries that it acknowledged.
     world = World(3).start()
     leader = world.leader
     _, change = learner_9()
@@ -1086,13 +1090,13 @@ def test_a_learner_without_client_urls_is_not_promoted():
     assert leader.cluster.member(9).client_urls
 
 
-def test_a_member_that_is_to_stay_a_learner_votes_once_somebody_promotes_it():
+def test_permanent_learner_becomes_a_voter_only_by_explicit_promotion():
     world = World(3).start()
     leader = world.leader
     record, change = learner_9(stays_learner=True)
     assert world.result(leader.node.reconfigure(change)).value == record
     promotion = ConfigChange(ChangeKind.ADD_VOTER, 9)
-    # One that never started (T35) could still come back with an empty disk, and vote.
+    # A learner that never started (T35) could still return with an empty disk and vote.
     rejection = world.result(leader.node.reconfigure(promotion))
     assert str(rejection) == ChangeRejection.NOT_CAUGHT_UP.value
     newcomer = world.network.members[9] = FakeMember(world, 9).start()
@@ -1104,7 +1108,7 @@ def test_a_member_that_is_to_stay_a_learner_votes_once_somebody_promotes_it():
     assert leader.node.status().raft.configuration.voters == {1, 2, 3, 9}
 
 
-def test_a_learner_serves_like_any_member():
+def test_learner_serves_reads_and_writes():
     world = World(3, promote_learners=False).start()
     _, change = learner_9()
     world.result(world.leader.node.reconfigure(change))
@@ -1119,7 +1123,7 @@ def test_a_learner_serves_like_any_member():
     assert value_of(newcomer, "/a") == "1"
 
 
-def test_a_promotion_that_is_refused_is_tried_again():
+def test_rejected_learner_promotion_is_retried():
     world = World(3).start()
     leader = world.leader
     asked = []
@@ -1156,8 +1160,8 @@ def test_a_promotion_that_is_refused_is_tried_again():
     assert leader.running
 
 
-def test_a_change_that_the_leader_refuses_is_refused_at_its_asker():
-    """M02: with the reason, and not by a time-out."""
+def test_leaders_rejection_of_a_membership_change_reaches_the_follower():
+    """M02: the client gets the reason immediately instead of a timeout."""
     world = World(3).start()
     one, two = world.followers
     _, change = learner_9()
@@ -1173,7 +1177,7 @@ def test_a_change_that_the_leader_refuses_is_refused_at_its_asker():
     assert "another membership change" in str(rejected)
 
 
-def test_a_change_during_a_handover_is_refused_at_its_asker():
+def test_membership_change_during_a_leadership_transfer_is_rejected():
     world = World(3).start()
     leader, (asker, target) = world.leader, world.followers
     world.network.cut.add((leader.member_id, target.member_id))
@@ -1186,8 +1190,8 @@ def test_a_change_during_a_handover_is_refused_at_its_asker():
     assert "transferred" in str(rejected)
 
 
-def test_a_repetition_of_a_refused_change_is_refused_for_ever():
-    # R26, R27: who was told that nothing happened must be able to rely on it.
+def test_duplicate_of_a_rejected_membership_change_is_never_applied():
+    # R26, R27: a client that got a rejection must be able to rely on it.
     world = World(3).start()
     leader = world.leader
     leader.node.disk_space.record_free_space(0)
@@ -1203,20 +1207,20 @@ def test_a_repetition_of_a_refused_change_is_refused_for_ever():
     assert leader.cluster.member(9) is None
 
 
-def test_a_refusal_of_nothing_is_the_peers_mistake():
+def test_undecodable_change_rejection_is_a_peer_error():
     world = World(1).start()
     change = encode_change(ConfigChange(ChangeKind.REMOVE, 9, b"short"))
     rejected = ChangeRejected(1, 2, 0, ChangeRejection.PENDING, change)
     with pytest.raises(PeerError):
         world[1].node.received(rejected)
-    # One for somebody else, or for a request that is over, is none of our business.
+    # A rejection for another member or for a completed request is ignored.
     for request_id in (RequestId(2, 1), RequestId(1, 1)):
         tagged = tag_change(ConfigChange(ChangeKind.REMOVE, 9), request_id)
         world[1].node.received(rejected._replace(change=encode_change(tagged)))
 
 
-def test_one_config_change_in_flight():
-    """M02: the second is refused with an error, not dropped."""
+def test_only_one_membership_change_can_be_in_flight():
+    """M02: the second change is rejected with an error, not dropped."""
     world = World(3).start()
     leader = world.leader
     first = leader.node.reconfigure(
@@ -1231,7 +1235,7 @@ def test_one_config_change_in_flight():
     assert isinstance(world.result(first), AppliedResult)
 
 
-def test_a_refused_change_leaves_the_configuration_alone():
+def test_rejected_membership_change_leaves_the_voters_unchanged():
     world = World(3).start()
     applied = world.result(
         world.leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, 77))
@@ -1241,8 +1245,8 @@ def test_a_refused_change_leaves_the_configuration_alone():
     assert isinstance(world.result(put(world.leader, "/a", "1")), AppliedResult)
 
 
-def test_a_removed_member_is_a_peer_until_its_last_message_has_left():
-    # M07: that its removal is committed leaves in the turn after it was applied.
+def test_removed_member_stays_a_peer_until_it_is_sent_the_commit():
+    # M07: the commit of its removal is sent in the iteration after it was applied.
     world = World(3).start()
     leader, victim = world.leader, world.followers[0]
     told = []
@@ -1262,7 +1266,7 @@ def test_a_removed_member_is_a_peer_until_its_last_message_has_left():
     assert told == [rest | {victim.member_id}, rest]
 
 
-def test_a_removed_member_is_told_once():
+def test_removal_callback_is_called_once():
     world = World(3).start()
     victim = world.followers[0]
     world.result(
@@ -1286,7 +1290,7 @@ def test_a_leader_that_removes_itself_leaves_the_rest_able_to_elect():
     assert isinstance(world.result(put(other, "/a", "1")), AppliedResult)
 
 
-def test_status_shows_the_member():
+def test_status_reports_leader_readiness_and_connected_peers():
     world = World(3).start()
     status = world.leader.node.status()
     assert status.is_leader
@@ -1306,7 +1310,7 @@ def test_when_ready_fires_once_published():
     assert one.node.when_ready().called
 
 
-def test_stopping_waits_for_the_disk_and_tells_the_waiters():
+def test_stop_fails_pending_proposals_and_waits_for_the_disk():
     world = World(1).start()
     result = put(world[1], "/a", "1")
     world.clock.advance(0)
@@ -1317,7 +1321,7 @@ def test_stopping_waits_for_the_disk_and_tells_the_waiters():
 
 
 def member_writing_snapshot(write_seconds):
-    """A lone member whose second snapshot has begun."""
+    """Return a single-member cluster that has started writing its second snapshot."""
     world = World(1, snapshot_count=5).start()
     one = world[1]
     for n in range(10):
@@ -1340,7 +1344,7 @@ def test_a_stop_finishes_the_snapshot_that_is_being_written():
     assert world.clock.getDelayedCalls() == []
 
 
-def test_a_stop_gives_a_snapshot_up_that_takes_too_long():
+def test_stop_abandons_a_snapshot_that_takes_too_long():
     world, one, before = member_writing_snapshot(write_seconds=FINISH_SECONDS + 1)
     started_at = world.clock.seconds()
     world.result(one.node.stop())
@@ -1358,7 +1362,7 @@ def test_a_member_that_has_failed_writes_no_snapshot():
     assert one.disk.snapshot[0].index == before
 
 
-def test_traffic_is_counted():
+def test_raft_traffic_statistics_are_recorded():
     world = World(3).start()
     for n in range(10):
         world.result(put(world.leader, f"/k{n}", "v"))
@@ -1372,7 +1376,7 @@ def test_traffic_is_counted():
 
 
 def test_a_slow_disk_does_not_stop_the_heartbeats():
-    """S19: with a sync of two seconds the leader keeps its term."""
+    """S19: the leader keeps its term although an fsync takes two seconds."""
     world = World(3).start()
     leader = world.leader
     term = leader.node.status().raft.term
@@ -1384,7 +1388,7 @@ def test_a_slow_disk_does_not_stop_the_heartbeats():
     assert leader.node.status().raft.term == term
 
 
-def test_no_append_answer_leaves_before_it_is_durable():
+def test_follower_acknowledges_an_append_only_once_it_is_durable():
     """R04 at member level: the leader's commit waits for the followers' disks."""
     world = World(3).start()
     leader = world.leader
@@ -1402,14 +1406,14 @@ def test_no_append_answer_leaves_before_it_is_durable():
     assert world.clock.seconds() - sent[0] >= 1.0
 
 
-def test_a_request_that_takes_many_turns_delays_no_heartbeat():
+def test_long_running_apply_does_not_delay_heartbeats():
     world = World(3).start()
     leader = world.leader
     term = leader.node.status().raft.term
     apply = leader.v2.apply
 
     def slow(body):
-        for _ in range(1000):  # 4 s in all, four times an election timeout
+        for _ in range(1000):  # 4 s in total, which is four election timeouts.
             world.clock.rightNow += 0.004
             yield
         return apply(index=1, time_ns=0, body=body)
@@ -1443,7 +1447,7 @@ def propose_for(one: FakeMember, listener: Listener, value: str) -> int:
     return one.node.propose_with_listener(listener, "v2", body)
 
 
-def test_a_listener_is_told_the_answer_as_a_deferred_is():
+def test_proposal_listener_receives_the_result_unless_forgotten():
     world = World(3).start()
     listener, nobody = Listener(), Listener()
     follower = world.followers[0]
@@ -1456,7 +1460,7 @@ def test_a_listener_is_told_the_answer_as_a_deferred_is():
     assert value_of(follower, "/a") == "2", "what was forgotten goes on"
 
 
-def test_a_listener_hears_that_the_log_does_not_answer_or_the_member_stops():
+def test_proposal_listener_is_notified_of_a_timeout_but_not_of_a_rejection():
     world = World(3, request_timeout_seconds=2.0).start()
     late, stopped = Listener(), Listener()
     for one in world.followers:

@@ -1,4 +1,4 @@
-"""Waiters and their answers; nothing is proposed twice."""
+"""The outbox and result delivery for proposals, each of which is proposed only once."""
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
@@ -27,7 +27,7 @@ def failure_of(deferred: Deferred) -> Exception:
     return caught[0]
 
 
-def test_ids_are_ours_and_rise():
+def test_request_ids_have_the_member_id_and_an_increasing_sequence():
     proposals = make_tracker()
     assert proposals.next_id() == RequestId(7, 101)
     assert proposals.next_id() == RequestId(7, 102)
@@ -52,8 +52,8 @@ def test_a_batch_is_bounded_but_never_empty():
     assert proposals.peek_batch() == [big]
 
 
-def test_a_batch_of_small_requests_is_a_message_that_the_leader_reads():
-    """Those of callers that have given up stay, so there may be more of them than may wait."""
+def test_batch_of_small_requests_stays_within_the_message_entry_limit():
+    """Canceled requests stay in the outbox, so it can exceed the limit on waiters."""
     proposals = make_tracker()
     for _ in range(ENTRIES_MAX + 1):
         proposals.put(proposals.next_id(), b"x", now=0.0)
@@ -64,7 +64,7 @@ def test_a_batch_of_small_requests_is_a_message_that_the_leader_reads():
     assert proposals.peek_batch() == [b"x"]
 
 
-def test_the_waiter_gets_what_was_applied():
+def test_waiter_receives_the_applied_result():
     proposals = make_tracker()
     request_id = proposals.next_id()
     result = proposals.wait(request_id, now=0.0)
@@ -75,7 +75,7 @@ def test_the_waiter_gets_what_was_applied():
     assert len(proposals) == 0
 
 
-def test_another_members_request_answers_no_waiter():
+def test_result_of_another_members_request_resolves_no_waiter():
     proposals = make_tracker()
     request_id = proposals.next_id()
     result = proposals.wait(request_id, now=0.0)
@@ -84,7 +84,7 @@ def test_another_members_request_answers_no_waiter():
     assert len(proposals) == 1
 
 
-def test_cancelling_frees_the_place_but_takes_nothing_back():
+def test_canceling_removes_the_waiter_but_not_the_proposal():
     proposals = make_tracker(pending_max=1)
     request_id = proposals.next_id()
     result = proposals.wait(request_id, now=0.0)
@@ -96,7 +96,7 @@ def test_cancelling_frees_the_place_but_takes_nothing_back():
     proposals.resolve(request_id, AppliedResult(1, 1, None))
 
 
-def test_beyond_the_limit_a_request_is_refused():
+def test_proposal_beyond_the_pending_limit_is_rejected():
     proposals = make_tracker(pending_max=1)
     proposals.wait(proposals.next_id(), now=0.0)
     with pytest.raises(Unavailable) as caught:
@@ -105,8 +105,8 @@ def test_beyond_the_limit_a_request_is_refused():
     assert not caught.value.may_take_effect
 
 
-def test_lost_proposal_answers_unknown_not_failure():
-    """R27: what the core has taken may still commit."""
+def test_timed_out_proposal_may_take_effect_only_if_it_was_proposed():
+    """R27: a request that the Raft core has accepted may still be committed."""
     proposals = make_tracker()
     taken, kept = proposals.next_id(), proposals.next_id()
     first = proposals.wait(taken, now=0.0)
@@ -122,8 +122,8 @@ def test_lost_proposal_answers_unknown_not_failure():
     assert not proposals.has_outgoing, "a request given up on is never proposed"
 
 
-def test_requests_without_a_waiter_leave_the_outbox_in_time():
-    # A forwarded request, and one whose client has gone; a leader may come after hours.
+def test_requests_without_a_waiter_expire_from_the_outbox():
+    # One request is forwarded and one is canceled. A leader could appear hours later.
     proposals = make_tracker()
     proposals.hold(Propose(7, 1, 0, ((EntryKind.NORMAL, b"held"),)), now=1.0)
     left = proposals.next_id()
@@ -137,7 +137,7 @@ def test_requests_without_a_waiter_leave_the_outbox_in_time():
     assert proposals.outbox == (1, len(b"young"))
 
 
-def test_a_callback_may_ask_again_while_requests_expire():
+def test_errback_may_cancel_another_proposal_during_expiry():
     proposals = make_tracker()
     first_id = proposals.next_id()
     first = proposals.wait(first_id, now=0.0)
@@ -186,7 +186,7 @@ def test_stopping_fails_every_waiter():
     assert not failure_of(second).may_take_effect
 
 
-def test_a_waiter_may_give_up_others_when_it_fails():
+def test_errback_may_cancel_other_proposals_during_stop():
     proposals = make_tracker()
     first, second, third = (proposals.wait(proposals.next_id(), now=0) for _ in "123")
     first.addErrback(lambda _: second.cancel())
@@ -195,7 +195,7 @@ def test_a_waiter_may_give_up_others_when_it_fails():
     assert isinstance(failure_of(third), Unavailable)
 
 
-def test_a_request_refused_at_once_tells_its_waiter():
+def test_rejected_proposal_fails_its_waiter():
     proposals = make_tracker()
     request_id = proposals.next_id()
     result = proposals.wait(request_id, now=0.0)
@@ -222,7 +222,7 @@ def time_out(proposals):
 
 
 @pytest.mark.parametrize("interruption", ["none", "cancel", "timeout"])
-def test_an_observer_gets_the_result_once_whatever_became_of_the_waiter(interruption):
+def test_observer_gets_the_result_once_even_after_cancel_or_timeout(interruption):
     proposals, results = make_tracker(), []
     request_id, waiter = propose_with_observer(proposals, results)
     propose_with_observer(proposals, results)

@@ -1,4 +1,4 @@
-"""Counters of the raft traffic."""
+"""Rate and latency statistics for Raft messages."""
 
 from kvd.raft.messages import AppendEntries, AppendResponse, Entry, EntryKind
 from kvd.replica.node.raft_traffic import AppendRate, LatencyStats, RaftTraffic
@@ -27,7 +27,7 @@ def test_rates_are_over_the_window_and_go_stale_after_a_second():
     assert rate.rates(now=4.1) == (0.0, 0.0)
 
 
-def test_one_append_in_no_time_has_no_rate():
+def test_append_rate_is_zero_when_no_time_has_passed():
     rate = AppendRate()
     rate.add(now=1.0, size=10)
     assert rate.rates(now=1.0) == (0.0, 0.0)
@@ -44,7 +44,7 @@ def test_latency_keeps_mean_deviation_and_extremes():
     assert latency.standard_deviation == 1.0
 
 
-def test_latency_is_from_sending_to_the_answer_that_covers_it():
+def test_latency_is_measured_from_an_append_to_its_acknowledgment():
     traffic = RaftTraffic()
     traffic.sent([append(2, 5, 6)], now=1.0)
     traffic.sent([append(2, 7)], now=1.1)
@@ -55,7 +55,7 @@ def test_latency_is_from_sending_to_the_answer_that_covers_it():
     assert traffic.sent_appends.count == 2
 
 
-def test_a_rejection_and_a_loss_measure_nothing():
+def test_rejected_and_lost_appends_record_no_latency():
     traffic = RaftTraffic()
     traffic.sent([append(2, 5)], now=1.0)
     traffic.received(append_response(2, 5, rejected=True), now=2.0)
@@ -66,7 +66,7 @@ def test_a_rejection_and_a_loss_measure_nothing():
     assert traffic.followers[2].fail == 1
 
 
-def test_received_appends_are_counted_and_gone_members_forgotten():
+def test_received_appends_are_counted_and_removed_members_dropped():
     traffic = RaftTraffic()
     traffic.received(append(1, 1, 2), now=0.0)
     assert traffic.received_appends.count == 1

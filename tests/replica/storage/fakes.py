@@ -1,4 +1,4 @@
-"""A disk that loses power, a worker that runs when told, and a storage on both."""
+"""A fake disk with power failures, a manually driven worker, and a storage fixture."""
 
 from __future__ import annotations
 
@@ -29,13 +29,15 @@ THREE = Configuration(voters=frozenset({1, 2, 3}), learners=frozenset({9}))
 
 
 class PowerCut(BaseException):
-    """Nothing of ours runs after it."""
+    """A simulated power failure. It is a BaseException, so that kvd cannot catch it."""
 
 
 class Inode:
     """
-    :ivar synced: so many bytes from the start are durable.
-    :ivar allocated: the file is at least so long after a power cut.
+    The content of a fake file, and how much of it is durable.
+
+    :ivar synced: the number of leading bytes that have been fsynced.
+    :ivar allocated: the minimum length of the file after a power failure.
     """
 
     def __init__(self):
@@ -109,7 +111,7 @@ class FakeFile:
 
 
 class FakeHeldFile:
-    """A held file: readable after its name is gone, later bytes included."""
+    """An open fake file, which sees later appends and stays readable after deletion."""
 
     def __init__(self, disk, inode):
         self.disk = disk
@@ -140,15 +142,18 @@ class FakeLock:
 
 class FakeDisk:
     """
-    Synced bytes and synced names survive :meth:`power_cut`; of the rest each sector
-    and each step of a folder may or may not.
+    An in-memory ``Disk`` that simulates power failures and I/O errors.
 
-    :ivar cut_at: the power goes before so many changing calls from now; -1: never.
-    :ivar failing: call -> the OSError it raises.
-    :ivar calls: what was called, with its path.
-    :ivar holding: how many files are held open.
-    :ivar allocates: False for a file system that cannot allocate space ahead.
-    :ivar before_read: called before each listing, and before a file is held, or read then.
+    Fsynced data and directory entries survive :meth:`power_cut`. Every other sector and
+    directory change survives at random.
+
+    :ivar cut_at: the number of modifying calls until the power fails, or -1 for never.
+    :ivar failing: maps a call's name to the ``OSError`` that it raises.
+    :ivar calls: the name and path of each call so far.
+    :ivar holding: the number of files that are open for reading.
+    :ivar allocates: whether the file system supports preallocation.
+    :ivar before_read: called before listing a directory, and before opening or reading
+        a file.
     """
 
     def __init__(self):
@@ -181,7 +186,7 @@ class FakeDisk:
         self.calls.append((call, path))
 
     def cut_after_write(self):
-        """As a place of its own: the bytes were given, and nothing came after."""
+        """Add a crash point immediately after a write."""
         if self.cut_at == 0:
             raise PowerCut
         self.cut_at -= 1
@@ -308,7 +313,7 @@ class FakeDisk:
         assert directory in self.folders
         return self.capacity - self.used
 
-    # -- what happens to it -----------------------------------------------------
+    # -- Faults ------------------------------------------------------------------------
 
     def power_cut(self, random):
         for directory in self.folders.values():
@@ -328,7 +333,9 @@ class FakeDisk:
 
 
 def tear(inode, random):
-    """Keep or zero each sector that no sync covered, and perhaps shorten the file."""
+    """
+    Randomly zero the sectors that were not fsynced, and randomly shorten the file.
+    """
     data, synced = inode.data, inode.synced
     end = random.randint(max(synced, inode.allocated), len(data))
     del data[end:]
@@ -342,7 +349,7 @@ def tear(inode, random):
 
 
 class FakeWorker:
-    """Jobs wait until :meth:`run_one`; the Deferred of one fires there, later."""
+    """A ``Worker`` whose jobs run only when the test calls :meth:`run_one`."""
 
     def __init__(self):
         self.jobs = deque()
@@ -374,7 +381,9 @@ class FakeWorker:
         callback(result)
 
     def finish(self, deferred):
-        """Run jobs until it fires; its result, or its failure raised."""
+        """
+        Run jobs until a Deferred fires, and return its result or raise its failure.
+        """
         results = []
         deferred.addBoth(results.append)
         while not results:
@@ -385,7 +394,7 @@ class FakeWorker:
 
 
 class StorageFixture:
-    """A disk, and the storage of one member on it, which can be opened again."""
+    """One member's storage on a fake disk, with synchronous helpers and restarts."""
 
     def __init__(self, disk=None, **settings):
         self.disk = disk or FakeDisk()
@@ -401,7 +410,7 @@ class StorageFixture:
         self.recovered = None
 
     def open(self):
-        """Open, and make the member if the folder is fresh."""
+        """Open the storage, and initialize it if the data directory is new."""
         self.look()
         if self.recovered.identity is None:
             self.do(self.persistence.initialize(IDENTITY))
@@ -430,7 +439,7 @@ class StorageFixture:
         self.do(self.persistence.close())
 
     def reopen(self):
-        """The process ends without a word, and comes back."""
+        """Simulate a process crash, and open the storage again."""
         self.disk.restart()
         return self.open()
 
@@ -451,7 +460,7 @@ class StorageFixture:
         reader.close()
         return reader.meta, b"".join(pieces)
 
-    # -- bytes ------------------------------------------------------------------
+    # -- Raw file access ---------------------------------------------------------------
 
     def segments(self):
         return [f"{WAL}/{n}" for n in self.disk.list(WAL) if n.endswith(".wal")]
@@ -466,7 +475,7 @@ class StorageFixture:
 
 
 def as_version_1(header):
-    """A segment's header as it was written before there were random bytes in it."""
+    """Convert a WAL segment header to format version 1, which has no random bytes."""
     head = header[:8] + b"\1\0\0\0" + header[12:80]
     return head + crc32(head).to_bytes(4, "little")
 

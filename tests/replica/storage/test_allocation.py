@@ -1,4 +1,4 @@
-"""Space allocated ahead in the log: what lies behind the last record, and when it goes."""
+"""WAL preallocation, and how recovery treats the unused space."""
 
 import errno
 from itertools import pairwise, product
@@ -14,12 +14,14 @@ AHEAD = 500
 
 
 def end(machine):
-    """The end of the records in a machine's first segment."""
+    """Return the offset at which the records in the first WAL segment end."""
     return SEGMENT_HEADER_BYTES + machine.persistence.log.written_bytes
 
 
 def preallocated_wal(**settings):
-    """A log of three saves with space behind them, where each begins, and their end."""
+    """
+    Return a storage with three preallocated saves, its segment and the record offsets.
+    """
     machine = StorageFixture(**{"ahead_bytes": AHEAD} | settings).open()
     starts = [end(machine)]
     for index in (1, 2, 3):
@@ -29,7 +31,9 @@ def preallocated_wal(**settings):
 
 
 def check_recovers(machine, last):
-    """All entries up to that index are there, and the log goes on."""
+    """
+    Check that entries up to ``last`` are recovered, and that the WAL accepts more.
+    """
     machine.reopen()
     assert machine.recovered.entries == entries(1, last)
     machine.save(None, entries(last + 1, last + 1))
@@ -52,10 +56,10 @@ def calls(machine, action):
     return [(call, path[-3:]) for call, path in machine.disk.calls]
 
 
-# -- the rule ---------------------------------------------------------------------------
+# -- Recovery --------------------------------------------------------------------------
 
 
-def test_unused_space_is_the_end_of_the_log_and_no_damage():
+def test_unused_preallocated_space_is_not_corruption():
     machine, path, starts = preallocated_wal()
     assert not any(machine.bytes_of(path)[starts[-1] :])
     assert len(machine.bytes_of(path)) > starts[-1]
@@ -65,8 +69,8 @@ def test_unused_space_is_the_end_of_the_log_and_no_damage():
     assert machine.segments() == [path]
 
 
-def test_any_sectors_of_the_last_record_may_be_missing():
-    """Later ones may have reached the disk, and earlier ones not."""
+def test_last_record_with_any_missing_sectors_is_truncated():
+    """Later sectors may have reached the disk although earlier ones did not."""
     machine, path, starts = preallocated_wal()
     whole = bytes(machine.bytes_of(path))
     first, last = starts[-2:]
@@ -96,11 +100,11 @@ def check_corruption_is_rejected():
             check_startup_fails(machine, path, start)
 
 
-def test_damage_and_zeros_before_a_good_record_are_no_end():
+def test_corruption_or_zeros_before_a_valid_record_fail_startup():
     check_corruption_is_rejected()
 
 
-def test_zeros_that_are_taken_for_the_end_at_once_are_noticed(monkeypatch):
+def test_planted_bug_treating_any_zeros_as_the_wal_end_is_caught(monkeypatch):
     monkeypatch.setattr(segments, "is_unused", lambda *_: True)
     with pytest.raises((AssertionError, pytest.fail.Exception)):
         check_corruption_is_rejected()
@@ -119,7 +123,7 @@ def test_a_corrupt_body_is_rejected_whatever_follows_it():
     check_startup_fails(machine, path, starts[-2])
 
 
-def test_zeros_are_looked_through_to_the_end_of_a_long_file():
+def test_nonzero_byte_at_the_end_of_long_preallocated_space_is_detected():
     machine, path, starts = preallocated_wal()
     machine.bytes_of(path)[starts[-1] - 1] ^= 1
     machine.bytes_of(path).extend(bytes(3_000_000) + b"\1")
@@ -136,7 +140,7 @@ def test_a_segment_before_the_last_has_no_unused_space():
     check_startup_fails(machine, path, size)
 
 
-# -- when it is allocated, and given back ---------------------------------------------------
+# -- Allocating and truncating ---------------------------------------------------------
 
 
 def test_space_is_allocated_before_a_record_that_would_not_fit():
@@ -149,7 +153,7 @@ def test_space_is_allocated_before_a_record_that_would_not_fit():
     assert 1 < seen.count([allocate, *save]) < 5
 
 
-def test_a_segment_is_cut_to_its_records_before_it_is_sealed():
+def test_segment_is_truncated_to_its_records_before_it_is_sealed():
     machine, _, _ = preallocated_wal(segment_bytes=300)
     made = calls(machine, lambda: machine.save(None, entries(4, 4)))
     at = made.index(("trim", "wal"))
@@ -167,15 +171,15 @@ def test_a_segment_is_cut_to_its_records_before_it_is_sealed():
     check_recovers(machine, 4)
 
 
-def test_a_clean_end_leaves_no_unused_space():
-    """So that a kvd without this rule reads it, too."""
+def test_clean_shutdown_leaves_no_preallocated_space():
+    """Releases that predate preallocation can then read the WAL."""
     machine, path, _ = preallocated_wal()
     machine.close()
     assert len(machine.bytes_of(path)) == end(machine)
     check_recovers(machine, 3)
 
 
-def test_a_file_system_that_cannot_allocate_is_asked_once_a_segment():
+def test_unsupported_preallocation_is_tried_once_per_segment():
     machine = StorageFixture(ahead_bytes=AHEAD, segment_bytes=300)
     machine.disk.allocates = False
     machine.open()
@@ -186,7 +190,7 @@ def test_a_file_system_that_cannot_allocate_is_asked_once_a_segment():
     check_recovers(machine, 10)
 
 
-def test_a_disk_too_full_to_allocate_takes_records_while_they_fit():
+def test_disk_too_full_to_preallocate_still_accepts_records_that_fit():
     machine = StorageFixture(ahead_bytes=AHEAD).open()
     machine.disk.capacity = machine.disk.used + AHEAD // 2
     machine.save(state(), entries(1, 1))
@@ -197,7 +201,7 @@ def test_a_disk_too_full_to_allocate_takes_records_while_they_fit():
     check_recovers(machine, 2)
 
 
-def test_an_allocation_that_fails_otherwise_is_final():
+def test_io_error_during_preallocation_is_fatal():
     machine = StorageFixture(ahead_bytes=AHEAD).open()
     machine.disk.failing = {"allocate": OSError(errno.EIO, "Input/output error")}
     for expected in ("Input/output error", "after an earlier failure"):

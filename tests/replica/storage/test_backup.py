@@ -1,4 +1,4 @@
-"""A copy of a member's folders, taken while it is at work, and what is found in it."""
+"""Backups of a data directory, including that of a running member."""
 
 import errno
 import os
@@ -38,7 +38,7 @@ NEW = Identity(member_id=0x1234, cluster_id=0x5678)
 
 
 def run(steps):
-    """Run a generator; its result and the lines that it yielded."""
+    """Run a generator to completion, and return its result and the lines it yielded."""
     lines = []
     while True:
         try:
@@ -61,7 +61,7 @@ def back_up_machine(machine, *, target=TARGET, wal="", pause=lambda _: None, **g
 
 
 def restored(machine, target=TARGET, wal=""):
-    """A storage opened on the backup, as a member's start does it."""
+    """Open a storage on the backup, as a starting member would."""
     other = StorageFixture(machine.disk)
     other.settings = StorageSettings(data_dir=target, wal_dir=wal)
     other.look()
@@ -83,7 +83,7 @@ def leftovers(machine):
     return [path for path in machine.disk.folders if path.startswith("/backups/")]
 
 
-def test_a_backup_holds_the_snapshot_and_the_whole_log_behind_it():
+def test_backup_holds_the_snapshot_and_all_later_entries():
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), b"what was there at 4")
     done, _ = back_up_machine(machine)
@@ -93,11 +93,11 @@ def test_a_backup_holds_the_snapshot_and_the_whole_log_behind_it():
     assert found.backup_of == IDENTITY
     assert found.snapshot == meta_at(4, 2)
     assert other.content == b"what was there at 4"
-    # Entry 10 was acknowledged, and no save told how far the commit index had come.
+    # Entry 10 was acknowledged, although the commit index on disk does not cover it.
     assert found.entries == tuple(entry(index, 2) for index in range(5, 11))
     assert found.hard_state == state(term=2, vote=0, commit=10)
     assert attrs.astuple(done, recurse=False)[2:8] == (4, 19, 6, 103, 10, 2)
-    # The member has not noticed: it has its lock, its files and goes on.
+    # The source member is unaffected and can keep writing.
     machine.save(None, [entry(11, 2)])
     machine.reopen()
     assert machine.recovered.entries[-1] == entry(11, 2)
@@ -112,7 +112,7 @@ def test_without_a_snapshot_the_log_is_copied_from_its_beginning():
     assert (done.snapshot_index, done.snapshot_bytes, done.entries) == (0, 0, 10)
 
 
-def test_with_nothing_behind_the_snapshot_the_log_begins_there():
+def test_backup_with_no_entries_after_the_snapshot_has_an_empty_log():
     machine = with_log()
     machine.write_snapshot(meta_at(10, 2), b"all")
     done, _ = back_up_machine(machine)
@@ -138,7 +138,7 @@ def test_member_backup_and_backup_of_the_backup_have_one_checksum():
     assert other != back_up_machine(with_log())[0].checksum
 
 
-def test_log_folders_of_their_own_on_both_sides():
+def test_backup_supports_separate_wal_directories():
     machine = with_log(wal_dir="/log")
     back_up_machine(machine, wal="/backup-log")
     other = restored(machine, wal="/backup-log")
@@ -147,7 +147,7 @@ def test_log_folders_of_their_own_on_both_sides():
     assert f"{TARGET}/member/wal" not in machine.disk.folders
 
 
-def test_a_long_log_is_copied_in_pieces_and_cut_into_segments(monkeypatch):
+def test_long_log_is_backed_up_in_batches_and_several_segments(monkeypatch):
     monkeypatch.setattr(backup_module, "SAVE_BYTES", 50)
     machine = with_log()
     back_up_machine(machine, segment_bytes=200)
@@ -155,7 +155,7 @@ def test_a_long_log_is_copied_in_pieces_and_cut_into_segments(monkeypatch):
     assert len(restored(machine).recovered.entries) == 10
 
 
-def test_much_of_it_is_told_on_the_way(monkeypatch):
+def test_backup_reports_its_progress(monkeypatch):
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), bytes(200))
     monkeypatch.setattr(contents_module, "READ_BYTES_MAX", 4)
@@ -168,7 +168,7 @@ def test_much_of_it_is_told_on_the_way(monkeypatch):
     ]
 
 
-def test_an_older_snapshot_is_taken_if_the_newest_is_damaged():
+def test_backup_uses_an_older_snapshot_if_the_newest_is_corrupt():
     machine = with_log()
     for index in (2, 4):
         machine.write_snapshot(meta_at(index, 2), b"what was there at %d" % index)
@@ -180,7 +180,7 @@ def test_an_older_snapshot_is_taken_if_the_newest_is_damaged():
     assert done.notes[0].startswith(newest)
 
 
-def test_a_leaders_snapshot_that_no_save_names_yet_is_taken():
+def test_backup_uses_a_received_snapshot_that_is_ahead_of_the_wal():
     machine = with_log()
     machine.write_snapshot(meta_at(50, 3), b"a leader's", received=True)
     received = f"{SNAP}/{50:016x}-{3:016x}.received"
@@ -192,11 +192,11 @@ def test_a_leaders_snapshot_that_no_save_names_yet_is_taken():
     assert other.recovered.hard_state == state(term=3, vote=0, commit=50)
 
 
-# -- what is not damage, and what is --------------------------------------------------
+# -- Torn writes and corruption --------------------------------------------------------
 
 
 @pytest.mark.parametrize("rest", [1, 20, 40, 70])
-def test_a_write_that_is_not_complete_is_not_damage(rest):
+def test_backup_ignores_a_torn_write_without_modifying_the_source(rest):
     machine = with_log()
     (*_, path) = machine.segments()
     before = len(machine.bytes_of(path))
@@ -211,7 +211,7 @@ def test_a_write_that_is_not_complete_is_not_damage(rest):
     assert bytes(machine.bytes_of(path)) == whole[: before + rest], "left as it was"
 
 
-def test_damage_in_the_middle_names_file_and_offset_and_leaves_nothing():
+def test_backup_of_a_corrupt_wal_reports_the_offset_and_cleans_up():
     machine = with_log()
     path = machine.segments()[1]
     machine.bytes_of(path)[90] ^= 1
@@ -224,18 +224,18 @@ def test_damage_in_the_middle_names_file_and_offset_and_leaves_nothing():
     assert machine.disk.holding == 0
 
 
-def test_a_seal_promises_a_segment_that_must_be_there():
+def test_backup_fails_if_the_segment_after_a_seal_is_missing():
     machine = with_log()
     (*_, last) = machine.segments()
     machine.disk.remove(last)
     with pytest.raises(StorageError, match="this WAL segment is missing") as caught:
         back_up_machine(machine)
     assert caught.value.path == last
-    machine.disk.create(last + ".tmp")  # the power went before the rename
+    machine.disk.create(last + ".tmp")  # The power failed before the rename.
     assert back_up_machine(machine)[0].last_index < 10
 
 
-def test_what_is_no_members_folder_is_refused():
+def test_backup_rejects_a_source_without_usable_member_data():
     machine = StorageFixture()
     with pytest.raises(StorageError, match=r"^/data: no member data found"):
         back_up_machine(machine)
@@ -260,7 +260,7 @@ def test_what_is_no_members_folder_is_refused():
 
 
 @pytest.mark.parametrize("call", ["read", "open_for_reading"])
-def test_a_disk_that_does_not_answer_is_an_error_not_an_end(monkeypatch, call):
+def test_backup_fails_on_an_io_error_instead_of_stopping_early(monkeypatch, call):
     machine = with_log()
 
     def fail(*_):
@@ -282,7 +282,7 @@ def test_a_disk_that_does_not_answer_is_an_error_not_an_end(monkeypatch, call):
     assert leftovers(machine) == []
 
 
-def test_files_of_another_name_stop_it():
+def test_backup_fails_on_an_unknown_file_in_the_wal_directory():
     machine = with_log()
     machine.disk.create(f"{WAL}/stranger")
     with pytest.raises(
@@ -294,17 +294,17 @@ def test_files_of_another_name_stop_it():
     assert len(back_up_machine(machine)[0].notes) == 1
 
 
-# -- a member that is in the way of its own backup --------------------------------------
+# -- Concurrent changes by a running member --------------------------------------------
 
 
-def test_what_vanished_is_looked_for_anew():
+def test_backup_retries_when_source_files_are_deleted_concurrently():
     machine = StorageFixture(segment_bytes=1, snapshots_keep=1, wals_keep=1).open()
     machine.save(state(term=2), [entry(1, 2)])
     looks = []
 
     def work():
         looks.append(1)
-        if len(looks) in {2, 5}:  # between the listing of snapshots and holding one
+        if len(looks) in {2, 5}:  # Between listing the snapshots and opening one.
             index = len(looks)
             machine.disk.before_read = lambda: None
             for each in range(index, index + 3):
@@ -323,7 +323,7 @@ def test_what_vanished_is_looked_for_anew():
     assert done.last_index >= 5
 
 
-def test_a_member_that_never_rests_is_given_up(monkeypatch):
+def test_backup_gives_up_after_the_maximum_number_of_attempts(monkeypatch):
     machine = with_log()
     real, tries = LiveView.open_files, []
 
@@ -339,7 +339,9 @@ def test_a_member_that_never_rests_is_given_up(monkeypatch):
 
 
 def check_live(seed, segment_bytes, ahead_bytes=0):
-    """A life goes on at every look that the backup takes at the disk."""
+    """
+    Back up a member that runs random operations whenever the backup reads the disk.
+    """
     random = seeded(seed)
     machine = StorageFixture(
         segment_bytes=segment_bytes,
@@ -379,7 +381,7 @@ def check_live(seed, segment_bytes, ahead_bytes=0):
     if index:
         assert other.content in {b"own %d" % index, b"received %d" % index}
     assert done.last_index == index + len(got)
-    # And the member is not the worse for it.
+    # The source member must be unaffected.
     machine.reopen()
     life.check()
     assert machine.disk.holding == 0
@@ -392,21 +394,22 @@ def check_live(seed, segment_bytes, ahead_bytes=0):
     ahead_bytes=st.sampled_from([0, 100, 1000]),
 )
 @pytest.mark.slow
-def test_a_backup_is_a_state_that_the_member_had_since_it_began(
+def test_backup_of_a_running_member_matches_one_of_its_past_states(
     seed, segment_bytes, ahead_bytes
 ):
     check_live(seed, segment_bytes, ahead_bytes)
 
 
-def test_a_member_that_outruns_many_attempts_is_backed_up_all_the_same():
-    check_live(345527, 1)  # it makes and drops snapshots within each of ten attempts
+def test_backup_succeeds_while_the_member_keeps_replacing_snapshots():
+    # With this seed, snapshots are replaced during each of ten attempts.
+    check_live(345527, 1)
 
 
-def test_a_member_that_cuts_its_log_in_each_attempt_is_backed_up_all_the_same():
+def test_backup_succeeds_while_the_member_keeps_rotating_its_wal():
     check_live(5122, 1, 100)
 
 
-def test_a_backup_of_less_than_the_log_is_noticed(monkeypatch):
+def test_planted_bug_dropping_the_last_backup_entry_is_caught(monkeypatch):
     real = contents_module._assemble_contents
 
     def forgetful(view, data, identity):
@@ -421,11 +424,11 @@ def test_a_backup_of_less_than_the_log_is_noticed(monkeypatch):
             check_live(seed, 300)
 
 
-# -- the backup's own folders -------------------------------------------------------------
+# -- The target directories ------------------------------------------------------------
 
 
 @pytest.mark.parametrize("at", [TARGET, "/backup-log"])
-def test_a_folder_with_something_in_it_is_refused(at):
+def test_backup_rejects_a_target_directory_that_is_not_empty(at):
     machine = with_log()
     machine.disk.make_directory(at)
     machine.disk.create(f"{at}/precious")
@@ -437,7 +440,7 @@ def test_a_folder_with_something_in_it_is_refused(at):
     assert len(restored(machine, wal="/backup-log").recovered.entries) == 10
 
 
-def test_a_folder_that_cannot_be_looked_into_is_refused(monkeypatch):
+def test_backup_rejects_an_unreadable_target_directory(monkeypatch):
     machine = with_log()
     real = machine.disk.list
 
@@ -451,7 +454,7 @@ def test_a_folder_that_cannot_be_looked_into_is_refused(monkeypatch):
         back_up_machine(machine)
 
 
-def test_two_backups_into_one_folder_do_not_meet():
+def test_concurrent_backups_to_one_directory_exclude_each_other():
     machine = with_log()
     lock = f"{TARGET}.unfinished/lock"
     machine.disk.make_directory(f"{TARGET}.unfinished")
@@ -493,11 +496,12 @@ def test_a_power_cut_leaves_a_whole_backup_or_an_unfinished_one(wal):
         machine.disk.failing = {}
         if TARGET not in machine.disk.folders:
             if "/backup-log" in machine.disk.folders:
-                # Between the two names: an operator has to say that it may go.
+                # The power failed between the two renames, so an operator has to clean
+                # up.
                 with pytest.raises(StorageError, match="the directory is not empty"):
                     back_up_machine(machine, wal=wal)
                 continue
-            back_up_machine(machine, wal=wal)  # clears what is unfinished
+            back_up_machine(machine, wal=wal)  # This clears the unfinished backup.
         other = restored(machine, wal=wal)
         assert len(other.recovered.entries) == 6
         assert other.content == b"what was there at 4"
@@ -508,7 +512,7 @@ def test_a_power_cut_leaves_a_whole_backup_or_an_unfinished_one(wal):
     "call", ["create", "append", "sync", "sync_directory", "rename"]
 )
 @pytest.mark.parametrize("wal", ["", "/backup-log"])
-def test_a_disk_that_refuses_leaves_nothing_half_written(call, wal):
+def test_backup_leaves_no_partial_files_after_a_disk_error(call, wal):
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), b"what was there at 4")
     for calls in range(2 if call == "create" else 3):
@@ -535,7 +539,7 @@ def test_a_disk_that_refuses_leaves_nothing_half_written(call, wal):
 
 
 @pytest.mark.parametrize("call", ["append", "rename", None])
-def test_a_folder_made_of_a_snapshot_is_whole_or_not_there(call):
+def test_data_dir_from_a_snapshot_is_created_atomically(call):
     disk = FakeDisk()
     if call:
         disk.failing[call] = OSError(28, "No space left on device")
@@ -552,7 +556,7 @@ def test_a_folder_made_of_a_snapshot_is_whole_or_not_there(call):
     assert call is None or not [path for path in disk.folders if TARGET in path]
 
 
-def test_a_second_name_that_is_refused_takes_the_first_one_back():
+def test_failed_data_dir_rename_rolls_back_the_wal_dir_rename():
     machine = with_log()
     real = machine.disk.called
 
@@ -568,7 +572,7 @@ def test_a_second_name_that_is_refused_takes_the_first_one_back():
     assert "/backup-log" not in machine.disk.folders
 
 
-def test_a_copy_that_is_not_what_was_read_is_thrown_away(monkeypatch):
+def test_backup_that_fails_verification_is_discarded(monkeypatch):
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), b"what was there at 4")
     real = SnapshotDirectory.publish
@@ -602,8 +606,8 @@ def test_a_snapshot_that_became_shorter_is_not_copied():
     contents.close()
 
 
-def test_records_written_into_allocated_space_meanwhile_are_no_damage():
-    """The member saves whenever the backup reads, and it needs no second attempt."""
+def test_concurrent_writes_into_preallocated_space_need_no_backup_retry():
+    """The member writes whenever the backup reads, and the first attempt succeeds."""
     machine = StorageFixture(ahead_bytes=1 << 20).open()
     machine.save(state(), entries(1, 100))
 

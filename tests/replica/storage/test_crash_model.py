@@ -1,4 +1,4 @@
-"""Random lives of a storage, with the power going at any call, against a plain list."""
+"""Random storage operations with injected crashes, checked against a simple model."""
 
 import errno
 
@@ -26,14 +26,15 @@ from tests.replica.storage.fakes import (
 
 @attrs.define
 class Model:
-    """The log that must be there, as a list whose first entry stands at base + 1."""
+    """The expected log, as lists whose first entry has the index ``base + 1``."""
 
     hard_state: HardState = attrs.Factory(HardState)
     base: int = 0
     base_term: int = 0
     terms: list = attrs.Factory(list)
     data: list = attrs.Factory(list)
-    own: dict = attrs.Factory(dict)  # index -> term, of own snapshots
+    # Maps the index of each local snapshot to its term.
+    own: dict = attrs.Factory(dict)
 
     @property
     def last(self):
@@ -50,20 +51,20 @@ class Model:
         )
 
     def after(self, snapshot):
-        """The entries behind a snapshot that the log contains."""
+        """Return the term and data of each entry after a snapshot index."""
         skip = snapshot - self.base
         return list(zip(self.terms[skip:], self.data[skip:], strict=True))
 
 
 class RandomWorkload:
-    """Draws operations, applies them to a storage and to the model."""
+    """Applies random operations to both a storage and the model."""
 
     def __init__(self, random, machine):
         self.random = random
         self.machine = machine
         self.model = Model()
         self.pending = None
-        self.snapshots = {0}  # indexes of snapshots that may be the newest
+        self.snapshots = {0}  # The indexes of the snapshots that could be the newest.
         self.unique = 0
 
     def step(self):
@@ -130,7 +131,7 @@ class RandomWorkload:
         index = model.hard_state.commit + random.randint(1, 8)
         term = max(model.hard_state.term, 1) + random.randrange(2)
         if index <= model.last and model.term_at(index) == term:
-            return  # the core would have said that it has this
+            return  # Raft would not install a snapshot of entries that it already has.
         meta = meta_at(index, term)
         self.machine.write_snapshot(meta, b"received %d" % index, received=True)
         state = HardState(term=term, vote=0, commit=index)
@@ -142,7 +143,9 @@ class RandomWorkload:
         self.snapshots = {index}
 
     def check(self):
-        """Check that the recovered log is one of the two that it may be."""
+        """
+        Check that the recovered log matches the model before or after the last write.
+        """
         found = self.machine.recovered
         snapshot = found.snapshot.index if found.snapshot else 0
         got = [(e.term, e.data) for e in found.entries]
@@ -185,7 +188,7 @@ def run_with_power_failures(seed, steps, cut_at):
                 machine.disk.power_cut(random)
             else:
                 machine.disk.restart()
-            # It may go again while it comes back.
+            # The power may fail again during recovery.
             machine.disk.cut_at = random.randrange(20) if random.randrange(2) else -1
             try:
                 machine.open()
@@ -217,12 +220,12 @@ def run_with_power_failures(seed, steps, cut_at):
     cut_at=st.integers(0, 120),
 )
 @pytest.mark.slow
-def test_what_was_acknowledged_survives_a_power_cut_at_any_call(seed, steps, cut_at):
+def test_acknowledged_writes_survive_a_power_failure_at_any_call(seed, steps, cut_at):
     run_with_power_failures(seed, steps, cut_at)
 
 
 class FaultInjector:
-    """A disk that fills up, fails a call or loses power, again and again."""
+    """Randomly fills up the disk, fails its calls or cuts its power."""
 
     CALLS = (
         "append",
@@ -263,7 +266,7 @@ class FaultInjector:
             self.disk.restart()
 
     def survived(self, action):
-        """True if the call came to its end; a failure on a healthy disk is a bug."""
+        """Return whether ``action`` completed. An error on a healthy disk is raised."""
         try:
             action()
         except PowerCut:
@@ -309,17 +312,17 @@ def run_with_disk_faults(seed, steps):
 )
 @given(seed=st.integers(0, 1 << 32), steps=st.integers(1, 40))
 @pytest.mark.slow
-def test_what_was_acknowledged_survives_whatever_the_disk_does(seed, steps):
+def test_acknowledged_writes_survive_random_disk_faults(seed, steps):
     run_with_disk_faults(seed, steps)
 
 
 def no_sync(self):
-    """A file whose sync does nothing."""
+    """A planted bug that skips the fsync of a file."""
     self.disk.called("sync", self.path)
 
 
 def resume_unsynced(self, replay):
-    """Go on behind what was read without a word to the disk."""
+    """A planted bug that resumes the WAL without first fsyncing it."""
     sync, FakeFile.sync = FakeFile.sync, no_sync
     try:
         resume(self, replay)
@@ -336,7 +339,7 @@ def adopt_unsynced(self, disk):
 
 
 def cut_unsynced(self):
-    """The seal is not durable when the next segment gets its name."""
+    """A planted bug that renames the next segment before the seal is durable."""
     sync, FakeFile.sync = FakeFile.sync, no_sync
     try:
         cut(self)
@@ -349,7 +352,7 @@ def skip_directory_sync(self, path):
 
 
 def replay_nothing_replaced(self, save):
-    """Of entries written twice both are kept."""
+    """A planted bug that keeps overwritten entries during replay."""
     self.entries.extend(e for e in save.entries if e.index > self._snapshot_index)
 
 
@@ -373,7 +376,7 @@ PLANTED = [
 @pytest.mark.parametrize(
     ("owner", "name", "bug"), PLANTED, ids=[bug.__name__ for _, _, bug in PLANTED]
 )
-def test_random_lives_notice_a_planted_bug(monkeypatch, owner, name, bug):
+def test_crash_model_catches_a_planted_bug(monkeypatch, owner, name, bug):
     monkeypatch.setattr(owner, name, bug)
     with pytest.raises((AssertionError, KvdError, OSError)):
         for seed in range(600):

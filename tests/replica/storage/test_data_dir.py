@@ -1,4 +1,4 @@
-"""Locks and identity of a data folder."""
+"""The locks and identity files of a data directory."""
 
 import attrs
 import pytest
@@ -31,20 +31,20 @@ from tests.replica.storage.fakes import (
 IDS = st.integers(0, 2**64 - 1)
 
 
-def test_data_dir_lock():
+def test_data_dir_lock_excludes_a_second_process():
     machine = StorageFixture().open()
     with pytest.raises(StorageError) as caught:
         StorageFixture(machine.disk).open()
     assert caught.value.path == "/data/lock"
     assert "the directory is in use by another kvd (process 4242)" in str(caught.value)
-    # It did not disturb the first, which lets go when it ends.
+    # The first process is unaffected, and releases the lock when it closes.
     machine.save(state(), entries(1, 1))
     machine.close()
     other = StorageFixture(machine.disk).open()
     assert len(other.recovered.entries) == 1
 
 
-def test_a_log_folder_of_its_own_is_locked_too():
+def test_separate_wal_directory_is_also_locked():
     machine = StorageFixture(wal_dir="/log").open()
     machine.save(state(), entries(1, 1))
     assert machine.disk.list("/log") == [f"{0:016x}-{1:016x}.wal", "lock"]
@@ -59,7 +59,7 @@ def test_a_log_folder_of_its_own_is_locked_too():
     assert len(machine.recovered.entries) == 1
 
 
-def test_a_folder_under_quarantine_is_used_by_no_start_and_no_backup():
+def test_quarantined_data_dir_is_rejected_by_startup_and_backup():
     machine = StorageFixture().open()
     machine.save(state(), entries(1, 3))
     machine.do(machine.persistence.quarantine("the state at log index 3 is wrong"))
@@ -74,7 +74,7 @@ def test_a_folder_under_quarantine_is_used_by_no_start_and_no_backup():
     assert len(machine.recovered.entries) == 3
 
 
-def test_an_unfinished_identity_is_written_anew():
+def test_leftover_temporary_identity_file_is_overwritten():
     disk = FakeDisk()
     data_dir = DataDir(disk, StorageSettings(data_dir="/data"))
     assert data_dir.open() is None
@@ -84,7 +84,7 @@ def test_an_unfinished_identity_is_written_anew():
     assert data_dir.open() == Identity(3, 4)
 
 
-def test_a_registration_is_known_again_and_no_other():
+def test_discovery_registration_matches_only_the_recorded_location():
     disk = FakeDisk()
     data_dir = DataDir(disk, StorageSettings(data_dir="/data"))
     data_dir.open()
@@ -96,14 +96,14 @@ def test_a_registration_is_known_again_and_no_other():
     assert data_dir.has_registration("1 at x")
     for other in ("1 at ", "1 at xx", "1 at y", ""):
         assert not data_dir.has_registration(other)
-    # docs/design/disk-format
+    # The format is specified in docs/design/disk-format.rst.
     data = bytes(disk.inode("/data/member/discovery").data)
     assert data == b"kvd 1\nregistered 1 at x\n"
     data_dir.release()
-    assert data_dir.open() is None  # it is still nobody's
+    assert data_dir.open() is None  # The directory still has no identity.
 
 
-def test_a_registration_is_there_before_a_member_is_made():
+def test_discovery_registration_survives_a_restart_before_initialization():
     machine = StorageFixture()
     assert machine.look().identity is None
     assert not machine.do(machine.persistence.has_registered("1 at x"))
@@ -114,14 +114,14 @@ def test_a_registration_is_there_before_a_member_is_made():
 
 
 @given(member=IDS, cluster=IDS)
-def test_an_identity_comes_back(member, cluster):
+def test_identity_file_round_trips(member, cluster):
     identity = Identity(member_id=member, cluster_id=cluster)
     assert decode_identity(encode_identity(identity)) == (identity, None)
     old = Identity(member_id=cluster, cluster_id=member)
     assert decode_identity(encode_identity(identity, old)) == (identity, old)
 
 
-def test_a_backup_is_told_from_a_member_until_it_is_claimed():
+def test_backup_marker_stays_until_the_directory_is_claimed():
     machine = StorageFixture().open()
     machine.save(state(), entries(1, 1))
     machine.close()
@@ -138,7 +138,7 @@ def test_a_backup_is_told_from_a_member_until_it_is_claimed():
     assert len(found.entries) == 2
 
 
-def test_these_bytes_are_the_format():
+def test_identity_file_has_the_documented_format():
     assert encode_identity(IDENTITY) == (
         b"kvd 1\nmember 8e9e05c52164694d\ncluster cdf818194e3a8c32\ncrc32 68d1cc45\n"
     )
@@ -149,7 +149,7 @@ def test_these_bytes_are_the_format():
 
 
 @given(data=st.binary(max_size=80), at=st.integers(0, 60), byte=st.integers(0, 255))
-def test_a_changed_identity_is_refused(data, at, byte):
+def test_corrupt_identity_file_is_rejected(data, at, byte):
     with pytest.raises(ValueError):
         decode_identity(data)
     good = encode_identity(Identity(member_id=77, cluster_id=1 << 60))
@@ -164,7 +164,7 @@ def test_a_changed_identity_is_refused(data, at, byte):
             decode_identity(good.replace(b"backup of 5 6", line))
 
 
-def test_an_error_of_the_system_names_its_file():
+def test_storage_error_includes_the_path_of_the_os_error():
     assert (
         str(storage_error_from(OSError(2, "No such file", "/x"))) == "/x: No such file"
     )
@@ -172,7 +172,7 @@ def test_an_error_of_the_system_names_its_file():
     assert str(storage_error_from(OSError())) == "failed"
 
 
-def test_a_data_folder_keeps_its_id_and_another_has_another():
+def test_directory_id_is_persistent_and_unique():
     machine = StorageFixture().open()
     identity = machine.do(machine.persistence.directory_identity())
     assert identity.directory_id
@@ -198,7 +198,7 @@ def test_a_data_folder_keeps_its_id_and_another_has_another():
     )
 
 
-def test_a_folder_is_text_and_any_damage_of_it_is_noticed():
+def test_directory_id_file_is_text_and_any_corruption_is_detected():
     founders = InitialMembers({9: 0xE1, 3: 0x5C0F9D7A1B2E3D4F})
     identity = DirectoryIdentity(0x5C0F9D7A1B2E3D4F, founders)
     data = encode_directory_identity(identity)

@@ -31,7 +31,7 @@ def path(tmp_path):
 
 
 def disk_on(folder, file_systems):
-    """A disk whose files lie on sdx1, with what Linux says of its file systems."""
+    """Return a ``RealDisk`` with a fake sysfs that describes its device, sdx1."""
     device = os.stat(folder).st_dev
     link = folder / "dev" / "block" / f"{os.major(device)}:{os.minor(device)}"
     link.parent.mkdir(parents=True)
@@ -43,7 +43,7 @@ def disk_on(folder, file_systems):
     return RealDisk(str(folder))
 
 
-def test_what_is_appended_is_read(disk, path):
+def test_appended_data_can_be_read_back(disk, path):
     file = disk.create(path)
     file.append(b"hello ")
     file.append(b"")
@@ -64,7 +64,7 @@ def test_what_is_appended_is_read(disk, path):
     assert stat.S_IMODE(os.stat(path).st_mode) == 0o600
 
 
-def test_what_is_appended_lies_in_allocated_space(disk, path):
+def test_appends_overwrite_preallocated_space(disk, path):
     file = disk.create(path)
     file.append(b"one")
     assert file.allocate(100)
@@ -85,9 +85,10 @@ def test_what_is_appended_lies_in_allocated_space(disk, path):
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EBADF])
-def test_a_file_without_space_ahead_grows(disk, path, monkeypatch, number):
+def test_file_grows_normally_when_preallocation_fails(disk, path, monkeypatch, number):
     def refuse(descriptor, offset, size):
-        os.pwrite(descriptor, bytes(size // 2), offset)  # as ext4 does when it is full
+        # ext4 leaves a partial allocation behind when it is full.
+        os.pwrite(descriptor, bytes(size // 2), offset)
         raise OSError(number, "refused")
 
     monkeypatch.setattr(os, "posix_fallocate", refuse)
@@ -109,7 +110,7 @@ def test_a_file_without_space_ahead_grows(disk, path, monkeypatch, number):
         ({}, False),
     ],
 )
-def test_space_is_allocated_where_a_sync_keeps_what_is_written_there(
+def test_preallocation_is_used_only_on_crash_safe_file_systems(
     tmp_path, path, file_systems, allocates
 ):
     (tmp_path / "sys").mkdir()
@@ -124,8 +125,7 @@ def test_on_ext4_without_a_journal_zeros_are_written_and_synced_first(
     tmp_path, path, monkeypatch
 ):
     """
-    In space that is only reserved there, Linux 6.1.176 lost what was synced: a copy of the
-    device had zeros from the first allocated block on.
+    Without a journal, Linux 6.1.176 lost data that was fsynced into reserved space.
     """
     made = []
     pwrite, fsync = os.pwrite, os.fsync
@@ -153,8 +153,8 @@ def test_on_ext4_without_a_journal_zeros_are_written_and_synced_first(
     file.close()
 
 
-def test_no_library_imitates_an_allocation(disk, path, monkeypatch):
-    """It would write into each block, but for a descriptor with O_APPEND."""
+def test_glibc_fallocate_emulation_is_disabled(disk, path, monkeypatch):
+    """The emulation writes to each block, unless the descriptor has ``O_APPEND``."""
     flags = []
 
     def note(descriptor, _offset, _size):
@@ -168,7 +168,7 @@ def test_no_library_imitates_an_allocation(disk, path, monkeypatch):
     file.close()
 
 
-def test_memory_is_dropped_once_all_is_synced(disk, path, monkeypatch):
+def test_drop_cache_fsyncs_before_evicting_the_page_cache(disk, path, monkeypatch):
     disk.create(path).append(b"one")
     made = []
     monkeypatch.setattr(os, "fdatasync", lambda _: made.append("sync"))
@@ -180,7 +180,7 @@ def test_memory_is_dropped_once_all_is_synced(disk, path, monkeypatch):
     assert disk.read(path, 0, 9) == b"one"
 
 
-def test_names_change(disk, path):
+def test_files_can_be_created_renamed_listed_and_removed(disk, path):
     disk.create(path).close()
     with pytest.raises(FileExistsError):
         disk.create(path)
@@ -196,7 +196,7 @@ def test_names_change(disk, path):
     assert disk.free_bytes(folder) > 0
 
 
-def test_a_held_file_outlives_its_name(disk, path):
+def test_open_file_stays_readable_after_rename_and_deletion(disk, path):
     file = disk.create(path)
     file.append(b"hello")
     held = disk.open_for_reading(path)
@@ -211,7 +211,7 @@ def test_a_held_file_outlives_its_name(disk, path):
     file.close()
 
 
-def test_what_is_held_is_a_file_and_nothing_it_leads_to(disk, path):
+def test_open_for_reading_rejects_symlinks_and_pipes(disk, path):
     with pytest.raises(FileNotFoundError):
         disk.open_for_reading(path)
     disk.create(path + ".there").close()
@@ -222,13 +222,13 @@ def test_what_is_held_is_a_file_and_nothing_it_leads_to(disk, path):
         disk.open_for_reading(path)
     assert caught.value.filename == path
     os.remove(path)
-    os.mkfifo(path)  # whose writer nobody waits for
+    os.mkfifo(path)  # Opening a pipe must not wait for a writer.
     with pytest.raises(OSError, match="not a regular file") as caught:
         disk.open_for_reading(path)
     assert caught.value.filename == path
 
 
-def test_a_folder_takes_the_place_of_an_empty_one(disk, path):
+def test_renaming_a_directory_replaces_an_empty_one(disk, path):
     disk.make_directory(path + "/inner")
     disk.create(path + "/inner/file").close()
     disk.make_directory(path + "2")
@@ -242,13 +242,13 @@ def test_a_folder_takes_the_place_of_an_empty_one(disk, path):
     assert disk.list(path + "2") == []
 
 
-def test_what_may_not_be_looked_at_is_not_called_absent(disk, path):
+def test_exists_raises_for_errors_other_than_file_not_found(disk, path):
     disk.create(path).close()
     with pytest.raises(NotADirectoryError):
         disk.exists(path + "/inside")
 
 
-def test_folders_are_made_with_their_parents_each_synced_before_its_name(
+def test_make_directory_fsyncs_each_new_directory_before_its_parent(
     disk, tmp_path, monkeypatch
 ):
     synced = []
@@ -266,8 +266,8 @@ def test_folders_are_made_with_their_parents_each_synced_before_its_name(
 # -- S08 ----------------------------------------------------------------------------
 
 
-def test_short_write_and_eintr(disk, path, monkeypatch):
-    """The system may take less than it was given, any number of times."""
+def test_short_reads_and_writes_are_continued(disk, path, monkeypatch):
+    """A system call may transfer fewer bytes than requested, any number of times."""
     real, sizes = os.write, []
 
     def short(descriptor, data):
@@ -287,7 +287,9 @@ def test_short_write_and_eintr(disk, path, monkeypatch):
 
 
 def test_a_signal_in_the_middle_of_a_write_is_no_error(disk, path):
-    """A child is sent signals while its writes to a slow pipe wait (PEP 475)."""
+    """
+    A child process receives signals while it is blocked writing to a pipe (PEP 475).
+    """
     code = """
 import os, signal, sys, threading
 from kvd.replica.storage.disk import _RealFile
@@ -342,7 +344,7 @@ def trim(disk, path):
         ("fsync", lambda disk, path: disk.sync_directory(os.path.dirname(path))),
     ],
 )
-def test_an_error_names_the_file(disk, path, monkeypatch, call, act):
+def test_io_errors_include_the_file_name(disk, path, monkeypatch, call, act):
     disk.create(path).close()
 
     def fail(*_):
@@ -368,7 +370,7 @@ def test_an_error_names_the_file(disk, path, monkeypatch, call, act):
             os.close(opened[0])
 
 
-def test_files_are_not_inherited(disk, path, monkeypatch):
+def test_files_are_opened_with_close_on_exec(disk, path, monkeypatch):
     flags = []
     real = os.open
 
@@ -389,8 +391,8 @@ def test_files_are_not_inherited(disk, path, monkeypatch):
     assert all(flag & os.O_CLOEXEC for flag in flags)
 
 
-def test_a_removed_lock_file_leaves_the_folder_locked(disk, path):
-    """By an operator who takes it for a stale one, or by what clears old files away."""
+def test_directory_stays_locked_when_the_lock_file_is_deleted(disk, path):
+    """An operator or a cleanup job may delete the lock file as stale."""
     lock = disk.lock(path)
     os.unlink(path)
     with pytest.raises(BlockingIOError):
@@ -401,7 +403,7 @@ def test_a_removed_lock_file_leaves_the_folder_locked(disk, path):
     RealDisk().lock(path).release()
 
 
-def test_a_file_system_that_locks_no_folders_locks_files(disk, path, monkeypatch):
+def test_lock_works_on_a_file_system_without_directory_locks(disk, path, monkeypatch):
     real = fcntl.flock
 
     def files_only(descriptor, operation):
@@ -433,7 +435,7 @@ def test_a_lock_names_its_holder_and_keeps_others_out(disk, path):
     assert subprocess.run(command, check=False, timeout=20).returncode == 0
 
 
-# -- the whole storage on it ------------------------------------------------------------
+# -- Storage on a real disk ------------------------------------------------------------
 
 
 def opened(tmp_path, disk=None, **settings):
@@ -451,7 +453,7 @@ def opened(tmp_path, disk=None, **settings):
     return found.persistence, found.recovered, worker
 
 
-def test_a_storage_on_a_real_file_system(tmp_path, disk):
+def test_storage_recovers_its_data_on_a_real_file_system(tmp_path, disk):
     settings = {
         "disk": disk,
         "segment_bytes": 3000,
@@ -489,7 +491,7 @@ def test_a_storage_on_a_real_file_system(tmp_path, disk):
     assert len(os.listdir(tmp_path / "w")) < 5
 
 
-def test_a_torn_end_of_a_real_file_is_cut(tmp_path):
+def test_torn_write_in_a_real_wal_file_is_truncated(tmp_path):
     persistence, _, worker = opened(tmp_path)
     worker.finish(persistence.save(state(), entries(1, 5), None))
     worker.finish(persistence.close())

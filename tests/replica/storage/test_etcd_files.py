@@ -1,4 +1,4 @@
-"""A folder of etcd's is called that, and left as it is."""
+"""etcd data directories are recognized, rejected and left unchanged."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kvd.replica.storage.backup import back_up
 from kvd.replica.storage.data_dir import DataDir, StorageSettings
 from tests.replica.storage.fakes import FakeDisk, StorageFixture, entries, state
 
-# The beginnings of two logs of etcd 3.4.23's: a new one, and a later segment.
+# The first bytes of two WAL files from etcd 3.4.23: an initial and a later segment.
 FIRST = bytes.fromhex("0400000000000084080410000000000020")
 LATER = bytes.fromhex("0800000000000000080410bb81c7fc0500")
 NAME = f"{0:016x}-{0:016x}.wal"
@@ -47,24 +47,24 @@ def rejected_path(disk, wal_dir=""):
 
 
 @pytest.mark.parametrize("head", [FIRST, LATER])
-def test_a_log_of_etcds_is_recognized(head):
+def test_etcd_wal_file_is_recognized(head):
     path = f"/data/member/wal/{NAME}"
     assert rejected_path(with_files({path: head})) == path
 
 
-def test_a_database_of_etcds_is_recognized_whose_log_lies_elsewhere():
+def test_etcd_database_is_recognized_without_its_wal():
     assert (
         rejected_path(with_files({"/data/member/snap/db": b"x"}))
         == "/data/member/snap/db"
     )
 
 
-def test_a_log_folder_of_etcds_is_recognized():
+def test_separate_etcd_wal_directory_is_recognized():
     path = f"/log/{NAME}"
     assert rejected_path(with_files({"/log/0.tmp": b"", path: FIRST}), "/log") == path
 
 
-def test_a_member_is_not_kept_from_its_data_by_a_database_beside_it():
+def test_stray_etcd_database_does_not_block_an_existing_kvd_member():
     machine = StorageFixture().open()
     machine.save(state(), entries(1, 1))
     machine.disk.create("/data/member/snap/db")

@@ -1,4 +1,4 @@
-"""Disks that fail, fill up or are slow break no promise."""
+"""Acknowledged writes stay durable when the disk fails or fills up."""
 
 import contextlib
 import errno
@@ -39,7 +39,7 @@ def storage_error_of(machine, deferred):
     return caught.value
 
 
-def test_the_callback_of_a_save_is_told_that_it_is_durable_or_why_not():
+def test_save_callback_reports_durability_or_the_failure():
     machine = started()
     results = []
     machine.persistence.save_with_callback(results.append, state(), entries(4, 4), None)
@@ -59,7 +59,7 @@ def test_the_callback_of_a_save_is_told_that_it_is_durable_or_why_not():
 
 
 def all_storage_calls(machine):
-    """Every call that a member may make."""
+    """Yield a function for each storage operation that a member may call."""
     persistence = machine.persistence
     yield lambda: persistence.save(state(), (), None)
     yield lambda: persistence.create_snapshot(meta_at(1)).write(b"x")
@@ -98,7 +98,7 @@ def test_fsync_failure_exits_never_retries():
     check_fsync_failure()
 
 
-def test_a_sync_that_is_tried_again_is_noticed(monkeypatch):
+def test_planted_bug_retrying_a_failed_fsync_is_caught(monkeypatch):
     once = Wal._write
 
     def stubborn(self, type_, body):
@@ -113,7 +113,7 @@ def test_a_sync_that_is_tried_again_is_noticed(monkeypatch):
         check_fsync_failure()
 
 
-def test_a_storage_that_goes_on_after_a_failure_is_noticed(monkeypatch):
+def test_planted_bug_continuing_after_a_storage_failure_is_caught(monkeypatch):
     monkeypatch.setattr(Storage, "_run_guarded", lambda _, job, args: job(*args))
     with pytest.raises((pytest.fail.Exception, AssertionError, InvariantViolated)):
         check_fsync_failure()
@@ -122,7 +122,7 @@ def test_a_storage_that_goes_on_after_a_failure_is_noticed(monkeypatch):
 @pytest.mark.parametrize(
     "call", ["append", "sync", "rename", "sync_directory", "create"]
 )
-def test_any_failing_call_of_a_snapshot_is_final(call):
+def test_io_error_while_writing_a_snapshot_is_fatal(call):
     machine = started()
     machine.disk.failing = {call: EIO}
     writer = machine.persistence.create_snapshot(meta_at(2))
@@ -136,7 +136,7 @@ def test_any_failing_call_of_a_snapshot_is_final(call):
     assert [n for n in machine.disk.list(SNAP) if n.endswith(".tmp")] == []
 
 
-def test_any_failing_call_of_a_new_segment_is_final():
+def test_io_error_while_rotating_the_wal_is_fatal():
     for call in ("append", "sync", "rename", "sync_directory", "create"):
         machine = started(segment_bytes=1)
         machine.disk.failing = {call: EIO}
@@ -148,7 +148,7 @@ def test_any_failing_call_of_a_new_segment_is_final():
         machine.save(None, entries(4, 4))
 
 
-def test_an_error_of_our_own_is_final_too():
+def test_invariant_violation_in_a_save_is_fatal():
     machine = started()
     with pytest.raises(InvariantViolated):
         machine.save(None, entries(7, 7))
@@ -157,7 +157,7 @@ def test_an_error_of_our_own_is_final_too():
     )
 
 
-def test_a_log_that_was_never_begun_takes_nothing():
+def test_save_to_an_unopened_wal_is_rejected():
     wal = Wal(FakeDisk(), WAL, IDENTITY, StorageSettings(data_dir="/data"), bytes)
     with pytest.raises(InvariantViolated, match="not open"):
         wal.save(EMPTY_SAVE)
@@ -182,7 +182,7 @@ def test_syncs_bytes_and_jobs_are_counted():
     assert machine.persistence.load.jobs == 0
 
 
-def test_an_error_without_words_is_final_too():
+def test_storage_error_without_a_message_is_fatal():
     machine = started()
     machine.disk.failing = {"free_bytes": OSError()}
     assert "failed" in str(storage_error_of(machine, machine.persistence.free_bytes()))
@@ -220,7 +220,7 @@ def check_enospc_in_save():
 
 
 def check_enospc_behind_snapshot():
-    """The snapshot fits, and the mark in the log that names it does not."""
+    """Check recovery when the snapshot fits on the disk but its WAL mark does not."""
     machine = started()
     used = machine.disk.used
     machine.write_snapshot(meta_at(2), b"z" * 100)
@@ -271,7 +271,7 @@ def test_enospc_exits_before_ack_and_restarts():
 
 
 @pytest.mark.parametrize("received", [False, True])
-def test_a_snapshot_without_room_leaves_nothing_and_stops_no_save(received):
+def test_snapshot_out_of_space_is_deleted_and_the_wal_keeps_working(received):
     content = b"z" * 100
     machine = started()
     used = machine.disk.used
@@ -292,7 +292,7 @@ def test_a_snapshot_without_room_leaves_nothing_and_stops_no_save(received):
         assert machine.read_snapshot() == (meta_at(4), content)
 
 
-def test_a_leaders_snapshot_is_not_begun_unless_all_of_it_leaves_a_quarter_of_the_floor_free():
+def test_received_snapshot_must_leave_a_quarter_of_the_reserve_free():
     machine = started(floor_bytes=4000)
     machine.disk.capacity = machine.disk.used + 1000 + 99
     machine.disk.calls.clear()
@@ -303,7 +303,7 @@ def test_a_leaders_snapshot_is_not_begun_unless_all_of_it_leaves_a_quarter_of_th
     assert machine.disk.calls == []
 
 
-def test_a_snapshot_is_given_up_when_something_else_takes_the_room():
+def test_received_snapshot_is_discarded_when_free_space_shrinks():
     machine = started(floor_bytes=4000)
     machine.disk.capacity = machine.disk.used + 10_000
     writer = machine.persistence.receive_snapshot(meta_at(9), 300)
@@ -319,7 +319,7 @@ def test_a_snapshot_is_given_up_when_something_else_takes_the_room():
 
 
 @pytest.mark.parametrize("keep", [0, 4])
-def test_below_the_floor_files_go_that_are_kept_for_nothing_but_caution(keep):
+def test_low_disk_space_purges_unneeded_snapshots_and_segments(keep):
     machine = started(
         floor_bytes=1000, segment_bytes=1, snapshots_keep=keep, wals_keep=keep
     )
@@ -340,7 +340,7 @@ def test_below_the_floor_files_go_that_are_kept_for_nothing_but_caution(keep):
     assert check() == 1000
     assert files() == before
     machine.disk.capacity -= 1
-    if not keep:  # all are to be kept
+    if not keep:  # A limit of 0 keeps all files.
         assert (check(), files()) == (999, before)
         return
     assert check() > 999, "one file made room"
@@ -357,7 +357,7 @@ def test_below_the_floor_files_go_that_are_kept_for_nothing_but_caution(keep):
 
 
 @pytest.mark.parametrize("call", ["append", "sync"])
-def test_a_quota_that_is_used_up_is_no_room_either(call):
+def test_exceeded_quota_is_treated_like_a_full_disk(call):
     machine = started()
     machine.disk.failing = {call: OSError(errno.EDQUOT, "Disk quota exceeded")}
     with pytest.raises(InsufficientDiskSpace, match="Disk quota exceeded"):
@@ -366,7 +366,7 @@ def test_a_quota_that_is_used_up_is_no_room_either(call):
     machine.save(None, entries(4, 4))
 
 
-def test_an_ack_without_the_bytes_is_noticed(monkeypatch):
+def test_planted_bug_acknowledging_a_failed_write_is_caught(monkeypatch):
     def careless(self, type_, body):
         with contextlib.suppress(StorageError):
             whole(self, type_, body)
@@ -377,7 +377,7 @@ def test_an_ack_without_the_bytes_is_noticed(monkeypatch):
         check_enospc_in_save()
 
 
-# -- acknowledgements and syncs -------------------------------------------------------
+# -- Acknowledgments and fsync ---------------------------------------------------------
 
 
 def check_acks():
@@ -407,12 +407,12 @@ def check_acks():
         assert len(inode.data) > size
 
 
-def test_acks_follow_fsync_thread_order():
+def test_saves_are_acknowledged_in_order_after_their_fsync():
     check_acks()
 
 
 def unsynced(self, type_, body):
-    """A write that forgets the sync."""
+    """A planted bug that writes a WAL record without an fsync."""
     self._file.sync, real = (lambda: None), self._file.sync
     try:
         real_write(self, type_, body)
@@ -423,7 +423,7 @@ def unsynced(self, type_, body):
 real_write = Wal._write
 
 
-def test_an_ack_before_its_sync_is_noticed(monkeypatch):
+def test_planted_bug_acknowledging_before_fsync_is_caught(monkeypatch):
     monkeypatch.setattr(Wal, "_write", unsynced)
     with pytest.raises(AssertionError):
         check_acks()
@@ -447,11 +447,11 @@ def check_single_node():
             assert got in (list(range(1, acked + 1)), list(range(1, acked + 2)))
 
 
-def test_single_node_write_survives_crash_before_save():
+def test_acknowledged_write_on_a_single_member_survives_a_crash():
     check_single_node()
 
 
-def test_a_single_node_that_answers_before_its_sync_is_noticed(monkeypatch):
+def test_planted_bug_skipping_fsync_is_caught_by_the_crash_test(monkeypatch):
     monkeypatch.setattr(Wal, "_write", unsynced)
     with pytest.raises((AssertionError, StorageError)):
         check_single_node()
@@ -479,11 +479,11 @@ def check_hard_state_order():
         assert last.index == (4 if whole else 2)
 
 
-def test_hard_state_and_entries_ordering():
+def test_hard_state_and_entries_are_saved_atomically():
     check_hard_state_order()
 
 
-def test_a_hard_state_behind_its_entries_is_noticed(monkeypatch):
+def test_planted_bug_saving_hard_state_after_entries_is_caught(monkeypatch):
     def two_records(self, save):
         self._write(RecordType.SAVE, encode_save(save._replace(hard_state=None)))
         self._write(RecordType.SAVE, encode_save(SaveRecord(save.hard_state, (), None)))
@@ -493,7 +493,7 @@ def test_a_hard_state_behind_its_entries_is_noticed(monkeypatch):
         check_hard_state_order()
 
 
-def test_free_bytes_are_those_of_the_fuller_file_system(monkeypatch):
+def test_free_bytes_is_the_minimum_of_the_data_and_wal_file_systems(monkeypatch):
     machine = StorageFixture(wal_dir="/log").open()
     free = {"/data": 10, "/log": 20}
     monkeypatch.setattr(machine.disk, "free_bytes", free.__getitem__)

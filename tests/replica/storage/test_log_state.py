@@ -1,4 +1,4 @@
-"""Checks of a save, when it is written and when it is read."""
+"""The Raft invariants that are checked for each WAL record."""
 
 import pytest
 
@@ -10,7 +10,9 @@ from tests.replica.storage.fakes import entries, state
 
 
 def log_with_ten_entries():
-    """Ten entries of term 2, six of them committed, a vote for 3."""
+    """
+    Return a log with ten entries of term 2, commit index 6 and a vote for member 3.
+    """
     log = LogState(HardState(), last_index=0, last_term=0)
     log.advance(SaveRecord(state(2, 3, 6), entries(1, 10, term=2), None))
     return log
@@ -21,7 +23,7 @@ def assert_rejected(save, why):
         log_with_ten_entries().advance(save)
 
 
-def test_promises_are_not_taken_back():
+def test_records_that_violate_raft_invariants_are_rejected():
     assert_rejected(SaveRecord(state(1, 0, 6), (), None), "current term decreased")
     assert_rejected(SaveRecord(state(2, 4, 6), (), None), "vote twice")
     assert_rejected(SaveRecord(state(2, 0, 6), (), None), "vote twice")
@@ -45,7 +47,7 @@ def test_promises_are_not_taken_back():
     )
 
 
-def test_saves_that_a_log_accepts():
+def test_valid_records_advance_the_log_state():
     log = log_with_ten_entries()
     log.advance(SaveRecord(state(3, 5, 8), entries(9, 9, term=3), None))
     assert (log.last_index, log.last_term) == (9, 3)

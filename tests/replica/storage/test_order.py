@@ -1,4 +1,4 @@
-"""In which order things become durable, seen from the disk."""
+"""The order of writes, renames and fsyncs, as the disk sees it."""
 
 import contextlib
 
@@ -124,7 +124,7 @@ def test_directory_fsync_on_create_rename_unlink():
 
 
 @pytest.mark.parametrize("directory", [WAL, SNAP, MEMBER, DATA_DIR])
-def test_a_folder_that_is_not_synced_is_noticed(monkeypatch, directory):
+def test_planted_bug_skipping_a_directory_fsync_is_caught(monkeypatch, directory):
     real = FakeDisk.sync_directory
 
     def forgetful(self, path):
@@ -136,7 +136,7 @@ def test_a_folder_that_is_not_synced_is_noticed(monkeypatch, directory):
         check_directory_syncs()
 
 
-def test_names_that_a_process_left_unsynced_are_synced_at_the_next_start():
+def test_startup_fsyncs_the_directories_and_the_last_segment():
     machine = StorageFixture().open()
     machine.save(state(), entries(1, 1))
     (path,) = machine.segments()
@@ -196,7 +196,7 @@ def check_crash_points(action, *, before, after):
             if cut_at == total:
                 assert got in after
             seen.add(got[0])
-            # And it still works: the next one is taken whole.
+            # The recovered WAL must accept another write.
             last = found.entries[-1].index if found.entries else meta.index
             machine.save(state(commit=last), entries(last + 1, last + 1))
             machine.reopen()
@@ -204,7 +204,7 @@ def check_crash_points(action, *, before, after):
     assert len(seen) == 2
 
 
-def test_snapshot_install_crash_points():
+def test_snapshot_install_is_atomic_at_every_crash_point():
     check_crash_points(
         own_snapshot,
         before=[(2, b"old", [3, 4, 5, 6])],
@@ -225,7 +225,7 @@ def check_own_crash_points():
     )
 
 
-def test_a_rename_before_the_sync_is_noticed(monkeypatch):
+def test_planted_bug_renaming_a_snapshot_before_fsync_is_caught(monkeypatch):
     real = SnapshotDraft.finish
 
     def hasty(self):
@@ -237,7 +237,7 @@ def test_a_rename_before_the_sync_is_noticed(monkeypatch):
         check_own_crash_points()
 
 
-def test_an_old_snapshot_removed_before_the_new_one_is_durable_is_noticed(monkeypatch):
+def test_planted_bug_deleting_the_old_snapshot_too_early_is_caught(monkeypatch):
     async def hasty(self):
         storage, run = self._storage, self._storage.run
         draft = await run(self._open_draft)
@@ -263,10 +263,10 @@ def check_trim():
     machine.do(machine.persistence.compact(2))
     kept = machine.segments()
     assert len(kept) < len(segments)
-    # Whole segments only, and none with an entry that is still needed.
+    # Only whole segments are deleted, and none with an entry that is still needed.
     machine.reopen()
     assert [each.index for each in machine.recovered.entries] == [3, 4, 5, 6]
-    kept = machine.segments()  # The start may have added one.
+    kept = machine.segments()  # The restart may have added a segment.
     with pytest.raises(InvariantViolated):
         machine.do(machine.persistence.compact(3))
     assert machine.segments() == kept
@@ -282,7 +282,7 @@ def test_log_trimmed_only_after_durable_snapshot():
     check_trim()
 
 
-def test_a_log_that_is_trimmed_without_a_snapshot_is_noticed(monkeypatch):
+def test_planted_bug_trimming_the_wal_without_a_snapshot_is_caught(monkeypatch):
     monkeypatch.setattr(
         Storage, "_release", lambda self, index: self._open_wal().release(index)
     )

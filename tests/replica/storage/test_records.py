@@ -1,4 +1,4 @@
-"""The bytes of segments and records."""
+"""The encoding of WAL segment headers and records."""
 
 import struct
 from zlib import crc32
@@ -48,14 +48,14 @@ def saves(draw):
 
 
 @given(save=saves())
-def test_a_save_comes_back(save):
+def test_save_record_round_trips(save):
     found = decode_save(encode_save(save))
     assert found == save
     assert all(type(each.kind) is EntryKind for each in found.entries)
 
 
 @given(save=saves(), data=st.data())
-def test_a_body_that_is_cut_or_longer_is_refused(save, data):
+def test_truncated_or_extended_save_record_is_rejected(save, data):
     body = encode_save(save)
     cut = data.draw(st.integers(0, len(body) - 1))
     with pytest.raises(CorruptBytes):
@@ -65,7 +65,7 @@ def test_a_body_that_is_cut_or_longer_is_refused(save, data):
 
 
 @given(body=st.binary(max_size=120))
-def test_any_bytes_are_a_save_or_refused(body):
+def test_random_bytes_decode_to_a_save_record_or_are_rejected(body):
     try:
         save = decode_save(body)
     except CorruptBytes:
@@ -73,14 +73,14 @@ def test_any_bytes_are_a_save_or_refused(body):
     assert decode_save(encode_save(save)) == save
 
 
-def test_an_unknown_kind_of_entry_is_refused():
+def test_unknown_entry_kind_is_rejected():
     body = bytearray(encode_save(SaveRecord(None, (entry(1),), None)))
     body[1 + 12 + 8] = 9
     with pytest.raises(CorruptBytes):
         decode_save(bytes(body))
 
 
-def test_a_count_beyond_the_body_is_refused_before_anything_is_made():
+def test_entry_count_beyond_the_record_body_is_rejected():
     with pytest.raises(CorruptBytes):
         decode_save(b"\0" + struct.pack("<QI", 1, 2**32 - 1))
 
@@ -104,7 +104,7 @@ HEADERS = st.builds(
 
 
 @given(header=HEADERS, at=st.integers(0, SEGMENT_HEADER_BYTES - 1))
-def test_a_segment_header_comes_back_whole_or_not_at_all(header, at):
+def test_segment_header_round_trips_and_detects_corruption(header, at):
     data, crc = encode_segment_header(header)
     assert len(data) == SEGMENT_HEADER_BYTES == header.size == 88
     assert decode_segment_header(data) == (header, crc)
@@ -124,7 +124,7 @@ def test_a_segment_header_comes_back_whole_or_not_at_all(header, at):
     at=st.integers(0, RECORD_HEADER_BYTES - 1),
     bit=st.integers(0, 7),
 )
-def test_a_record_header_comes_back_whole_or_not_at_all(
+def test_record_header_round_trips_and_detects_corruption(
     salt, position, previous, body, at, bit
 ):
     data, crc = encode_record(
@@ -146,12 +146,12 @@ def test_a_record_header_comes_back_whole_or_not_at_all(
     assert decode_record_header(bytes(bad), salt) is None
 
 
-def test_bytes_kept_for_later_must_be_zero():
+def test_reserved_record_header_bytes_must_be_zero():
     head = struct.pack("<IQIB3sII", 5, 0, 0, 1, b"\0\1\0", 0, 0)
     assert decode_record_header(head + struct.pack("<I", crc32(head)), 5) is None
 
 
-def test_a_record_has_a_size_that_its_header_can_say(monkeypatch):
+def test_oversized_record_body_is_rejected(monkeypatch):
     monkeypatch.setattr(records, "BODY_BYTES_MAX", 10)
     with pytest.raises(InvariantViolated):
         encode_record(
@@ -177,8 +177,8 @@ def test_a_segment_header_is_not_written_without_random_bytes():
         encode_segment_header(header)
 
 
-def test_these_bytes_are_the_format():
-    """A change of these is a change of ``disk-format.rst`` and of the version."""
+def test_wal_encoding_has_the_documented_byte_layout():
+    """Changing these bytes requires a new format version and a documentation update."""
     header = SegmentHeader(
         member_id=1,
         cluster_id=2,

@@ -1,4 +1,4 @@
-"""Recovery at a start, and files from which it refuses to start."""
+"""Recovery at startup, and the conditions under which a member refuses to start."""
 
 import contextlib
 import errno
@@ -62,7 +62,7 @@ def snap(index, term=1, suffix="snap"):
     return f"{SNAP}/{index:016x}-{term:016x}.{suffix}"
 
 
-def test_a_fresh_folder_has_nothing_and_is_made_once():
+def test_new_data_dir_is_empty_and_can_be_initialized_only_once():
     machine = StorageFixture()
     found = machine.look()
     assert found == recovery.RecoveredState(None)
@@ -73,7 +73,7 @@ def test_a_fresh_folder_has_nothing_and_is_made_once():
         machine.do(machine.persistence.initialize(IDENTITY))
 
 
-def test_everything_comes_back_as_it_was_saved():
+def test_recovery_returns_the_saved_entries_and_hard_state():
     machine = StorageFixture().open()
     machine.save(state(term=2, vote=7), (entry(1), entry(2, 2, b"")))
     machine.save(None, (entry(3, 2, b"x" * 70_000),))
@@ -92,7 +92,7 @@ def test_everything_comes_back_as_it_was_saved():
     assert found.notes == ()
 
 
-def test_of_entries_written_twice_the_later_count():
+def test_later_entries_replace_earlier_ones_with_the_same_index():
     machine = with_log(3)
     machine.save(state(term=2, commit=3), entries(4, 8))
     machine.save(state(term=3, commit=3), entries(6, 7, term=3))
@@ -105,8 +105,8 @@ def test_of_entries_written_twice_the_later_count():
     ]
 
 
-def test_restart_with_state_new_keeps_data():
-    """A member's folder is never made anew, whatever the configuration."""
+def test_existing_data_dir_cannot_be_initialized_again():
+    """An existing member's data is never reset, whatever the configuration says."""
     machine = with_log()
     machine.close()
     machine.look()
@@ -117,7 +117,7 @@ def test_restart_with_state_new_keeps_data():
     assert indexes(machine) == [1, 2, 3, 4, 5, 6]
 
 
-def test_a_start_that_was_cut_short_while_making_the_member_is_fresh_again():
+def test_crash_during_initialization_leaves_a_usable_data_dir():
     machine = StorageFixture()
     machine.disk.cut_at = 1 << 30
     machine.open()
@@ -141,7 +141,7 @@ def test_a_start_that_was_cut_short_while_making_the_member_is_fresh_again():
 # -- segments -------------------------------------------------------------------------
 
 
-def test_only_segments_behind_the_snapshot_are_read():
+def test_only_segments_after_the_snapshot_are_read():
     machine = with_log(9, segment_bytes=1, wals_keep=0)
     machine.write_snapshot(meta_at(5))
     machine.do(machine.persistence.compact(5))
@@ -163,7 +163,7 @@ def test_whole_segments_are_kept_as_configured():
         machine.write_snapshot(meta_at(8))
         machine.do(machine.persistence.compact(8))
         assert len(machine.segments()) == max(keep, 2)
-        # What is kept from before is released by a later start as well.
+        # Segments kept from before a restart can still be released.
         machine.reopen()
         machine.do(machine.persistence.compact(8))
         assert len(machine.segments()) >= keep
@@ -174,7 +174,7 @@ def test_whole_segments_are_kept_as_configured():
     assert machine.segments() == before
 
 
-def test_a_segment_whose_entries_were_replaced_goes_with_its_highest_index():
+def test_segment_is_kept_until_its_highest_written_index_is_released():
     machine = StorageFixture(segment_bytes=1).open()
     machine.save(state(), entries(1, 9))
     machine.save(state(term=2, commit=4), entries(5, 5, term=2))
@@ -208,8 +208,10 @@ def test_a_missing_log_refuses_to_start():
     assert startup_error(machine).path == WAL
 
 
-def test_a_sealed_segment_whose_follower_has_no_name_yet_goes_on():
-    """The power went between the seal and the rename."""
+def test_recovery_completes_an_interrupted_segment_rotation():
+    """
+    The power failed between writing the seal record and renaming the next segment.
+    """
     machine = with_log(2, segment_bytes=1)
     first, second = machine.segments()
     data = bytes(machine.bytes_of(second))[:SEGMENT_HEADER_BYTES]
@@ -226,7 +228,7 @@ def test_a_sealed_segment_whose_follower_has_no_name_yet_goes_on():
 
 
 def version_1_wal(monkeypatch, last=6, **settings):
-    """A log as it was written before segments had random bytes."""
+    """Return a storage whose WAL has format version 1, without random header bytes."""
 
     def encode(header):
         data = as_version_1(encode_segment_header(header)[0])
@@ -241,7 +243,7 @@ def versions(machine):
     return [machine.bytes_of(path)[8] for path in machine.segments()]
 
 
-def test_a_log_of_version_1_goes_on_in_a_segment_of_its_own(monkeypatch):
+def test_version_1_wal_continues_in_a_new_version_2_segment(monkeypatch):
     for segment_bytes, before in ((1 << 20, [1]), (1, [1] * 6)):
         machine = version_1_wal(monkeypatch, segment_bytes=segment_bytes)
         assert versions(machine) == before
@@ -254,7 +256,7 @@ def test_a_log_of_version_1_goes_on_in_a_segment_of_its_own(monkeypatch):
         assert versions(machine).count(1) == len(before)
 
 
-def test_a_torn_end_of_version_1_is_cut(monkeypatch):
+def test_torn_write_in_a_version_1_wal_is_truncated(monkeypatch):
     machine = version_1_wal(monkeypatch)
     (path,) = machine.segments()
     machine.set_bytes(path, machine.bytes_of(path)[:-3])
@@ -264,7 +266,7 @@ def test_a_torn_end_of_version_1_is_cut(monkeypatch):
     assert versions(machine) == [1, 2]
 
 
-def test_the_power_may_go_while_a_log_of_version_1_goes_on(monkeypatch):
+def test_upgrade_of_a_version_1_wal_survives_a_power_failure(monkeypatch):
     for cut_at in range(12):
         for seed in range(4):
             machine = version_1_wal(monkeypatch, last=2)
@@ -278,7 +280,7 @@ def test_the_power_may_go_while_a_log_of_version_1_goes_on(monkeypatch):
             assert versions(machine)[-1] == 2
 
 
-def test_a_start_of_version_1_that_was_cut_short_is_fresh(monkeypatch):
+def test_interrupted_initialization_with_a_version_1_wal_starts_fresh(monkeypatch):
     machine = version_1_wal(monkeypatch, last=0)
     machine.disk.remove(f"{DATA_DIR}/member/identity")
     machine.reopen()
@@ -286,13 +288,13 @@ def test_a_start_of_version_1_that_was_cut_short_is_fresh(monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["notes.txt", f"{0:016x}-{1:016X}.wax", "x" * 40])
-def test_a_strange_file_in_the_log_refuses_to_start(name):
+def test_unknown_file_in_the_wal_directory_fails_startup(name):
     machine = with_log(1)
     machine.disk.create(f"{WAL}/{name}")
     assert "unexpected file in the WAL directory" in str(startup_error(machine))
 
 
-def test_a_log_may_lie_where_a_disk_is_mounted():
+def test_wal_directory_may_contain_lost_and_found():
     machine = StorageFixture(wal_dir="/wal")
     machine.disk.make_directory("/wal")
     machine.disk.create("/wal/lost+found")
@@ -302,7 +304,7 @@ def test_a_log_may_lie_where_a_disk_is_mounted():
     assert indexes(machine) == [1]
 
 
-def test_what_was_left_unfinished_is_removed():
+def test_startup_deletes_temporary_files():
     machine = with_log(2)
     left = [
         f"{WAL}/{9:016x}-{9:016x}.wal.tmp",
@@ -315,7 +317,7 @@ def test_what_was_left_unfinished_is_removed():
     assert [path for path in left if machine.disk.exists(path)] == []
 
 
-def test_data_behind_a_seal_refuses_to_start():
+def test_data_after_a_seal_record_fails_startup():
     machine = with_log(2, segment_bytes=1)
     first = machine.segments()[0]
     size = len(machine.bytes_of(first))
@@ -324,7 +326,7 @@ def test_data_behind_a_seal_refuses_to_start():
     assert (error.path, error.offset) == (first, size)
 
 
-def test_progress_is_told_while_much_is_read(monkeypatch):
+def test_recovery_of_a_long_wal_reports_progress(monkeypatch):
     monkeypatch.setattr(replay, "PROGRESS_BYTES", 300)
     machine = with_log(20, segment_bytes=900)
     machine.reopen()
@@ -341,7 +343,7 @@ def received(machine, meta, content=b"theirs"):
 
 
 def check_snapshot_newer_than_log():
-    """The power went between the snapshot's rename and the save that names it."""
+    """Check recovery from a crash between a snapshot's rename and its WAL mark."""
     machine = with_log(6)
     meta = meta_at(20, term=3)
     received(machine, meta)
@@ -351,7 +353,7 @@ def check_snapshot_newer_than_log():
     found = machine.recovered
     assert found.snapshot == meta
     assert found.entries == ()
-    # The term is the snapshot's; no vote was given in it.
+    # The term comes from the snapshot, and the member has not voted in it.
     assert found.hard_state == HardState(term=3, vote=0, commit=20)
     (note,) = found.notes
     assert "newer than the WAL" in note
@@ -362,11 +364,11 @@ def check_snapshot_newer_than_log():
     assert machine.read_snapshot() == (meta, b"theirs")
 
 
-def test_snapshot_newer_than_log_on_start():
+def test_received_snapshot_newer_than_the_wal_resets_the_log():
     check_snapshot_newer_than_log()
 
 
-def test_a_snapshot_that_replaces_a_conflicting_end_of_the_log():
+def test_received_snapshot_replaces_conflicting_entries():
     machine = StorageFixture().open()
     machine.save(state(commit=2), entries(1, 9))
     meta = meta_at(5, term=2)
@@ -378,7 +380,7 @@ def test_a_snapshot_that_replaces_a_conflicting_end_of_the_log():
     assert machine.recovered.hard_state == HardState(term=2, vote=0, commit=5)
 
 
-def test_a_received_snapshot_that_the_log_already_reaches_leaves_the_log():
+def test_received_snapshot_that_matches_the_wal_keeps_later_entries():
     machine = StorageFixture().open()
     machine.save(state(commit=2), entries(1, 9))
     received(machine, meta_at(5))
@@ -389,7 +391,7 @@ def test_a_received_snapshot_that_the_log_already_reaches_leaves_the_log():
     assert machine.recovered.hard_state.commit == 5
 
 
-def test_two_committed_stories_refuse_to_start():
+def test_snapshot_conflicting_with_committed_entries_fails_startup():
     machine = with_log(9)
     received(machine, meta_at(5, term=2))
     machine.disk.rename(snap(5, 2, "received"), snap(5, 2))
@@ -397,8 +399,8 @@ def test_two_committed_stories_refuse_to_start():
     assert "last entry (index 5, term 2)" in str(startup_error(machine))
 
 
-def test_a_log_that_ends_before_our_own_snapshot_refuses_to_start():
-    """Its entries were durable before the snapshot was made: they were lost."""
+def test_wal_that_ends_before_a_local_snapshot_fails_startup():
+    """The entries were durable before the snapshot was taken, so data has been lost."""
     machine = with_log(4)
     (path,) = machine.segments()
     before = bytes(machine.bytes_of(path))
@@ -408,7 +410,7 @@ def test_a_log_that_ends_before_our_own_snapshot_refuses_to_start():
     assert "the WAL ends at index 4" in str(startup_error(machine))
 
 
-def test_an_installed_snapshot_voids_the_log_before_it():
+def test_installed_snapshot_discards_the_earlier_log():
     machine = with_log(6)
     received(machine, meta_at(50, term=2))
     machine.save(state(2, 0, 50), entries(51, 52, term=2), meta_at(50, term=2))
@@ -440,7 +442,7 @@ def corrupt_file(machine, path):
     machine.bytes_of(path)[-30] ^= 1
 
 
-def test_the_newest_snapshot_that_checks_out_is_taken():
+def test_recovery_falls_back_to_the_newest_valid_snapshot():
     machine = with_log(6)
     machine.write_snapshot(meta_at(2), b"two")
     machine.write_snapshot(meta_at(4), b"four" * 20)
@@ -471,7 +473,7 @@ def test_the_newest_snapshot_that_checks_out_is_taken():
     ]
 
 
-def test_the_power_may_go_while_a_damaged_snapshot_is_set_aside():
+def test_renaming_a_corrupt_snapshot_survives_a_power_failure():
     for cut_at in range(10):
         for seed in range(4):
             machine = with_log(6)
@@ -489,7 +491,7 @@ def test_the_power_may_go_while_a_damaged_snapshot_is_set_aside():
             assert machine.disk.exists(snap(4, suffix="snap.damaged"))
 
 
-def test_without_the_snapshot_that_the_log_rests_on_there_is_no_start():
+def test_corrupt_snapshot_that_the_wal_depends_on_fails_startup():
     machine = with_log(6, segment_bytes=1)
     machine.write_snapshot(meta_at(5))
     machine.do(machine.persistence.compact(5))
@@ -497,13 +499,14 @@ def test_without_the_snapshot_that_the_log_rests_on_there_is_no_start():
     error = startup_error(machine)
     assert "the WAL starts at index" in str(error)
     assert "ends at index 0" in str(error)
-    # Whatever spoilt it may have been the reading: then the next start finds it whole.
+    # The corruption may have been a transient read error, so the next start can
+    # succeed.
     corrupt_file(machine, snap(5))
     machine.reopen()
     assert machine.recovered.snapshot == meta_at(5)
 
 
-def test_without_an_installed_snapshot_there_is_no_start():
+def test_corrupt_installed_snapshot_fails_startup():
     machine = with_log(6)
     machine.write_snapshot(meta_at(4))
     received(machine, meta_at(50))
@@ -514,7 +517,7 @@ def test_without_an_installed_snapshot_there_is_no_start():
 
 
 def error_with_changed_header(**change):
-    """A start over the segment of a log with one thing in its header changed."""
+    """Change fields of a WAL segment header, and return the resulting startup error."""
     machine = with_log(2)
     (path,) = machine.segments()
     data = bytes(machine.bytes_of(path))
@@ -528,7 +531,7 @@ def error_with_changed_header(**change):
 
 
 def check_apply():
-    """Snapshot and entries are one story: applied from either, each entry once."""
+    """Check that the snapshot and the WAL together yield each entry exactly once."""
     for cut_at in range(45):
         for seed in range(3):
             machine = with_log(6, segment_bytes=300)
@@ -555,7 +558,7 @@ def test_no_duplicate_or_skipped_apply_after_crash():
     check_apply()
 
 
-def test_entries_that_the_snapshot_already_has_are_noticed(monkeypatch):
+def test_planted_bug_replaying_snapshotted_entries_is_caught(monkeypatch):
     real = replay.WalReplay._collect_entries
 
     def twice(self, save):
@@ -574,7 +577,7 @@ def test_entries_that_the_snapshot_already_has_are_noticed(monkeypatch):
 
 
 def error_with_last_record(type_, body):
-    """A log that ends in a record that is whole and says this."""
+    """Append a record with a valid CRC and this body, and return the startup error."""
     machine = with_log(2)
     (path,) = machine.segments()
     data = bytes(machine.bytes_of(path))
@@ -595,7 +598,7 @@ def error_with_last_record(type_, body):
     return str(error)
 
 
-def test_wrong_or_future_format_refused():
+def test_foreign_or_newer_wal_format_is_rejected():
     assert "unknown WAL record type 7" in error_with_last_record(7, b"")
     assert "unknown flags 0x80" in error_with_last_record(
         RecordType.SAVE, b"\x80" + bytes(12)
@@ -611,7 +614,7 @@ def test_wrong_or_future_format_refused():
     assert "does not match its file name" in str(
         error_with_changed_header(first_index=2)
     )
-    # Another header salts other records: none of these are its own.
+    # Corrupt or foreign segment headers.
     machine = with_log(2)
     (path,) = machine.segments()
     good = bytes(machine.bytes_of(path))
@@ -631,7 +634,7 @@ def test_wrong_or_future_format_refused():
         assert why in str(error)
 
 
-def test_a_snapshot_of_another_format_or_member_is_refused():
+def test_snapshot_of_another_format_or_member_is_rejected():
     machine = with_log(4)
     machine.write_snapshot(meta_at(3), b"three")
     good = bytes(machine.bytes_of(snap(3)))
@@ -649,7 +652,7 @@ def test_a_snapshot_of_another_format_or_member_is_refused():
     assert "this snapshot belongs to member" in str(startup_error(machine))
 
 
-def test_a_future_or_foreign_identity_is_refused():
+def test_newer_or_foreign_identity_file_is_rejected():
     path = f"{DATA_DIR}/member/identity"
     for data, why in (
         (b"kvd 2\nmember 1\n", "format version 2"),
@@ -665,7 +668,7 @@ def test_a_future_or_foreign_identity_is_refused():
         assert why in str(error)
 
 
-def test_a_log_or_a_snapshot_without_an_identity_is_refused():
+def test_wal_or_snapshot_without_an_identity_file_is_rejected():
     machine = with_log(3)
     machine.write_snapshot(meta_at(2))
     machine.disk.remove(f"{DATA_DIR}/member/identity")
@@ -673,7 +676,7 @@ def test_a_log_or_a_snapshot_without_an_identity_is_refused():
     machine.disk.remove(snap(2))
     assert startup_error(machine).path == machine.segments()[0]
     machine.disk.remove(machine.segments()[0])
-    # Another program's, which has names of its own for what is temporary.
+    # A temporary file of another program must not be deleted.
     machine.disk.create(f"{WAL}/0.tmp")
     assert startup_error(machine).path == f"{WAL}/0.tmp"
     assert machine.disk.exists(f"{WAL}/0.tmp")
@@ -683,7 +686,7 @@ def test_a_log_or_a_snapshot_without_an_identity_is_refused():
 
 
 def failing_reads(machine, name, at):
-    """Reads of the file fail if they touch the byte at that offset."""
+    """Make reads of a file fail with ``EIO`` if they include the offset ``at``."""
     real = machine.disk.read
 
     def read(path, offset, size):
@@ -711,7 +714,7 @@ def test_read_error_is_not_end_of_log():
         assert machine.recovered.notes == ()
 
 
-def test_a_read_error_in_a_snapshot_is_not_damage():
+def test_snapshot_read_error_fails_startup_instead_of_falling_back():
     machine = with_log(6)
     machine.write_snapshot(meta_at(4))
     for at in (0, len(machine.bytes_of(snap(4))) - 25):
@@ -720,7 +723,7 @@ def test_a_read_error_in_a_snapshot_is_not_damage():
         machine.disk.read = FakeDisk.read.__get__(machine.disk)
 
 
-def test_other_errors_of_the_disk_stop_the_start():
+def test_permission_and_fsync_errors_fail_startup():
     machine = with_log(2)
     machine.disk.restart()
     machine.disk.failing = {"size": OSError(errno.EACCES, "Permission denied")}

@@ -1,4 +1,4 @@
-"""Snapshot files: their bytes, their retention, and reading them."""
+"""The format, retention and reading of snapshot files."""
 
 import struct
 
@@ -50,7 +50,7 @@ def snap(index, suffix="snap"):
 
 
 @given(meta=METAS, member=U64, own=st.booleans(), at=st.integers(0, 200))
-def test_a_header_comes_back_whole_or_not_at_all(meta, member, own, at):
+def test_snapshot_header_round_trips_and_detects_corruption(meta, member, own, at):
     identity = Identity(member_id=member, cluster_id=7)
     data = encode_header(meta, identity, own=own)
     assert decode_header(data) == (meta, identity, own)
@@ -62,7 +62,7 @@ def test_a_header_comes_back_whole_or_not_at_all(meta, member, own, at):
         decode_header(data[: at % len(data)])
 
 
-def test_a_header_whose_counts_do_not_fit_is_refused():
+def test_snapshot_header_with_wrong_member_counts_is_rejected():
     data = bytearray(encode_header(meta_at(1), IDENTITY, own=True)[:-4])
     struct.pack_into("<I", data, 52, 9)
     crc = struct.pack("<I", snapshots.crc32(bytes(data)))
@@ -70,7 +70,7 @@ def test_a_header_whose_counts_do_not_fit_is_refused():
         decode_header(bytes(data) + crc)
 
 
-def test_these_bytes_are_the_format():
+def test_snapshot_file_has_the_documented_byte_layout():
     machine = with_log()
     configuration = Configuration(voters=frozenset({2, 1}), learners=frozenset({3}))
     meta = SnapshotMeta(index=5, term=1, configuration=configuration)
@@ -88,7 +88,7 @@ def test_these_bytes_are_the_format():
         "0500000000000000"
         "0100000000000000"  # index, term
         "00"
-        "000000"  # our own
+        "000000"  # origin: local
         "02000000"
         "01000000"  # voters, learners
         "0100000000000000"
@@ -101,7 +101,7 @@ def test_these_bytes_are_the_format():
     )
 
 
-def test_every_damaged_byte_and_every_cut_is_found():
+def test_any_corrupt_byte_or_truncation_of_a_snapshot_is_detected():
     machine = with_log()
     machine.write_snapshot(meta_at(4), b"some content")
     good = bytes(machine.bytes_of(snap(4)))
@@ -138,7 +138,7 @@ def test_at_most_two_large_snapshots_are_kept(monkeypatch, keep, kept):
     assert [f"{SNAP}/{name}" for name in names] == [snap(5), snap(6)][-kept:]
 
 
-def test_a_snapshot_is_read_back_in_pieces():
+def test_snapshot_is_read_back_in_chunks():
     machine = with_log()
     with pytest.raises(StorageError, match="no snapshot file was found"):
         machine.do(machine.persistence.open_snapshot())
@@ -148,7 +148,7 @@ def test_a_snapshot_is_read_back_in_pieces():
     assert machine.read_snapshot() == (meta_at(6), b"")
 
 
-def test_an_older_snapshot_is_not_the_newest_though_it_is_made_later():
+def test_newest_snapshot_is_chosen_by_index_not_by_commit_order():
     machine = with_log()
     late = machine.persistence.create_snapshot(meta_at(4))
     machine.do(late.write(b"late"))
@@ -160,7 +160,7 @@ def test_an_older_snapshot_is_not_the_newest_though_it_is_made_later():
     assert machine.recovered.snapshot == meta_at(50)
 
 
-def test_a_snapshot_written_twice_is_one():
+def test_rewriting_a_snapshot_replaces_its_file():
     machine = with_log(snapshots_keep=2)
     for content in (b"one", b"two"):
         machine.write_snapshot(meta_at(3), content)
@@ -177,7 +177,7 @@ def test_a_snapshot_beyond_the_log_stops_the_storage():
         machine.write_snapshot(meta_at(10))
 
 
-def test_so_many_snapshots_are_kept():
+def test_snapshots_keep_limits_the_number_of_snapshot_files():
     for keep, kept in ((1, [6]), (2, [5, 6]), (0, [2, 3, 4, 5, 6])):
         machine = with_log(snapshots_keep=keep)
         for index in range(2, 7):
@@ -186,7 +186,7 @@ def test_so_many_snapshots_are_kept():
         assert found == kept
 
 
-def test_a_snapshot_that_is_being_read_stays():
+def test_snapshot_being_read_is_not_purged():
     machine = with_log(snapshots_keep=1)
     machine.write_snapshot(meta_at(2), b"two")
     reader = machine.do(machine.persistence.open_snapshot())
@@ -199,7 +199,7 @@ def test_a_snapshot_that_is_being_read_stays():
     assert not machine.disk.exists(snap(2))
 
 
-def test_received_snapshots_without_a_save_are_removed():
+def test_obsolete_received_snapshots_are_purged():
     machine = with_log()
     machine.write_snapshot(meta_at(7), b"x", received=True)
     machine.write_snapshot(meta_at(20), b"x", received=True)
@@ -211,7 +211,7 @@ def test_received_snapshots_without_a_save_are_removed():
     assert machine.read_snapshot() == (meta_at(20), b"x")
 
 
-def test_a_forgotten_snapshot_leaves_its_room_to_the_next():
+def test_discarding_a_received_snapshot_deletes_it_unless_installed():
     machine = with_log()
     names = machine.disk.list(SNAP)
     machine.write_snapshot(meta_at(20), received=True)
@@ -241,7 +241,7 @@ def test_an_aborted_snapshot_leaves_nothing():
     machine.do(other.abort())
 
 
-def test_the_end_of_a_damaged_snapshot_is_not_handed_out():
+def test_last_chunk_of_a_corrupt_snapshot_is_not_returned():
     machine = with_log()
     machine.write_snapshot(meta_at(3), b"abcdef")
     reader = machine.do(machine.persistence.open_snapshot())
@@ -260,8 +260,10 @@ def test_a_snapshot_that_shrinks_while_it_is_read_is_found():
         machine.do(reader.read(100))
 
 
-def test_a_save_waits_for_one_chunk_at_most(monkeypatch):
-    """Other jobs stand between two chunks, and syncs come now and then."""
+def test_wal_write_waits_for_at_most_one_snapshot_chunk(monkeypatch):
+    """
+    Other jobs can run between two chunks, and the snapshot is fsynced periodically.
+    """
     monkeypatch.setattr(snapshots, "SYNC_BYTES", 100)
     machine = with_log()
     writer = machine.persistence.create_snapshot(meta_at(5))
@@ -286,7 +288,7 @@ def test_a_save_waits_for_one_chunk_at_most(monkeypatch):
     assert steps >= 4
 
 
-def test_much_of_a_snapshot_is_checked_in_steps_with_progress(monkeypatch):
+def test_verifying_a_large_snapshot_reports_progress(monkeypatch):
     monkeypatch.setattr(snapshots, "READ_BYTES_MAX", 4)
     machine = with_log()
     machine.write_snapshot(meta_at(3), b"z" * 300)
@@ -295,7 +297,7 @@ def test_much_of_a_snapshot_is_checked_in_steps_with_progress(monkeypatch):
     assert snap(3) in machine.progress[0]
 
 
-def test_closing_twice_and_using_it_afterwards():
+def test_storage_close_is_idempotent_and_rejects_later_calls():
     machine = with_log()
     machine.close()
     machine.close()

@@ -1,4 +1,4 @@
-"""The tail rule: torn ends of a log are cut, other damage stops the member."""
+"""A torn write at the end of the WAL is truncated; other corruption fails startup."""
 
 import struct
 from itertools import pairwise
@@ -33,11 +33,13 @@ from tests.replica.storage.fakes import (
 )
 from tests.simulator.disks import FaultyDisk
 
-SAVES = 4  # after the first, which has one entry, each has two
+SAVES = 4  # The number of two-entry saves after the first save.
 
 
 def unclosed_wal():
-    """A log of some saves, never closed; the machine, its file and record offsets."""
+    """
+    Return a storage with several saves and no clean close, its segment and offsets.
+    """
     machine = StorageFixture().open()
     machine.save(state(term=1), entries(1, 1))
     for number in range(SAVES):
@@ -48,7 +50,7 @@ def unclosed_wal():
 
 
 def offsets(data):
-    """Offsets of all records, and of the end."""
+    """Return the offset of each record in a WAL segment, and of the end of the last."""
     _, salt = decode_segment_header(bytes(data[:SEGMENT_HEADER_BYTES]))
     found, at = [], SEGMENT_HEADER_BYTES
     while at < len(data):
@@ -69,7 +71,7 @@ def indexes(machine):
 
 
 def check_wal_accepts_writes(machine, last):
-    """After a cut the log takes new entries, and they come back."""
+    """Check that the WAL accepts and recovers new entries after a truncation."""
     commit = machine.recovered.hard_state.commit
     machine.save(state(2, commit=commit), (entry(last + 1, 2), entry(last + 2, 2)))
     machine.reopen()
@@ -79,8 +81,9 @@ def check_wal_accepts_writes(machine, last):
 
 def check_truncated(machine, path, last, offset):
     """
-    The end was cut at the offset, up to that index everything is there. A note says so
-    unless there were only zeros.
+    Check that recovery truncates at ``offset`` and keeps the entries up to ``last``.
+
+    The truncation must be reported, unless it removed only zeros.
     """
     torn = any(machine.bytes_of(path)[offset:])
     machine.reopen()
@@ -129,12 +132,12 @@ def check_torn_tail_at_record_ends():
 
 
 @pytest.mark.slow
-def test_torn_tail_every_offset():
+def test_torn_write_at_every_offset_is_truncated():
     check_torn_tail()
     check_torn_tail_at_record_ends()
 
 
-def test_torn_tail_taken_as_valid_is_noticed(monkeypatch):
+def test_planted_bug_accepting_a_torn_record_is_caught(monkeypatch):
     def any_body(self, offset, header):
         return self.window.take(offset + RECORD_HEADER_BYTES, header.length)
 
@@ -171,14 +174,16 @@ def test_mid_log_corruption_refuses_to_start():
     check_lost_header_before_the_end()
 
 
-def test_a_tail_rule_that_does_not_look_behind_the_bad_record_is_noticed(monkeypatch):
+def test_planted_bug_ignoring_records_after_a_corrupt_one_is_caught(monkeypatch):
     monkeypatch.setattr(segments, "find_record", lambda *_, **__: -1)
     with pytest.raises((AssertionError, pytest.fail.Exception)):
         check_lost_header_before_the_end()
 
 
-def test_damage_before_the_mark_of_a_start_refuses_to_start():
-    """The record that a start writes proves what it has read and synced."""
+def test_corruption_before_the_startup_record_fails_startup():
+    """
+    The record written at startup proves that earlier records were intact and durable.
+    """
     machine, path, starts = unclosed_wal()
     machine.reopen()
     for at in range(starts[-2], starts[-1]):
@@ -189,7 +194,7 @@ def test_damage_before_the_mark_of_a_start_refuses_to_start():
         check_startup_fails(other, path, starts[-2])
 
 
-def test_damage_before_the_mark_of_a_clean_end_refuses_to_start():
+def test_corruption_before_the_clean_shutdown_record_fails_startup():
     machine, path, starts = unclosed_wal()
     machine.close()
     machine.bytes_of(path)[starts[-1] - 1] ^= 1
@@ -198,7 +203,9 @@ def test_damage_before_the_mark_of_a_clean_end_refuses_to_start():
 
 @pytest.mark.parametrize("ahead_bytes", [0, 1000])
 def test_a_record_whose_sync_failed_is_read_from_the_disk(ahead_bytes):
-    """Memory shows it whole at the next start; what was built on it would be lost."""
+    """
+    The page cache still shows the record, so writes that build on it could be lost.
+    """
     kept = set()
     for seed in range(40):
         disk = FaultyDisk(seeded(seed))
@@ -218,8 +225,8 @@ def test_a_record_whose_sync_failed_is_read_from_the_disk(ahead_bytes):
     assert kept == {1, 2}
 
 
-def test_a_whole_record_with_a_bad_body_and_bytes_behind_it_is_damage():
-    """Nothing is written behind a record before that record was synced."""
+def test_corrupt_record_body_followed_by_data_fails_startup():
+    """Data after a record proves that the record was fsynced, so it cannot be torn."""
     machine, path, starts = unclosed_wal()
     data = machine.bytes_of(path)
     data[starts[-1] - 1] ^= 1
@@ -227,13 +234,13 @@ def test_a_whole_record_with_a_bad_body_and_bytes_behind_it_is_damage():
     check_startup_fails(machine, path, starts[-2])
 
 
-def test_damage_in_a_segment_that_is_not_the_last_refuses_to_start():
+def test_corruption_in_an_earlier_segment_fails_startup():
     machine = StorageFixture(segment_bytes=1).open()
     machine.save(state(), entries(1, 1))
     machine.save(state(), entries(2, 2))
     first, _ = machine.segments()
     data = machine.bytes_of(first)
-    # The tail rule is for the last segment alone.
+    # Only the last segment can have a torn write.
     for at in (
         len(data) - RECORD_HEADER_BYTES - 1,
         SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES,
@@ -247,18 +254,20 @@ def test_damage_in_a_segment_that_is_not_the_last_refuses_to_start():
     check_startup_fails(machine, first, len(data) - RECORD_HEADER_BYTES)
 
 
-# -- what a client can write ----------------------------------------------------------
+# -- Record headers inside client values -----------------------------------------------
 
 
 def with_value(value):
-    """A log whose last record holds a client's value, and where that record begins."""
+    """
+    Return a storage whose last record holds ``value``, its segment and that offset.
+    """
     machine, path, starts = unclosed_wal()
     machine.save(state(term=1, commit=9), (entry(10, data=value),))
     return machine, path, starts[-1]
 
 
 def forged(salt, position):
-    """An empty record, as the member itself would write it there."""
+    """Encode an empty record that would be valid at ``position``."""
     data, _ = encode_record(
         salt=salt, position=position, type_=RecordType.SAVE, previous=0, body=b""
     )
@@ -266,10 +275,7 @@ def forged(salt, position):
 
 
 def public_salts():
-    """
-    Salts from what a client knows of a member's first segment, and guesses for the
-    rest.
-    """
+    """Yield the salts that a client could guess from public information."""
     for random in (bytes(RANDOM_BYTES), b"\1\2\3\4"):
         header = SegmentHeader(
             member_id=IDENTITY.member_id,
@@ -285,7 +291,9 @@ def public_salts():
 
 
 def check_torn_value(value, *, lost=0):
-    """Any part of the record's end is missing, and so many bytes of its beginning."""
+    """
+    Check truncation when the record's end and its first ``lost`` bytes are missing.
+    """
     machine, path, start = with_value(value)
     whole = bytes(machine.bytes_of(path))
     for missing in range(1, len(whole) - start, 7):
@@ -296,8 +304,8 @@ def check_torn_value(value, *, lost=0):
         check_truncated(machine, path, 9, start)
 
 
-def test_a_record_header_in_a_clients_value_is_no_proof_of_damage():
-    """Not even one with the right salt, as a copy of the log itself has them."""
+def test_record_header_inside_a_value_does_not_prevent_truncation():
+    """This holds even with the right salt, as in a value that is a copy of the WAL."""
     machine, path, starts = unclosed_wal()
     good = bytes(machine.bytes_of(path))
     salt, _ = salt_and_chain(good, starts)
@@ -306,7 +314,7 @@ def test_a_record_header_in_a_clients_value_is_no_proof_of_damage():
 
 
 @pytest.mark.slow
-def test_a_header_in_a_value_is_no_damage_behind_a_lost_header_either():
+def test_header_inside_a_value_is_ignored_when_the_real_header_is_lost():
     machine, path, starts = unclosed_wal()
     good = bytes(machine.bytes_of(path))
     salt, _ = salt_and_chain(good, starts)
@@ -315,7 +323,7 @@ def test_a_header_in_a_value_is_no_damage_behind_a_lost_header_either():
 
 
 @pytest.mark.slow
-def test_a_client_cannot_forge_a_header_for_the_place_where_it_will_lie():
+def test_client_cannot_forge_a_record_header_for_its_own_offset():
     machine, path, _ = with_value(b"")
     value_at = len(machine.bytes_of(path))
     for salt in public_salts():
@@ -326,7 +334,7 @@ def test_a_client_cannot_forge_a_header_for_the_place_where_it_will_lie():
 
 
 def test_two_segments_never_have_one_salt():
-    """A folder that was lost and begun anew may lie where the old one was."""
+    """A recreated data directory may reuse the disk blocks of the old one."""
     salts = set()
     for seed in range(20):
         machine = StorageFixture()
@@ -341,7 +349,9 @@ def test_two_segments_never_have_one_salt():
 
 
 def tails(machine, data, starts):
-    """Ends that a power cut or a file system can leave behind a good record."""
+    """
+    Yield the kinds of trailing data that a power failure can leave after a record.
+    """
     random = seeded(3)
     salt, chain = salt_and_chain(data, starts)
     end = starts[-1]
@@ -363,7 +373,7 @@ def tails(machine, data, starts):
     old = old.replace(struct.pack("<I", salt), b"\1\2\3\4")
     yield from (bytes(size) for size in (1, 31, 32, 33, 512, 4096, 5000))
     yield from (random.randbytes(size) for size in (1, 31, 32, 33, 512, 4096))
-    yield from (old[:512], old[512:1024], old[-700:])  # sectors that were another's
+    yield from (old[:512], old[512:1024], old[-700:])  # Stale sectors from another WAL.
     yield from (whole[:size] for size in (1, 12, 31, 32, 33, 1031))
     yield whole[: -end % SECTOR].ljust(len(whole), b"\0")
     yield bytes(512) + whole[512:]
@@ -382,11 +392,11 @@ def check_zero_and_garbage_tail():
         check_truncated(machine, path, 9, starts[-1])
 
 
-def test_zero_and_garbage_tail():
+def test_trailing_zeros_and_garbage_are_truncated():
     check_zero_and_garbage_tail()
 
 
-def test_a_length_that_is_believed_beyond_the_file_is_noticed(monkeypatch):
+def test_planted_bug_trusting_a_length_beyond_the_file_is_caught(monkeypatch):
     monkeypatch.setattr(
         SegmentReader,
         "_read_valid_body",
@@ -396,8 +406,8 @@ def test_a_length_that_is_believed_beyond_the_file_is_noticed(monkeypatch):
         check_zero_and_garbage_tail()
 
 
-def test_a_record_in_a_far_window_is_found():
-    """The look behind a bad record goes through the whole file, across windows."""
+def test_find_record_searches_across_read_buffer_boundaries():
+    """The search after an invalid record covers the whole file."""
     machine, path, _ = unclosed_wal()
     data = bytearray(machine.bytes_of(path))
     _, salt = decode_segment_header(bytes(data[:SEGMENT_HEADER_BYTES]))
@@ -415,7 +425,7 @@ def test_a_record_in_a_far_window_is_found():
 
 
 def check_stale_records():
-    """Records of an older segment lie, position and all, right behind the end."""
+    """Check that an older segment's records after the end of the WAL are truncated."""
     machine = StorageFixture(segment_bytes=250).open()
     machine.save(state(), entries(1, 3))
     machine.save(state(), entries(4, 6))
@@ -443,7 +453,7 @@ def test_stale_records_of_reused_space_not_replayed():
     check_stale_records()
 
 
-def test_records_without_a_salt_are_noticed(monkeypatch):
+def test_planted_bug_ignoring_the_record_salt_is_caught(monkeypatch):
     whole = decode_record_header
 
     def unsalted(data, salt):
@@ -458,7 +468,7 @@ def test_records_without_a_salt_are_noticed(monkeypatch):
 
 
 def votes():
-    """Records that say only who was voted for; each looks fine in any place."""
+    """Return a WAL of vote records, each of which looks plausible at any position."""
     machine = StorageFixture().open()
     for term in (1, 2, 3, 4):
         machine.save(state(term=term, vote=term))
@@ -482,7 +492,7 @@ def check_order():
         lambda p: [p[0], p[1], p[3]],
         lambda p: [p[0][:40], p[1], p[2], p[3]],  # part of one dropped
         lambda p: [p[0], p[1], p[2][:40], p[3]],
-        lambda p: [p[0], b"1234567", p[1], p[2], p[3]],  # something put between
+        lambda p: [p[0], b"1234567", p[1], p[2], p[3]],  # junk inserted
     ):
         machine, path, head, pieces = votes()
         machine.set_bytes(path, head + b"".join(spoil(pieces)))
@@ -490,7 +500,7 @@ def check_order():
 
 
 def check_header_is_covered():
-    """Any byte of a record's header changed, with a good record behind it."""
+    """Check that changing any header byte fails startup if a valid record follows."""
     machine, path, head, pieces = votes()
     for at in range(RECORD_HEADER_BYTES):
         machine, path, head, pieces = votes()
@@ -505,7 +515,7 @@ def test_crc_covers_header_and_order():
     check_header_is_covered()
 
 
-def test_checksums_that_are_not_chained_are_noticed(monkeypatch):
+def test_planted_bug_not_chaining_record_crcs_is_caught(monkeypatch):
     def unchained(self, offset):
         head = self.window.take(offset, RECORD_HEADER_BYTES)
         return decode_record_header(head, self.salt)
@@ -515,7 +525,7 @@ def test_checksums_that_are_not_chained_are_noticed(monkeypatch):
         check_order()
 
 
-def test_a_header_outside_the_checksum_is_noticed(monkeypatch):
+def test_planted_bug_skipping_the_header_crc_is_caught(monkeypatch):
     def careless(data, salt):
         if len(data) != RECORD_HEADER_BYTES:
             return None
@@ -529,7 +539,7 @@ def test_a_header_outside_the_checksum_is_noticed(monkeypatch):
         check_header_is_covered()
 
 
-def test_segments_that_changed_places_refuse_to_start():
+def test_swapped_wal_segments_fail_startup():
     machine = StorageFixture(segment_bytes=1).open()
     for index in range(1, 5):
         machine.save(state(), entries(index, index))
@@ -541,7 +551,7 @@ def test_segments_that_changed_places_refuse_to_start():
 
 
 def test_a_segment_of_another_history_refuses_to_start():
-    """The same member, sequence and first index, but not what followed here."""
+    """The segment has the right member, sequence and index, but another predecessor."""
     machines = [StorageFixture(segment_bytes=1).open() for _ in range(2)]
     for number, machine in enumerate(machines):
         machine.save(state(), (entry(1, data=b"%d" % number),))

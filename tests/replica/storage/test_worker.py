@@ -1,4 +1,4 @@
-"""The worker's thread, without a reactor: a queue stands in for it."""
+"""The disk worker thread, tested with a queue in place of the reactor."""
 
 import select
 import threading
@@ -16,7 +16,7 @@ from kvd.replica.storage.worker import ThreadWorker, WorkerLoad
 
 
 class Reactor:
-    """Runs in the test's thread what it was called with."""
+    """A fake reactor that runs ``callFromThread`` calls on the test's thread."""
 
     def __init__(self):
         self.calls = SimpleQueue()
@@ -44,7 +44,7 @@ class Reactor:
 
 @implementer(IReactorFDSet)
 class PollingReactor(Reactor):
-    """One that can be told by a descriptor, as Twisted's own are on Linux."""
+    """A fake reactor that also polls file descriptors, like Twisted's on Linux."""
 
     def __init__(self):
         super().__init__()
@@ -104,7 +104,7 @@ def test_jobs_run_in_order_on_one_other_thread(reactor, worker):
     assert thread != threading.get_ident()
 
 
-def test_nothing_fires_in_the_turn_that_asked(reactor, worker):
+def test_job_result_is_never_delivered_synchronously(reactor, worker):
     done = threading.Event()
     result = worker.call(done.set)
     assert done.wait(10)
@@ -112,15 +112,17 @@ def test_nothing_fires_in_the_turn_that_asked(reactor, worker):
     reactor.until(result)
 
 
-def test_what_ends_while_results_are_given_comes_in_a_later_turn(reactor, worker):
-    """Else writes that follow each other at once would keep the reactor from all else."""
+def test_job_completed_during_result_delivery_waits_for_the_next_iteration(
+    reactor, worker
+):
+    """Otherwise, back-to-back writes could starve all other work on the reactor."""
     given, followers = [], []
 
     def follow(_):
         last = threading.Event()
         followers.append(worker.call(lambda: 2).addCallback(given.append))
         worker.call(last.set)
-        assert last.wait(10)  # so the one before has ended
+        assert last.wait(10)  # The previous job has now completed.
         given.append(1)
 
     first = worker.call(lambda: 1).addCallback(follow)
@@ -130,7 +132,7 @@ def test_what_ends_while_results_are_given_comes_in_a_later_turn(reactor, worker
     assert given == [1, 2]
 
 
-def test_the_end_of_a_job_is_read_like_what_arrives(reactor):
+def test_job_results_are_batched_like_received_data(reactor):
     after_reading = AfterReading(reactor)
     worker = ThreadWorker(reactor, after_reading)
     done = []
@@ -141,7 +143,7 @@ def test_the_end_of_a_job_is_read_like_what_arrives(reactor):
     reactor.until(worker.stop())
 
 
-def test_a_failure_arrives_as_one_and_the_next_job_runs(reactor, worker):
+def test_failed_job_delivers_its_failure_and_the_next_job_runs(reactor, worker):
     def fail():
         raise StorageError("no", path="/x", offset=3)
 
@@ -156,7 +158,7 @@ def test_a_failure_arrives_as_one_and_the_next_job_runs(reactor, worker):
     assert reactor.until(worker.call(lambda: 5)) == 5
 
 
-def test_stopping_waits_for_what_was_asked_and_refuses_the_rest(reactor):
+def test_stop_finishes_queued_jobs_and_rejects_new_ones(reactor):
     worker = ThreadWorker(reactor)
     gate = threading.Event()
     slow = worker.call(lambda: gate.wait(10))
@@ -176,7 +178,7 @@ def test_stopping_waits_for_what_was_asked_and_refuses_the_rest(reactor):
     reactor.until(worker.stop())
 
 
-def test_a_worker_that_never_worked_has_no_thread(reactor):
+def test_worker_starts_no_thread_until_its_first_job(reactor):
     before = threading.active_count()
     worker = ThreadWorker(reactor)
     assert threading.active_count() == before
@@ -184,8 +186,8 @@ def test_a_worker_that_never_worked_has_no_thread(reactor):
     assert reactor.triggers == []
 
 
-def test_the_thread_ends_with_the_reactor(reactor):
-    """A process whose service never stopped the worker ends all the same."""
+def test_worker_thread_exits_at_reactor_shutdown(reactor):
+    """The process can exit even if the service never stopped the worker."""
     worker = ThreadWorker(reactor)
     reactor.until(worker.call(lambda: None))
     ((phase, event, call),) = reactor.triggers
@@ -204,7 +206,7 @@ def test_the_result_of_a_cancelled_job_is_dropped(reactor, worker):
     assert reactor.until(worker.call(lambda: 7)) == 7
 
 
-def test_how_busy_a_worker_is_can_be_seen():
+def test_worker_load_reports_queue_length_and_job_duration():
     now = [5.0]
     busyness = WorkerLoad(lambda: now[0])
     assert (busyness.jobs, busyness.job_seconds) == (0, 0.0)

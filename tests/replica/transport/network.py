@@ -1,4 +1,4 @@
-"""Streams in memory on a Clock, with buffers, silence and cuts like those of TCP."""
+"""An in-memory network on a fake clock, with TCP-like buffering and failures."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ FEATURE_LEVEL = 1
 
 
 class Stream:
-    """One end of a connection, in Twisted's words a transport."""
+    """One end of an in-memory connection, acting as a Twisted transport."""
 
     disconnecting = False
 
@@ -41,10 +41,8 @@ class Stream:
         self.written = bytearray()
         self.producer = None
         self.paused = False
-        self.reading = (
-            True  # False: nothing is read here, the kernel's buffers are full
-        )
-        self.cut = False  # the cable is gone: no data, no end, no reset
+        self.reading = True  # Set to False to simulate a peer that does not read.
+        self.cut = False  # Simulates a partition: no data, FIN or RST gets through.
         self.lost = False
         self.scheduled = False
 
@@ -131,7 +129,7 @@ class Stream:
 
 
 class Network:
-    """The listening factories by address; makes connections between them."""
+    """Connects clients to the protocol factories that listen at each URL."""
 
     def __init__(self, clock):
         self.clock = clock
@@ -171,7 +169,7 @@ class Endpoint:
     def connect(self, protocolFactory):
         self.network.attempts.append((self.network.clock.seconds(), self.url))
         if self.url in self.network.unreachable:
-            # As Twisted's endpoints, which do not fail with CancelledError.
+            # Like Twisted's endpoints, fail with a different error than CancelledError.
             address = IPv4Address("TCP", "10.0.0.2", 2380)
             return Deferred(
                 lambda attempt: attempt.errback(error.ConnectingCancelledError(address))
@@ -182,7 +180,7 @@ class Endpoint:
 
 
 class Events:
-    """Records what a transport tells its member."""
+    """Records the events that a transport reports to its node."""
 
     def __init__(self):
         self.messages = []
@@ -324,7 +322,7 @@ class Disk:
 
 
 def directory_id_of(member_id):
-    """The id of the data folder that a member has in these tests."""
+    """Return the data directory ID that a member has in these tests."""
     return 0xF0 + member_id
 
 
@@ -332,7 +330,7 @@ META = SnapshotMeta(500, 7, Configuration(frozenset({1, 2, 3}), frozenset({4})))
 
 
 class Member:
-    """One AmpTransport and all around it."""
+    """An ``AmpTransport`` with a fake disk, cluster state and event recorder."""
 
     def __init__(self, network, member_id, cluster_id=0xC1, settings=None, random=None):
         self.network = network
@@ -341,8 +339,9 @@ class Member:
         self.disk = Disk(network.clock)
         self.removed_ids = set()
         self.is_removal_established = True
-        self.initial_members = {}  # folder ids with which the cluster was founded
-        self._cluster = ClusterMachine()  # with those who have published themselves
+        self.initial_members = {}  # The directory IDs of the initial members.
+        # Holds the members that have published their records.
+        self._cluster = ClusterMachine()
         self.records = ()
         self.applied = 0
         self.leader = 99
@@ -378,14 +377,14 @@ class Member:
         self._cluster.change(change)
 
     def apply_publish(self, member_id, directory_id):
-        """This member has applied what another one, or itself, says of itself."""
+        """Apply the record in which a member publishes its data directory ID."""
         urls = (f"http://m{member_id}:2379",)
         self._add(member_id)
         body = encode_publish(member_id, f"m{member_id}", urls, directory_id)
         self._cluster.apply(index=1, time_ns=0, body=body)
 
     def directory_id_of(self, member_id):
-        """The id that a member knows for another one's folder."""
+        """Return the directory ID that this member has on record for another."""
         return self.transport._directory_ids.id_of(member_id)
 
     def set_known_peers(self, *members):
@@ -398,7 +397,7 @@ class Member:
 
 
 class World:
-    """A Clock, a network and members that know one another."""
+    """A set of members on an in-memory network with one fake clock."""
 
     def __init__(self, count=2, settings=None):
         self.clock = Clock()
@@ -416,7 +415,9 @@ class World:
         return self
 
     def run(self, seconds):
-        """Advance from deadline to deadline."""
+        """
+        Advance the clock by ``seconds``, running each delayed call at its own time.
+        """
         end = self.clock.seconds() + seconds
         while True:
             calls = self.clock.getDelayedCalls()
@@ -427,7 +428,10 @@ class World:
         self.clock.advance(max(0.0, end - self.clock.seconds()))
 
     def streams(self, sender, receiver):
-        """The client and server streams of sender -> receiver, in order of dialling."""
+        """
+        Return both ends of each connection from ``sender`` to ``receiver``, oldest
+        first.
+        """
         return [
             (client, server)
             for url, client, server in self.network.connections

@@ -1,4 +1,4 @@
-"""Members without data ask each other, and those that have begun."""
+"""How initial members without data query each other and already running members."""
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
@@ -24,7 +24,7 @@ def url_of(member_id):
 
 
 def state_without_peers(member_id, level=4):
-    """The answer of a founder before it has heard of all others."""
+    """Return the bootstrap state of an initial member that has not seen its peers."""
     return BootstrapState(
         InitialMembers({member_id: directory_id_of(member_id)}, level),
         has_started=False,
@@ -34,7 +34,7 @@ def state_without_peers(member_id, level=4):
 def bootstrapping_member(
     world, member_id, *, directory_id=None, cluster_id=0xC1, urls=()
 ):
-    """A member without data, on its peer port."""
+    """Start the bootstrap transport of a member without data."""
     new_connection = BootstrapTransport(
         connect=world.network.endpoint,
         clock=world.clock,
@@ -43,7 +43,7 @@ def bootstrapping_member(
         ),
         urls={1: (url_of(1),), 2: urls or (url_of(2),)},
         founders=state_without_peers(member_id).initial_members,
-        persistence=None,  # of use only for who takes a snapshot
+        persistence=None,  # Only needed for receiving snapshots.
     )
     new_connection.start()
     world.network.listening[url_of(member_id)] = new_connection.factory
@@ -51,7 +51,9 @@ def bootstrapping_member(
 
 
 def result_of(world, query, seconds=0.01):
-    """The answer, or the error, or None while there is neither."""
+    """
+    Run briefly, and return a Deferred's result or error, or None if it is pending.
+    """
     found = []
     query.addBoth(lambda result: found.append(getattr(result, "value", result)))
     world.run(seconds)
@@ -59,7 +61,7 @@ def result_of(world, query, seconds=0.01):
 
 
 def begun(**changes):
-    """Member 2 has begun, with member 1 as it was then."""
+    """Return a cluster in which member 2 has bootstrapped and member 1 is stopped."""
     world = World().start()
     first, second = world.members
     first.transport.stop()
@@ -68,7 +70,7 @@ def begun(**changes):
     return world, second
 
 
-def test_two_founders_without_data_tell_each_other_what_they_know():
+def test_two_bootstrapping_members_exchange_their_state():
     world = World(0)
     one, two = bootstrapping_member(world, 1), bootstrapping_member(world, 2)
     assert result_of(world, one.query_state(2)) == state_without_peers(2)
@@ -80,7 +82,7 @@ def test_two_founders_without_data_tell_each_other_what_they_know():
     )
 
 
-def test_a_founder_is_asked_with_the_folder_that_it_told_last():
+def test_bootstrap_query_uses_the_last_announced_directory_id():
     world, _ = begun(founders={1: 0xF7})
     one = bootstrapping_member(world, 1)
     assert isinstance(result_of(world, one.query_state(2)), DataLost)
@@ -88,7 +90,7 @@ def test_a_founder_is_asked_with_the_folder_that_it_told_last():
     assert result_of(world, one.query_state(2)).has_started
 
 
-def test_a_founder_that_has_begun_tells_the_founders():
+def test_bootstrapped_member_returns_the_initial_members():
     world, _ = begun()
     state = BootstrapState(
         InitialMembers(INITIAL_MEMBERS, FEATURE_LEVEL), has_started=True
@@ -97,7 +99,7 @@ def test_a_founder_that_has_begun_tells_the_founders():
 
 
 def simulate_older_release(monkeypatch):
-    """Members of a release that says nothing of levels, nor of what it knows."""
+    """Omit ``known`` and ``level`` from Hello responses, as older releases do."""
     respond = InboundConnection._hello_response
 
     def older_response(self, *arguments):
@@ -106,7 +108,7 @@ def simulate_older_release(monkeypatch):
     monkeypatch.setattr(InboundConnection, "_hello_response", older_response)
 
 
-def test_a_founder_of_an_older_release_says_its_folder_alone(monkeypatch):
+def test_older_release_reports_only_its_own_directory_id(monkeypatch):
     simulate_older_release(monkeypatch)
     world = World(0)
     bootstrapping_member(world, 2)
@@ -118,7 +120,7 @@ def test_a_founder_of_an_older_release_says_its_folder_alone(monkeypatch):
     assert result_of(world, bootstrapping_member(world, 1).query_state(2)) == state
 
 
-def test_a_member_with_another_folder_than_at_the_founding_has_lost_its_data(log_lines):
+def test_initial_member_with_a_new_directory_id_has_lost_its_data(log_lines):
     world, _ = begun()
     response = result_of(
         world, bootstrapping_member(world, 1, directory_id=7).query_state(2)
@@ -131,13 +133,13 @@ def test_a_member_with_another_folder_than_at_the_founding_has_lost_its_data(log
     )
 
 
-def test_a_founder_that_answers_every_process_would_be_noticed(monkeypatch):
+def test_planted_bug_accepting_every_bootstrap_hello_is_caught(monkeypatch):
     monkeypatch.setattr(PeerListener, "check_hello", lambda self, hello: None)
     with pytest.raises(AssertionError):
-        test_a_member_with_another_folder_than_at_the_founding_has_lost_its_data([])
+        test_initial_member_with_a_new_directory_id_has_lost_its_data([])
 
 
-def test_a_member_that_has_published_itself_took_part_whatever_its_folder():
+def test_member_that_has_published_itself_cannot_bootstrap_again():
     world, second = begun()
     second.apply_publish(1, directory_id_of(1))
     assert isinstance(
@@ -145,7 +147,7 @@ def test_a_member_that_has_published_itself_took_part_whatever_its_folder():
     )
 
 
-def test_a_removed_member_does_not_begin_again():
+def test_removed_member_cannot_bootstrap_again():
     world, second = begun()
     second.removed_ids.add(1)
     response = result_of(world, bootstrapping_member(world, 1).query_state(2))
@@ -154,7 +156,7 @@ def test_a_removed_member_does_not_begin_again():
     assert "initial-cluster-state: existing" in str(response)
 
 
-def test_an_answer_of_another_cluster_is_ignored():
+def test_removal_reported_by_another_cluster_is_ignored():
     world, second = begun()
     second.removed_ids.add(1)
     response = result_of(
@@ -164,7 +166,7 @@ def test_an_answer_of_another_cluster_is_ignored():
     assert "tried to connect to cluster c1" in str(response)
 
 
-def test_silence_has_a_reason_for_each_url():
+def test_failed_bootstrap_query_reports_the_error_of_each_url():
     world = World(0)
     world.network.unreachable.add("http://silent:2380")
     urls = ("http://nowhere:2380", "no url", "http://silent:2380")
@@ -180,7 +182,7 @@ def test_silence_has_a_reason_for_each_url():
     assert result_of(world, two.query_state(2), seconds=5) == state_without_peers(2)
 
 
-def test_founders_that_cannot_be_read_are_no_answer(monkeypatch):
+def test_malformed_initial_member_list_is_a_peer_error(monkeypatch):
     monkeypatch.setattr(
         "kvd.replica.transport.inbound_connection.encode_initial_members",
         lambda _: b"x" * 17,
@@ -191,7 +193,7 @@ def test_founders_that_cannot_be_read_are_no_answer(monkeypatch):
     assert "invalid length: 17 bytes" in str(response)
 
 
-def test_a_stopped_founder_asks_no_more():
+def test_canceled_bootstrap_query_leaves_no_timers():
     world = World(0)
     world.network.unreachable.add(url_of(2))
     one = bootstrapping_member(world, 1)
@@ -203,7 +205,7 @@ def test_a_stopped_founder_asks_no_more():
     assert world.clock.getDelayedCalls() == []
 
 
-def test_one_without_data_takes_no_messages_and_knows_no_members():
+def test_bootstrapping_member_rejects_raft_and_lists_no_members():
     world = World(0)
     one = bootstrapping_member(world, 1)
     for purpose in (b"messages", b"snapshot"):
@@ -219,13 +221,13 @@ def test_one_without_data_takes_no_messages_and_knows_no_members():
 
 
 class MemberAt:
-    """A founder with the address at which it listens."""
+    """Stands in for a member of which only the peer URL is needed."""
 
     def __init__(self, member_id):
         self.url = url_of(member_id)
 
 
-def test_a_question_carries_no_messages_and_replaces_no_connection():
+def test_bootstrap_connection_carries_no_raft_messages():
     world = World().start()
     one, two = world.members
     one.initial_members[2] = directory_id_of(2)

@@ -1,4 +1,4 @@
-"""Messages on a real connection that we have dialled go to the kernel at once."""
+"""Messages on an outbound TCP connection are written directly to the socket."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 
 
 class Reactor:
-    """Knows who wants to write, and never says that he may."""
+    """A fake reactor that records writers but never reports them as writable."""
 
     def __init__(self):
         self.writers = set()
@@ -40,7 +40,7 @@ def sockets():
 
 @pytest.fixture
 def connection(reactor, sockets):
-    transport = Client.__new__(Client)  # without dialling anybody
+    transport = Client.__new__(Client)  # Create the transport without connecting it.
     FileDescriptor.__init__(transport, reactor)
     transport.socket, _ = sockets
     transport.connected = True
@@ -51,15 +51,15 @@ def connection(reactor, sockets):
     return made
 
 
-def test_a_message_leaves_without_the_reactor(connection, reactor, sockets):
+def test_message_is_written_without_waiting_for_the_reactor(
+    connection, reactor, sockets
+):
     connection.send_batch(b"hello")
     assert sockets[1].recv(1000) == batch_box(b"hello")
     assert reactor.writers == set()
 
 
-def test_what_the_kernel_does_not_take_waits_for_the_reactor_in_order(
-    connection, reactor, sockets
-):
+def test_data_beyond_the_socket_buffer_is_queued_in_order(connection, reactor, sockets):
     pieces = [bytes([number]) * PIECE_BYTES_MAX for number in range(40)]
     for piece in pieces:
         connection.send_batch(piece)
@@ -76,7 +76,9 @@ def test_what_the_kernel_does_not_take_waits_for_the_reactor_in_order(
     assert received + waiting == b"".join(map(batch_box, pieces))
 
 
-def test_a_lost_connection_is_left_to_the_reactor(connection, reactor, sockets):
+def test_socket_error_on_a_direct_write_is_left_to_the_reactor(
+    connection, reactor, sockets
+):
     sockets[1].close()
     connection.send_batch(b"hello")
     assert reactor.writers == {connection.transport}

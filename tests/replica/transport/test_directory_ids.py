@@ -1,4 +1,4 @@
-"""By the ids of their data folders members recognise each other."""
+"""Members recognize each other by their data directory IDs."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,7 +11,7 @@ from tests.replica.transport.test_hello import RawPeerClient
 
 
 def published_cluster():
-    """Two members that have published themselves, each as the other knows it."""
+    """Return two started members that know each other's directory IDs."""
     world = World()
     for member in world.members:
         for other in world.members:
@@ -19,14 +19,14 @@ def published_cluster():
     return world.start()
 
 
-def test_members_that_know_each_others_folders_talk():
+def test_members_with_known_directory_ids_connect():
     world = published_cluster()
     one, two = world.members
     assert one.transport.connected() == {2}
     assert two.transport.connected() == {1}
 
 
-def test_a_stranger_under_the_id_of_a_member_is_refused():
+def test_hello_with_a_wrong_directory_id_is_rejected():
     world = published_cluster()
     one = world.members[0]
     for folder in (None, 0, directory_id_of(3)):
@@ -37,10 +37,11 @@ def test_a_stranger_under_the_id_of_a_member_is_refused():
     assert not RawPeerClient(world, one).hello(folder=directory_id_of(2)).closed
 
 
-def test_a_stranger_under_an_id_of_which_no_folder_is_known_must_know_ours():
+def test_unknown_member_must_present_the_acceptors_directory_id():
     world = published_cluster()
     one = world.members[0]
-    one.leader = 0  # then others than the members known here are heard, too
+    # Without a leader, members that are not in the member list may connect.
+    one.leader = 0
     assert (
         RawPeerClient(world, one).hello(member=7).hello_response()["refusal"]
         == b"stranger"
@@ -52,12 +53,12 @@ def test_a_stranger_under_an_id_of_which_no_folder_is_known_must_know_ours():
     )
 
 
-def test_the_folder_of_an_unpublished_member_is_unknown():
+def test_directory_id_is_not_checked_before_it_is_published():
     world = World().start()
     assert not RawPeerClient(world, world.members[0]).hello().closed
 
 
-def test_a_member_that_is_not_recognised_is_dialled_at_once():
+def test_unrecognized_member_is_dialed_back_immediately():
     world = World()
     one, two = world.members
     one.set_known_peers(two).transport.start()
@@ -68,14 +69,14 @@ def test_a_member_that_is_not_recognised_is_dialled_at_once():
     two.set_known_peers(one).transport.start()
     world.run(0.01)
     assert one.transport.connected() == {2}
-    # They talk all the same: on the connection that could be made.
+    # Both members use the one connection that could be established.
     two.transport.send([Heartbeat(1, 2, 5, 0, 1)])
     world.run(0.01)
     assert one.messages == [Heartbeat(1, 2, 5, 0, 1)]
 
 
-def test_a_member_that_turns_out_to_have_another_folder_is_let_go():
-    # It joined again with an empty disk, on the word of a member that lagged behind.
+def test_peer_is_disconnected_when_its_directory_id_turns_out_wrong():
+    # It rejoined with an empty disk, through a member that was lagging.
     world = World().start()
     one, two = world.members
     assert one.transport.connected() == {2}
@@ -90,8 +91,8 @@ def test_a_member_that_turns_out_to_have_another_folder_is_let_go():
     )
 
 
-def test_a_member_that_is_dialled_as_the_owner_of_another_folder_is_told():
-    # It joined again while nobody answered, so it knows of nobody who could refuse it.
+def test_member_dialed_with_another_directory_id_reports_data_loss():
+    # It rejoined while no peer was reachable, so it has no peer that could reject it.
     world = World()
     one, two = world.members
     one.apply_publish(2, directory_id_of(9))
@@ -121,7 +122,8 @@ def is_hello_accepted(acceptor, by, *, expected_folder):
     two_applied=st.integers(0, 4),
 )
 def test_of_two_members_one_can_always_connect(log, one_applied, two_applied):
-    # The log says when each of them published itself; both have applied a part of it.
+    # The log gives the order in which members published; each has applied a prefix of
+    # it.
     world = World()
     one, two = world.members
     for member, applied in ((one, one_applied), (two, two_applied)):

@@ -1,4 +1,4 @@
-"""Garbage costs its own connection and nothing else."""
+"""Malformed input on the peer port closes only the connection that sent it."""
 
 import ast
 import pathlib
@@ -33,7 +33,7 @@ def box(**values):
 
 
 def garbage_boxes():
-    """Boxes and bytes that no member sends, before or after a Hello."""
+    """Yield AMP boxes and bytes that are invalid both before and after a Hello."""
     number = struct.pack(">Q", 1)
     hello = {
         "_command": b"Hello",
@@ -79,15 +79,15 @@ def garbage_boxes():
     yield box(_command=b"Urgent", message=encode_message(append))
     yield box(**{f"key{each}": b"" for each in range(65)})
     yield box(one=bytes(60_000), other=bytes(60_000), third=b"")
-    yield box(_command=b"Batch", piece=b"\0\0\0\0")  # a message of nothing
-    yield box(_command=b"Batch", piece=b"\xff\xff\xff\xff")  # of 4 GiB
+    yield box(_command=b"Batch", piece=b"\0\0\0\0")  # an empty message
+    yield box(_command=b"Batch", piece=b"\xff\xff\xff\xff")  # a 4 GiB message
     yield batch_box(frame(b"\0"))
     yield batch_box(frame(b"\xff" * 100))
     yield batch_box(frame(pickle.dumps({"a": 1})))
 
 
 def test_amp_garbage_closes_quietly(log_lines, logged_failures):
-    # P03: no traceback; the other connections do not notice.
+    # P03: no traceback is logged, and other connections are unaffected.
     boxes = list(garbage_boxes())
     boxes.append(bytes(range(256)) * 300)
     boxes.append(b"\xff" * 70_000)
@@ -98,7 +98,7 @@ def test_amp_garbage_closes_quietly(log_lines, logged_failures):
         strange = RawPeerClient(world, one).write(each)
         world.run(6)
         assert strange.closed, each[:80]
-        # The same after an accepted Hello. It takes the place of two's connection.
+        # Repeat after an accepted Hello, which replaces member 2's connection.
         welcome = RawPeerClient(world, one).hello()
         assert not welcome.closed
         welcome.write(each)
@@ -134,7 +134,9 @@ def test_amp_garbage_closes_quietly(log_lines, logged_failures):
         (box(a=bytes(60_000), b=bytes(60_000), c=b""), "is too large"),
     ],
 )
-def test_the_log_names_the_protocol_that_belongs_elsewhere(log_lines, sent, why):
+def test_log_explains_http_tls_and_oversized_input_on_the_peer_port(
+    log_lines, sent, why
+):
     world = World().start()
     assert RawPeerClient(world, world.members[0]).write(sent).closed
     assert [
@@ -144,7 +146,7 @@ def test_the_log_names_the_protocol_that_belongs_elsewhere(log_lines, sent, why)
     ]
 
 
-def test_the_dialler_survives_garbage_for_an_answer(logged_failures):
+def test_dialer_survives_a_malformed_hello_response(logged_failures):
     for each in garbage_boxes():
         world = World()
         one, two = world.members
@@ -222,8 +224,8 @@ def test_a_pickle_on_the_wire_is_never_loaded():
     )
 
 
-def test_an_error_of_our_own_is_not_taken_for_garbage():
-    # T03 belongs to the node; the transport only must not swallow it.
+def test_exception_in_the_node_is_not_swallowed_as_a_protocol_error():
+    # The node handles such errors (T03). The transport only has to propagate them.
     world = World().start()
     one = world.members[0]
 
@@ -239,7 +241,7 @@ def test_an_error_of_our_own_is_not_taken_for_garbage():
         )
 
 
-def test_a_peer_that_does_not_read_its_answers_is_dropped():
+def test_peer_that_does_not_read_its_responses_is_dropped():
     world = World().start()
     one = world.members[0]
     raw = RawPeerClient(world, one).hello()
@@ -329,7 +331,7 @@ def test_random_boxes_to_both_ends_never_raise(boxes, purpose, to_dialler):
 
 @given(st.lists(st.binary(min_size=1, max_size=300), max_size=20), st.randoms())
 @settings(max_examples=100, deadline=None)
-def test_reassembly_gives_back_what_was_framed_however_it_is_cut(messages, chance):
+def test_reassembler_recovers_messages_from_arbitrary_chunks(messages, chance):
     stream = b"".join(map(frame, messages))
     reassembly = MessageReassembler(1000)
     got = []
@@ -359,7 +361,7 @@ def test_reassembly_gives_back_what_was_framed_however_it_is_cut(messages, chanc
     st.randoms(),
 )
 @settings(max_examples=100, deadline=None)
-def test_the_short_way_for_batches_finds_what_the_general_way_finds(boxes, chance):
+def test_batch_fast_path_matches_twisteds_amp_parser(boxes, chance):
     stream = b"".join(boxes)
     cuts = sorted(chance.randint(0, len(stream)) for _ in range(chance.randint(0, 6)))
     chunks = [
@@ -390,7 +392,7 @@ def test_the_short_way_for_batches_finds_what_the_general_way_finds(boxes, chanc
     assert found[0] == found[1]
 
 
-def test_reassembly_refuses_a_length_before_its_bytes_come():
+def test_reassembler_rejects_an_invalid_length_immediately():
     reassembly = MessageReassembler(1000)
     assert reassembly.add(struct.pack(">I", 1000)) == []
     with pytest.raises(PeerError):
@@ -399,7 +401,7 @@ def test_reassembly_refuses_a_length_before_its_bytes_come():
         MessageReassembler(1000).add(struct.pack(">I", 0))
 
 
-def test_reassembly_takes_random_bytes_within_its_bound():
+def test_reassembler_buffer_stays_bounded_on_random_input():
     chance = random.Random(5)
     for _ in range(200):
         reassembly = MessageReassembler(500)
@@ -411,7 +413,7 @@ def test_reassembly_takes_random_bytes_within_its_bound():
             pass
 
 
-def test_a_box_without_end_is_cut_off():
+def test_endless_amp_box_closes_the_connection():
     world = World().start()
     raw = RawPeerClient(world, world.members[0])
     for each in range(100):
@@ -419,13 +421,13 @@ def test_a_box_without_end_is_cut_off():
     assert raw.closed
 
 
-def test_numbers_are_eight_bytes():
+def test_uint64_argument_must_be_eight_bytes():
     assert UInt64().fromString(UInt64().toString(2**64 - 1)) == 2**64 - 1
     with pytest.raises(PeerError):
         UInt64().fromString(b"12")
 
 
-def test_the_base_connection_leaves_its_parts_to_the_two_sides():
+def test_box_connection_hooks_are_abstract():
     class Bare(BoxConnection):
         pass
 

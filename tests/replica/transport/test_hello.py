@@ -1,4 +1,4 @@
-"""Accepted and refused Hellos: strangers, other clusters, versions, removed members."""
+"""The Hello handshake with unknown peers, other clusters and removed members."""
 
 import pytest
 from twisted.internet.task import Clock
@@ -15,7 +15,7 @@ from tests.replica.transport.network import META, Member, Network, World
 
 
 class RawPeerClient:
-    """A client without manners: writes bytes to a member's peer port."""
+    """A client that writes arbitrary bytes to a member's peer port."""
 
     def __init__(self, world, member):
         self.world = world
@@ -58,7 +58,7 @@ class RawPeerClient:
         return self.write(box.serialize())
 
     def hello_response(self):
-        """The values of the only box that came."""
+        """Parse the first received AMP box as a Hello response."""
         return Hello.parseResponse(amp.parseString(bytes(self.received))[0], None)
 
 
@@ -67,7 +67,7 @@ def vote(**changes):
 
 
 def test_unauthenticated_peer_cannot_move_term():
-    # P02: nothing of Raft is looked at before the Hello was accepted.
+    # P02: no Raft data is decoded before the Hello is accepted.
     world = World().start()
     one, _two = world.members
     box = batch_box(frame(encode_message(vote())))
@@ -77,19 +77,19 @@ def test_unauthenticated_peer_cannot_move_term():
     assert RawPeerClient(world, one).hello(expected=3).write(box).closed
     assert RawPeerClient(world, one).hello(newest=9, oldest=9).write(box).closed
     assert one.messages == []
-    # The same bytes after a good Hello do arrive: the test can fail.
+    # As a control, the same bytes are delivered after a valid Hello.
     good = RawPeerClient(world, one).hello().write(box)
     assert not good.closed
     assert one.messages == [vote()]
 
 
-def test_a_listener_that_accepts_every_hello_would_be_noticed(monkeypatch):
+def test_planted_bug_accepting_every_hello_is_caught(monkeypatch):
     monkeypatch.setattr(PeerListener, "check_hello", lambda self, hello: None)
     with pytest.raises((AssertionError, KeyError)):
         test_unauthenticated_peer_cannot_move_term()
 
 
-def test_a_connection_that_skips_the_hello_would_be_noticed(monkeypatch):
+def test_planted_bug_skipping_the_hello_is_caught(monkeypatch):
     was = InboundConnection.command_received
 
     def command_received(self, name, box):
@@ -101,7 +101,7 @@ def test_a_connection_that_skips_the_hello_would_be_noticed(monkeypatch):
         test_unauthenticated_peer_cannot_move_term()
 
 
-def test_a_member_speaks_only_for_itself_and_only_to_us():
+def test_misaddressed_raft_message_closes_the_connection():
     for message in (vote(sender=3), vote(to=3)):
         world = World(3).start()
         one = world.members[0]
@@ -111,7 +111,7 @@ def test_a_member_speaks_only_for_itself_and_only_to_us():
         assert one.messages == []
 
 
-def test_a_snapshot_is_not_taken_among_the_messages():
+def test_snapshot_on_a_message_connection_is_rejected():
     world = World().start()
     one = world.members[0]
     message = InstallSnapshot(1, 2, 8, META)
@@ -120,8 +120,8 @@ def test_a_snapshot_is_not_taken_among_the_messages():
     assert one.messages == []
 
 
-def test_cluster_id_and_token_mismatch_refused(log_lines):
-    # M17, the Hello's part: two clusters with crossed URLs never merge.
+def test_cluster_id_mismatch_is_rejected_and_logged_once(log_lines):
+    # M17: two clusters whose URLs are mixed up never merge.
     network = Network(Clock())
     world = World.__new__(World)
     world.clock, world.network = network.clock, network
@@ -137,13 +137,13 @@ def test_cluster_id_and_token_mismatch_refused(log_lines):
     dialling = [
         line for line in log_lines if "cannot connect" in line and "mismatch" in line
     ]
-    # Both sides dialled and both accepted: one line each says why, not one a try.
+    # Each side logs once as the dialer and once as the acceptor, not once per attempt.
     assert len(accepting) == len(dialling) == 2
     assert all("c1" in line and "c2" in line for line in accepting + dialling)
     assert ours.events.removals == []
 
 
-def test_crossed_urls_within_one_cluster_are_refused(log_lines):
+def test_swapped_peer_urls_within_a_cluster_are_rejected(log_lines):
     world = World(3)
     one, two, three = world.members
     one.transport.set_peers({2: (three.url,), 3: (two.url,)})
@@ -158,7 +158,7 @@ def test_crossed_urls_within_one_cluster_are_refused(log_lines):
     assert one.transport.connected() == {2, 3}
 
 
-def test_a_member_that_dials_itself_is_refused():
+def test_member_that_dials_itself_is_rejected():
     world = World()
     one, _two = world.members
     one.transport.set_peers({2: (one.url,)})
@@ -167,7 +167,7 @@ def test_a_member_that_dials_itself_is_refused():
     assert one.transport.connected() == frozenset()
 
 
-def test_a_joining_member_is_refused_until_it_is_known(log_lines):
+def test_joining_member_is_rejected_until_it_is_in_the_member_list(log_lines):
     world = World(2)
     one, joining = world.members
     one.set_known_peers().transport.start()
@@ -183,7 +183,7 @@ def test_a_joining_member_is_refused_until_it_is_known(log_lines):
     assert one.transport.connected() == {2}
 
 
-def test_a_removed_member_is_told_so(log_lines):
+def test_removed_member_is_notified_by_the_hello_rejection(log_lines):
     world = World().start()
     one, two = world.members
     one.removed_ids.add(2)
@@ -195,7 +195,7 @@ def test_a_removed_member_is_told_so(log_lines):
     assert any("rejected a peer connection" in line for line in log_lines)
 
 
-def test_only_a_member_of_our_own_cluster_can_tell_us_that_we_were_removed():
+def test_removal_report_from_the_wrong_cluster_or_member_is_ignored():
     for lie in ({"cluster": 0xC2, "member": 2}, {"cluster": 0xC1, "member": 3}):
         world = World()
         one, two = world.members
@@ -235,7 +235,7 @@ def test_only_a_member_of_our_own_cluster_can_tell_us_that_we_were_removed():
         assert one.events.removals == []
 
 
-def test_the_dialler_checks_the_acceptors_identity(log_lines):
+def test_dialer_checks_the_acceptors_identity(log_lines):
     for wrong in ({"cluster": 0xC2}, {"member": 3}, {"version": 99}):
         world = World()
         one, two = world.members
@@ -267,7 +267,7 @@ def test_the_dialler_checks_the_acceptors_identity(log_lines):
     assert "the peer chose unsupported protocol version 99" in said
 
 
-def test_versions_overlap_or_are_refused_with_both_ranges():
+def test_hello_negotiates_a_version_or_reports_both_ranges():
     world = World().start()
     one = world.members[0]
     newer = RawPeerClient(world, one).hello(newest=7, oldest=1, later_fields=40)
@@ -276,7 +276,7 @@ def test_versions_overlap_or_are_refused_with_both_ranges():
     future = RawPeerClient(world, one).hello(newest=9, oldest=8)
     assert future.hello_response()["refusal"] == RejectionCode.VERSION.value
     assert "8 to 9" in future.hello_response()["reason"]
-    # A future Hello may look different behind its versions.
+    # A future Hello may have different fields after its versions.
     box = amp.AmpBox(
         newest=(9).to_bytes(8, "big"), oldest=(9).to_bytes(8, "big"), more=b"?"
     )
@@ -285,7 +285,7 @@ def test_versions_overlap_or_are_refused_with_both_ranges():
     assert other.hello_response()["refusal"] == RejectionCode.VERSION.value
 
 
-def test_a_silent_connection_is_closed():
+def test_connection_without_a_hello_times_out():
     world = World().start()
     one = world.members[0]
     raw = RawPeerClient(world, one)
@@ -295,7 +295,7 @@ def test_a_silent_connection_is_closed():
     assert raw.closed
 
 
-def test_strangers_are_bounded_and_the_oldest_makes_room():
+def test_pending_handshakes_are_limited_by_closing_the_oldest():
     world = World(settings=PeerSettings(pending_handshakes_max=5)).start()
     one = world.members[0]
     raws = [RawPeerClient(world, one) for _ in range(12)]
@@ -304,14 +304,14 @@ def test_strangers_are_bounded_and_the_oldest_makes_room():
     assert raws[-1].hello().hello_response()["refusal"] == b""
 
 
-def test_an_unknown_purpose_ends_the_connection():
+def test_unknown_connection_purpose_closes_the_connection():
     world = World().start()
     raw = RawPeerClient(world, world.members[0]).hello(purpose=b"tea")
     assert raw.closed
     assert b"tea" not in {each.value for each in ConnectionPurpose}
 
 
-def test_logged_refusals_are_bounded():
+def test_rejection_log_history_is_bounded():
     world = World().start()
     one = world.members[0]
     for member in range(100, 500):
@@ -333,8 +333,8 @@ def test_nothing_is_accepted_before_start_and_after_stop():
     assert two.transport.connected() == frozenset()
 
 
-def test_a_member_that_is_known_a_moment_later_is_no_cause_for_alarm(log_lines):
-    """Members of a new cluster begin one after the other."""
+def test_briefly_unknown_member_causes_no_warning(log_lines):
+    """The members of a new cluster start one after another."""
     world = World().start()
     one, two = world.members
     one.transport.set_peers({})
@@ -351,7 +351,7 @@ def test_a_member_that_is_known_a_moment_later_is_no_cause_for_alarm(log_lines):
     assert any("warn cannot connect to member 1" in line for line in log_lines)
 
 
-def test_a_member_that_runs_twice_is_told_from_one_that_is_started_again(log_lines):
+def test_duplicate_member_is_distinguished_from_a_restarted_one(log_lines):
     world = World()
     one = world.members[0]
     one.set_known_peers(*world.members).transport.start()
@@ -362,7 +362,7 @@ def test_a_member_that_runs_twice_is_told_from_one_that_is_started_again(log_lin
         return [line for line in log_lines if "is running twice" in line]
 
     assert connect(None, 5, 5, 6, 7, 7) == []
-    # The connection of a process that has ended may be seen late.
+    # A connection from a process that has exited may arrive late.
     assert connect(6, 7) == []
     (line,) = connect(6, 7, 6)
     assert "member 2 is running twice, at " in line
@@ -370,7 +370,7 @@ def test_a_member_that_runs_twice_is_told_from_one_that_is_started_again(log_lin
     assert len(connect(*(7, 6) * 2)) == 2
 
 
-def test_processes_of_members_that_are_not_known_are_forgotten_with_their_connection():
+def test_process_ids_of_unknown_members_are_dropped_on_disconnect():
     world = World()
     one = world.members[0]
     one.leader = 0

@@ -1,4 +1,4 @@
-"""No turn of the reactor is as long as the bytes that arrive at the peer port."""
+"""No input on the peer port can block the reactor for long."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ from tests.reactor_timing import ITERATION_MAX_MS, IterationRunner, longest_iter
 from tests.replica.transport.network import Stream, World
 from tests.replica.transport.test_hello import RawPeerClient
 
-READ = 64 << 10  # what a transport reads at one time
+READ = 64 << 10  # The size of one read from a TCP transport.
 ONE = struct.pack(">Q", 1)
 VERSION = struct.pack(">Q", PROTOCOL_VERSION)
 
 
 def longest(data: bytes, *, hello: bool = True, purpose: bytes = b"messages") -> float:
-    """The longest turn of a member to whose peer port this is sent."""
+    """Send data to a peer port, and return the longest reactor iteration in ms."""
 
     def run(turn: IterationRunner) -> None:
         world = World().start()
@@ -56,7 +56,7 @@ def box(**values: bytes) -> bytes:
 
 
 def pieces(message: bytes) -> bytes:
-    """A framed message as it goes over the line."""
+    """Encode a Raft message as the ``Batch`` boxes that carry it."""
     framed = frame(message)
     return b"".join(
         batch_box(framed[at : at + PIECE_BYTES_MAX])
@@ -79,7 +79,7 @@ STRANGERS = {
 
 
 @pytest.mark.parametrize("unit", STRANGERS.values(), ids=STRANGERS)
-def test_no_stranger_keeps_a_member_busy(unit):
+def test_flood_before_the_handshake_does_not_block_the_reactor(unit):
     assert longest(many(unit), hello=False) < ITERATION_MAX_MS
 
 
@@ -110,7 +110,7 @@ MEMBERS = {
 
 
 @pytest.mark.parametrize("data", MEMBERS.values(), ids=MEMBERS)
-def test_nothing_that_a_member_sends_keeps_another_one_busy(data):
+def test_flood_from_a_member_does_not_block_the_reactor(data):
     assert longest(data) < ITERATION_MAX_MS
 
 
@@ -136,6 +136,6 @@ def test_a_message_has_a_limited_number_of_entries(make, count):
     assert len(world.members[0].messages) == (count <= ENTRIES_MAX)
 
 
-def test_no_member_forwards_more_requests_than_another_one_takes():
+def test_largest_proposal_batch_stays_within_the_entry_limit():
     shortest = encode_request(Request("v2", RequestId(1, 1), 0, bytes(29)))
     assert BATCH_BYTES_MAX // len(shortest) < ENTRIES_MAX

@@ -1,4 +1,4 @@
-"""Processes that are no members may ask for the list of members, and nothing else."""
+"""A non-member process can query the member list, and do nothing else."""
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
@@ -28,7 +28,7 @@ RECORDS = (
 
 
 class MemberQuery:
-    """A question to the peer ports, and what came of it."""
+    """Runs a member list query against peer URLs, and records its result."""
 
     def __init__(self, world, *urls):
         self.result = None
@@ -65,7 +65,7 @@ def question(start=0, newest=PROTOCOL_VERSION, oldest=PROTOCOL_VERSION):
     return box.serialize()
 
 
-def test_any_process_is_told_the_cluster_and_its_members(log_lines):
+def test_any_process_can_query_the_member_list(log_lines):
     world = cluster_with_records()
     log_lines.clear()
     query = MemberQuery(world, "http://m1:2380")
@@ -76,7 +76,7 @@ def test_any_process_is_told_the_cluster_and_its_members(log_lines):
     assert client.lost and server.lost
 
 
-def test_a_long_list_comes_in_pieces_and_is_that_of_one_moment():
+def test_long_member_list_is_sent_in_chunks_of_one_consistent_version():
     urls = tuple(f"http://host-{number}.example:2380" for number in range(5000))
     records = (MemberRecord(1, "one", urls, ()),)
     world = cluster_with_records(records)
@@ -92,7 +92,7 @@ def test_a_long_list_comes_in_pieces_and_is_that_of_one_moment():
     assert MemberQuery(world, "http://m2:2380").result.members == records
 
 
-def test_the_urls_are_tried_in_turn_and_each_has_its_time():
+def test_member_query_tries_each_url_with_its_own_timeout():
     world = cluster_with_records()
     world.network.unreachable.add("http://dark:2380")
     query = MemberQuery(world, "no url", "http://dark:2380", "http://m2:2380")
@@ -102,7 +102,7 @@ def test_the_urls_are_tried_in_turn_and_each_has_its_time():
     assert query.after_seconds == QUERY_TIMEOUT_SECONDS
 
 
-def test_without_an_answer_each_urls_error_is_given():
+def test_failed_member_query_reports_the_error_of_each_url():
     world = cluster_with_records(records=())
     world.members[1].transport.stop()
     world.run(1)
@@ -127,7 +127,7 @@ def test_a_cancelled_query_closes_its_connection():
     assert [url for _, url in world.network.attempts if "m1" in url] == []
 
 
-def test_a_query_cancelled_amid_the_answer_closes_its_connection():
+def test_query_canceled_during_the_response_closes_its_connection():
     world = cluster_with_records()
     slow = Deferred.fromCoroutine(
         query_members(world.network.endpoint, world.clock, ["http://m1:2380"])
@@ -146,8 +146,8 @@ def vote_box():
     return batch_box(frame(encode_message(vote)))
 
 
-def test_a_query_cannot_move_a_term():
-    # P02: the connection of somebody who asked carries nothing of Raft, ever.
+def test_member_query_connection_cannot_deliver_raft_messages():
+    # P02: a connection that queried the member list never carries Raft data.
     world = cluster_with_records()
     one = world.members[0]
     assert not RawPeerClient(world, one).write(question()).closed
@@ -157,7 +157,7 @@ def test_a_query_cannot_move_a_term():
     assert one.messages == []
 
 
-def test_an_asker_that_becomes_a_member_would_be_noticed(monkeypatch):
+def test_planted_bug_admitting_a_querying_process_is_caught(monkeypatch):
     was = InboundConnection.dispatch
 
     def dispatch(self, box):
@@ -166,10 +166,10 @@ def test_an_asker_that_becomes_a_member_would_be_noticed(monkeypatch):
 
     monkeypatch.setattr(InboundConnection, "dispatch", dispatch)
     with pytest.raises(AssertionError):
-        test_a_query_cannot_move_a_term()
+        test_member_query_connection_cannot_deliver_raft_messages()
 
 
-def test_a_query_connection_is_closed_in_time():
+def test_member_query_connection_times_out():
     world = cluster_with_records()
     raw = RawPeerClient(world, world.members[0]).write(question())
     world.run(PeerSettings().hello_seconds - 0.1)
@@ -178,7 +178,7 @@ def test_a_query_connection_is_closed_in_time():
     assert raw.closed
 
 
-def test_queries_are_bounded():
+def test_member_query_connections_are_limited():
     world = cluster_with_records()
     one = world.members[0]
     first = RawPeerClient(world, one).write(question())
@@ -188,14 +188,14 @@ def test_queries_are_bounded():
     assert one.transport.connected() == {2}
 
 
-def test_a_question_without_sense_ends_the_connection():
+def test_malformed_member_query_closes_the_connection():
     world = cluster_with_records()
     one = world.members[0]
     assert RawPeerClient(world, one).write(question(start=1 << 63)).closed
     assert RawPeerClient(world, one).write(b"\0\x08_command\0\x07Members\0\0").closed
 
 
-def test_versions_that_do_not_meet_are_told_apart():
+def test_member_query_with_no_common_version_gets_an_empty_response():
     world = cluster_with_records()
     raw = RawPeerClient(world, world.members[0]).write(question(newest=9, oldest=9))
     values = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
@@ -217,7 +217,7 @@ def test_versions_that_do_not_meet_are_told_apart():
         ({"piece": b"[", "size": 1}, "cannot decode"),
     ],
 )
-def test_an_answer_without_sense_is_no_answer(monkeypatch, changes, problem):
+def test_malformed_member_list_response_is_a_peer_error(monkeypatch, changes, problem):
     world = cluster_with_records()
     was = Members.makeResponse
     monkeypatch.setattr(
@@ -226,7 +226,7 @@ def test_an_answer_without_sense_is_no_answer(monkeypatch, changes, problem):
     assert problem in MemberQuery(world, "http://m1:2380").problem
 
 
-def test_a_question_in_place_of_an_answer_is_refused(monkeypatch):
+def test_command_in_place_of_a_member_list_response_is_rejected(monkeypatch):
     world = cluster_with_records()
 
     def dispatch(self, box):

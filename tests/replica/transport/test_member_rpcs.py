@@ -1,4 +1,4 @@
-"""Questions between members: answers, refusals, limits, both directions, old releases."""
+"""``Question`` RPCs between members: responses, errors, limits and old releases."""
 
 import pytest
 from twisted.internet.defer import Deferred, fail, succeed
@@ -22,7 +22,7 @@ def outcome(world, response, seconds=0.01):
     return got[0] if got else None
 
 
-def test_a_question_is_answered_in_both_directions():
+def test_rpcs_work_in_both_directions():
     world, one, two = connected()
     two.events.rpc_received = lambda kind, body: succeed(kind + b" " + body)
     one.events.rpc_received = lambda kind, body: succeed(body * 2)
@@ -30,7 +30,7 @@ def test_a_question_is_answered_in_both_directions():
     assert outcome(world, two.transport.call_member(1, b"twice", b"y")) == b"yy"
 
 
-def test_the_longest_question_and_the_longest_answer_pass():
+def test_rpc_bodies_are_allowed_up_to_the_size_limit():
     world, one, two = connected()
     two.events.rpc_received = lambda _, body: succeed(body)
     longest = bytes(QUESTION_BYTES_MAX)
@@ -41,7 +41,7 @@ def test_the_longest_question_and_the_longest_answer_pass():
     assert one.transport.connected() == {2}
 
 
-def test_a_question_that_is_not_answered_now_costs_no_connection():
+def test_declined_rpc_keeps_the_connection_open():
     world, one, two = connected()
     two.events.rpc_received = lambda *_: fail(PeerError("this member does not lead"))
     error = outcome(world, one.transport.call_member(2, b"lease", b""))
@@ -50,7 +50,7 @@ def test_a_question_that_is_not_answered_now_costs_no_connection():
     assert one.transport.connected() == {2}
 
 
-def test_without_a_connection_of_our_own_the_question_goes_on_the_other_members():
+def test_rpc_uses_the_inbound_connection_without_an_outbound_one():
     world = World()
     one, two = world.members
     world.network.unreachable.add(two.url)
@@ -60,14 +60,14 @@ def test_without_a_connection_of_our_own_the_question_goes_on_the_other_members(
     assert outcome(world, one.transport.call_member(2, b"echo", b"back")) == b"back"
 
 
-def test_without_any_connection_it_fails_in_a_later_turn():
+def test_rpc_without_a_connection_fails_asynchronously():
     world, one, _ = connected()
     response = one.transport.call_member(9, b"echo", b"")
     assert not response.called
     assert "no connection" in str(outcome(world, response))
 
 
-def test_a_lost_connection_fails_what_was_asked_on_it():
+def test_lost_connection_fails_its_pending_rpcs():
     world, one, two = connected()
     two.events.rpc_received = lambda *_: Deferred()
     response = one.transport.call_member(2, b"echo", b"")
@@ -75,7 +75,7 @@ def test_a_lost_connection_fails_what_was_asked_on_it():
     assert isinstance(outcome(world, response), PeerError)
 
 
-def test_an_answer_without_sense_fails_the_question_and_ends_the_connection():
+def test_malformed_rpc_response_fails_the_rpc_and_the_connection():
     world, one, two = connected()
     two.events.rpc_received = lambda *_: succeed(b"")
     server = world.streams(one, two)[0][1].protocol
@@ -86,7 +86,7 @@ def test_an_answer_without_sense_fails_the_question_and_ends_the_connection():
 
 
 @pytest.mark.parametrize("reason", ["x" * 70_000, "\udcff"])
-def test_a_refusal_of_any_length_and_text_arrives(reason):
+def test_rpc_error_of_any_length_and_text_is_delivered(reason):
     world, one, two = connected()
     two.events.rpc_received = lambda *_: fail(PeerError(reason))
     error = outcome(world, one.transport.call_member(2, b"echo", b""))
@@ -94,7 +94,7 @@ def test_a_refusal_of_any_length_and_text_arrives(reason):
     assert one.transport.connected() == {2}
 
 
-def test_questions_without_an_answer_are_limited_on_both_sides():
+def test_rpcs_in_flight_are_limited_on_both_sides():
     world, one, two = connected()
     waiting = []
 
@@ -106,7 +106,8 @@ def test_questions_without_an_answer_are_limited_on_both_sides():
     asked = [
         one.transport.call_member(2, b"", b"") for _ in range(QUESTIONS_IN_FLIGHT_MAX)
     ]
-    asked[0].addErrback(lambda _: None).cancel()  # it still costs the other side
+    # A canceled RPC still counts toward the limit.
+    asked[0].addErrback(lambda _: None).cancel()
     assert "too many" in str(outcome(world, one.transport.call_member(2, b"", b"")))
     assert len(waiting) == QUESTIONS_IN_FLIGHT_MAX
     waiting[0].callback(b"")
@@ -114,7 +115,7 @@ def test_questions_without_an_answer_are_limited_on_both_sides():
     last = one.transport.call_member(2, b"", b"")
     world.run(0.01)
     assert len(waiting) == QUESTIONS_IN_FLIGHT_MAX + 1
-    # A member that asks all the same breaks the protocol.
+    # Exceeding the limit anyway is a protocol violation.
     connection = world.streams(one, two)[0][0].protocol
     connection._outbound_rpcs = 0
     world.run(0)
@@ -124,7 +125,7 @@ def test_questions_without_an_answer_are_limited_on_both_sides():
         each.addErrback(lambda _: None)
 
 
-def test_a_member_that_reads_no_answers_is_cut_off():
+def test_peer_that_reads_no_rpc_responses_is_disconnected():
     world, one, two = connected()
     two.events.rpc_received = lambda *_: succeed(bytes(QUESTION_BYTES_MAX))
     (client, server) = world.streams(one, two)[0]
@@ -138,7 +139,7 @@ def test_a_member_that_reads_no_answers_is_cut_off():
     assert server.buffer_max_seen < (UNREAD_MAX + 5) * 65_536
 
 
-def test_a_member_of_an_older_release_is_not_asked(monkeypatch):
+def test_rpc_is_not_sent_to_a_peer_of_an_older_release(monkeypatch):
     monkeypatch.setattr("kvd.replica.transport.inbound_connection.PROTOCOL_VERSION", 2)
     world, one, _ = connected()
     assert one.transport.connected() == {2}
@@ -148,7 +149,7 @@ def test_a_member_of_an_older_release_is_not_asked(monkeypatch):
 
 
 @pytest.mark.parametrize("purpose", ["snapshot", "founding"])
-def test_questions_belong_on_connections_for_messages(purpose):
+def test_rpc_on_a_snapshot_or_bootstrap_connection_fails(purpose):
     world, one, two = connected()
     server = world.streams(one, two)[0][1].protocol
     server.purpose = purpose
@@ -156,7 +157,7 @@ def test_questions_belong_on_connections_for_messages(purpose):
     assert isinstance(outcome(world, response), PeerError)
 
 
-def test_a_stopping_member_and_one_that_is_not_known_answer_nothing():
+def test_rpc_fails_if_the_receiver_is_stopping_or_the_sender_is_unknown():
     world, one, two = connected()
     two.events.rpc_received = lambda _, body: succeed(body)
     two.transport._running = False

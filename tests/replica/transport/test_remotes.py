@@ -1,4 +1,4 @@
-"""Members that are unknown or unreachable get answers on the connection they made."""
+"""A member responds to unknown or unreachable peers on their inbound connection."""
 
 import pytest
 
@@ -30,7 +30,9 @@ STORED = AppendResponse(1, 2, 5, 9, False, 0, 0)
 
 
 def leader_and_newcomer(settings=None):
-    """Member 1 knows member 2, which knows no other and hears no leader."""
+    """
+    Return a cluster in which member 1 knows member 2, which has no peers or leader.
+    """
     world = World(settings=settings)
     one, two = world.members
     two.leader = NOBODY
@@ -45,7 +47,7 @@ def test_a_connection_of_an_unknown_member_is_logged(log_lines):
     assert any("member 1 at 10.0.0.1" in line for line in log_lines)
 
 
-def test_a_member_that_knows_no_other_answers_its_leader():
+def test_member_without_peers_responds_on_the_leaders_connection():
     world = leader_and_newcomer()
     one, two = world.members
     one.transport.send([HEARTBEAT])
@@ -58,15 +60,15 @@ def test_a_member_that_knows_no_other_answers_its_leader():
     assert world.streams(two, one) == []
 
 
-def test_a_newcomer_without_a_way_back_would_be_noticed(monkeypatch):
+def test_planted_bug_not_using_the_inbound_connection_is_caught(monkeypatch):
     monkeypatch.setattr(
         PeerListener, "inbound_send_queue", lambda self, member_id: None
     )
     with pytest.raises(AssertionError):
-        test_a_member_that_knows_no_other_answers_its_leader()
+        test_member_without_peers_responds_on_the_leaders_connection()
 
 
-def test_once_it_is_known_its_own_connection_is_taken():
+def test_outbound_connection_is_preferred_once_the_peer_is_known():
     world = leader_and_newcomer()
     one, two = world.members
     two.set_known_peers(one)
@@ -79,8 +81,8 @@ def test_once_it_is_known_its_own_connection_is_taken():
     assert len(server.written) == before
 
 
-def test_a_known_member_at_an_unknown_place_is_answered_too():
-    # It lags behind the change that moved its leader.
+def test_peer_with_an_outdated_url_gets_responses_on_its_own_connection():
+    # Member 2 has not applied the change of its leader's URL yet.
     world = World()
     one, two = world.members
     one.set_known_peers(two).transport.start()
@@ -92,15 +94,15 @@ def test_a_known_member_at_an_unknown_place_is_answered_too():
     assert one.messages == [HEARTBEAT_RESPONSE]
 
 
-def test_a_member_with_a_leader_refuses_unknown_members(log_lines):
-    # P02: only one that may be behind all others listens to somebody it does not know.
+def test_member_with_a_leader_rejects_unknown_members(log_lines):
+    # P02: only a member that may be out of date accepts an unknown peer.
     world = World().start()
     one, _two = world.members
     vote = RequestVote(1, 77, 1_000_000, 5, 5, False, True)
     box = batch_box(frame(encode_message(vote)))
     assert RawPeerClient(world, one).hello(member=77).write(box).closed
     assert one.messages == []
-    one.leader = 77  # it is the very leader, and lost its connection
+    one.leader = 77  # The unknown peer is the current leader, and is reconnecting.
     good = RawPeerClient(world, one).hello(member=77).write(box)
     assert not good.closed
     one.leader = 2
@@ -110,28 +112,28 @@ def test_a_member_with_a_leader_refuses_unknown_members(log_lines):
     assert one.messages == [vote, vote]
 
 
-def test_the_member_id_0_is_refused():
-    # Id 0 is nobody's; with it the connection would be no stranger's and no member's.
+def test_hello_with_member_id_zero_is_rejected():
+    # A connection with ID 0 would count as neither verified nor awaiting a handshake.
     world = leader_and_newcomer()
     stranger = RawPeerClient(world, world.members[1]).hello(member=NOBODY, expected=2)
     assert stranger.closed
     assert stranger.hello_response()["refusal"] == RejectionCode.OTHER_MEMBER.value
 
 
-def test_a_removed_member_is_never_let_in():
+def test_removed_member_is_rejected_even_without_a_leader():
     world = leader_and_newcomer()
     one, two = world.members
     two.removed_ids.add(1)
     assert RawPeerClient(world, two).hello(member=1, expected=2).closed
-    # The one that is in already goes as soon as it is known to be none.
+    # Its existing connection is closed as soon as the removal is known.
     two.transport.set_peers({})
     two.transport.send([HEARTBEAT_RESPONSE])
     world.run(0.01)
     assert one.messages == []
 
 
-def test_a_removed_member_is_told_so_only_when_it_may_go():
-    # Until then it is a peer, or somebody of whom nothing is known for sure.
+def test_removal_is_reported_only_once_it_is_established():
+    # Until then, the removed member is treated as a peer or as an unknown member.
     world = World(3).start()
     one, two, three = world.members
     one.removed_ids |= {2, 3}
@@ -153,21 +155,22 @@ def test_a_removed_member_is_told_so_only_when_it_may_go():
         assert removed.events.removals
 
 
-def test_strangers_that_are_heard_are_bounded():
+def test_connections_from_unknown_members_are_limited():
     world = leader_and_newcomer()
     _, two = world.members
     raws = [
         RawPeerClient(world, two).hello(member=100 + each, expected=2)
         for each in range(REMOTES_MAX)
     ]
-    assert sum(not raw.closed for raw in raws) == REMOTES_MAX - 1  # and member 1
+    # Member 1 also counts.
+    assert sum(not raw.closed for raw in raws) == REMOTES_MAX - 1
     raws[0].stream.abortConnection()
     world.run(0.01)
     assert not RawPeerClient(world, two).hello(member=200, expected=2).closed
     assert RawPeerClient(world, two).hello(member=201, expected=2).closed
 
 
-def test_a_snapshot_comes_from_a_leader_that_is_not_known():
+def test_snapshot_is_accepted_from_an_unknown_leader():
     world = leader_and_newcomer()
     one, two = world.members
     one.disk.snapshot = (META, b"x" * 100_000)
@@ -176,12 +179,12 @@ def test_a_snapshot_comes_from_a_leader_that_is_not_known():
     world.run(1)
     assert [type(each) for each in two.messages] == [InstallSnapshot]
     assert one.events.snapshots == [(2, True)]
-    # But from nobody who has not spoken to us before.
+    # A snapshot is rejected from an unknown peer that has no message connection.
     raw = RawPeerClient(world, two).hello(member=9, expected=2, purpose=b"snapshot")
     assert raw.hello_response()["refusal"] == b"stranger"
 
 
-def test_one_that_dialled_takes_messages_of_the_other_alone():
+def test_misaddressed_message_closes_an_outbound_connection():
     for message in (
         HEARTBEAT_RESPONSE._replace(sender=3),
         HEARTBEAT_RESPONSE._replace(to=3),
@@ -195,7 +198,7 @@ def test_one_that_dialled_takes_messages_of_the_other_alone():
         assert one.messages == []
 
 
-def test_a_question_about_the_past_is_not_answered_with_messages():
+def test_raft_message_on_an_outbound_bootstrap_connection_closes_it():
     world = World().start()
     one, two = world.members
     two.initial_members[1] = directory_id_of(1)
@@ -211,7 +214,7 @@ def test_a_question_about_the_past_is_not_answered_with_messages():
     assert one.messages == []
 
 
-def test_answers_that_are_not_read_are_bounded():
+def test_send_queue_of_an_inbound_connection_is_bounded():
     bound = 1 << 20
     world = leader_and_newcomer(
         PeerSettings(queue_bytes_max=bound, silent_pings_max=1000)
@@ -225,13 +228,13 @@ def test_answers_that_are_not_read_are_bounded():
     send_queue = two.transport._listener.inbound_send_queue(1)
     assert bound / 2 < send_queue.waiting_bytes <= bound
     assert len(server.buffer) < 3 * BUFFER_BYTES
-    # An urgent word overtakes what waits, and the line comes to life again.
+    # The queue drains once the peer reads again.
     client.read_again()
     world.run(0.5)
     assert send_queue.waiting_bytes == 0
 
 
-def test_a_dialler_that_asks_and_does_not_read_is_dropped():
+def test_dialer_that_sends_pings_without_reading_is_dropped():
     world = leader_and_newcomer(PeerSettings(silent_pings_max=1000))
     one, two = world.members
     (client, server) = world.streams(one, two)[0]
@@ -248,7 +251,7 @@ def test_a_dialler_that_asks_and_does_not_read_is_dropped():
     assert server.lost
 
 
-def test_answers_over_a_slow_line_are_no_silence():
+def test_long_stream_of_responses_does_not_trigger_the_idle_timeout():
     world = leader_and_newcomer()
     one, two = world.members
     (client, _) = world.streams(one, two)[0]
@@ -259,8 +262,8 @@ def test_answers_over_a_slow_line_are_no_silence():
     assert b"Received" in client.written
 
 
-def test_the_wrong_url_of_a_new_member_harms_nobody(log_lines):
-    # It leads nowhere, to somebody else, or to something that is no member.
+def test_wrong_url_of_a_new_member_does_not_disturb_other_peers(log_lines):
+    # The URLs are unreachable, or lead to another member or a web server.
     world = World(3).start()
     one, two, three = world.members
 
@@ -294,7 +297,7 @@ def test_the_wrong_url_of_a_new_member_harms_nobody(log_lines):
     assert len(said) < 3 * 8 * len(wrong)
 
 
-def test_parts_of_a_snapshot_have_no_place_among_messages():
+def test_snapshot_chunk_on_a_message_connection_closes_it():
     world = leader_and_newcomer()
     one, two = world.members
     (client, server) = world.streams(one, two)[0]

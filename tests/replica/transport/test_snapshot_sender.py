@@ -1,4 +1,4 @@
-"""Snapshots between members: complete, checked, one at a time, or not at all."""
+"""Snapshot transfers between members: flow control, verification and aborts."""
 
 import hashlib
 import random
@@ -39,7 +39,7 @@ def test_a_snapshot_arrives_whole_and_is_durable_before_it_is_delivered():
         world.run(0.001)
         if two.disk.writers:
             assert (two.disk.writers[0].state == "committed") == bool(two.messages)
-    # The meta is that of the file, not that of the message.
+    # The delivered metadata comes from the snapshot file, not from the request.
     assert two.messages == [INSTALL_SNAPSHOT]
     (writer,) = two.disk.writers
     assert writer.meta == META
@@ -61,7 +61,7 @@ def test_a_snapshot_of_any_size_arrives(size):
     assert one.events.snapshots == [(2, True)]
 
 
-def test_no_box_of_a_snapshot_is_over_the_bound_of_amp():
+def test_snapshot_chunks_fit_in_an_amp_box():
     world, one, _two = cluster_with_snapshot()
     one.transport.send([INSTALL_SNAPSHOT])
     world.run(1)
@@ -96,7 +96,7 @@ def chunks_in_flight_when_the_disk_stalls(world, one, two):
     return (len(client.written) - len(two.disk.writers[0].content)) // CHUNK_BYTES
 
 
-def test_several_mebibytes_of_a_snapshot_are_in_flight_and_no_more():
+def test_snapshot_chunks_in_flight_are_limited_by_the_window():
     in_flight = chunks_in_flight_when_the_disk_stalls(
         *cluster_with_snapshot(bytes(20 << 20))
     )
@@ -114,7 +114,7 @@ def test_a_receiver_that_names_no_window_gets_the_window_of_kvd_1_0(monkeypatch)
     )
 
 
-def test_a_second_request_while_one_streams_changes_nothing():
+def test_duplicate_snapshot_request_during_a_transfer_is_ignored():
     world, one, two = cluster_with_snapshot()
     one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.004)
@@ -127,7 +127,7 @@ def test_a_second_request_while_one_streams_changes_nothing():
     assert one.events.snapshots == [(2, True)] * 2
 
 
-def test_the_end_is_never_told_within_send():
+def test_snapshot_result_is_never_reported_synchronously():
     world, one, _two = cluster_with_snapshot()
     one.disk.snapshot = None
     one.transport.send([INSTALL_SNAPSHOT])
@@ -136,7 +136,7 @@ def test_the_end_is_never_told_within_send():
     assert one.events.snapshots == [(2, False)]
 
 
-def test_a_lost_connection_aborts_on_both_sides(log_lines):
+def test_lost_connection_aborts_the_snapshot_on_both_sides(log_lines):
     world, one, two = cluster_with_snapshot(bytes(10 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.01)
@@ -151,7 +151,7 @@ def test_a_lost_connection_aborts_on_both_sides(log_lines):
     assert any("failed" in line for line in log_lines)
 
 
-def test_a_stalled_sender_is_given_up():
+def test_snapshot_transfer_aborts_when_the_sender_stalls():
     world, one, two = cluster_with_snapshot(bytes(10 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.005)
@@ -166,7 +166,7 @@ def test_a_stalled_sender_is_given_up():
     assert one.disk.readers[0].closed
 
 
-def test_a_stalled_receiver_is_given_up(log_lines):
+def test_snapshot_transfer_aborts_when_the_receiver_stalls(log_lines):
     world, one, two = cluster_with_snapshot(bytes(10 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.005)
@@ -183,7 +183,7 @@ def test_a_stalled_receiver_is_given_up(log_lines):
     assert two.disk.writers[0].state == "aborted"
 
 
-def test_a_long_commit_is_waited_for():
+def test_sender_waits_for_a_slow_snapshot_commit():
     world, one, two = cluster_with_snapshot()
     one.transport.send([INSTALL_SNAPSHOT])
     while not two.disk.writers or two.disk.writers[0].state != "committing":
@@ -195,7 +195,7 @@ def test_a_long_commit_is_waited_for():
     assert two.messages == [INSTALL_SNAPSHOT]
 
 
-def test_a_snapshot_that_does_not_fit_is_declined_and_tried_again_when_asked(log_lines):
+def test_snapshot_that_does_not_fit_is_declined_and_can_be_retried(log_lines):
     world, one, two = cluster_with_snapshot(bytes(10 << 20))
     two.disk.full = True
     for _ in range(3):
@@ -219,7 +219,7 @@ def test_a_snapshot_that_does_not_fit_is_declined_and_tried_again_when_asked(log
     assert two.messages == [INSTALL_SNAPSHOT]
 
 
-def test_a_disk_that_fills_up_in_the_last_moment_declines_it_too():
+def test_snapshot_is_declined_if_the_disk_fills_up_at_commit():
     world, one, two = cluster_with_snapshot()
     one.transport.send([INSTALL_SNAPSHOT])
     while not two.disk.writers or len(two.disk.writers[0].content) < len(CONTENT):
@@ -230,7 +230,7 @@ def test_a_disk_that_fills_up_in_the_last_moment_declines_it_too():
     assert two.disk.writers[0].state == "aborted"
 
 
-def test_a_disk_that_fails_ends_the_stream_and_delivers_nothing(log_lines):
+def test_receiver_disk_error_aborts_the_snapshot_transfer(log_lines):
     world, one, two = cluster_with_snapshot(bytes(10 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.01)
@@ -245,7 +245,7 @@ def test_a_disk_that_fails_ends_the_stream_and_delivers_nothing(log_lines):
     )
 
 
-def test_a_disk_that_fails_at_the_sender_ends_the_stream():
+def test_sender_disk_error_aborts_the_snapshot_transfer():
     world, one, two = cluster_with_snapshot(bytes(10 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.01)
@@ -279,7 +279,7 @@ def end_box(checksum, tag=b"9"):
 GOOD = hashlib.sha256(b"0123456789").digest()
 
 
-def test_a_stream_by_hand_is_taken():
+def test_handcrafted_snapshot_transfer_is_accepted():
     world, one, _two = cluster_with_snapshot()
     raw = RawPeerClient(world, one).hello(purpose=b"snapshot")
     raw.write(start_box()).write(chunk_box(b"01234")).write(chunk_box(b"56789", b"4"))
@@ -310,7 +310,7 @@ def test_a_stream_by_hand_is_taken():
         [amp.AmpBox(_command=b"Batch", piece=b"").serialize()],
     ],
 )
-def test_a_stream_that_breaks_the_rules_ends_and_leaves_nothing(boxes):
+def test_invalid_snapshot_transfer_is_aborted_and_its_file_deleted(boxes):
     world, one, _two = cluster_with_snapshot()
     raw = RawPeerClient(world, one).hello(purpose=b"snapshot")
     raw.write(b"".join(boxes))
@@ -320,19 +320,19 @@ def test_a_stream_that_breaks_the_rules_ends_and_leaves_nothing(boxes):
     assert [each.state for each in one.disk.writers if each.state != "aborted"] == []
 
 
-def test_a_receiver_that_checks_nothing_would_be_noticed(monkeypatch):
+def test_planted_bug_skipping_snapshot_verification_is_caught(monkeypatch):
     def end(self, checksum, response):
         self._end_response = response
         self._advance()
 
     monkeypatch.setattr(SnapshotStream, "finish_transfer", end)
     with pytest.raises(AssertionError):
-        test_a_stream_that_breaks_the_rules_ends_and_leaves_nothing(
+        test_invalid_snapshot_transfer_is_aborted_and_its_file_deleted(
             [start_box(), chunk_box(b"0123456780"), end_box(GOOD)]
         )
 
 
-def test_a_new_stream_takes_the_place_of_an_older_one():
+def test_new_snapshot_transfer_replaces_the_current_one():
     world, one, _two = cluster_with_snapshot()
     first = RawPeerClient(world, one).hello(purpose=b"snapshot")
     first.write(start_box()).write(chunk_box(b"01234"))
@@ -341,12 +341,12 @@ def test_a_new_stream_takes_the_place_of_an_older_one():
     second.write(start_box() + chunk_box(b"0123456789") + end_box(GOOD))
     assert first.closed
     world.run(5)
-    # The disk refuses a second writer while the first is not gone (see network.py).
+    # The fake disk asserts that only one writer exists at a time (see network.py).
     assert [each.state for each in one.disk.writers] == ["aborted", "committed"]
     assert one.messages == [InstallSnapshot(1, 2, 8, META)]
 
 
-def test_an_older_leader_does_not_displace_a_newer_one():
+def test_snapshot_from_an_older_leader_does_not_replace_a_newer_one():
     world, one, *_ = cluster_with_snapshot(count=3)
     newer = RawPeerClient(world, one).hello(purpose=b"snapshot", member=3)
     newer.write(start_box(InstallSnapshot(1, 3, 9, META)))
@@ -356,7 +356,7 @@ def test_an_older_leader_does_not_displace_a_newer_one():
     assert not newer.closed
 
 
-def test_a_stream_replaced_before_it_could_begin_leaves_nothing():
+def test_rapidly_replaced_snapshot_transfers_are_cleaned_up():
     world, one, _two = cluster_with_snapshot()
     raws = []
     one.disk.delay_seconds = 0.1
@@ -370,7 +370,7 @@ def test_a_stream_replaced_before_it_could_begin_leaves_nothing():
     assert one.messages == [InstallSnapshot(1, 2, 8, META)]
 
 
-def test_a_member_that_is_forgotten_gets_no_snapshot_any_more():
+def test_removing_a_peer_aborts_its_snapshot_transfer():
     world, one, two = cluster_with_snapshot(bytes(20 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.01)
@@ -380,7 +380,7 @@ def test_a_member_that_is_forgotten_gets_no_snapshot_any_more():
     assert two.disk.writers[0].state == "aborted"
 
 
-def test_stop_gives_up_what_streams_in_and_out():
+def test_stop_aborts_inbound_and_outbound_snapshot_transfers():
     world, one, two = cluster_with_snapshot(bytes(20 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.01)
@@ -398,7 +398,7 @@ def test_stop_gives_up_what_streams_in_and_out():
 
 
 @pytest.mark.parametrize("when", [0.0, 0.0005, 0.0015, 0.0025])
-def test_giving_up_early_ends_cleanly(when):
+def test_snapshot_canceled_while_connecting_closes_its_reader(when):
     world, one, two = cluster_with_snapshot()
     world.network.unreachable.add(two.url)
     one.transport.send([INSTALL_SNAPSHOT])
@@ -409,7 +409,7 @@ def test_giving_up_early_ends_cleanly(when):
     assert all(reader.closed for reader in one.disk.readers)
 
 
-def test_the_request_of_a_closed_connection_fails():
+def test_rpc_on_a_closed_connection_fails():
     world = World().start()
     one, _two = world.members
     connection = one.transport._peers[2].connection
@@ -423,7 +423,7 @@ def test_the_request_of_a_closed_connection_fails():
     assert ends == [None]
 
 
-def test_a_stream_lost_during_its_commit_delivers_nothing():
+def test_snapshot_is_discarded_if_the_connection_is_lost_during_commit():
     world, one, two = cluster_with_snapshot()
     one.transport.send([INSTALL_SNAPSHOT])
     while not two.disk.writers or two.disk.writers[0].state != "committing":
@@ -441,7 +441,7 @@ def test_a_stream_lost_during_its_commit_delivers_nothing():
     assert two.messages == [INSTALL_SNAPSHOT]
 
 
-def test_an_error_of_our_own_while_receiving_ends_the_stream(logged_failures):
+def test_unexpected_exception_while_receiving_aborts_the_snapshot(logged_failures):
     world, one, two = cluster_with_snapshot(bytes(10 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.005)

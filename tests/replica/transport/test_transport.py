@@ -1,4 +1,4 @@
-"""Messages between members: order, bounds, loss, silence, moving."""
+"""Raft messages between members: ordering, limits, timeouts and reconnection."""
 
 import itertools
 
@@ -40,11 +40,11 @@ def test_members_connect_and_exchange_messages_both_ways():
     assert one.messages == [heartbeat(2, to=1, sender=2)]
 
 
-def test_what_goes_to_and_comes_from_each_member_is_counted():
+def test_traffic_is_counted_per_peer():
     world = World(3).start()
     one, two, three = world.members
     one.transport.send([append(b"x" * 1000), append(b"", to=3)])
-    world.run(1.0)  # and a ping each way
+    world.run(1.0)  # Long enough for a ping in each direction.
     told = one.transport.peers()
     assert [each.member_id for each in told] == [2, 3]
     assert all(each.connected for each in told)
@@ -56,7 +56,8 @@ def test_what_goes_to_and_comes_from_each_member_is_counted():
     (client, server) = world.streams(one, two)[0]
     server.reading = False
     one.transport.send([append(bytes(1 << 20))])
-    one.transport.send([heartbeat(1, to=9)])  # nobody: no drop of ours
+    # A message to an unknown member does not count as dropped.
+    one.transport.send([heartbeat(1, to=9)])
     world.run(0.01)
     waits = one.transport.peers()[0].waiting_bytes
     assert (1 << 20) - 4 * BUFFER_BYTES < waits < 1 << 20
@@ -69,7 +70,7 @@ def test_what_goes_to_and_comes_from_each_member_is_counted():
     one.transport.send([heartbeat(3)])
     counts = one.transport.peers()[0].counts
     assert (counts.disconnections, counts.dropped) == (1, 1)
-    # What came on a connection that has ended is not forgotten, until its member is.
+    # Bytes from closed connections stay in the total until the member is removed.
     before = two.transport.peers()[0].received_bytes
     world.run(2)
     assert two.transport.peers()[0].received_bytes > before > 1000
@@ -79,7 +80,7 @@ def test_what_goes_to_and_comes_from_each_member_is_counted():
     assert two.transport.peers()[0].received_bytes < 1000
 
 
-def test_messages_of_one_turn_travel_in_one_box():
+def test_messages_of_one_reactor_iteration_share_one_amp_box():
     world = World().start()
     one, two = world.members
     (client, _server) = world.streams(one, two)[0]
@@ -92,7 +93,7 @@ def test_messages_of_one_turn_travel_in_one_box():
     assert boxes.count(b"\0\x05Batch") == 1
 
 
-def test_a_flush_does_not_wait_for_the_end_of_the_turn():
+def test_flush_writes_queued_messages_immediately():
     world = World().start()
     one, two = world.members
     (client, _server) = world.streams(one, two)[0]
@@ -104,7 +105,7 @@ def test_a_flush_does_not_wait_for_the_end_of_the_turn():
     assert two.messages == [append(b"early")]
 
 
-def test_the_box_made_directly_is_the_box_that_amp_makes():
+def test_batch_box_matches_twisteds_amp_serialization():
     piece = bytes(range(256)) * 3
     box = Batch.makeArguments({"piece": piece}, None)
     box[b"_command"] = b"Batch"
@@ -112,8 +113,8 @@ def test_the_box_made_directly_is_the_box_that_amp_makes():
     assert batch_box(memoryview(piece)) == box.serialize()
 
 
-def test_append_and_snapshot_over_64k_are_chunked():
-    # P01; the snapshot half is in test_snapshots.py.
+def test_append_larger_than_an_amp_box_is_chunked():
+    # P01. The snapshot case is in test_snapshot_sender.py.
     world = World().start()
     one, two = world.members
     value = bytes(range(256)) * (9 * 4096)
@@ -124,8 +125,8 @@ def test_append_and_snapshot_over_64k_are_chunked():
     assert two.messages == [heartbeat(1), message, heartbeat(2)]
 
 
-def test_a_piece_over_the_bound_of_amp_cannot_be_made():
-    # The mutant of P01: without splitting, the length does not fit its two bytes.
+def test_batch_box_rejects_a_payload_over_the_amp_limit():
+    # P01: without chunking, the length would not fit in AMP's two-byte prefix.
     world = World().start()
     one, two = world.members
     assert PIECE_BYTES_MAX < 65_536
@@ -136,7 +137,7 @@ def test_a_piece_over_the_bound_of_amp_cannot_be_made():
     assert len(two.messages) == 1
 
 
-def test_the_transport_buffer_never_holds_more_than_a_piece_over_its_limit():
+def test_write_buffer_exceeds_its_limit_by_at_most_one_chunk():
     world = World().start()
     one, two = world.members
     one.transport.send([append(bytes(9 << 20))])
@@ -146,15 +147,14 @@ def test_the_transport_buffer_never_holds_more_than_a_piece_over_its_limit():
     assert client.buffer_max_seen <= BUFFER_BYTES + PIECE_BYTES_MAX + 100
 
 
-def test_two_connections_one_peer_keep_order():
-    # P05: the second connection takes the place of the first, whose late bytes count
-    # for nothing any more.
+def test_messages_stay_ordered_when_a_peer_reconnects():
+    # P05: the second connection replaces the first, whose late data is ignored.
     world = World().start()
     one, two = world.members
     one.transport.send([heartbeat(1)])
     world.run(0.01)
     (client, server) = world.streams(one, two)[0]
-    client.cut = server.cut = True  # what follows is stuck in the network
+    client.cut = server.cut = True  # The next messages get stuck in the network.
     one.transport.send([heartbeat(2), heartbeat(3)])
     world.run(0.01)
     stuck = bytes(client.buffer)
@@ -165,24 +165,24 @@ def test_two_connections_one_peer_keep_order():
     one.transport.send([heartbeat(4)])
     world.run(0.01)
     assert server.lost
-    server.protocol.dataReceived(stuck)  # arrives after all
+    server.protocol.dataReceived(stuck)  # The stuck data finally arrives.
     one.transport.send([heartbeat(5)])
     world.run(0.01)
     assert [each.round for each in two.messages] == [1, 4, 5]
 
 
-def test_two_connections_one_peer_would_reorder_without_replacement(monkeypatch):
-    # The mutant of P05: a reception that leaves the old connection alone.
+def test_planted_bug_keeping_the_replaced_connection_is_caught(monkeypatch):
+    # A planted bug for P05: the listener leaves the old connection open.
     def hello_accepted(self, connection):
         self._awaiting_hello.pop(connection, None)
         self._peers[connection.member_id].dial_now()
 
     monkeypatch.setattr(PeerListener, "hello_accepted", hello_accepted)
     with pytest.raises(AssertionError):
-        test_two_connections_one_peer_keep_order()
+        test_messages_stay_ordered_when_a_peer_reconnects()
 
 
-def test_what_waited_for_a_lost_connection_is_not_replayed_on_the_next():
+def test_queued_messages_are_not_resent_after_a_reconnect():
     world = World().start()
     one, two = world.members
     (_client, server) = world.streams(one, two)[0]
@@ -200,7 +200,7 @@ def test_what_waited_for_a_lost_connection_is_not_replayed_on_the_next():
 
 
 def test_half_open_peer_detected():
-    # P06: no end and no reset arrives; pings stay without an answer.
+    # P06: neither a FIN nor a RST arrives, and pings get no response.
     settings = PeerSettings(ping_seconds=0.1, silent_pings_max=3)
     world = World(settings=settings).start()
     one, two = world.members
@@ -216,27 +216,27 @@ def test_half_open_peer_detected():
     assert one.transport.connected() == frozenset()
     assert two.transport.connected() == frozenset()
     assert one.events.unreachable_ids == [2]
-    world.run(0.2)  # the accepting sides count one ping more
+    world.run(0.2)  # The acceptors allow one more ping interval.
     assert not one.transport._listener._connections
     assert not two.transport._listener._connections
 
 
-def test_a_pause_of_our_own_process_is_not_silence_of_the_other():
+def test_local_process_pause_does_not_trigger_the_idle_timeout():
     world = World().start()
     one, _two = world.members
-    world.clock.advance(60)  # one leap: every timer is late, no byte was read
+    world.clock.advance(60)  # One clock jump makes every timer late, with no data read.
     world.run(3)
     assert one.transport.connected() == {2}
     assert len(world.network.connections) == 2
 
 
-def test_a_long_batch_on_a_slow_line_is_not_silence():
+def test_large_batch_on_a_slow_link_does_not_trigger_the_idle_timeout():
     settings = PeerSettings(ping_seconds=0.1, silent_pings_max=3)
     world = World(settings=settings).start()
     one, two = world.members
     (_client, server) = world.streams(one, two)[0]
     one.transport.send([append(bytes(9 << 20))])
-    for _ in range(80):  # at most 256 KiB each 0.2 s: pings wait behind it
+    for _ in range(80):  # At most 256 KiB per 0.2 s, so pings queue behind the batch.
         for _ in range(4):
             server.other._move()
         server.reading = False
@@ -248,7 +248,7 @@ def test_a_long_batch_on_a_slow_line_is_not_silence():
     assert len(world.streams(one, two)) == 1
 
 
-def test_answers_are_heard_while_our_own_buffer_is_full():
+def test_responses_are_received_while_the_write_buffer_is_full():
     world = World().start()
     one, two = world.members
     (client, server) = world.streams(one, two)[0]
@@ -265,7 +265,7 @@ def test_answers_are_heard_while_our_own_buffer_is_full():
     assert heard == [{}]
 
 
-def test_heartbeats_overtake_megabytes_on_a_slow_line():
+def test_heartbeats_bypass_large_appends_on_a_slow_link():
     world = World(settings=PeerSettings(silent_pings_max=1000)).start()
     one, two = world.members
     (client, server) = world.streams(one, two)[0]
@@ -276,7 +276,7 @@ def test_heartbeats_overtake_megabytes_on_a_slow_line():
     vote = RequestVote(2, 1, 5, 10, 4, True, False)
     one.transport.send([heartbeat(1), append(b"third", index=3), vote])
     server.reading = True
-    for _ in range(6):  # about a piece each, far from all of it
+    for _ in range(6):  # Deliver about one chunk each, a small part of the total.
         client._move()
     server.reading = False
     assert two.messages == [heartbeat(1), vote]
@@ -285,7 +285,7 @@ def test_heartbeats_overtake_megabytes_on_a_slow_line():
     assert [each.entries[0].index for each in two.messages[2:]] == [1, 2, 3]
 
 
-def test_what_overtakes_is_bounded_too():
+def test_urgent_messages_on_a_full_buffer_are_limited():
     world = World(settings=PeerSettings(silent_pings_max=1000)).start()
     one, two = world.members
     (client, server) = world.streams(one, two)[0]
@@ -306,8 +306,8 @@ def test_what_overtakes_is_bounded_too():
     assert len(two.messages) == 1 + 100 + 1
 
 
-def test_peer_backpressure_bounded():
-    # P07: a follower that reads nothing costs its queue and one TCP buffer.
+def test_memory_for_a_peer_that_does_not_read_is_bounded():
+    # P07: a follower that does not read uses at most its queue and one TCP buffer.
     bound = 2 << 20
     settings = PeerSettings(queue_bytes_max=bound, silent_pings_max=1000)
     world = World(settings=settings).start()
@@ -323,7 +323,7 @@ def test_peer_backpressure_bounded():
         assert held <= bound + BUFFER_BYTES + 2 * PIECE_BYTES_MAX
     assert held > bound / 2
     assert set(one.events.unreachable_ids) == {2}
-    # It recovers: what was queued arrives, in order, and new messages after it.
+    # After recovery, the queued messages arrive in order, followed by new ones.
     server.read_again()
     world.run(0.1)
     one.transport.send([heartbeat(7)])
@@ -334,7 +334,7 @@ def test_peer_backpressure_bounded():
     assert two.messages[-1] == heartbeat(7)
 
 
-def test_an_unbounded_queue_would_be_noticed(monkeypatch):
+def test_planted_bug_with_an_unbounded_send_queue_is_caught(monkeypatch):
     def enqueue(self, message):
         self._queue.append(message)
         self._queued_bytes += len(message)
@@ -342,10 +342,10 @@ def test_an_unbounded_queue_would_be_noticed(monkeypatch):
 
     monkeypatch.setattr(SendQueue, "enqueue", enqueue)
     with pytest.raises(AssertionError):
-        test_peer_backpressure_bounded()
+        test_memory_for_a_peer_that_does_not_read_is_bounded()
 
 
-def test_one_message_larger_than_the_queue_passes_when_nothing_waits():
+def test_empty_send_queue_accepts_one_message_over_its_limit():
     world = World(settings=PeerSettings(queue_bytes_max=1000)).start()
     one, two = world.members
     one.transport.send([append(bytes(5000)), append(bytes(5000), index=2)])
@@ -354,7 +354,7 @@ def test_one_message_larger_than_the_queue_passes_when_nothing_waits():
     assert one.events.unreachable_ids == [2]
 
 
-def test_a_message_that_no_peer_would_take_is_dropped_here(log_lines):
+def test_oversized_message_is_dropped_by_the_sender(log_lines):
     settings = PeerSettings(message_bytes_max=10_000)
     world = World(settings=settings).start()
     one, two = world.members
@@ -372,7 +372,8 @@ def test_messages_to_unknown_and_unconnected_members_are_dropped():
     one.set_known_peers(two)
     one.transport.start()
     one.transport.send([heartbeat(1), heartbeat(1, to=99)])
-    assert one.events.unreachable_ids == []  # never within send
+    # Events are never reported from within send().
+    assert one.events.unreachable_ids == []
     world.run(0)
     assert one.events.unreachable_ids == [2]
 
@@ -403,7 +404,7 @@ def test_several_urls_are_tried_in_turn_without_waiting_between_them():
     assert [url for _, url in world.network.attempts if "gone" in url]
 
 
-def test_a_connection_attempt_without_an_answer_ends():
+def test_unresponsive_connection_attempt_times_out():
     world = World()
     one, two = world.members
     world.network.unreachable.add(two.url)
@@ -418,7 +419,7 @@ def test_a_connection_attempt_without_an_answer_ends():
     assert one.transport.connected() == {2}
 
 
-def test_a_peer_that_dials_us_is_dialled_at_once():
+def test_inbound_connection_cancels_the_reconnect_backoff():
     settings = PeerSettings(backoff_first_seconds=60, backoff_max_seconds=60)
     world = World(settings=settings)
     one, two = world.members
@@ -431,7 +432,7 @@ def test_a_peer_that_dials_us_is_dialled_at_once():
     assert one.transport.connected() == {2}
 
 
-def test_connections_that_end_at_once_make_no_storm():
+def test_short_lived_connections_do_not_cause_a_reconnect_storm():
     world = World().start()
     one, two = world.members
     for _ in range(300):
@@ -443,7 +444,7 @@ def test_connections_that_end_at_once_make_no_storm():
 
 
 def test_peer_url_update_reconnects():
-    # M18
+    # Covers failure scenario M18.
     world = World().start()
     one, two = world.members
     elsewhere = "http://elsewhere:2380"
@@ -452,7 +453,7 @@ def test_peer_url_update_reconnects():
     assert len(world.streams(one, two)) == 1  # nothing changed
     one.transport.set_peers({2: (two.url, elsewhere)})
     world.run(1)
-    assert len(world.streams(one, two)) == 1  # still a place where it is
+    assert len(world.streams(one, two)) == 1  # The current URL is still listed.
     one.transport.set_peers({2: (elsewhere,)})
     world.run(1)
     assert one.transport.connected() == frozenset()
@@ -465,7 +466,7 @@ def test_peer_url_update_reconnects():
     assert two.messages == [heartbeat(1)]
 
 
-def test_new_urls_interrupt_an_attempt_and_a_wait():
+def test_new_peer_urls_interrupt_a_connection_attempt():
     world = World()
     one, two = world.members
     two.set_known_peers(one).transport.start()
@@ -479,20 +480,20 @@ def test_new_urls_interrupt_an_attempt_and_a_wait():
     assert one.transport.connected() == {2}
 
 
-def test_a_member_without_urls_is_waited_for():
+def test_peer_without_urls_is_dialed_once_it_has_one():
     world = World()
     one, two = world.members
     two.set_known_peers(one).transport.start()
     one.transport.set_peers({2: ()})
     one.transport.start()
     world.run(10)
-    assert world.network.attempts[0][1] == one.url  # only two dialled
+    assert world.network.attempts[0][1] == one.url  # Only member 2 has dialed.
     one.transport.set_peers({2: (two.url,)})
     world.run(0.01)
     assert one.transport.connected() == {2}
 
 
-def test_stop_sends_what_waits_and_then_is_quiet():
+def test_stop_flushes_queued_messages_and_reports_no_more_events():
     world = World().start()
     one, two = world.members
     stopped = []
@@ -527,7 +528,7 @@ def test_stop_does_not_wait_for_a_peer_that_reads_nothing():
     assert stopped == [None]
 
 
-def test_a_forgotten_member_gets_what_waited_and_no_more():
+def test_removed_peer_receives_no_new_messages():
     world = World().start()
     one, two = world.members
     one.transport.send([heartbeat(1)])
@@ -540,8 +541,8 @@ def test_a_forgotten_member_gets_what_waited_and_no_more():
     assert one.transport.connected() == frozenset()
 
 
-def test_nothing_is_delivered_once_the_connection_is_closed_in_between():
-    # The member may change its mind about a sender while it takes a message of it.
+def test_closing_a_connection_mid_batch_stops_message_delivery():
+    # The node may remove a peer while it is handling one of that peer's messages.
     world = World().start()
     one, two = world.members
 
@@ -555,7 +556,7 @@ def test_nothing_is_delivered_once_the_connection_is_closed_in_between():
     assert two.messages == [heartbeat(1)]
 
 
-def test_an_endpoint_that_fails_in_its_own_way_is_a_failed_attempt(log_lines):
+def test_unexpected_endpoint_error_counts_as_a_failed_attempt(log_lines):
     world = World()
     one, two = world.members
 
@@ -570,7 +571,7 @@ def test_an_endpoint_that_fails_in_its_own_way_is_a_failed_attempt(log_lines):
     assert one.transport.connected() == frozenset()
 
 
-def test_a_connection_that_moves_while_it_closes_is_left_to_close():
+def test_stopped_peer_drops_messages_and_closing_twice_is_safe():
     world = World().start()
     one, two = world.members
     peer = one.transport._peers[2]
