@@ -8,13 +8,13 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.data import put, write
-from tests.integration.secure import Folder, secure_port, secured
+from tests.integration.secure import CertificateDirectory, secure_port, tls_cluster
 from tests.servers import HOST, kill_all, start_all
 
 
 @pytest.fixture(scope="module")
 def files(tmp_path_factory):
-    return Folder(tmp_path_factory.mktemp("files"))
+    return CertificateDirectory(tmp_path_factory.mktemp("files"))
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def start(files, tmp_path):
     started = []
 
     def start(*, asks: bool) -> tuple:
-        (member,) = secured(tmp_path, files, 1)
+        (member,) = tls_cluster(tmp_path, files, 1)
         if not asks:
             member.options["client-transport-security"] = {
                 "cert-file": files.file("server.pem"),

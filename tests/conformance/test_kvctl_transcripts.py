@@ -11,7 +11,7 @@ import pytest
 from tests.conformance.cli_matrix import CliMatrix, CommandCase
 from tests.conformance.misbehaving import misbehaving_server
 from tests.conformance.programs import PROGRAMS, require_etcdctl
-from tests.integration.secure import Folder, secured
+from tests.integration.secure import CertificateDirectory, tls_cluster
 from tests.polling import WAIT_TIMEOUT_SECONDS
 from tests.servers import Implementation, Server
 
@@ -594,10 +594,10 @@ def enable_auth(server: Server) -> None:
 def sealed(started, tmp_path_factory):
     """An etcd and a kvd that require client certificates, shared by both tools."""
     directory = tmp_path_factory.mktemp("sealed")
-    files = Folder(directory / "certificates")
-    other = Folder(directory / "other")
+    files = CertificateDirectory(directory / "certificates")
+    other = CertificateDirectory(directory / "other")
     servers = {
-        make: secured(directory / make.value, files, 1, make)[0]
+        make: tls_cluster(directory / make.value, files, 1, make)[0]
         for make in Implementation
     }
     instance = CliMatrix(

@@ -22,9 +22,9 @@ import pytest
 from tests import polling
 from tests.fresh.machines import Machines
 from tests.integration.pages import ROOT, Commands, Line, steps
-from tests.integration.reader import PORTS, Reader
-from tests.integration.terminals import Running, Terminal
-from tests.integration.writers import Writer, fill, held
+from tests.integration.reader import PORTS, DocsRunner
+from tests.integration.terminals import BackgroundProcess, Terminal
+from tests.integration.writers import Writer, fill, stored_keys
 from tests.polling import until
 from tests.servers import Implementation, Server, ServerLocation, missing_tools
 
@@ -40,7 +40,7 @@ AS_KVD = "setpriv --reuid kvd --regid kvd --clear-groups env"
 INSTALL_SECONDS = 3600  # allows for a slow network and a busy CPU
 
 
-class FreshInstallReader(Reader):
+class FreshInstallReader(DocsRunner):
     """
     Follows the documentation in a clean root file system, on the documented ports.
 
@@ -74,7 +74,7 @@ class FreshInstallReader(Reader):
         ]
         return [*self._enter, *fresh, *passed, "bash"]
 
-    def start(self, command: str, **environment: str) -> Running:
+    def start(self, command: str, **environment: str) -> BackgroundProcess:
         running = self._run(Line(command), environment)
         self.servers.append(running)
         return running
@@ -355,9 +355,9 @@ def follow_migration_guide(reader: FreshInstallReader, number: int) -> None:
                 said = run_migration(reader, line.command, source)
                 (seconds,) = re.findall(r"the switchover took (\S+) s", said)
                 assert float(seconds) < 5, said
-                keys = held(source)
+                keys = stored_keys(source)
                 assert len(keys) > number
-                assert held(target) == keys
+                assert stored_keys(target) == keys
     assert not ways
 
 

@@ -34,7 +34,7 @@ def put(_caller: Caller, request: pb.PutRequest) -> bytes:
     return pb.PutResponse(header=header).SerializeToString()
 
 
-def answer_range(
+def handle_range(
     _caller: Caller, request: pb.RangeRequest
 ) -> ChunkedMessage | Deferred:
     if request.key == b"slow":
@@ -80,7 +80,7 @@ def main() -> None:
             path: Rpc(path, unary=answer, open_=open_)
             for path, answer, open_ in (
                 ("/etcdserverpb.KV/Put", put, None),
-                ("/etcdserverpb.KV/Range", answer_range, None),
+                ("/etcdserverpb.KV/Range", handle_range, None),
                 ("/etcdserverpb.Watch/Watch", None, Watch),
             )
         },

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.pages import ROOT
-from tests.integration.reader import Reader
+from tests.integration.reader import DocsRunner
 from tests.servers import (
     Implementation,
     Server,
@@ -47,9 +47,9 @@ def etcdctl_installed() -> None:
 @pytest.fixture(scope="session")
 def newer_etcd() -> Path:
     """The directory with the etcd 3.5 binaries, which ``make tools`` downloads."""
-    folder = ROOT / "build" / "etcd-3.5"
-    require((folder / "etcd").exists(), "etcd 3.5 (make tools)")
-    return folder
+    directory = ROOT / "build" / "etcd-3.5"
+    require((directory / "etcd").exists(), "etcd 3.5 (make tools)")
+    return directory
 
 
 @pytest.fixture(scope="session")
@@ -86,9 +86,9 @@ def shared_cluster(request, tmp_path_factory) -> Iterator[list[Server]]:
 
 
 @pytest.fixture
-def reader(tmp_path) -> Iterator[Reader]:
+def reader(tmp_path) -> Iterator[DocsRunner]:
     """A runner that executes the commands in a documentation page."""
-    made = Reader(tmp_path)
+    made = DocsRunner(tmp_path)
     yield made
     made.kill()
 
@@ -121,10 +121,10 @@ def etcdctl(etcdctl_installed, shared_cluster):
 def watchers(*servers: Server) -> int:
     """Return the total number of v2 watchers on the given members."""
     return sum(
-        json.loads(each.ask("/v2/stats/store")[2])["watchers"] for each in servers
+        json.loads(server.ask("/v2/stats/store")[2])["watchers"] for server in servers
     )
 
 
-def ends(servers: Sequence[Server]) -> tuple[tuple[str, int], ...]:
+def host_ports(servers: Sequence[Server]) -> tuple[tuple[str, int], ...]:
     """Return the members' (host, port) pairs in the form that python-etcd expects."""
     return tuple(("127.0.0.1", server.port) for server in servers)

@@ -30,7 +30,7 @@ CHANGE_SECONDS = 30.0
 _PAUSE_SECONDS = 0.02  # between two writes of the background writer
 
 
-class Growing:
+class DynamicCluster:
     """
     A test cluster whose members can be added and removed.
 
@@ -39,13 +39,13 @@ class Growing:
     """
 
     def __init__(
-        self, make: Implementation, folder: Path, size: int, **options: object
+        self, make: Implementation, directory: Path, size: int, **options: object
     ) -> None:
         self._make = make
-        self._folder = folder
+        self._folder = directory
         self._options = options
         self.servers = {
-            server.name: server for server in cluster(make, folder, size, **options)
+            server.name: server for server in cluster(make, directory, size, **options)
         }
         self.serving: list[Server] = []
         self.gone: list[Server] = []
@@ -63,13 +63,13 @@ class Growing:
         """
         Return the member list keyed by ID, from the given server or any running one.
         """
-        _, _, body = (by or self.anybody()).ask("/v2/members")
-        return {each["id"]: each for each in json.loads(body)["members"]}
+        _, _, body = (by or self.any_running()).ask("/v2/members")
+        return {item["id"]: item for item in json.loads(body)["members"]}
 
-    def anybody(self, but: Sequence[Server] = ()) -> Server:
+    def any_running(self, but: Sequence[Server] = ()) -> Server:
         """Return any running server that is not in ``but``."""
         return next(
-            each for each in self.servers.values() if each.running and each not in but
+            item for item in self.servers.values() if item.running and item not in but
         )
 
     def id_of(self, name: str) -> str:
@@ -115,7 +115,7 @@ class Growing:
         answers: list[tuple[int, dict]] = []
 
         def answered() -> bool:
-            answers.append(ask_change(self.anybody(but), method, path, urls))
+            answers.append(request_change(self.any_running(but), method, path, urls))
             return answers[-1][0] != 500
 
         until(answered, f"{method} {path} {urls}")
@@ -125,25 +125,25 @@ class Growing:
         """Add a member at a free address, or at these URLs; it is not started."""
         location = self._free_location(name)
         own = f"http://{HOST}:{location.peer_port}"
-        status, told = self.change("POST", "/v2/members", urls or [own])
-        assert status == 201, told
-        return self._added(name, location, told["id"])
+        status, document = self.change("POST", "/v2/members", urls or [own])
+        assert status == 201, document
+        return self._added(name, location, document["id"])
 
     def add_learner(self, name: str) -> Server:
         """Add a member that stays a learner until it is promoted; it is not started."""
         location = self._free_location(name)
         own = f"http://{HOST}:{location.peer_port}"
-        told: dict = {}
+        document: dict = {}
 
         def added() -> bool:
             wanted = {"peerURLs": [own], "isLearner": True}
             # Use the member that lists members next, since others may lag behind.
-            told.update(ask_v3(self.anybody(), "cluster/member/add", **wanted))
-            return "member" in told  # etcd rejects changes just after startup
+            document.update(call_v3(self.any_running(), "cluster/member/add", **wanted))
+            return "member" in document  # etcd rejects changes just after startup
 
         until(added, f"{name} as a learner")
-        assert told["member"]["isLearner"]
-        return self._added(name, location, f"{int(told['member']['ID']):x}")
+        assert document["member"]["isLearner"]
+        return self._added(name, location, f"{int(document['member']['ID']):x}")
 
     def _free_location(self, name: str) -> ServerLocation:
         return ServerLocation(self._folder / name, *free_ports(2))
@@ -181,7 +181,7 @@ class Growing:
         server.start()
         server.wait_ready()
         self.serving.append(server)
-        until(lambda: votes(server), f"{name} votes")
+        until(lambda: is_voter(server), f"{name} votes")
         return server
 
     def remove(self, name: str) -> Server:
@@ -190,14 +190,16 @@ class Growing:
         member_id = self.id_of(name)
         if server in self.serving:
             self.serving.remove(server)
-        status, told = self.change("DELETE", f"/v2/members/{member_id}", but=[server])
-        assert status == 204, told
+        status, document = self.change(
+            "DELETE", f"/v2/members/{member_id}", but=[server]
+        )
+        assert status == 204, document
         del self.servers[name]
         self.gone.append(server)
         return server
 
 
-def ask_change(
+def request_change(
     server: Server, method: str, path: str, urls: Sequence[str] = ()
 ) -> tuple[int, dict]:
     """
@@ -208,27 +210,27 @@ def ask_change(
     connection = HTTPConnection(HOST, server.port, timeout=CHANGE_SECONDS)
     try:
         connection.request(method, path, body, kind)
-        answer = connection.getresponse()
-        content = answer.read()
+        response = connection.getresponse()
+        content = response.read()
     except (OSError, HTTPException):
         return 500, {}
     finally:
         connection.close()
-    return answer.status, json.loads(content) if content else {}
+    return response.status, json.loads(content) if content else {}
 
 
-def ask_v3(server: Server, path: str, **request: object) -> dict:
+def call_v3(server: Server, path: str, **request: object) -> dict:
     """The response to a call of the v3 API, or its error, as JSON."""
     connection = HTTPConnection(HOST, server.port, timeout=CHANGE_SECONDS)
     try:
         connection.request("POST", f"/v3/{path}", json.dumps(request))
-        answer: dict = json.loads(connection.getresponse().read())
+        response: dict = json.loads(connection.getresponse().read())
     finally:
         connection.close()
-    return answer
+    return response
 
 
-def votes(server: Server) -> bool:
+def is_voter(server: Server) -> bool:
     """Return whether the member is a voter rather than a learner."""
     _, _, body = server.ask("/metrics")
     return b"\netcd_server_is_learner 0" in body
@@ -241,7 +243,7 @@ def exit_status(server: Server, seconds: float = CHANGE_SECONDS) -> int:
 
 
 @attrs.define
-class Written:
+class WriteLog:
     """A writer's acknowledged values by key, and its count of each HTTP status."""
 
     values: dict[str, str] = attrs.Factory(dict)
@@ -249,13 +251,13 @@ class Written:
 
 
 @contextlib.contextmanager
-def writing(servers: Sequence[Server]) -> Iterator[Written]:
+def background_writes(servers: Sequence[Server]) -> Iterator[WriteLog]:
     """
     Write keys to the servers in round-robin order for the duration of the block.
 
     :param servers: may be modified concurrently, but must never be empty.
     """
-    written = Written()
+    written = WriteLog()
     stop = threading.Event()
 
     def write() -> None:
@@ -281,7 +283,7 @@ def writing(servers: Sequence[Server]) -> Iterator[Written]:
         writer.join()
 
 
-def check_all_there(written: Written, server: Server) -> None:
+def check_writes_present(written: WriteLog, server: Server) -> None:
     """Check with a linearizable read that every acknowledged write is present."""
     status, _, body = server.ask("/v2/keys/w?quorum=true")
     assert status == 200

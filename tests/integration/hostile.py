@@ -25,7 +25,7 @@ GET = b"GET /v2/keys/ HTTP/1.1\r\nHost: h\r\n\r\n"
 Attack = Callable[["Visit"], str]
 
 
-class Visit:
+class AttackConnection:
     """One attacking connection and its random generator."""
 
     def __init__(self, port: int, chance: random.Random, seconds: float = 3.0) -> None:
@@ -62,13 +62,13 @@ class Visit:
 # -- Attacks on the client port --------------------------------------------------------
 
 
-def random_bytes(visit: Visit) -> str:
+def random_bytes(visit: AttackConnection) -> str:
     visit.say(visit.chance.randbytes(visit.chance.randrange(1, 5000)))
     visit.socket.shutdown(socket.SHUT_WR)
     return visit.answer()
 
 
-def smuggled(visit: Visit) -> str:
+def request_smuggling(visit: AttackConnection) -> str:
     head = visit.chance.choice(
         [
             b"Content-Length: 5\r\nTransfer-Encoding: chunked\r\n",
@@ -89,7 +89,7 @@ def smuggled(visit: Visit) -> str:
     return visit.answer()
 
 
-def strange_target(visit: Visit) -> str:
+def malformed_target(visit: AttackConnection) -> str:
     chance = visit.chance
     target = chance.choice(
         [
@@ -112,7 +112,7 @@ def strange_target(visit: Visit) -> str:
     return visit.answer()
 
 
-def endless_headers(visit: Visit) -> str:
+def endless_headers(visit: AttackConnection) -> str:
     try:
         visit.say(LINE)
         for number in range(40_000):
@@ -122,7 +122,7 @@ def endless_headers(visit: Visit) -> str:
     return visit.answer()
 
 
-def slow_header(visit: Visit) -> str:
+def slow_header(visit: AttackConnection) -> str:
     """Send a request one byte at a time, and expect the server's header timeout."""
     try:
         for byte in LINE * 3:
@@ -139,12 +139,12 @@ def slow_header(visit: Visit) -> str:
     raise AssertionError("a slow header was waited for")
 
 
-def half_a_body(visit: Visit) -> str:
+def truncated_body(visit: AttackConnection) -> str:
     visit.say(LINE, FORM, b"Content-Length: 1000\r\n\r\nvalue=half")
     return visit.answer()
 
 
-def large_body(visit: Visit) -> str:
+def large_body(visit: AttackConnection) -> str:
     try:
         visit.say(LINE, FORM, b"Content-Length: 12000000\r\n\r\n")
         for _ in range(120):
@@ -154,7 +154,7 @@ def large_body(visit: Visit) -> str:
     return visit.answer()
 
 
-def deep_json(visit: Visit) -> str:
+def deep_json(visit: AttackConnection) -> str:
     body = b"[" * 20_000
     visit.say(
         b"POST /v2/members HTTP/1.1\r\nHost: h\r\nContent-Type: application/json\r\n"
@@ -164,7 +164,7 @@ def deep_json(visit: Visit) -> str:
     return visit.answer()
 
 
-def pipelined(visit: Visit) -> str:
+def pipelined(visit: AttackConnection) -> str:
     """Pipeline many requests without reading the responses."""
     try:
         for _ in range(50):
@@ -174,7 +174,7 @@ def pipelined(visit: Visit) -> str:
     return visit.answer()
 
 
-def wrong_password(visit: Visit) -> str:
+def wrong_password(visit: AttackConnection) -> str:
     visit.say(
         b"GET /v2/keys/ HTTP/1.1\r\nHost: h\r\nConnection: close\r\n"
         b"Authorization: Basic %b\r\n\r\n" % visit.chance.randbytes(40).hex().encode()
@@ -185,12 +185,12 @@ def wrong_password(visit: Visit) -> str:
 # -- Attacks on the TLS port -----------------------------------------------------------
 
 
-def no_handshake(visit: Visit) -> str:
+def no_handshake(visit: AttackConnection) -> str:
     visit.say(visit.chance.randbytes(visit.chance.randrange(1, 2000)))
     return "closed" if len(visit.hear()) < 100 else "told"
 
 
-def half_a_hello(visit: Visit) -> str:
+def truncated_client_hello(visit: AttackConnection) -> str:
     hello = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + visit.chance.randbytes(
         200
     )
@@ -212,7 +212,7 @@ def _box(**values: bytes) -> bytes:
     return b"".join(parts) + b"\0\0"
 
 
-def strange_box(visit: Visit) -> str:
+def malformed_amp_box(visit: AttackConnection) -> str:
     chance = visit.chance
     number = struct.pack(">Q", chance.randrange(1 << 64))
     box = chance.choice(
@@ -245,18 +245,18 @@ def strange_box(visit: Visit) -> str:
 
 CLIENT: tuple[Attack, ...] = (
     random_bytes,
-    smuggled,
-    strange_target,
+    request_smuggling,
+    malformed_target,
     endless_headers,
     slow_header,
-    half_a_body,
+    truncated_body,
     large_body,
     deep_json,
     pipelined,
     wrong_password,
 )
-SECURE: tuple[Attack, ...] = (no_handshake, half_a_hello)
-PEER: tuple[Attack, ...] = (strange_box, no_handshake)
+SECURE: tuple[Attack, ...] = (no_handshake, truncated_client_hello)
+PEER: tuple[Attack, ...] = (malformed_amp_box, no_handshake)
 
 
 class Attacker(threading.Thread):
@@ -275,7 +275,7 @@ class Attacker(threading.Thread):
         while not self._ending.is_set() and not self.trouble:
             attack = self._chance.choice(self._attacks)
             try:
-                visit = Visit(self._port, self._chance)
+                visit = AttackConnection(self._port, self._chance)
             except OSError:
                 self.counts["not let in"] += 1
                 continue

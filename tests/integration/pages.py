@@ -81,14 +81,14 @@ _COMMAND = re.compile(
     r"(curl|etcdctl|kvctl|kvd (-|backup)|twistd|make|python3?|pip|pytest|trial) ?"
 )
 # Pairs of a pattern in the documented output and the regex that it stands for.
-_WILD = (
+_WILDCARDS = (
     (r"\.\.\.", r".*"),
     (r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z", r"[-0-9T:.]+Z"),
     (r"\b[0-9a-f]{16}\b", r"[0-9a-f]{12,16}"),
     (r"ttl\":\d+", r"ttl\":\d+"),
     (r"TTL: \d+", r"TTL: \d+"),
 )
-_ANY_WILD = re.compile("|".join(f"({shown})" for shown, _ in _WILD))
+_ANY_WILD = re.compile("|".join(f"({shown})" for shown, _ in _WILDCARDS))
 
 
 @attrs.frozen
@@ -114,7 +114,10 @@ def _pattern(line: str) -> str:
     end = 0
     for wild in _ANY_WILD.finditer(line.rstrip()):
         assert wild.lastindex is not None
-        parts += [re.escape(line[end : wild.start()]), _WILD[wild.lastindex - 1][1]]
+        parts += [
+            re.escape(line[end : wild.start()]),
+            _WILDCARDS[wild.lastindex - 1][1],
+        ]
         end = wild.end()
     return "".join([*parts, re.escape(line[end:].rstrip()), r"\n"])
 
@@ -138,7 +141,7 @@ class File:
 
 
 @attrs.frozen
-class Told:
+class ProcessAction:
     """
     An action (seen, ended or killed) on the background commands that contain ``word``.
     """
@@ -148,7 +151,7 @@ class Told:
     word: str
 
 
-Step = Commands | File | Told
+Step = Commands | File | ProcessAction
 
 
 class _Code(Directive):
@@ -172,7 +175,7 @@ class _Code(Directive):
 directives.register_directive("code-block", _Code)
 
 
-def lines_of(text: str) -> tuple[Line, ...]:
+def parse_console_block(text: str) -> tuple[Line, ...]:
     """
     Parse a console block into commands and output, joining backslash continuations.
     """
@@ -210,7 +213,7 @@ def _blocks(document: str) -> Iterator[tuple[str, nodes.comment | nodes.literal_
         yield (sections[-2] if len(sections) > 1 else ""), node
 
 
-def _everything(document: str) -> Iterator[Step]:
+def _all_steps(document: str) -> Iterator[Step]:
     how = "typed"
     file_name = ""
     for chapter, node in _blocks(document):
@@ -220,7 +223,7 @@ def _everything(document: str) -> Iterator[Step]:
             if kind != "test":
                 continue
             if word in {"seen", "ended", "killed"}:
-                yield Told(chapter, word, argument)
+                yield ProcessAction(chapter, word, argument)
             elif word == "file":
                 file_name = argument
             else:
@@ -230,7 +233,7 @@ def _everything(document: str) -> Iterator[Step]:
             yield File(chapter, name, f"{node.astext()}\n")
             file_name = ""
         elif node.get("language") == "console":
-            yield Commands(chapter, how, lines_of(node.astext()))
+            yield Commands(chapter, how, parse_console_block(node.astext()))
             how = "typed"
     assert how == "typed", f"{document}: no block follows {how}"
 
@@ -238,12 +241,12 @@ def _everything(document: str) -> Iterator[Step]:
 def steps(document: str, chapter: str = "") -> list[Step]:
     """The steps of a page, or of one chapter of it."""
     found: list[Step] = []
-    for step in _everything(document):
+    for step in _all_steps(document):
         if chapter and step.chapter != chapter:
             continue
         if isinstance(step, Commands):
             lines = (
-                each for each in step.lines if (document, each.command) not in NOT_TYPED
+                line for line in step.lines if (document, line.command) not in NOT_TYPED
             )
             step = attrs.evolve(step, lines=tuple(lines))  # noqa: PLW2901
         found.append(step)
@@ -254,7 +257,7 @@ def commands(document: str) -> list[tuple[str, str]]:
     """Every command of a page, each with its chapter."""
     return [
         (step.chapter, line.command)
-        for step in _everything(document)
+        for step in _all_steps(document)
         if isinstance(step, Commands)
         for line in step.lines
     ]

@@ -16,8 +16,16 @@ from pathlib import Path
 import pytest
 
 from tests.forked_member import ForkedMember
-from tests.integration.pages import ROOT, Commands, File, Line, Step, Told, steps
-from tests.integration.terminals import Running, Terminal, kill, trimmed
+from tests.integration.pages import (
+    ROOT,
+    Commands,
+    File,
+    Line,
+    ProcessAction,
+    Step,
+    steps,
+)
+from tests.integration.terminals import BackgroundProcess, Terminal, kill, trimmed
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import HOST, free_ports, missing_tools
 
@@ -36,7 +44,7 @@ _WATCHES = re.compile(
 _ON_DEFAULTS = {"make run": "make run -o .venv/server.stamp"}
 
 
-class Reader:
+class DocsRunner:
     """
     Executes documented commands in a temporary directory, with the ports remapped.
     """
@@ -46,12 +54,12 @@ class Reader:
         # Keep the ports in the same order, because some output is sorted by URL.
         ports = map(str, sorted(free_ports(len(PORTS))))
         self.ports = dict(zip(PORTS, ports, strict=True))
-        self.servers: list[Running] = []
-        self.waiting: list[Running] = []
+        self.servers: list[BackgroundProcess] = []
+        self.waiting: list[BackgroundProcess] = []
         self._logs = count()
         shutil.copytree(ROOT / "conf", folder / "conf")
         for file in (folder / "conf").rglob("*.yml"):
-            file.write_text(self.elsewhere(file.read_text()))
+            file.write_text(self.remap_ports(file.read_text()))
         for name in (".venv", "Makefile"):
             (folder / name).symlink_to(ROOT / name)
         self.environment = {
@@ -78,7 +86,7 @@ class Reader:
     def _log(self) -> Path:
         return self.folder / f"log{next(self._logs)}"
 
-    def elsewhere(self, text: str) -> str:
+    def remap_ports(self, text: str) -> str:
         return _PORT.sub(lambda found: self.ports[found[0]], text)
 
     def follow(self, all_steps: Iterable[Step]) -> None:
@@ -93,11 +101,11 @@ class Reader:
     def do(self, step: Step) -> None:
         match step:
             case File(name=name, text=text):
-                (self.folder / name).write_text(self.elsewhere(text))
-            case Told(how="seen", word=word):
-                for running in self._named(self.waiting, word):
+                (self.folder / name).write_text(self.remap_ports(text))
+            case ProcessAction(how="seen", word=word):
+                for running in self._matching(self.waiting, word):
                     running.wait_shown()
-            case Told(how=how, word=word):
+            case ProcessAction(how=how, word=word):
                 self.end(word, signal.SIGKILL if how == "killed" else signal.SIGINT)
             case Commands(how="servers", lines=lines):
                 for line in lines:
@@ -121,7 +129,7 @@ class Reader:
         A nonzero exit status is allowed only if the next command inspects it
         (``echo $?``).
         """
-        for line in map(self._here, lines):
+        for line in map(self._remap_line, lines):
             assert self.terminal.status == 0 or "$?" in line.command, line
             said = trimmed(self.terminal.type(line.command))
             assert line.pattern().fullmatch(said), (
@@ -129,7 +137,7 @@ class Reader:
             )
         assert self.terminal.status == 0, lines
 
-    def start(self, command: str, **environment: str) -> Running:
+    def start(self, command: str, **environment: str) -> BackgroundProcess:
         """Start a member in the background."""
         if command in _ON_DEFAULTS:
             command = _ON_DEFAULTS[command]
@@ -141,29 +149,29 @@ class Reader:
                 "KVD_INITIAL_ADVERTISE_PEER_URLS": f"http://{peer}",
                 "KVD_INITIAL_CLUSTER": f"default=http://{peer}",
             }
-        line = self._here(Line(command))
+        line = self._remap_line(Line(command))
         words = shlex.split(line.command.replace("\\\n", ""))
         # In parallel runs, fork members to start them faster (see tests/servers.py).
         if Path(words[0]).name == "kvd" and "PYTEST_XDIST_WORKER" in os.environ:
             log = self._log()
             merged = {**self.environment, **environment}
             member = ForkedMember(self.folder, words[1:], merged, log.name)
-            running = Running(line, member, log)
+            running = BackgroundProcess(line, member, log)
         else:
             running = self._run(line, environment)
         self.servers.append(running)
         return running
 
-    def run(self, line: Line) -> Running:
+    def run(self, line: Line) -> BackgroundProcess:
         """Start a program other than a member in the background."""
-        running = self._run(self._here(line), {})
+        running = self._run(self._remap_line(line), {})
         self.waiting.append(running)
         return running
 
-    def _here(self, line: Line) -> Line:
-        return Line(self.elsewhere(line.command), self.elsewhere(line.shown))
+    def _remap_line(self, line: Line) -> Line:
+        return Line(self.remap_ports(line.command), self.remap_ports(line.shown))
 
-    def _run(self, line: Line, environment: dict[str, str]) -> Running:
+    def _run(self, line: Line, environment: dict[str, str]) -> BackgroundProcess:
         log = self._log()
         with open(log, "wb") as out:
             process = subprocess.Popen(
@@ -175,7 +183,7 @@ class Reader:
                 stderr=out,
                 start_new_session=True,
             )
-        return Running(line, process, log)
+        return BackgroundProcess(line, process, log)
 
     def _watches(self) -> int:
         """The number of watches so far, at all running members."""
@@ -191,7 +199,7 @@ class Reader:
                 continue
             finally:
                 connection.close()
-            found += sum(int(float(each)) for each in _WATCHES.findall(text))
+            found += sum(int(float(item)) for item in _WATCHES.findall(text))
         return found
 
     def wait_ready(self) -> None:
@@ -202,8 +210,8 @@ class Reader:
         """
         Signal the background commands that contain ``word``, and wait for them to exit.
         """
-        waiting = self._named(self.waiting, word)
-        servers = self._named(self.servers, word)
+        waiting = self._matching(self.waiting, word)
+        servers = self._matching(self.servers, word)
         assert waiting or servers, word
         for running in waiting:
             running.wait_shown()
@@ -222,20 +230,24 @@ class Reader:
                 assert status == (-how if theirs else 0), running.said()
 
     @staticmethod
-    def _named(programs: list[Running], word: str) -> list[Running]:
-        return [each for each in programs if word in each.line.command]
+    def _matching(
+        programs: list[BackgroundProcess], word: str
+    ) -> list[BackgroundProcess]:
+        return [item for item in programs if word in item.line.command]
 
     def stop(self) -> list[int]:
         """Send SIGTERM to all members, and return their exit statuses."""
         return [self.end_one(running) for running in list(self.servers)]
 
-    def end_one(self, running: Running, how: signal.Signals = signal.SIGTERM) -> int:
+    def end_one(
+        self, running: BackgroundProcess, how: signal.Signals = signal.SIGTERM
+    ) -> int:
         """Signal one member and return its exit status."""
         self.servers.remove(running)
         running.process.send_signal(how)
         return running.process.wait(WAIT_TIMEOUT_SECONDS)
 
-    def three(self) -> list[Running]:
+    def three(self) -> list[BackgroundProcess]:
         """Start the three members of conf/cluster, and wait until they are ready."""
         for number in (1, 2, 3):
             self.start(f"kvd --config conf/cluster/etcd-{number}.yml")
@@ -253,7 +265,7 @@ class Chapter:
     A chapter's steps, executed one at a time so that a test can add checks in between.
     """
 
-    def __init__(self, reader: Reader, document: str, chapter: str = "") -> None:
+    def __init__(self, reader: DocsRunner, document: str, chapter: str = "") -> None:
         self.left = steps(document, chapter)
         self._reader = reader
 
@@ -263,7 +275,7 @@ class Chapter:
         """
         self._reader.do(self._next(word))
 
-    def start(self, word: str) -> Running:
+    def start(self, word: str) -> BackgroundProcess:
         """Start the member in the next block, and wait until it is ready."""
         (line,) = self._next(word).lines
         running = self._reader.start(line.command)

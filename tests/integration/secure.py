@@ -15,7 +15,7 @@ from tests.polling import WAIT_TIMEOUT_SECONDS
 from tests.servers import HOST, Implementation, Server, cluster, free_ports
 
 
-class Folder:
+class CertificateDirectory:
     """A directory with a test CA and the certificates that it has issued."""
 
     def __init__(self, path: Path) -> None:
@@ -58,8 +58,11 @@ class Folder:
         }
 
 
-def secured(
-    folder: Path, files: Folder, size: int, make: Implementation = Implementation.KVD
+def tls_cluster(
+    folder: Path,
+    files: CertificateDirectory,
+    size: int,
+    make: Implementation = Implementation.KVD,
 ) -> list[Server]:
     """
     Create unstarted members with https URLs.
@@ -112,8 +115,8 @@ class Client:
         try:
             given = {**(FORM if form else {}), **headers}
             connection.request(method, path, form, given)
-            answer = connection.getresponse()
-            body = answer.read()
+            response = connection.getresponse()
+            body = response.read()
         except (OSError, http.client.HTTPException):
             connection.close()
             raise
@@ -121,14 +124,14 @@ class Client:
             self._connection = connection
         else:
             connection.close()
-        return answer.status, json.loads(body or b"null")
+        return response.status, json.loads(body or b"null")
 
     def close(self) -> None:
         if self._connection is not None:
             self._connection.close()
 
 
-class Busy(threading.Thread):
+class LoadThread(threading.Thread):
     """
     A thread that repeatedly writes and reads a key, and records unexpected responses.
     """

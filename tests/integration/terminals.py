@@ -18,7 +18,7 @@ from tests.polling import until
 
 
 @attrs.define
-class Running:
+class BackgroundProcess:
     """A documented command that runs in the background, and its log file."""
 
     line: Line

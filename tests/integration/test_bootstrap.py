@@ -49,30 +49,30 @@ def service(tmp_path_factory) -> Iterator[Server]:
 
 
 @pytest.fixture
-def started(tmp_path) -> Iterator[Callable[..., list[Server]]]:
+def start_members(tmp_path) -> Iterator[Callable[..., list[Server]]]:
     """A factory that starts members, which are killed after the test."""
     made: list[Server] = []
 
     def start(
         count: int, make: Implementation = Implementation.KVD, **options: object
     ) -> list[Server]:
-        members = founders(make, tmp_path / f"{len(made)}", count, **options)
+        members = initial_members(make, tmp_path / f"{len(made)}", count, **options)
         made.extend(members)
-        for each in members:
-            each.start()
+        for item in members:
+            item.start()
         return members
 
     yield start
     kill_all(made)
 
 
-def founders(
+def initial_members(
     make: Implementation, folder: Path, count: int, **options: object
 ) -> list[Server]:
     """Create unstarted members without an ``initial-cluster`` option."""
     members = cluster(make, folder, count, **{**FAST, **options})
-    for each in members:
-        del each.options["initial-cluster"]
+    for item in members:
+        del item.options["initial-cluster"]
     return members
 
 
@@ -85,49 +85,49 @@ def token(service: Server, size: object = 3) -> str:
     return f"{service.url}{path}"
 
 
-def all_serve(members: list[Server]) -> None:
+def check_one_cluster(members: list[Server]) -> None:
     """Check that the members form one cluster and replicate a write."""
-    for each in members:
-        each.wait_ready(index=2 * len(members) + 1)
-    assert len({each.cluster_id() for each in members}) == 1
+    for item in members:
+        item.wait_ready(index=2 * len(members) + 1)
+    assert len({item.cluster_id() for item in members}) == 1
     _, _, body = members[0].ask("/v2/members")
-    assert {each["name"] for each in json.loads(body)["members"]} == {
-        each.name for each in members
+    assert {item["name"] for item in json.loads(body)["members"]} == {
+        item.name for item in members
     }
     assert members[0].ask("/v2/keys/found", "PUT", "value=yes")[0] in {200, 201}
-    for each in members:
-        assert b'"value":"yes"' in each.ask("/v2/keys/found?quorum=true")[2]
+    for item in members:
+        assert b'"value":"yes"' in item.ask("/v2/keys/found?quorum=true")[2]
 
 
 def log_of(server: Server) -> str:
     return (server.location.directory / "log").read_text(encoding="utf-8")
 
 
-def ends(server: Server) -> str:
+def failed_start_log(server: Server) -> str:
     """Wait for a member to exit with status 1, and return its log."""
     assert server._process.wait(WAIT_TIMEOUT_SECONDS) == 1
     return log_of(server)
 
 
 @pytest.fixture(scope="module")
-def found(service, tmp_path_factory) -> Iterator[list[Server]]:
+def discovered_cluster(service, tmp_path_factory) -> Iterator[list[Server]]:
     """Three members bootstrapped by discovery. One joined late, and one restarted."""
-    members = founders(Implementation.KVD, tmp_path_factory.mktemp("found"), 3)
+    members = initial_members(Implementation.KVD, tmp_path_factory.mktemp("found"), 3)
     status, _, body = service.ask("/new?size=3")
     assert status == 200
     url = body.decode()
     assert url.startswith(f"{service.url}/v2/keys/_etcd/registry/")
-    for each in members:
-        each.options["discovery"] = url
+    for item in members:
+        item.options["discovery"] = url
     try:
-        for each in members[:2]:
-            each.start()
+        for item in members[:2]:
+            item.start()
         text = "2 of 3 members have registered; waiting for 1 more"
         until(lambda: text in log_of(members[0]), members[0].log_tail)
         members[1].kill()  # discovery resumes after the restart
         members[1].start()
         members[2].start()
-        all_serve(members)
+        check_one_cluster(members)
         yield members
     finally:
         kill_all(members)
@@ -138,29 +138,33 @@ def check_entries(service: Server, members: list[Server]) -> None:
     url = str(members[0].options["discovery"])
     _, _, body = service.ask(url.removeprefix(service.url))
     nodes = json.loads(body)["node"]["nodes"]
-    peers = {each.name: str(each.options[PEERS]) for each in members}
+    peers = {item.name: str(item.options[PEERS]) for item in members}
     assert {node["key"].rpartition("/")[2]: node["value"] for node in nodes} == {
         f"{member_id_of([peer], url):x}": f"{name}={peer}"
         for name, peer in peers.items()
     }
 
 
-def test_cluster_bootstraps_with_kvd_as_discovery_service(found, service):
-    check_entries(service, found)
+def test_cluster_bootstraps_with_kvd_as_discovery_service(discovered_cluster, service):
+    check_entries(service, discovered_cluster)
 
 
-def test_discovery_rejects_member_when_cluster_is_full(found, started):
-    url = found[0].options["discovery"]
-    (late,) = started(1, discovery=url, name="late", **{"discovery-fallback": "exit"})
-    log = ends(late)
+def test_discovery_rejects_member_when_cluster_is_full(
+    discovered_cluster, start_members
+):
+    url = discovered_cluster[0].options["discovery"]
+    (late,) = start_members(
+        1, discovery=url, name="late", **{"discovery-fallback": "exit"}
+    )
+    log = failed_start_log(late)
     assert "failed to join discovery cluster (discovery: cluster is full)" in log
     assert f"discovery token {url} was used, but failed to bootstrap the cluster" in log
 
 
-def test_extra_member_falls_back_to_proxy_mode(found, started):
-    url = found[0].options["discovery"]
-    (late,) = started(1, discovery=url, name="late")
-    (asked_to,) = started(1, discovery=url, name="asked", proxy="on")
+def test_extra_member_falls_back_to_proxy_mode(discovered_cluster, start_members):
+    url = discovered_cluster[0].options["discovery"]
+    (late,) = start_members(1, discovery=url, name="late")
+    (asked_to,) = start_members(1, discovery=url, name="asked", proxy="on")
     late.wait_ready()
     assert "discovery: cluster is full; falling back to proxy" in log_of(late)
     for proxy in (late, asked_to):
@@ -173,8 +177,10 @@ def test_extra_member_falls_back_to_proxy_mode(found, started):
     assert log_of(late).count("falling back to proxy") == 1
 
 
-def test_initial_member_without_its_data_is_rejected_as_duplicate(found, tmp_path):
-    first = found[0]
+def test_initial_member_without_its_data_is_rejected_as_duplicate(
+    discovered_cluster, tmp_path
+):
+    first = discovered_cluster[0]
     (ports,) = [free_ports(2)]
     options = {
         **first.options,
@@ -184,16 +190,16 @@ def test_initial_member_without_its_data_is_rejected_as_duplicate(found, tmp_pat
     }
     again = Server(Implementation.KVD, ServerLocation(tmp_path, *ports), options)
     again.start()
-    log = ends(again)
+    log = failed_start_log(again)
     assert "discovery: found duplicate id" in log
     assert 'member "m1" has previously registered with discovery service token' in log
     assert f"in the given data dir ({tmp_path / 'data'})" in log
 
 
-def test_a_member_with_data_needs_no_discovery_service(found, service):
+def test_a_member_with_data_needs_no_discovery_service(discovered_cluster, service):
     service.stop()
     try:
-        first = found[0]
+        first = discovered_cluster[0]
         first.stop()
         first.start()
         first.wait_ready()
@@ -218,14 +224,16 @@ def etcd(tmp_path_factory) -> Iterator[Server]:
 
 
 @pytest.mark.oracle
-def test_cluster_bootstraps_with_etcd_as_discovery_service(etcd, started):
-    all_serve(started(3, discovery=token(etcd)))
+def test_cluster_bootstraps_with_etcd_as_discovery_service(etcd, start_members):
+    check_one_cluster(start_members(3, discovery=token(etcd)))
 
 
 @pytest.mark.oracle
-def test_etcd_cluster_bootstraps_with_kvd_as_discovery_service(etcd, service, started):
-    members = started(3, Implementation.ETCD, discovery=token(service))
-    all_serve(members)
+def test_etcd_cluster_bootstraps_with_kvd_as_discovery_service(
+    etcd, service, start_members
+):
+    members = start_members(3, Implementation.ETCD, discovery=token(service))
+    check_one_cluster(members)
     check_entries(service, members)
 
 
@@ -238,19 +246,19 @@ def srv(server: str) -> dict[str, object]:
     }
 
 
-def test_cluster_bootstraps_from_dns_srv_records(started, tmp_path):
-    members = founders(Implementation.KVD, tmp_path / "srv", 3)
-    ports = [each.location.peer_port for each in members]
+def test_cluster_bootstraps_from_dns_srv_records(start_members, tmp_path):
+    members = initial_members(Implementation.KVD, tmp_path / "srv", 3)
+    ports = [item.location.peer_port for item in members]
     services = [f"_etcd-server-blue._tcp=localhost:{port}" for port in ports]
     try:
         with name_server("cluster.example", *services) as server:
-            for each in members:
-                each.options |= srv(server)
-                each.start()
-            all_serve(members)
-            (stranger,) = started(1, name="x", **srv(server))
+            for item in members:
+                item.options |= srv(server)
+                item.start()
+            check_one_cluster(members)
+            (stranger,) = start_members(1, name="x", **srv(server))
             text = 'discovery-srv: cannot find local etcd member "x" in SRV records'
-            assert text in ends(stranger)
+            assert text in failed_start_log(stranger)
     finally:
         kill_all(members)
 
@@ -260,21 +268,21 @@ def test_cluster_bootstraps_from_dns_srv_records(started, tmp_path):
     [(None, "discovery: size key not found"), ("three", "discovery: size key is bad")],
 )
 def test_discovery_fails_if_token_size_is_missing_or_invalid(
-    service, started, size, text
+    service, start_members, size, text
 ):
-    (member,) = started(1, discovery=token(service, size))
-    assert f"failed to join discovery cluster ({text}" in ends(member)
+    (member,) = start_members(1, discovery=token(service, size))
+    assert f"failed to join discovery cluster ({text}" in failed_start_log(member)
 
 
-def test_discovery_fails_for_duplicate_member_names(service, started):
+def test_discovery_fails_for_duplicate_member_names(service, start_members):
     url = token(service, 2)
-    for each in [*started(1, discovery=url), *started(1, discovery=url)]:
-        log = ends(each)
+    for item in [*start_members(1, discovery=url), *start_members(1, discovery=url)]:
+        log = failed_start_log(item)
         assert "discovery: found duplicate name" in log
         assert f"has registered with discovery service token({url})" in log
 
 
-class Forwarding(BaseHTTPRequestHandler):
+class ForwardingProxy(BaseHTTPRequestHandler):
     """An HTTP proxy."""
 
     seen: list[str] = []
@@ -287,15 +295,15 @@ class Forwarding(BaseHTTPRequestHandler):
         connection = http.client.HTTPConnection(host, timeout=WAIT_TIMEOUT_SECONDS)
         try:
             connection.request(self.command, self.path, body, dict(self.headers))
-            answer = connection.getresponse()
-            content = answer.read()
+            response = connection.getresponse()
+            content = response.read()
         except OSError:
             self.send_error(502)
             return
         finally:
             connection.close()
-        self.send_response(answer.status)
-        self.send_header("X-Etcd-Index", answer.headers["X-Etcd-Index"])
+        self.send_response(response.status)
+        self.send_header("X-Etcd-Index", response.headers["X-Etcd-Index"])
         self.send_header("Content-Length", str(len(content)))
         self.end_headers()
         self.wfile.write(content)
@@ -306,16 +314,18 @@ class Forwarding(BaseHTTPRequestHandler):
         pass
 
 
-def test_discovery_retries_through_http_proxy_until_service_is_up(started, tmp_path):
+def test_discovery_retries_through_http_proxy_until_service_is_up(
+    start_members, tmp_path
+):
     late = single_member(Implementation.KVD, tmp_path / "late")
-    proxy = ThreadingHTTPServer((HOST, 0), Forwarding)
+    proxy = ThreadingHTTPServer((HOST, 0), ForwardingProxy)
     threading.Thread(target=proxy.serve_forever).start()
     try:
         late.start()
         late.wait_ready()
         url = token(late, 1)
         late.stop()
-        (member,) = started(
+        (member,) = start_members(
             1,
             discovery=url,
             **{"discovery-proxy": f"{HOST}:{proxy.server_port}"},
@@ -323,17 +333,17 @@ def test_discovery_retries_through_http_proxy_until_service_is_up(started, tmp_p
         until(lambda: "retrying in 2 s" in log_of(member), member.log_tail)
         late.start()
         member.wait_ready()
-        assert any(path.startswith(f"{url}/") for path in Forwarding.seen)
+        assert any(path.startswith(f"{url}/") for path in ForwardingProxy.seen)
     finally:
         proxy.shutdown()
         proxy.server_close()
         late.kill()
 
 
-def test_member_can_be_stopped_while_discovery_service_is_unresponsive(started):
+def test_member_can_be_stopped_while_discovery_service_is_unresponsive(start_members):
     with socket.create_server((HOST, 0)) as silent:
         url = f"http://{HOST}:{silent.getsockname()[1]}/token"
-        (member,) = started(1, discovery=url)
+        (member,) = start_members(1, discovery=url)
         silent.settimeout(WAIT_TIMEOUT_SECONDS)
         connection, _ = silent.accept()
         with connection:
@@ -357,9 +367,9 @@ def silent_address():
         yield f"{HOST}:{silent.getsockname()[1]}"
 
 
-def test_member_can_be_stopped_while_connecting_to_discovery_service(started):
+def test_member_can_be_stopped_while_connecting_to_discovery_service(start_members):
     with silent_address() as address:
-        (member,) = started(1, discovery=f"http://{address}/token")
+        (member,) = start_members(1, discovery=f"http://{address}/token")
         until(
             lambda: "discovering the other initial members" in log_of(member),
             member.log_tail,

@@ -6,13 +6,13 @@ import shutil
 import signal
 from urllib.request import urlopen
 
-from tests.integration.reader import Chapter, Reader, needs_clients
-from tests.integration.terminals import Running
+from tests.integration.reader import Chapter, DocsRunner, needs_clients
+from tests.integration.terminals import BackgroundProcess
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import HOST
 
 
-def wait_removed(reader: Reader, member: Running) -> None:
+def wait_removed(reader: DocsRunner, member: BackgroundProcess) -> None:
     """Wait for a removed member to exit."""
     reader.servers.remove(member)
     assert member.process.wait(WAIT_TIMEOUT_SECONDS) == 1

@@ -25,7 +25,7 @@ from kvd.client import (
 )
 from tests.integration.conftest import require
 from tests.integration.reacting import react
-from tests.integration.secure import Folder, secure_port, secured
+from tests.integration.secure import CertificateDirectory, secure_port, tls_cluster
 from tests.servers import (
     HOST,
     Implementation,
@@ -37,7 +37,7 @@ from tests.servers import (
     start_all,
 )
 
-MAKES = [pytest.param(each, id=each.value) for each in Implementation]
+MAKES = [pytest.param(item, id=item.value) for item in Implementation]
 
 
 @pytest.fixture(scope="module", params=MAKES)
@@ -72,7 +72,7 @@ def pause(reactor, seconds):
     return deferLater(reactor, seconds)
 
 
-async def fails(kind, asked: Deferred):
+async def expect_error(kind, asked: Deferred):
     with pytest.raises(kind) as said:
         await asked
     return said.value
@@ -86,36 +86,40 @@ async def every_operation(reactor, url):
         True,
         made.node.created_index,
     )
-    assert (await fails(KeyExists, client.create("/ops/a", "2"))).cause == "/ops/a"
+    assert (
+        await expect_error(KeyExists, client.create("/ops/a", "2"))
+    ).cause == "/ops/a"
     swapped = await client.compare_and_swap("/ops/a", "2", prev_value="1")
     assert (swapped.action, swapped.previous.value) == ("compareAndSwap", "1")
-    await fails(CompareFailed, client.compare_and_swap("/ops/a", "3", prev_index=1))
+    await expect_error(
+        CompareFailed, client.compare_and_swap("/ops/a", "3", prev_index=1)
+    )
     assert (await client.update("/ops/a", "3", ttl=100)).node.ttl == 100
     refreshed = await client.refresh("/ops/a", 200, prev_value="3")
     assert (refreshed.node.value, refreshed.node.created_index) == (
         "3",
         made.node.created_index,
     )
-    await fails(CompareFailed, client.refresh("/ops/a", 200, prev_value="4"))
-    await fails(KeyNotFound, client.refresh("/ops/none", 200))
+    await expect_error(CompareFailed, client.refresh("/ops/a", 200, prev_value="4"))
+    await expect_error(KeyNotFound, client.refresh("/ops/none", 200))
     read = await client.get("/ops/a", quorum=True)
     assert (read.node.value, 0 < read.node.ttl <= 200) == ("3", True)
     await client.mkdir("/ops/d")
-    await fails(KeyExists, client.mkdir("/ops/d"))
-    await fails(NotAFile, client.set_dir("/ops/d"))
+    await expect_error(KeyExists, client.mkdir("/ops/d"))
+    await expect_error(NotAFile, client.set_dir("/ops/d"))
     await client.update_dir("/ops/d", ttl=100)
-    orders = [await client.create_in_order("/ops/d", str(each)) for each in range(3)]
+    orders = [await client.create_in_order("/ops/d", str(item)) for item in range(3)]
     listed = await client.ls("/ops", recursive=True, quorum=True)
-    assert [each.key for each in listed] == [
+    assert [item.key for item in listed] == [
         "/ops/a",
         "/ops/d",
-        *(each.node.key for each in orders),
+        *(item.node.key for item in orders),
     ]
-    assert [each.value for each in listed[2:]] == ["0", "1", "2"]
-    await fails(DirectoryNotEmpty, client.rmdir("/ops/d"))
-    await fails(NotAFile, client.delete("/ops/d"))
-    await fails(NotADirectory, client.set("/ops/a/b", "x"))
-    await fails(RootReadOnly, client.delete("/", recursive=True))
+    assert [item.value for item in listed[2:]] == ["0", "1", "2"]
+    await expect_error(DirectoryNotEmpty, client.rmdir("/ops/d"))
+    await expect_error(NotAFile, client.delete("/ops/d"))
+    await expect_error(NotADirectory, client.set("/ops/a/b", "x"))
+    await expect_error(RootReadOnly, client.delete("/", recursive=True))
     await client.delete("/ops/d", recursive=True)
     index = (await client.get("/ops/a")).node.modified_index
     assert (await client.compare_and_delete("/ops/a", prev_index=index)).event.removed
@@ -137,7 +141,7 @@ async def any_key_and_value(reactor, url):
     await client.compare_and_swap(b"/odd/\xff\x00", "", prev_value=b"\xfe")
     await client.set("/odd/long", "x" * 3_000_000)
     assert len((await client.get("/odd/long")).node.value) == 3_000_000
-    assert [each.key for each in await client.ls("/odd")] == [
+    assert [item.key for item in await client.ls("/odd")] == [
         "/odd/long",
         "/odd/\ufffd\x00",
     ]
@@ -145,12 +149,12 @@ async def any_key_and_value(reactor, url):
     await client.close()
 
 
-async def what_the_server_says_of_itself(reactor, url):
+async def cluster_information(reactor, url):
     client = Client(reactor, [url])
     (member,) = await client.members.list()
     assert member == await client.members.leader()
     assert member.name == "alone"
-    await fails(RequestRejected, client.members.remove("1234"))
+    await expect_error(RequestRejected, client.members.remove("1234"))
     assert await client.health()
     assert (await client.version()).server
     assert (await client.stats())["name"] == "alone"
@@ -169,15 +173,17 @@ async def users_that_exist_already(reactor, url):
     await auth.create_user("root", "first")
     await auth.create_user("bob", "first", ["not-there"])
     for name in ("root", "bob"):
-        problem = await fails(RequestRejected, auth.create_user(name, "second"))
+        problem = await expect_error(RequestRejected, auth.create_user(name, "second"))
         assert (problem.status, "exists" in problem.message) == (409, True)
-    problem = await fails(RequestRejected, auth.change_password("nobody", "second"))
+    problem = await expect_error(
+        RequestRejected, auth.change_password("nobody", "second")
+    )
     assert (problem.status, "exist" in problem.message) == (404, True)
     await auth.change_password("bob", "second")
     await auth.enable()
     root = Client(reactor, [url], auth=("root", "first"))  # the password is unchanged
     await root.auth.remove_user("bob")
-    assert [each.name for each in await root.auth.users()] == ["root"]
+    assert [item.name for item in await root.auth.users()] == ["root"]
     await root.auth.disable()
     await gatherResults([client.auth.remove_user("root"), root.close()])
     await client.close()
@@ -196,7 +202,7 @@ def test_keys_and_values_of_any_bytes(alone):
 
 
 def test_members_health_version_and_statistics(alone):
-    react(what_the_server_says_of_itself, alone.url)
+    react(cluster_information, alone.url)
 
 
 def test_connection_refused_raises_no_response():
@@ -204,14 +210,14 @@ def test_connection_refused_raises_no_response():
 
     async def ask(reactor):
         client = Client(reactor, [f"http://{HOST}:{port}"])
-        problem = await fails(NoResponse, client.set("/k", "v"))
+        problem = await expect_error(NoResponse, client.set("/k", "v"))
         assert "refused" in str(problem)
         await client.close()
 
     react(ask)
 
 
-async def write_until_it_counts(reactor, client, key, value):
+async def create_with_retries(reactor, client, key, value):
     """Handle OutcomeUnknown as a program should: read, and write again if necessary."""
     while True:
         try:
@@ -223,7 +229,7 @@ async def write_until_it_counts(reactor, client, key, value):
 
 
 def test_client_fails_over_when_its_member_is_killed(three):
-    by_url = {each.url: each for each in three}
+    by_url = {item.url: item for item in three}
 
     async def work(reactor):
         client = Client(reactor, [three[0].url], limits=Limits(request_seconds=2))
@@ -235,10 +241,10 @@ def test_client_fails_over_when_its_member_is_killed(three):
         for number in range(30):
             if number == 15:
                 by_url[client.endpoints[0]].kill()
-            await write_until_it_counts(reactor, client, f"/over/{number}", "x")
+            await create_with_retries(reactor, client, f"/over/{number}", "x")
         while len(heard) < 30:
             await pause(reactor, 0.05)
-        assert [each.node.key for each in heard] == [
+        assert [item.node.key for item in heard] == [
             f"/over/{number}" for number in range(30)
         ]
         watch.close()
@@ -287,14 +293,14 @@ def test_watch_resumes_after_restart_and_relists_lost_history(make, tmp_path):
         server.kill()
         server.start()
         server.wait_ready()
-        react(write, react(another, server.url))
+        react(write, react(make_client, server.url))
         got, relisted, written, later = react(after, client, watch, changes)
-        assert [(each.action, each.node.key) for each in got] == [
+        assert [(item.action, item.node.key) for item in got] == [
             ("set", "/again/1"),
             ("delete", "/again/1"),
         ]
         assert isinstance(relisted, Relisted)
-        assert [each.key for each in relisted.node.walk()] == ["/again/0"]
+        assert [item.key for item in relisted.node.walk()] == ["/again/0"]
         # The first watch may also have lost history, in which case it must relist.
         assert later[1] == written.event
         assert later[0] == written.event or isinstance(later[0], Relisted)
@@ -302,13 +308,13 @@ def test_watch_resumes_after_restart_and_relists_lost_history(make, tmp_path):
         kill_all([server])
 
 
-async def another(reactor, url):
+async def make_client(reactor, url):
     return Client(reactor, [url])
 
 
 def test_client_works_with_mutual_tls_and_password_auth(make, tmp_path):
-    files = Folder(tmp_path / "files")
-    (server,) = secured(tmp_path / "secured", files, 1, make)
+    files = CertificateDirectory(tmp_path / "files")
+    (server,) = tls_cluster(tmp_path / "secured", files, 1, make)
     if make is Implementation.ETCD:
         server.options.pop("tls-reload-interval")
     start_all([server])
@@ -327,7 +333,7 @@ def test_client_works_with_mutual_tls_and_password_auth(make, tmp_path):
         await anna.set("/tls", "1")
         assert await anna.sync() == (url,)
         for stranger in (client(reactor), client(reactor, "anna", ca="peer.pem")):
-            problem = await fails(NoResponse, stranger.set("/tls", "2"))
+            problem = await expect_error(NoResponse, stranger.set("/tls", "2"))
             assert "TLS" in str(problem)
             await stranger.close()
         await anna.auth.create_user("root", "pw")
@@ -339,17 +345,17 @@ def test_client_works_with_mutual_tls_and_password_auth(make, tmp_path):
         await root.auth.revoke_permissions("guest", ["/*"], ["/*"])
         ann = client(reactor, "anna", ("ann", "secret"))
         assert (await ann.get("/tls")).node.value == "1"
-        await fails(Unauthorized, ann.set("/tls", "2"))
-        await fails(Unauthorized, anna.get("/tls"))
-        await fails(Unauthorized, ann.watch("/other", after_index=1).next())
-        await fails(RequestRejected, ann.auth.users())
+        await expect_error(Unauthorized, ann.set("/tls", "2"))
+        await expect_error(Unauthorized, anna.get("/tls"))
+        await expect_error(Unauthorized, ann.watch("/other", after_index=1).next())
+        await expect_error(RequestRejected, ann.auth.users())
         users = await root.auth.users()
-        assert [(each.name, each.roles) for each in users] == [
+        assert [(item.name, item.roles) for item in users] == [
             ("ann", ("reader",)),
             ("root", ("root",)),
         ]
         await root.auth.disable()
-        await gatherResults([each.close() for each in (root, ann, anna)])
+        await gatherResults([item.close() for item in (root, ann, anna)])
 
     try:
         react(ask)

@@ -16,11 +16,11 @@ from tests.servers import Implementation, kill_all, single_member, start_all
 
 _BLOCK = re.compile(r"^\.\. code-block:: python\n\n((?:   .*\n|\n)+)", re.MULTILINE)
 EXAMPLES = [
-    textwrap.dedent(each)
+    textwrap.dedent(item)
     for page in ("client", "recipes")
-    for each in _BLOCK.findall((ROOT / f"docs/{page}.rst").read_text())
+    for item in _BLOCK.findall((ROOT / f"docs/{page}.rst").read_text())
 ]
-SAID = {
+EXPECTED_OUTPUT = {
     "KeyNotFound": "hello 60\n/greeting does not exist\n",
     "recursive=True": "set /jobs/2 mop\n",
     "Counter(": "1 11\n16\n16 is not added twice\n",
@@ -45,15 +45,15 @@ def alone(tmp_path_factory):
 
 
 def example(word):
-    (found,) = [each for each in EXAMPLES if word in each]
+    (found,) = [item for item in EXAMPLES if word in item]
     return found
 
 
 def test_every_documented_example_is_covered():
-    assert len(EXAMPLES) == len(SAID) + 1
+    assert len(EXAMPLES) == len(EXPECTED_OUTPUT) + 1
 
 
-@pytest.mark.parametrize("word", SAID)
+@pytest.mark.parametrize("word", EXPECTED_OUTPUT)
 def test_example_prints_expected_output(alone, word):
     program = example(word).replace("http://127.0.0.1:2379", alone.url)
     done = subprocess.run(
@@ -65,13 +65,13 @@ def test_example_prints_expected_output(alone, word):
     )
     version = re.search(rb'"etcdserver":"([^"]+)', alone.ask("/version")[2])
     assert (done.returncode, done.stderr) == (0, "")
-    assert done.stdout == SAID[word].format(version=version[1].decode())
+    assert done.stdout == EXPECTED_OUTPUT[word].format(version=version[1].decode())
 
 
 def test_tls_example_accepts_generated_certificates(tmp_path, monkeypatch):
     make_certificates([str(tmp_path), "--client", "ann"])
     monkeypatch.chdir(tmp_path)
-    (program,) = [each for each in EXAMPLES if "TLS.from_files" in each]
+    (program,) = [item for item in EXAMPLES if "TLS.from_files" in item]
     names = {}
     exec(program, names)
     assert names["secured"](Clock()).endpoints == ("https://127.0.0.1:2379",)

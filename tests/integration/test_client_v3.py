@@ -42,7 +42,7 @@ TTL = 6
 
 @pytest.fixture(
     scope="module",
-    params=[pytest.param(each, id=each.value) for each in Implementation],
+    params=[pytest.param(item, id=item.value) for item in Implementation],
 )
 def make(request):
     if request.param is Implementation.ETCD:
@@ -71,7 +71,7 @@ def three(make, tmp_path):
         kill_all(servers)
 
 
-async def fails(kind, asked):
+async def expect_error(kind, asked):
     with pytest.raises(kind) as said:
         await asked
     return said.value
@@ -84,7 +84,7 @@ async def every_operation(reactor, url):
     assert (kv.name, kv.text, kv.version, kv.mod_revision) == ("/a", "1", 1, revision)
     assert await client.get("/none") is None
     assert await client.put("/a", "2", when=[unchanged(kv)]) == revision + 1
-    await fails(CompareFailed, client.put("/a", "3", when=[unchanged(kv)]))
+    await expect_error(CompareFailed, client.put("/a", "3", when=[unchanged(kv)]))
     await client.put(b"/\xff\0", b"\xfe")
     assert (await client.get(b"/\xff\0")).value == b"\xfe"
     done = await client.txn(
@@ -92,7 +92,7 @@ async def every_operation(reactor, url):
         then=[Put("/b", "1"), Get(prefix("/")), Delete("/a")],
     )
     assert (done.succeeded, done.results[0], done.results[2]) == (True, revision + 3, 1)
-    assert [each.key for each in done.results[1].kvs] == [b"/a", b"/b", b"/\xff\0"]
+    assert [item.key for item in done.results[1].kvs] == [b"/a", b"/b", b"/\xff\0"]
     inner = Txn(
         when=[Compare("/b", "value", "=", "1")], then=[Get("/b", keys_only=True)]
     )
@@ -100,7 +100,7 @@ async def every_operation(reactor, url):
     (found,), nothing = done.results[0].results, done.results[1]
     assert (done.succeeded, found.kvs[0].value, nothing.kvs) == (False, b"", ())
     await client.txn(then=[Put(f"/many/{number:03}", "x") for number in range(100)])
-    scanned = [each.name async for each in client.scan(prefix("/many/"), page=30)]
+    scanned = [item.name async for item in client.scan(prefix("/many/"), page=30)]
     assert scanned == [f"/many/{number:03}" for number in range(100)]
     listing = await client.range(prefix(""), limit=3)
     assert (len(listing.kvs), listing.count, listing.more) == (3, 102, True)
@@ -114,7 +114,7 @@ async def every_operation(reactor, url):
     await gatherResults([client.close(), everything.close()])
 
 
-async def what_a_compaction_took(reactor, url):
+async def watch_after_compaction(reactor, url):
     client = Client(reactor, [url], limits=Limits(changes_max=5))
     old = await client.put("/past/a", "1")
     for number in range(20):
@@ -123,11 +123,11 @@ async def what_a_compaction_took(reactor, url):
     assert (await watch.next()).revision == old + 1
     late = client.watch(prefix("/past/"), after=old, previous=True)
     await client.compact(revision)
-    await fails(Compacted, client.compact(revision))
-    await fails(Compacted, client.get("/past/a", revision=old))
+    await expect_error(Compacted, client.compact(revision))
+    await expect_error(Compacted, client.get("/past/a", revision=old))
     change = await late.next()
     assert isinstance(change, Relisted)
-    assert [each.text for each in change.kvs] == ["1", "19"]
+    assert [item.text for item in change.kvs] == ["1", "19"]
     await client.delete("/past/b")
     (event,) = (await late.next()).events
     assert (event.kv.name, event.removed, event.previous.text) == (
@@ -149,7 +149,7 @@ async def a_large_transaction(reactor, url):
     await client.delete(prefix("/large/"))
     watch = client.watch(prefix("/large/"), after=before, previous=True)
     changes = [await watch.next() for _ in range(41)]
-    assert [len(each.events) for each in changes] == [1] * 40 + [40]
+    assert [len(item.events) for item in changes] == [1] * 40 + [40]
     assert len(changes[-1].events[-1].previous.value) == 100_000
     watch.close()
     await client.close()
@@ -173,13 +173,13 @@ async def users_with_tokens(reactor, url):
     revision = await root.put("/users/a", "2")
     watch = ann.watch("/users/a", after=revision - 1)
     assert (await watch.next()).revision == revision
-    await fails(PermissionDenied, ann.put("/users/a", "3"))
-    await fails(PermissionDenied, ann.watch("/users/b", after=revision).next())
+    await expect_error(PermissionDenied, ann.put("/users/a", "3"))
+    await expect_error(PermissionDenied, ann.watch("/users/b", after=revision).next())
     async with Lock(ann, "/locks/a") as held:
         assert held.is_held
-    await fails(PermissionDenied, Lock(ann, "/locks").acquire())
+    await expect_error(PermissionDenied, Lock(ann, "/locks").acquire())
     wrong = Client(reactor, [url], auth=("ann", "wrong"))
-    await fails(AuthenticationFailed, wrong.get("/users/a"))
+    await expect_error(AuthenticationFailed, wrong.get("/users/a"))
     # Changing a password invalidates the user's tokens, but the watch continues.
     await root.call("auth/user/changepw", {"name": "root", "password": "secret"})
     lease = await root.lease(TTL)
@@ -189,7 +189,7 @@ async def users_with_tokens(reactor, url):
     await root.call("auth/disable", {})
     await root.put("/users/a", "4")
     watch.close()
-    await gatherResults([each.close() for each in (stranger, root, ann, wrong)])
+    await gatherResults([item.close() for item in (stranger, root, ann, wrong)])
 
 
 def test_all_key_value_operations_work(alone):
@@ -197,7 +197,7 @@ def test_all_key_value_operations_work(alone):
 
 
 def test_watch_relists_after_compaction(alone):
-    react(what_a_compaction_took, alone.url)
+    react(watch_after_compaction, alone.url)
 
 
 def test_watch_delivers_large_transaction_as_one_change(alone):
@@ -208,7 +208,7 @@ def test_permissions_are_enforced_and_tokens_are_renewed(alone):
     react(users_with_tokens, alone.url)
 
 
-async def write_until_it_counts(reactor, client, number):
+async def write_with_retries(reactor, client, number):
     """
     Write three keys in a guarded transaction, retrying until the outcome is known.
     """
@@ -224,7 +224,7 @@ async def write_until_it_counts(reactor, client, number):
 
 
 def test_a_lease_and_a_watch_outlive_the_member_that_serves_them(three):
-    by_url = {each.url: each for each in three}
+    by_url = {item.url: item for item in three}
 
     async def work(reactor):
         client = Client(reactor, [three[0].url], limits=Limits(request_seconds=2))
@@ -239,19 +239,19 @@ def test_a_lease_and_a_watch_outlive_the_member_that_serves_them(three):
         for number in range(30):
             if number == 15:
                 by_url[client.endpoints[0]].kill()
-            await write_until_it_counts(reactor, client, number)
+            await write_with_retries(reactor, client, number)
         await deferLater(reactor, 2 * TTL)
         assert lease.is_held
         assert (await client.get("/alive")).lease == lease.id
-        assert all(isinstance(each, Changes) for each in heard)
-        assert [[event.kv.name for event in each.events] for each in heard] == [
+        assert all(isinstance(item, Changes) for item in heard)
+        assert [[event.kv.name for event in item.events] for item in heard] == [
             [f"/over/{number}/{part}" for part in "abc"] for number in range(30)
         ]
         watch.close()
         await listening
         await lease.release()
         assert await client.get("/alive") is None
-        await fails(LeaseNotFound, client.put("/alive", "no", lease=lease))
+        await expect_error(LeaseNotFound, client.put("/alive", "no", lease=lease))
         assert await lost == "released by this client"
         await client.close()
 

@@ -14,17 +14,17 @@ import random
 import pytest
 
 from tests.integration.conftest import SUBJECT
-from tests.integration.contention.chronicle import Chronicle
+from tests.integration.contention.chronicle import HistoryRecorder
 from tests.integration.contention.judges import (
-    judge_barriers,
-    judge_counter,
-    judge_meetings,
-    judge_observers,
-    judge_queue,
-    judge_turns,
+    check_barriers,
+    check_counter,
+    check_double_barrier,
+    check_mutual_exclusion,
+    check_observers,
+    check_queue,
 )
 from tests.integration.contention.roles import ATTEMPTS_MAX, MEETING, POISON, TTL
-from tests.integration.contention.storm import FAULTS, Storm
+from tests.integration.contention.storm import FAULTS, FaultInjectionRun
 from tests.polling import until
 from tests.servers import Implementation, cluster, kill_all, start_all
 
@@ -32,7 +32,7 @@ pytestmark = pytest.mark.slow
 
 SECONDS = float(os.environ.get("KVD_CONTENTION_SECONDS", "12"))
 SEED = int(os.environ.get("KVD_CONTENTION_SEED", random.randrange(1 << 32)))
-AGAIN = f"KVD_CONTENTION_SEED={SEED} KVD_CONTENTION_SECONDS={SECONDS:g}"
+REPRODUCE = f"KVD_CONTENTION_SEED={SEED} KVD_CONTENTION_SECONDS={SECONDS:g}"
 HERE = "tests.integration.contention"
 ROLES = (
     "lock",
@@ -61,16 +61,16 @@ def members(tmp_path_factory):
         kill_all(servers)
 
 
-def everybody(record, *marks):
+def all_logged(record, *marks):
     """Return whether every surviving process has logged each of these events."""
     alive = {note.who for note in record.of("begun")} - set(record.killed)
     return all(alive <= {note.who for note in record.of(mark)} for mark in marks)
 
 
-def enough(record):
+def has_enough_activity(record):
     """Return whether enough work was done to expose a violation."""
     return (
-        everybody(record, "held", "saw", "added", "blocked", "passed", "put", "worked")
+        all_logged(record, "held", "saw", "added", "blocked", "passed", "put", "worked")
         and record.count("held", of="lock") >= 12
         and record.count("held", of="election") >= 12
         and record.count("saw") >= 20
@@ -92,7 +92,7 @@ def node_of(members, key):
                 return json.loads(body)
         return None
 
-    return until(read, f"{key} is not known; {AGAIN}").get("node", {})
+    return until(read, f"{key} is not known; {REPRODUCE}").get("node", {})
 
 
 def listed(members, directory):
@@ -104,14 +104,14 @@ def number_of(members, name):
     return int(node_of(members, name)["value"].split()[0])
 
 
-class Judgement:
+class CheckedRun:
     """
     Runs all recipes under fault injection, and collects each checker's violations.
     """
 
     def __init__(self, members, folder):
         root = "/storm"
-        self.storm = Storm(
+        self.storm = FaultInjectionRun(
             members,
             folder / "notes",
             seed=SEED,
@@ -121,24 +121,24 @@ class Judgement:
             seconds=SECONDS,
         )
         self.members, self.root = members, root
-        chronicle = Chronicle(members, root, SEED)
+        chronicle = HistoryRecorder(members, root, SEED)
         chronicle.start()
         try:
-            self.record = record = self.storm.run(enough, self.at_rest)
+            self.record = record = self.storm.run(has_enough_activity, self.at_rest)
             history = chronicle.finish()
         finally:
             chronicle.stop()
         counters = {
-            name: judge_counter(record, name, number_of(members, f"{root}/{name}"))
+            name: check_counter(record, name, number_of(members, f"{root}/{name}"))
             for name in ("counter", "named")
         }
         self.problems = {
-            "lock": judge_turns(record, "lock", TTL),
-            "election": judge_turns(record, "election", TTL),
-            "observers": judge_observers(record, history, f"{root}/election"),
-            "barriers": judge_barriers(record),
-            "meetings": judge_meetings(record, MEETING),
-            "queue": judge_queue(
+            "lock": check_mutual_exclusion(record, "lock", TTL),
+            "election": check_mutual_exclusion(record, "election", TTL),
+            "observers": check_observers(record, history, f"{root}/election"),
+            "barriers": check_barriers(record),
+            "meetings": check_double_barrier(record, MEETING),
+            "queue": check_queue(
                 record, history, f"{root}/queue", self.failed(), ATTEMPTS_MAX
             ),
             **counters,
@@ -152,12 +152,12 @@ class Judgement:
 
     def at_rest(self, record):
         """True if all processes have stopped and all work is done."""
-        return everybody(
+        return all_logged(
             record, "gate left open", "went home", "stopped putting"
         ) and not listed(self.members, f"{self.root}/queue/items")
 
 
-JUDGES = (
+CHECKERS = (
     "lock",
     "election",
     "observers",
@@ -170,31 +170,31 @@ JUDGES = (
 
 
 @pytest.fixture(scope="module")
-def stormy(members, tmp_path_factory):
+def checked_run(members, tmp_path_factory):
     """The checked result of one fault-injection run."""
-    print(AGAIN)
+    print(REPRODUCE)
     folder = tmp_path_factory.mktemp("storm")
-    judgement = Judgement(members, folder)
+    judgement = CheckedRun(members, folder)
     if SECONDS >= 12:
-        assert set(FAULTS) <= set(judgement.storm.faults), f"no storm; {AGAIN}"
+        assert set(FAULTS) <= set(judgement.storm.faults), f"no storm; {REPRODUCE}"
     return judgement
 
 
-@pytest.mark.parametrize("judge", JUDGES)
-def test_recipes_keep_their_guarantees_under_faults(stormy, judge):
+@pytest.mark.parametrize("checker", CHECKERS)
+def test_recipes_keep_their_guarantees_under_faults(checked_run, checker):
     """Each checker verifies one recipe, for example that a lock has a single holder."""
-    problems = stormy.problems[judge]
-    assert not problems, "\n".join([*problems[:10], AGAIN])
+    problems = checked_run.problems[checker]
+    assert not problems, "\n".join([*problems[:10], REPRODUCE])
 
 
-def test_named_additions_are_acknowledged_unless_process_is_killed(stormy):
-    record = stormy.record
+def test_named_additions_are_acknowledged_unless_process_is_killed(checked_run):
+    record = checked_run.record
     unsure = record.count("adding", of="named") - record.count("added", of="named")
     # Each process may have been killed or stopped during one addition.
-    assert unsure <= record.count("begun"), AGAIN
+    assert unsure <= record.count("begun"), REPRODUCE
 
 
-def test_poison_queue_items_are_dead_lettered(stormy):
-    put = {note["text"] for note in stormy.record.of("put")}
+def test_poison_queue_items_are_dead_lettered(checked_run):
+    put = {note["text"] for note in checked_run.record.of("put")}
     poison = {text for text in put if text.endswith(POISON)}
-    assert poison <= set(stormy.failed()), AGAIN
+    assert poison <= set(checked_run.failed()), REPRODUCE

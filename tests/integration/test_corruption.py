@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.conftest import SUBJECT, run
-from tests.integration.test_lost_data import start_that_ends
+from tests.integration.test_lost_data import start_expecting_exit
 from tests.polling import until
 from tests.servers import Implementation
 
@@ -64,7 +64,7 @@ def test_a_bit_flip_in_the_last_record_is_rejected_and_salvaged(make_cluster, tm
     put(server, range(5))
     server.kill()
     flip_value(server, 4)
-    status, log = start_that_ends(server)
+    status, log = start_expecting_exit(server)
     assert status == 1
     assert "replace this member" in log
     assert "kvd salvage" in log
@@ -92,7 +92,7 @@ def test_a_zeroed_last_record_is_rejected_once_it_is_sealed(make_cluster):
     server.kill()
     data = path.read_bytes()
     path.write_bytes(data[:88].ljust(len(data), b"\0"))
-    status, log = start_that_ends(server)
+    status, log = start_expecting_exit(server)
     assert status == 1
     assert "the WAL is corrupt or truncated" in log
 
@@ -130,11 +130,11 @@ def test_member_restored_from_stale_copy_is_quarantined(make_cluster, tmp_path):
     stale.stop()
     shutil.rmtree(directory)
     shutil.copytree(tmp_path / "older", directory)
-    status, log = start_that_ends(stale)
+    status, log = start_expecting_exit(stale)
     assert status == 1
     assert "kvctl member remove" in log
     leader.kill()
     other.kill()
-    status, log = start_that_ends(stale)
+    status, log = start_expecting_exit(stale)
     assert status == 1
     assert "member/quarantine" in log.rpartition("cannot start")[2]

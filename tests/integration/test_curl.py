@@ -27,24 +27,28 @@ def curl(curl_installed, shared_cluster):
     return curl
 
 
-def answer(result):
+def parse_response(result):
     status, headers, body = result
     assert "X-Etcd-Index" in headers
     return status, json.loads(body)
 
 
 def test_set_get_and_delete_a_key(curl):
-    status, body = answer(curl("/v2/keys/message", "-XPUT", "-d", "value=Hello world"))
+    status, body = parse_response(
+        curl("/v2/keys/message", "-XPUT", "-d", "value=Hello world")
+    )
     assert status in (200, 201)
     assert body["action"] == "set"
     assert body["node"]["value"] == "Hello world"
-    status, body = answer(curl("/v2/keys/message"))
+    status, body = parse_response(curl("/v2/keys/message"))
     assert (status, body["action"]) == (200, "get")
-    status, body = answer(curl("/v2/keys/message", "-XPUT", "-d", "value=Hello etcd"))
+    status, body = parse_response(
+        curl("/v2/keys/message", "-XPUT", "-d", "value=Hello etcd")
+    )
     assert (status, body["prevNode"]["value"]) == (200, "Hello world")
-    status, body = answer(curl("/v2/keys/message", "-XDELETE"))
+    status, body = parse_response(curl("/v2/keys/message", "-XDELETE"))
     assert (status, body["action"]) == (200, "delete")
-    status, body = answer(curl("/v2/keys/message"))
+    status, body = parse_response(curl("/v2/keys/message"))
     assert (status, body["errorCode"], body["message"]) == (404, 100, "Key not found")
 
 
@@ -56,21 +60,21 @@ def test_atomic_operations(curl):
         ("/v2/keys/atom?prevValue=two", "value=three", 412, 101),
         ("/v2/keys/atom?prevValue=one", "value=two", 200, None),
     ):
-        got, body = answer(curl(path, "-XPUT", "-d", data))
+        got, body = parse_response(curl(path, "-XPUT", "-d", data))
         assert (got, body.get("errorCode")) == (status, code), path
-    got, body = answer(curl("/v2/keys/atom?prevIndex=1", "-XDELETE"))
+    got, body = parse_response(curl("/v2/keys/atom?prevIndex=1", "-XDELETE"))
     assert (got, body["errorCode"]) == (412, 101)
-    got, body = answer(curl("/v2/keys/atom?prevValue=two", "-XDELETE"))
+    got, body = parse_response(curl("/v2/keys/atom?prevValue=two", "-XDELETE"))
     assert (got, body["action"]) == (200, "compareAndDelete")
 
 
 def test_a_watch_waits_for_its_change(curl, shared_cluster):
-    _, body = answer(curl("/v2/keys/watched", "-XPUT", "-d", "value=1"))
+    _, body = parse_response(curl("/v2/keys/watched", "-XPUT", "-d", "value=1"))
     index = body["node"]["modifiedIndex"]
     url = f"{shared_cluster[0].url}/v2/keys/watched?wait=true&waitIndex={index + 1}"
     watcher = subprocess.Popen(["curl", "-s", "-m", "20", url], stdout=subprocess.PIPE)
     try:
-        answer(curl("/v2/keys/watched", "-XPUT", "-d", "value=2"))
+        parse_response(curl("/v2/keys/watched", "-XPUT", "-d", "value=2"))
         output, _ = watcher.communicate(timeout=WAIT_TIMEOUT_SECONDS)
     finally:
         watcher.kill()
@@ -81,7 +85,7 @@ def test_a_watch_waits_for_its_change(curl, shared_cluster):
 def test_one_megabyte_value_can_be_set_from_a_file(curl, tmp_path):
     file = tmp_path / "value"
     file.write_text("x" * (1 << 20))
-    status, body = answer(
+    status, body = parse_response(
         curl("/v2/keys/big", "-XPUT", "--data-urlencode", f"value@{file}")
     )
     assert status in (200, 201)

@@ -21,15 +21,15 @@ from kvd.testing import MemberProcess
 DATA = Path(__file__).parent / "data"
 
 
-def ask(member: MemberProcess, path: str, **question: object) -> dict[str, Any]:
-    body = json.dumps(question).encode() if question else None
-    with urlopen(Request(f"{member.url}{path}", body)) as answer:
-        return json.load(answer)
+def request_json(member: MemberProcess, path: str, **fields: object) -> dict[str, Any]:
+    body = json.dumps(fields).encode() if fields else None
+    with urlopen(Request(f"{member.url}{path}", body)) as response:
+        return json.load(response)
 
 
-def value(member: MemberProcess, key: bytes, **question: object) -> bytes:
-    question["key"] = b64encode(key).decode()
-    return b64decode(ask(member, "/v3/kv/range", **question)["kvs"][0]["value"])
+def value(member: MemberProcess, key: bytes, **fields: object) -> bytes:
+    fields["key"] = b64encode(key).decode()
+    return b64decode(request_json(member, "/v3/kv/range", **fields)["kvs"][0]["value"])
 
 
 @pytest.mark.parametrize("release", ["0.1"])
@@ -38,19 +38,19 @@ def test_data_from_earlier_release_is_fully_readable(tmp_path, release):
     subprocess.run([*unpack, DATA / f"{release}.tar.gz"], check=True)
 
     with MemberProcess(directory=tmp_path) as member:
-        motto = ask(member, "/v2/keys/motto")["node"]
+        motto = request_json(member, "/v2/keys/motto")["node"]
         assert (motto["value"], motto["createdIndex"]) == ("after", 12)
-        assert [user["user"] for user in ask(member, "/v2/auth/users")["users"]] == [
-            "ann"
-        ]
+        assert [
+            user["user"] for user in request_json(member, "/v2/auth/users")["users"]
+        ] == ["ann"]
         assert value(member, b"color") == b"green"
         assert value(member, b"color", revision=2) == b"red"
-        (lease,) = ask(member, "/v3/lease/leases", unused="")["leases"]
-        left = ask(member, "/v3/lease/timetolive", ID=lease["ID"], keys=True)
+        (lease,) = request_json(member, "/v3/lease/leases", unused="")["leases"]
+        left = request_json(member, "/v3/lease/timetolive", ID=lease["ID"], keys=True)
         assert [b64decode(key) for key in left["keys"]] == [b"session"]
 
         new = b64encode(b"new").decode()
-        ask(member, "/v3/kv/put", key=new, value=new)
+        request_json(member, "/v3/kv/put", key=new, value=new)
         member.restart()
         assert value(member, b"new") == b"new"
         assert value(member, b"count") == b"6"

@@ -47,7 +47,7 @@ def ctl(shared_cluster) -> Callable[..., str]:
 
 
 @pytest.fixture
-def begin(shared_cluster) -> Iterator[Callable[..., subprocess.Popen[str]]]:
+def start_etcdctl(shared_cluster) -> Iterator[Callable[..., subprocess.Popen[str]]]:
     """Start a long-running etcdctl command, which is killed after the test."""
     running: list[subprocess.Popen[str]] = []
 
@@ -110,10 +110,10 @@ def test_old_revisions_and_compaction(ctl):
     assert ctl(*old, "--print-value-only") == "1\n"
     later = revision + 1
     assert ctl("compaction", str(later)) == f"compacted revision {later}\n"
-    said = ctl(*old, fails=True)
-    assert said == "Error: etcdserver: mvcc: required revision has been compacted"
-    said = ctl("get", "r", "--rev", "999999", fails=True)
-    assert said == "Error: etcdserver: mvcc: required revision is a future revision"
+    output = ctl(*old, fails=True)
+    assert output == "Error: etcdserver: mvcc: required revision has been compacted"
+    output = ctl("get", "r", "--rev", "999999", fails=True)
+    assert output == "Error: etcdserver: mvcc: required revision is a future revision"
 
 
 def test_transactions(ctl):
@@ -122,10 +122,10 @@ def test_transactions(ctl):
     assert ctl("txn", text=asked) == "FAILURE\n\nOK\n\nt\n2\n"
 
 
-def test_watch_prints_history_and_new_events(ctl, begin):
+def test_watch_prints_history_and_new_events(ctl, start_etcdctl):
     ctl("put", "w/1", "old")
     since = modified(ctl, "w/1")
-    watch = begin("watch", "--prefix", "w/", "--prev-kv", "--rev", str(since))
+    watch = start_etcdctl("watch", "--prefix", "w/", "--prev-kv", "--rev", str(since))
     assert lines(watch, 3) == ["PUT", "w/1", "old"]
     ctl("put", "w/1", "new")
     ctl("del", "w/1")
@@ -133,8 +133,8 @@ def test_watch_prints_history_and_new_events(ctl, begin):
     assert lines(watch, 9) == [*put, "DELETE", "w/1", "new", "w/1"]
 
 
-def test_many_watchers_on_one_stream(ctl, begin):
-    watch = begin("watch", "-i")
+def test_many_watchers_on_one_stream(ctl, start_etcdctl):
+    watch = start_etcdctl("watch", "-i")
     assert watch.stdin is not None
     for key in ("i/1", "i/2", "i/3"):
         watch.stdin.write(f"watch {key}\n")
@@ -147,7 +147,7 @@ def test_many_watchers_on_one_stream(ctl, begin):
         assert lines(watch, 3, but=progress) == ["PUT", key, key]
 
 
-def test_leases(ctl, begin):
+def test_leases(ctl, start_etcdctl):
     granted = ctl("lease", "grant", "60")
     lease = granted.split()[1]
     assert granted == f"lease {lease} granted with TTL(60s)\n"
@@ -162,28 +162,28 @@ def test_leases(ctl, begin):
     )
     assert lease in ctl("lease", "list")
     short = ctl("lease", "grant", "9").split()[1]
-    said = f"lease {short} keepalived with TTL(9)"
-    assert lines(begin("lease", "keep-alive", short), 2) == [said] * 2
+    output = f"lease {short} keepalived with TTL(9)"
+    assert lines(start_etcdctl("lease", "keep-alive", short), 2) == [output] * 2
     assert ctl("lease", "revoke", lease) == f"lease {lease} revoked\n"
     assert ctl("get", "l") == ""
-    said = ctl("put", "l", "1", "--lease", lease, fails=True)
-    assert said == "Error: etcdserver: requested lease not found"
+    output = ctl("put", "l", "1", "--lease", lease, fails=True)
+    assert output == "Error: etcdserver: requested lease not found"
 
 
-def test_locks_and_elections(ctl, begin):
+def test_locks_and_elections(ctl, start_etcdctl):
     assert ctl("lock", "o", "echo", "mine") == "mine\n"
-    holder = begin("lock", "o")
+    holder = start_etcdctl("lock", "o")
     (key,) = lines(holder, 1)
-    waiting = begin("lock", "o")
+    waiting = start_etcdctl("lock", "o")
     time.sleep(0.3)
     holder.terminate()
     assert lines(waiting, 1)[0].startswith("o/")
     assert key.startswith("o/")
-    leader = begin("elect", "e", "first")
+    leader = start_etcdctl("elect", "e", "first")
     assert lines(leader, 2)[1] == "first"
-    observer = begin("elect", "-l", "e")
+    observer = start_etcdctl("elect", "-l", "e")
     assert lines(observer, 2)[1] == "first"
-    candidate = begin("elect", "e", "second")
+    candidate = start_etcdctl("elect", "e", "second")
     time.sleep(0.3)
     leader.terminate()
     assert lines(candidate, 2)[1] == "second"
@@ -207,16 +207,16 @@ def test_member_endpoint_and_maintenance_commands(ctl, shared_cluster):
     assert len(hashes) == 1
     assert ctl("alarm", "list") == ""
     assert ctl("defrag").count("Finished") == count
-    said = ctl("move-leader", "1", fails=True)
-    assert said == "Error: etcdserver: bad leader transferee"
+    output = ctl("move-leader", "1", fails=True)
+    assert output == "Error: etcdserver: bad leader transferee"
     assert "3.4" in ctl("version")
 
 
-def test_make_mirror_copies_keys(ctl, begin, shared_cluster):
+def test_make_mirror_copies_keys(ctl, start_etcdctl, shared_cluster):
     ctl("put", "m/1", "1")
     port = shared_cluster[0].port
     to = ("--prefix", "m/", "--dest-prefix", "copy/", "--dest-insecure-transport")
-    begin("make-mirror", *to, f"127.0.0.1:{port}")
+    start_etcdctl("make-mirror", *to, f"127.0.0.1:{port}")
     for value in ("1", "2"):
         until(
             lambda: ctl("get", "copy/1", "--print-value-only") == f"{value}\n",

@@ -92,7 +92,7 @@ def alone(tmp_path_factory):
 # -- a rate limit -------------------------------------------------------------------------
 
 
-def ask(port):
+def http_get(port):
     """Send one GET request, and return its status and headers."""
     connection = HTTPConnection(HOST, port, timeout=WAIT_TIMEOUT_SECONDS)
     with contextlib.closing(connection):
@@ -121,23 +121,23 @@ def test_three_instances_share_a_rate_limit(programs):
         )
     webs = ports[6:]
     # The first instance waits for the cluster to form.
-    until(lambda: all(map(_listens, webs)), programs.all_said)
+    until(lambda: all(map(_is_listening, webs)), programs.all_said)
     with ThreadPoolExecutor(12) as visitors:
-        answers = list(visitors.map(ask, webs * 12))
+        answers = list(visitors.map(http_get, webs * 12))
     assert Counter(status for status, _ in answers) == {200: 7, 429: 29}
     refused = [headers for status, headers in answers if status == 429]
-    assert all(0 < int(each["Retry-After"]) <= 600 for each in refused)
+    assert all(0 < int(item["Retry-After"]) <= 600 for item in refused)
     # The request count survives the loss of an instance.
     programs.kill("one")
     status = until(
-        lambda: {ask(port)[0] for port in webs[1:]} - {503} or None,
+        lambda: {http_get(port)[0] for port in webs[1:]} - {503} or None,
         programs.all_said,
     )
     assert status == {429}
     assert programs.end("two") in {0, -signal.SIGTERM}
 
 
-def _listens(port):
+def _is_listening(port):
     with (
         contextlib.suppress(OSError),
         contextlib.closing(HTTPConnection(HOST, port)) as c,
@@ -160,7 +160,7 @@ def _tree(node):
     if not node.get("dir"):
         return node["value"]
     return {
-        each["key"].rpartition("/")[2]: _tree(each) for each in node.get("nodes", ())
+        item["key"].rpartition("/")[2]: _tree(item) for item in node.get("nodes", ())
     }
 
 
@@ -183,8 +183,8 @@ def test_worker_pool_continues_when_its_leader_dies(programs, alone):
     programs.kill(until(lambda: leader_of(programs), programs.all_said))
     until(lambda: len(tree(alone, "/pool/done")) == len(texts), programs.all_said)
     done = tree(alone, "/pool/done").values()
-    assert {each.partition(" (by ")[0] for each in done} == {
-        each.upper() for each in texts
+    assert {item.partition(" (by ")[0] for item in done} == {
+        item.upper() for item in texts
     }
     until(lambda: not tree(alone, "/pool/tasks"), programs.all_said)
     until(lambda: leader_of(programs), programs.all_said)
@@ -194,7 +194,7 @@ def test_worker_pool_continues_when_its_leader_dies(programs, alone):
 def workers(server):
     """The workers that have done anything."""
     done = tree(server, "/pool/done").values()
-    return {each.partition(" (by ")[2].removesuffix(")") for each in done}
+    return {item.partition(" (by ")[2].removesuffix(")") for item in done}
 
 
 def leader_of(programs):
@@ -236,36 +236,36 @@ def report(programs):
     return [line.split() for line in lines]
 
 
-def began(programs):
+def service_starts(programs):
     return [line for line in report(programs) if line[2] == "begins"]
 
 
-def led_by(programs, count):
+def wait_for_leader(programs, count):
     """Wait for ``count`` service starts, and return the name of the latest leader."""
     found = until(
-        lambda: (lines := began(programs)) and len(lines) >= count and lines,
+        lambda: (lines := service_starts(programs)) and len(lines) >= count and lines,
         programs.all_said,
     )
-    pids = {str(each.pid): name for name, each in programs.running.items()}
+    pids = {str(item.pid): name for name, item in programs.running.items()}
     return pids[found[-1][1]]
 
 
 def test_service_fails_over_when_leader_stops_or_dies(programs, reporters):
     tac = str(EXAMPLES / "reporter.tac")
     reporters("a", "--", tac)
-    assert led_by(programs, 1) == "a"
+    assert wait_for_leader(programs, 1) == "a"
     reporters("b", "--", tac)
     until(lambda: "current leader: a" in programs.said("b"), programs.all_said)
     # After SIGTERM, the next leader starts once this one has stopped.
     assert programs.end("a") in {0, -signal.SIGTERM}
-    assert led_by(programs, 2) == "b"
+    assert wait_for_leader(programs, 2) == "b"
     lines = [line[2] for line in report(programs) if line[2] != "works"]
     assert lines == ["begins", "ends", "begins"]
     # After SIGKILL, the next leader starts once the leadership has expired.
     reporters("c", "--", tac)
     until(lambda: "current leader: b" in programs.said("c"), programs.all_said)
     programs.kill("b")
-    assert led_by(programs, 3) == "c"
+    assert wait_for_leader(programs, 3) == "c"
     tokens = [int(line[0]) for line in report(programs)]
     assert tokens == sorted(tokens)
     assert len(set(tokens)) == 3
@@ -305,10 +305,15 @@ def test_blocked_leader_is_killed_before_another_is_elected(programs, reporters)
     until(lambda: "begins" in programs.said("a"), programs.all_said)
     reporters("b", "--", str(EXAMPLES / "reporter.tac"))
     process = programs.running["a"]
-    until(lambda: process.poll() is not None or began(programs), programs.all_said)
-    assert not began(programs), "nobody else began before the process had ended"
+    until(
+        lambda: process.poll() is not None or service_starts(programs),
+        programs.all_said,
+    )
+    assert not service_starts(programs), (
+        "nobody else began before the process had ended"
+    )
     assert process.returncode == -signal.SIGALRM
-    assert led_by(programs, 1) == "b"
+    assert wait_for_leader(programs, 1) == "b"
 
 
 def test_twistd_plugin_runs_on_the_leader(programs, reporters):
@@ -321,8 +326,8 @@ def test_twistd_plugin_runs_on_the_leader(programs, reporters):
         f"--path={programs.folder}",
     )
     reporters("a", *web)
-    until(lambda: _listens(port), programs.all_said)
-    assert ask(port)[0] == 200
+    until(lambda: _is_listening(port), programs.all_said)
+    assert http_get(port)[0] == 200
     reporters("b", *web)
     until(lambda: "current leader: a" in programs.said("b"), programs.all_said)
     programs.end("a")
@@ -330,4 +335,4 @@ def test_twistd_plugin_runs_on_the_leader(programs, reporters):
         lambda: "elected leader with fencing token" in programs.said("b"),
         programs.all_said,
     )
-    until(lambda: _listens(port), programs.all_said)
+    until(lambda: _is_listening(port), programs.all_said)

@@ -22,7 +22,7 @@ SECONDS = 120
 
 
 @attrs.frozen
-class Row:
+class StartupMistake:
     """
     One startup mistake and its expected error message.
 
@@ -42,38 +42,38 @@ class Row:
 
 
 ROWS = (
-    Row(
+    StartupMistake(
         "no such file",
         "--config-file {folder}/none.yml",
         "config-file: {folder}/none.yml:",
         "No such file or directory",
     ),
-    Row(
+    StartupMistake(
         "a file that cannot be read",
         "--config-file {folder}",
         "config-file: {folder}:",
         "Is a directory",
     ),
-    Row(
+    StartupMistake(
         "a file that is something else",
         "--config-file {folder}/binary",
         "{folder}/binary:1:7:",
         "expected UTF-8, found byte 0xff",
     ),
-    Row(
+    StartupMistake(
         "an option of the file is wrong",
         "--config-file {folder}/wrong.yml",
         "snapshot-count:",
         'expected a whole number from 0 to 1000000000 (got "many", {folder}/wrong.yml:2)',
     ),
-    Row(
+    StartupMistake(
         "a flag that does not exist",
         "--listen-client-url http://127.0.0.1:1",
         "flag provided but not defined: -listen-client-url",
         "did you mean --listen-client-urls?",
         status=2,
     ),
-    Row(
+    StartupMistake(
         "the client port is in use",
         "--listen-client-urls http://127.0.0.1:{taken} "
         "--advertise-client-urls http://127.0.0.1:{taken} "
@@ -81,7 +81,7 @@ ROWS = (
         "cannot start: listen-client-urls: cannot listen on http://127.0.0.1:{taken}:",
         "Address already in use; use an address of this machine and a free port",
     ),
-    Row(
+    StartupMistake(
         "the peer port is in use",
         "--listen-peer-urls http://127.0.0.1:{taken} --data-dir {data}/b "
         "--listen-client-urls http://127.0.0.1:{free} "
@@ -89,7 +89,7 @@ ROWS = (
         "cannot start: listen-peer-urls: cannot listen on http://127.0.0.1:{taken}:",
         "Address already in use; use an address of this machine and a free port",
     ),
-    Row(
+    StartupMistake(
         "the address is another machine's",
         "--listen-peer-urls http://192.0.2.77:{free} --data-dir {data}/c "
         "--listen-client-urls http://127.0.0.1:{free} "
@@ -98,32 +98,32 @@ ROWS = (
         "Cannot assign requested address; use an address of this machine and a free "
         "port",
     ),
-    Row(
+    StartupMistake(
         "the data folder cannot be made",
         "--data-dir /proc/kvd/data {ports}",
         "cannot start: data-dir",
         "/proc/kvd",
     ),
-    Row(
+    StartupMistake(
         "there is a file in the way of the data folder",
         "--data-dir {folder}/binary {ports}",
         "cannot start: data-dir",
         "{folder}/binary",
     ),
-    Row(
+    StartupMistake(
         "the log's folder cannot be made",
         "--wal-dir /proc/kvd/wal --data-dir {data}/d {ports}",
         "cannot start: wal-dir",
         "/proc/kvd",
         etcd=False,  # it panics
     ),
-    Row(
+    StartupMistake(
         "the name is none of the founders",
         "--name m9 --initial-cluster m1=http://127.0.0.1:1 --data-dir {data}/e {ports}",
         'initial-cluster: couldn\'t find local name "m9" in the initial cluster',
         '(got "m1=http://127.0.0.1:1", flag --initial-cluster)',
     ),
-    Row(
+    StartupMistake(
         "the own URL is another one than the founders know",
         "--name m1 --initial-cluster m1=http://127.0.0.1:1,m1=http://127.0.0.1:2 "
         "--initial-advertise-peer-urls http://127.0.0.1:2 --data-dir {data}/f {ports}",
@@ -131,13 +131,13 @@ ROWS = (
         "missing from --initial-advertise-peer-urls=http://127.0.0.1:2",
         "flag --initial-advertise-peer-urls)",
     ),
-    Row(
+    StartupMistake(
         "the log cannot be written",
         "--log-outputs {folder}/none/log --logger zap --data-dir {data}/g {ports}",
         "cannot start: log-outputs: cannot write to {folder}/none/log:",
         "No such file or directory; expected default, stdout, stderr or a file",
     ),
-    Row(
+    StartupMistake(
         "https without a certificate",
         "--listen-peer-urls https://127.0.0.1:{free} --data-dir {data}/h",
         "peer-cert-file: TLS key/cert (--peer-cert-file, --peer-key-file) must be "
@@ -148,7 +148,7 @@ ROWS = (
 
 
 @pytest.fixture(scope="module")
-def table(tmp_path_factory):
+def startup_results(tmp_path_factory):
     """Run kvd and etcd for every case, and return their exit statuses and output."""
     folder = tmp_path_factory.mktemp("first")
     (folder / "binary").write_bytes(b"name: \xff")
@@ -189,7 +189,7 @@ def table(tmp_path_factory):
                     cwd=folder,
                     env=environment,
                 )
-        said = {}
+        results = {}
         for key, process in running.items():
             try:
                 text, _ = process.communicate(timeout=SECONDS)
@@ -197,14 +197,14 @@ def table(tmp_path_factory):
                 process.kill()
                 text, _ = process.communicate()
                 text += "\n(killed: it did not end)"
-            said[key] = (process.returncode, text)
-    return places, said
+            results[key] = (process.returncode, text)
+    return places, results
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
-def test_startup_mistake_prints_one_actionable_line(table, row):
-    places, said = table
-    status, text = said[row.name, False]
+def test_startup_mistake_prints_one_actionable_line(startup_results, row):
+    places, results = startup_results
+    status, text = results[row.name, False]
     assert status == row.status, text
     assert "Traceback" not in text
     marks = ("kvd: ", " critical ")
@@ -212,6 +212,6 @@ def test_startup_mistake_prints_one_actionable_line(table, row):
     assert len(lines) == 1, text
     for words in (row.line, row.fix):
         assert words.format(**places[row.name]) in lines[0]
-    if (row.name, True) in said:
-        status, text = said[row.name, True]
+    if (row.name, True) in results:
+        status, text = results[row.name, True]
         assert status == row.status, text

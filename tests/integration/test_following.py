@@ -14,20 +14,20 @@ import pytest
 from tests.integration.conftest import SUBJECT
 from tests.integration.contention.following import KEPT, SHORT
 from tests.integration.contention.following_judges import (
-    all_heard,
+    all_caught_up,
+    check_config,
+    check_durable_subscription,
+    check_instance_lists,
+    check_messages,
+    check_no_gaps,
     config_reached,
     converged,
-    judge_config,
-    judge_durable,
-    judge_lists,
-    judge_messages,
-    judge_nothing_missed,
     last_config,
-    living,
+    surviving_processes,
 )
 from tests.integration.contention.roles import TTL
-from tests.integration.contention.storm import FAULTS, Storm
-from tests.integration.test_contention import AGAIN, HERE, SECONDS, SEED, everybody
+from tests.integration.contention.storm import FAULTS, FaultInjectionRun
+from tests.integration.test_contention import HERE, REPRODUCE, SECONDS, SEED, all_logged
 from tests.servers import Implementation, cluster, kill_all, start_all
 
 pytestmark = pytest.mark.slow
@@ -57,10 +57,10 @@ def members(tmp_path_factory):
         kill_all(servers)
 
 
-def enough(record):
+def has_enough_activity(record):
     """Return whether enough work was done to expose a violation."""
     return (
-        everybody(record, "found", "list", "said", "heard", "finished", "config")
+        all_logged(record, "found", "list", "said", "heard", "finished", "config")
         and record.count("said", of=KEPT) >= 100
         and record.count("heard") >= 300
         and record.count("finished") >= 50
@@ -72,11 +72,11 @@ def enough(record):
 
 def at_rest(record):
     return (
-        everybody(record, "said all", "configured")
+        all_logged(record, "said all", "configured")
         and converged(record, "each")
         and converged(record, "one")
-        and all_heard(record, KEPT, NAMES)
-        and all_heard(record, SHORT, set())
+        and all_caught_up(record, KEPT, NAMES)
+        and all_caught_up(record, SHORT, set())
         and config_reached(record)
     )
 
@@ -93,14 +93,14 @@ def configuration(members, root):
     return found
 
 
-class Judgement:
+class CheckedRun:
     """
     Runs the recipes under fault injection, and collects each checker's violations.
     """
 
     def __init__(self, members, folder):
         root = "/storm"
-        self.storm = Storm(
+        self.storm = FaultInjectionRun(
             members,
             folder / "notes",
             seed=SEED,
@@ -109,43 +109,43 @@ class Judgement:
             workers=WORKERS,
             seconds=SECONDS / 2,  # or until every kind of fault has occurred
         )
-        self.record = record = self.storm.run(enough, at_rest)
+        self.record = record = self.storm.run(has_enough_activity, at_rest)
         self.tree = configuration(members, root)
         self.problems = {
-            "each": judge_lists(record, "each", TTL),
-            "one": judge_lists(record, "one", TTL),
-            "kept": judge_messages(record, KEPT),
-            "short": judge_messages(record, SHORT),
-            "nothing missed": judge_nothing_missed(record, KEPT),
+            "each": check_instance_lists(record, "each", TTL),
+            "one": check_instance_lists(record, "one", TTL),
+            "kept": check_messages(record, KEPT),
+            "short": check_messages(record, SHORT),
+            "nothing missed": check_no_gaps(record, KEPT),
             "durable": [
                 problem
                 for name in NAMES
-                for problem in judge_durable(record, KEPT, name)
+                for problem in check_durable_subscription(record, KEPT, name)
             ],
-            "config": judge_config(record),
+            "config": check_config(record),
         }
 
 
-JUDGES = ("each", "one", "kept", "short", "nothing missed", "durable", "config")
+CHECKERS = ("each", "one", "kept", "short", "nothing missed", "durable", "config")
 
 
 @pytest.fixture(scope="module")
-def stormy(members, tmp_path_factory):
+def checked_run(members, tmp_path_factory):
     """The checked result of one fault-injection run."""
-    print(AGAIN)
+    print(REPRODUCE)
     folder = tmp_path_factory.mktemp("storm")
-    judgement = Judgement(members, folder)
-    assert set(FAULTS) <= set(judgement.storm.faults), f"no storm; {AGAIN}"
+    judgement = CheckedRun(members, folder)
+    assert set(FAULTS) <= set(judgement.storm.faults), f"no storm; {REPRODUCE}"
     return judgement
 
 
-@pytest.mark.parametrize("judge", JUDGES)
-def test_subscribers_see_correct_state_under_faults(stormy, judge):
+@pytest.mark.parametrize("checker", CHECKERS)
+def test_subscribers_see_correct_state_under_faults(checked_run, checker):
     """The checkers cover instance lists, topic messages and configuration values."""
-    problems = stormy.problems[judge]
-    assert not problems, "\n".join([*problems[:10], AGAIN])
+    problems = checked_run.problems[checker]
+    assert not problems, "\n".join([*problems[:10], REPRODUCE])
 
 
-def test_all_processes_have_the_final_configuration_after_faults(stormy):
-    for who in living(stormy.record):
-        assert last_config(stormy.record, who) == stormy.tree, AGAIN
+def test_all_processes_have_the_final_configuration_after_faults(checked_run):
+    for who in surviving_processes(checked_run.record):
+        assert last_config(checked_run.record, who) == checked_run.tree, REPRODUCE

@@ -5,22 +5,22 @@ from __future__ import annotations
 import pytest
 
 from tests.integration.contention.following_judges import (
-    all_heard,
+    all_caught_up,
+    check_config,
+    check_durable_subscription,
+    check_instance_lists,
+    check_messages,
+    check_no_gaps,
     config_reached,
     converged,
-    judge_config,
-    judge_durable,
-    judge_lists,
-    judge_messages,
-    judge_nothing_missed,
     last_config,
 )
-from tests.integration.test_judges import Told
+from tests.integration.test_judges import LogBuilder
 
 TTL = 3
 
 
-class Following(Told):
+class SubscriberLogBuilder(LogBuilder):
     """Builds a worker log in which each entry is one second after the previous one."""
 
     def __init__(self, *alive):
@@ -45,8 +45,8 @@ class Following(Told):
 
     def listen(self, who, after, *offsets, by=""):
         self.tell(who, "listens", of="t", after=after, by=by)
-        for each in offsets:
-            self.hear(who, each, by=by)
+        for item in offsets:
+            self.hear(who, item, by=by)
 
     def hear(self, who, offset, text=None, by=""):
         text = text or f"m{offset}"
@@ -64,82 +64,82 @@ class Following(Told):
         self.tell(who, "config", index=index, values=values)
 
     def lists(self):
-        return judge_lists(self.record, "each", TTL)
+        return check_instance_lists(self.record, "each", TTL)
 
     def messages(self):
-        return judge_messages(self.record, "t")
+        return check_messages(self.record, "t")
 
 
 @pytest.fixture
-def told():
-    return Following("a", "b")
+def builder():
+    return SubscriberLogBuilder("a", "b")
 
 
 # Lists
 
 
-def test_instance_may_leave_list_if_it_knows_its_registration_was_lost(told):
-    told.found("a")
-    told.list("a", "a")
-    told.found("b")
-    told.list("a", "a", "b")
-    told.list("b", "a", "b")
-    told.found("b", "lost")
-    told.found("b")
-    told.list("a", "a")  # a sees the loss late
-    told.list("a", "a", "b")
-    assert told.lists() == []
+def test_instance_may_leave_list_if_it_knows_its_registration_was_lost(builder):
+    builder.found("a")
+    builder.list("a", "a")
+    builder.found("b")
+    builder.list("a", "a", "b")
+    builder.list("b", "a", "b")
+    builder.found("b", "lost")
+    builder.found("b")
+    builder.list("a", "a")  # a sees the loss late
+    builder.list("a", "a", "b")
+    assert builder.lists() == []
 
 
-def test_registered_instance_missing_from_list_is_detected(told):
-    told.found("b")
-    told.list("a", "a", "b")
-    told.list("a", "a")
-    told.list("a", "a", "b")
-    told.list("b", "a", "b")
-    assert "does not know it" in told.lists()[0]
+def test_registered_instance_missing_from_list_is_detected(builder):
+    builder.found("b")
+    builder.list("a", "a", "b")
+    builder.list("a", "a")
+    builder.list("a", "a", "b")
+    builder.list("b", "a", "b")
+    assert "does not know it" in builder.lists()[0]
 
 
-def test_suspended_leaving_and_dead_instances_may_be_missing(told):
-    told.found("a")
-    told.found("b")
-    told.list("a", "a", "b", "c", "d")
-    told.found("d", "leaves")
-    told.list("a", "a", "b", "c")
-    told.tell("c", "begun")
-    told.found("c")
-    told.kill("c", told.now)
-    told.list("a", "a", "b")
-    told.stall("b", told.now - 1, told.now + 5)
-    told.now += 2
-    told.list("a", "a")
-    assert not any("does not know" in each for each in told.lists())
+def test_suspended_leaving_and_dead_instances_may_be_missing(builder):
+    builder.found("a")
+    builder.found("b")
+    builder.list("a", "a", "b", "c", "d")
+    builder.found("d", "leaves")
+    builder.list("a", "a", "b", "c")
+    builder.tell("c", "begun")
+    builder.found("c")
+    builder.kill("c", builder.now)
+    builder.list("a", "a", "b")
+    builder.stall("b", builder.now - 1, builder.now + 5)
+    builder.now += 2
+    builder.list("a", "a")
+    assert not any("does not know" in item for item in builder.lists())
 
 
-def test_dead_instance_that_stays_in_list_is_detected(told):
-    told.list("b", "a", "b", "c")
-    told.kill("c", told.now)
-    told.now += TTL + 11
-    told.list("b", "a", "b")
-    told.list("a", "a", "b")
-    assert told.lists() == []
-    told.list("a", "a", "b", "c")
-    told.now += TTL + 20
-    told.list("a", "a", "b")
-    assert "c is dead, and a saw it" in told.lists()[0]
+def test_dead_instance_that_stays_in_list_is_detected(builder):
+    builder.list("b", "a", "b", "c")
+    builder.kill("c", builder.now)
+    builder.now += TTL + 11
+    builder.list("b", "a", "b")
+    builder.list("a", "a", "b")
+    assert builder.lists() == []
+    builder.list("a", "a", "b", "c")
+    builder.now += TTL + 20
+    builder.list("a", "a", "b")
+    assert "c is dead, and a saw it" in builder.lists()[0]
 
 
-def test_duplicate_or_wrong_final_list_is_detected(told):
-    told.list("a", "a", "b")
-    assert not converged(told.record, "each")
-    told.list("b", "a", "b")
-    assert converged(told.record, "each")
-    told.found("a", "leaves")
-    told.list("b", "b")
-    assert told.lists() == [], "it is right until the first one leaves"
-    told.list("b", "b")
-    assert "told twice" in told.lists()[0]
-    other = Following("a")
+def test_duplicate_or_wrong_final_list_is_detected(builder):
+    builder.list("a", "a", "b")
+    assert not converged(builder.record, "each")
+    builder.list("b", "a", "b")
+    assert converged(builder.record, "each")
+    builder.found("a", "leaves")
+    builder.list("b", "b")
+    assert builder.lists() == [], "it is right until the first one leaves"
+    builder.list("b", "b")
+    assert "told twice" in builder.lists()[0]
+    other = SubscriberLogBuilder("a")
     other.list("a", "a", "x")
     assert "the lists" in other.lists()[0]
 
@@ -147,136 +147,136 @@ def test_duplicate_or_wrong_final_list_is_detected(told):
 # Messages
 
 
-def test_subscription_may_start_at_any_offset(told):
-    for each in (5, 7, 9):
-        told.say(each)
-    told.tell("s", "saying", of="t", text="who knows")
-    told.listen("a", 4, 5, 7, 9)
-    told.hear("a", 11, "who knows")
-    told.listen("b", 5, 7)
-    told.listen("c", 0, 7, 9)
-    told.miss("b", 7, 12)
-    assert told.messages() == []
+def test_subscription_may_start_at_any_offset(builder):
+    for item in (5, 7, 9):
+        builder.say(item)
+    builder.tell("s", "saying", of="t", text="who knows")
+    builder.listen("a", 4, 5, 7, 9)
+    builder.hear("a", 11, "who knows")
+    builder.listen("b", 5, 7)
+    builder.listen("c", 0, 7, 9)
+    builder.miss("b", 7, 12)
+    assert builder.messages() == []
 
 
 @pytest.mark.parametrize(
     ("after", "offsets"), [(4, (5, 9)), (4, (5, 9, 7)), (4, (5, 7, 7, 9)), (0, (5, 9))]
 )
-def test_skipped_or_repeated_messages_are_detected(told, after, offsets):
-    for each in (5, 7, 9):
-        told.say(each)
-    told.listen("a", after, *offsets)
-    assert "hear" in told.messages()[0]
+def test_skipped_or_repeated_messages_are_detected(builder, after, offsets):
+    for item in (5, 7, 9):
+        builder.say(item)
+    builder.listen("a", after, *offsets)
+    assert "hear" in builder.messages()[0]
 
 
-def test_unpublished_messages_are_detected(told):
-    told.say(5)
-    told.listen("a", 4)
-    told.hear("a", 5, "m6")
-    told.hear("a", 7)
-    assert len(told.messages()) == 2
+def test_unpublished_messages_are_detected(builder):
+    builder.say(5)
+    builder.listen("a", 4)
+    builder.hear("a", 5, "m6")
+    builder.hear("a", 7)
+    assert len(builder.messages()) == 2
 
 
-def test_message_skipped_outside_reported_gap_is_detected(told):
-    for each in (5, 7, 9):
-        told.say(each)
-    told.listen("a", 4)
-    told.miss("a", 5, 9)
-    told.hear("a", 9)
-    assert "did not hear [5]" in told.messages()[0]
+def test_message_skipped_outside_reported_gap_is_detected(builder):
+    for item in (5, 7, 9):
+        builder.say(item)
+    builder.listen("a", 4)
+    builder.miss("a", 5, 9)
+    builder.hear("a", 9)
+    assert "did not hear [5]" in builder.messages()[0]
 
 
-def test_gap_in_fully_retained_topic_is_detected(told):
-    told.miss("a", 3, 5)
-    told.say(5)
-    assert judge_nothing_missed(told.record, "t") == []
-    told.miss("a", 5, 9)
-    assert len(judge_nothing_missed(told.record, "t")) == 1
+def test_gap_in_fully_retained_topic_is_detected(builder):
+    builder.miss("a", 3, 5)
+    builder.say(5)
+    assert check_no_gaps(builder.record, "t") == []
+    builder.miss("a", 5, 9)
+    assert len(check_no_gaps(builder.record, "t")) == 1
 
 
-def test_topic_converges_when_all_subscribers_reach_last_message(told):
-    told.say(5)
-    told.say(7)
-    told.listen("a", 4, 5, 7)
-    told.listen("b", 6)
-    told.listen("a", 4, 5, by="n")
-    assert not all_heard(told.record, "t", set())
-    told.miss("b", 6, 8)
-    assert all_heard(told.record, "t", set())
-    assert not all_heard(told.record, "t", {"n"})
-    told.listen("b", 6, 7, by="n")
-    assert all_heard(told.record, "t", {"n"})
+def test_topic_converges_when_all_subscribers_reach_last_message(builder):
+    builder.say(5)
+    builder.say(7)
+    builder.listen("a", 4, 5, 7)
+    builder.listen("b", 6)
+    builder.listen("a", 4, 5, by="n")
+    assert not all_caught_up(builder.record, "t", set())
+    builder.miss("b", 6, 8)
+    assert all_caught_up(builder.record, "t", set())
+    assert not all_caught_up(builder.record, "t", {"n"})
+    builder.listen("b", 6, 7, by="n")
+    assert all_caught_up(builder.record, "t", {"n"})
 
 
-def consumed(told, resumed, *, heard=(9,)):
-    for each in (5, 7, 9):
-        told.say(each)
-    told.listen("a", 4, 5, 7, by="n")
-    told.tell("a", "finishing", by="n", position=5)
-    told.tell("a", "finished", by="n", position=5)
-    told.tell("a", "finishing", by="n", position=7)
-    told.listen("b", resumed, *heard, by="n")
-    return judge_durable(told.record, "t", "n")
+def durable_violations(builder, resumed, *, heard=(9,)):
+    for item in (5, 7, 9):
+        builder.say(item)
+    builder.listen("a", 4, 5, 7, by="n")
+    builder.tell("a", "finishing", by="n", position=5)
+    builder.tell("a", "finished", by="n", position=5)
+    builder.tell("a", "finishing", by="n", position=7)
+    builder.listen("b", resumed, *heard, by="n")
+    return check_durable_subscription(builder.record, "t", "n")
 
 
-def test_durable_subscription_may_resume_after_saved_or_pending_position(told):
-    assert consumed(told, 7) == []
-    assert consumed(Following(), 5, heard=(7, 9)) == []
+def test_durable_subscription_may_resume_after_saved_or_pending_position(builder):
+    assert durable_violations(builder, 7) == []
+    assert durable_violations(SubscriberLogBuilder(), 5, heard=(7, 9)) == []
 
 
 @pytest.mark.parametrize(
     ("resumed", "said"), [(9, "skips"), (4, "goes back"), (8, "skips")]
 )
 def test_durable_subscription_resuming_at_wrong_position_is_detected(
-    told, resumed, said
+    builder, resumed, said
 ):
-    assert said in consumed(told, resumed)[0]
+    assert said in durable_violations(builder, resumed)[0]
 
 
-def test_message_missed_by_durable_subscription_is_detected(told):
-    told.say(5)
-    told.say(7)
-    told.listen("a", 4, 7, by="n")
-    assert "never heard 5" in judge_durable(told.record, "t", "n")[0]
+def test_message_missed_by_durable_subscription_is_detected(builder):
+    builder.say(5)
+    builder.say(7)
+    builder.listen("a", 4, 7, by="n")
+    assert "never heard 5" in check_durable_subscription(builder.record, "t", "n")[0]
 
 
 # Configurations
 
 
-def test_config_values_matching_their_index_are_accepted(told):
-    told.set("k", "1", 5)
-    told.set("k", "2", 0)
-    told.set("k", None, 7)
-    told.config("a", 4)
-    told.config("a", 5, k="1")
-    told.config("a", 6, k="2")
-    told.config("a", 7)
-    told.config("b", 9)
-    assert judge_config(told.record) == []
-    assert last_config(told.record, "a") == {}
+def test_config_values_matching_their_index_are_accepted(builder):
+    builder.set("k", "1", 5)
+    builder.set("k", "2", 0)
+    builder.set("k", None, 7)
+    builder.config("a", 4)
+    builder.config("a", 5, k="1")
+    builder.config("a", 6, k="2")
+    builder.config("a", 7)
+    builder.config("b", 9)
+    assert check_config(builder.record) == []
+    assert last_config(builder.record, "a") == {}
 
 
 @pytest.mark.parametrize(
     ("index", "values"), [(4, {"k": "1"}), (5, {}), (8, {"k": "1"}), (9, {"x": "1"})]
 )
-def test_config_values_from_another_index_are_detected(told, index, values):
-    told.set("k", "1", 5)
-    told.set("k", None, 7)
-    told.config("a", index, **values)
-    assert len(judge_config(told.record)) == 1
+def test_config_values_from_another_index_are_detected(builder, index, values):
+    builder.set("k", "1", 5)
+    builder.set("k", None, 7)
+    builder.config("a", index, **values)
+    assert len(check_config(builder.record)) == 1
 
 
-def test_non_increasing_config_index_is_detected(told):
-    told.config("a", 5)
-    told.config("b", 4)
-    told.config("a", 5)
-    assert "went from 5 to 5" in judge_config(told.record)[0]
+def test_non_increasing_config_index_is_detected(builder):
+    builder.config("a", 5)
+    builder.config("b", 4)
+    builder.config("a", 5)
+    assert "went from 5 to 5" in check_config(builder.record)[0]
 
 
-def test_config_converges_when_all_processes_pass_the_last_write(told):
-    told.set("k", "1", 5)
-    told.set("k", None, 9)  # a delete of a missing key, which creates no event
-    told.tell("a", "config reached", index=5)
-    assert not config_reached(told.record)
-    told.tell("b", "config reached", index=6)
-    assert config_reached(told.record)
+def test_config_converges_when_all_processes_pass_the_last_write(builder):
+    builder.set("k", "1", 5)
+    builder.set("k", None, 9)  # a delete of a missing key, which creates no event
+    builder.tell("a", "config reached", index=5)
+    assert not config_reached(builder.record)
+    builder.tell("b", "config reached", index=6)
+    assert config_reached(builder.record)

@@ -15,7 +15,13 @@ from collections import Counter
 import pytest
 
 from tests.integration.hostile import CLIENT, GET, PEER, SECURE, Attacker
-from tests.integration.secure import Busy, Client, Folder, secure_port, secured
+from tests.integration.secure import (
+    CertificateDirectory,
+    Client,
+    LoadThread,
+    secure_port,
+    tls_cluster,
+)
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import HOST, kill_all, start_all
 
@@ -29,8 +35,8 @@ WATCHERS = 2000
 
 @pytest.fixture
 def member(tmp_path):
-    files = Folder(tmp_path / "certificates")
-    (server,) = secured(tmp_path, files, 1)
+    files = CertificateDirectory(tmp_path / "certificates")
+    (server,) = tls_cluster(tmp_path, files, 1)
     server.options |= {
         "header-timeout": 1000,
         "body-timeout": 2000,
@@ -58,7 +64,9 @@ def test_hostile_input_harms_no_other_client(member, capsys):
             + [(peer, PEER)] * 2
         )
     ]
-    honest = Busy(Client(member, member.files.context("anna"), keep=True), "honest")
+    honest = LoadThread(
+        Client(member, member.files.context("anna"), keep=True), "honest"
+    )
     for each in (*attackers, honest):
         each.start()
     time.sleep(SECONDS)

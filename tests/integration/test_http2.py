@@ -19,7 +19,7 @@ from kvd.net.http2 import frames
 from kvd.net.http2.frames import PREFACE, frame, settings, window_update
 from kvd.store.mvcc import messages as pb
 from tests.integration.conftest import require, run
-from tests.integration.secure import Folder, secure_port, secured
+from tests.integration.secure import CertificateDirectory, secure_port, tls_cluster
 from tests.net.http2.wire import headers
 from tests.polling import WAIT_TIMEOUT_SECONDS
 from tests.servers import (
@@ -262,8 +262,10 @@ def test_h2load_requests_all_succeed(call_port, tmp_path):
 @pytest.fixture(scope="module")
 def secure_member(tmp_path_factory):
     """A member that requires client certificates, and its certificate directory."""
-    files = Folder(tmp_path_factory.mktemp("tls"))
-    members = secured(tmp_path_factory.mktemp("members"), files, 1, Implementation.KVD)
+    files = CertificateDirectory(tmp_path_factory.mktemp("tls"))
+    members = tls_cluster(
+        tmp_path_factory.mktemp("members"), files, 1, Implementation.KVD
+    )
     try:
         start_all(members)
         yield members[0], files

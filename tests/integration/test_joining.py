@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.conftest import SUBJECT
-from tests.integration.test_lost_data import start_that_ends
+from tests.integration.test_lost_data import start_expecting_exit
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import HOST, Server, ServerLocation, free_ports, single_member
 
@@ -90,10 +90,10 @@ def test_a_new_member_joins_and_catches_up(first, second):
 
 
 def test_a_member_that_was_not_added_does_not_start(first, second):
-    status, log = start_that_ends(second)
+    status, log = start_expecting_exit(second)
     assert status == 1
     assert "member count is unequal" in log
     first.kill()
-    status, log = start_that_ends(second)
+    status, log = start_expecting_exit(second)
     assert status == 1
     assert "could not retrieve cluster information from the given URLs" in log

@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import pytest
 
-from tests.integration.contention.chronicle import Happened
+from tests.integration.contention.chronicle import HistoryEvent
 from tests.integration.contention.judges import (
-    judge_barriers,
-    judge_counter,
-    judge_meetings,
-    judge_observers,
-    judge_queue,
-    judge_turns,
+    check_barriers,
+    check_counter,
+    check_double_barrier,
+    check_mutual_exclusion,
+    check_observers,
+    check_queue,
     leaders,
 )
-from tests.integration.contention.record import Note, Record
+from tests.integration.contention.record import LogEntry, RunLog
 
 TTL = 3
 
 
-class Told:
+class LogBuilder:
     """Builds a worker log by hand."""
 
     def __init__(self):
@@ -27,7 +27,7 @@ class Told:
         self.killed = {}
 
     def note(self, who, at, what, **facts):
-        self.notes.append(Note(who, at, what, facts))
+        self.notes.append(LogEntry(who, at, what, facts))
 
     def hold(
         self,
@@ -53,89 +53,89 @@ class Told:
 
     @property
     def record(self):
-        return Record(self.notes, self.killed)
+        return RunLog(self.notes, self.killed)
 
 
 @pytest.fixture
-def told():
-    return Told()
+def builder():
+    return LogBuilder()
 
 
-def turns(told):
-    return judge_turns(told.record, "lock", TTL)
+def lock_violations(builder):
+    return check_mutual_exclusion(builder.record, "lock", TTL)
 
 
-def test_consecutive_lock_holders_are_accepted(told):
-    told.hold("a", 5, 1.0, 2.0)
-    told.hold("b", 7, 2.0, 3.0, why="the TTL could not be renewed in time")
-    told.hold("c", 9, 3.5, None)
-    told.kill("c", 4.0)
-    told.hold("a", 11, 4.0, 5.0)
-    told.hold("b", 6, 1.5, 2.5, of="another")
-    assert turns(told) == []
+def test_consecutive_lock_holders_are_accepted(builder):
+    builder.hold("a", 5, 1.0, 2.0)
+    builder.hold("b", 7, 2.0, 3.0, why="the TTL could not be renewed in time")
+    builder.hold("c", 9, 3.5, None)
+    builder.kill("c", 4.0)
+    builder.hold("a", 11, 4.0, 5.0)
+    builder.hold("b", 6, 1.5, 2.5, of="another")
+    assert lock_violations(builder) == []
 
 
-def test_overlapping_lock_holders_are_detected(told):
-    told.hold("a", 5, 1.0, 2.0)
-    told.hold("b", 7, 1.9, 3.0)
-    assert "held it while" in turns(told)[0]
+def test_overlapping_lock_holders_are_detected(builder):
+    builder.hold("a", 5, 1.0, 2.0)
+    builder.hold("b", 7, 1.9, 3.0)
+    assert "held it while" in lock_violations(builder)[0]
 
 
-def test_killed_process_counts_as_holder_until_its_death(told):
-    told.hold("a", 5, 1.0, None)
-    told.kill("a", 2.0)
-    told.hold("b", 7, 1.9, 3.0)
-    assert "held it while" in turns(told)[0]
+def test_killed_process_counts_as_holder_until_its_death(builder):
+    builder.hold("a", 5, 1.0, None)
+    builder.kill("a", 2.0)
+    builder.hold("b", 7, 1.9, 3.0)
+    assert "held it while" in lock_violations(builder)[0]
 
 
-def test_decreasing_fencing_token_is_detected(told):
-    told.hold("a", 7, 1.0, 2.0)
-    told.hold("b", 5, 3.0, 4.0)
-    assert "held it while" in turns(told)[0]
+def test_decreasing_fencing_token_is_detected(builder):
+    builder.hold("a", 7, 1.0, 2.0)
+    builder.hold("b", 5, 3.0, 4.0)
+    assert "held it while" in lock_violations(builder)[0]
 
 
-def test_duplicate_fencing_token_is_detected(told):
-    told.hold("a", 5, 1.0, 2.0)
-    told.hold("b", 5, 3.0, 4.0)
-    assert "one token" in turns(told)[0]
+def test_duplicate_fencing_token_is_detected(builder):
+    builder.hold("a", 5, 1.0, 2.0)
+    builder.hold("b", 5, 3.0, 4.0)
+    assert "one token" in lock_violations(builder)[0]
 
 
-def test_overlap_with_suspended_holder_is_accepted(told):
-    told.hold("a", 5, 1.0, 9.0, why="the TTL could not be renewed in time")
-    told.stall("a", 2.0, 9.0)
-    told.hold("b", 7, 6.0, 8.0)
-    told.hold("c", 8, 8.5, 9.5)
-    assert turns(told) == []
+def test_overlap_with_suspended_holder_is_accepted(builder):
+    builder.hold("a", 5, 1.0, 9.0, why="the TTL could not be renewed in time")
+    builder.stall("a", 2.0, 9.0)
+    builder.hold("b", 7, 6.0, 8.0)
+    builder.hold("c", 8, 8.5, 9.5)
+    assert lock_violations(builder) == []
 
 
-def test_overlap_with_holder_killed_on_resume_is_accepted(told):
-    told.hold("a", 5, 1.0, None)
-    told.note("a", 5.0, "stalled", since=2.0)
-    told.kill("a", 5.1)
-    told.hold("b", 7, 4.5, 8.0)
-    assert turns(told) == []
+def test_overlap_with_holder_killed_on_resume_is_accepted(builder):
+    builder.hold("a", 5, 1.0, None)
+    builder.note("a", 5.0, "stalled", since=2.0)
+    builder.kill("a", 5.1)
+    builder.hold("b", 7, 4.5, 8.0)
+    assert lock_violations(builder) == []
 
 
-def test_resumed_process_that_keeps_holding_is_detected(told):
-    told.hold("a", 5, 1.0, 9.5, why="the TTL could not be renewed in time")
-    told.stall("a", 2.0, 9.0)
-    told.hold("b", 7, 6.0, 8.0)
-    assert "held it while" in turns(told)[0]
+def test_resumed_process_that_keeps_holding_is_detected(builder):
+    builder.hold("a", 5, 1.0, 9.5, why="the TTL could not be renewed in time")
+    builder.stall("a", 2.0, 9.0)
+    builder.hold("b", 7, 6.0, 8.0)
+    assert "held it while" in lock_violations(builder)[0]
 
 
-def test_unnoticed_loss_after_long_suspension_is_detected(told):
-    told.hold("a", 5, 1.0, 7.0)
-    told.stall("a", 1.5, 6.0)
-    assert "did not notice" in turns(told)[0]
+def test_unnoticed_loss_after_long_suspension_is_detected(builder):
+    builder.hold("a", 5, 1.0, 7.0)
+    builder.stall("a", 1.5, 6.0)
+    assert "did not notice" in lock_violations(builder)[0]
 
 
-def test_hold_that_never_ends_is_detected(told):
-    told.hold("a", 5, 1.0, None)
-    assert "never ended" in turns(told)[0]
+def test_hold_that_never_ends_is_detected(builder):
+    builder.hold("a", 5, 1.0, None)
+    assert "never ended" in lock_violations(builder)[0]
 
 
 def event(index, action, name, created=None):
-    return Happened(index, action, f"/e/{name}", "v", created or index)
+    return HistoryEvent(index, action, f"/e/{name}", "v", created or index)
 
 
 HISTORY = [
@@ -153,66 +153,66 @@ def test_leader_sequence_is_derived_from_event_history():
 
 
 @pytest.mark.parametrize("seen", [[], [0], [0, 3, 4, 0, 8], [4, 0], [8]])
-def test_observer_may_see_any_consecutive_run_of_leaders(told, seen):
+def test_observer_may_see_any_consecutive_run_of_leaders(builder, seen):
     for at, token in enumerate(seen):
-        told.note("a", at, "saw", token=token, name="b")
-    assert judge_observers(told.record, HISTORY, "/e") == []
+        builder.note("a", at, "saw", token=token, name="b")
+    assert check_observers(builder.record, HISTORY, "/e") == []
 
 
 @pytest.mark.parametrize("seen", [[3, 8], [4, 3], [3, 3], [0, 3, 4, 8], [5]])
-def test_observer_that_misses_a_leader_is_detected(told, seen):
+def test_observer_that_misses_a_leader_is_detected(builder, seen):
     for at, token in enumerate(seen):
-        told.note("a", at, "saw", token=token, name="b")
-    assert judge_observers(told.record, HISTORY, "/e")
+        builder.note("a", at, "saw", token=token, name="b")
+    assert check_observers(builder.record, HISTORY, "/e")
 
 
-def test_observer_with_wrong_leader_name_is_detected(told):
-    told.hold("a", 3, 1.0, 2.0, of="election")
-    told.note("b", 1.5, "saw", token=3, name="a")
-    assert judge_observers(told.record, HISTORY, "/e") == []
-    told.note("c", 1.5, "saw", token=3, name="b")
-    assert "a had 3" in judge_observers(told.record, HISTORY, "/e")[0]
+def test_observer_with_wrong_leader_name_is_detected(builder):
+    builder.hold("a", 3, 1.0, 2.0, of="election")
+    builder.note("b", 1.5, "saw", token=3, name="a")
+    assert check_observers(builder.record, HISTORY, "/e") == []
+    builder.note("c", 1.5, "saw", token=3, name="b")
+    assert "a had 3" in check_observers(builder.record, HISTORY, "/e")[0]
 
 
-def add(told, who, begun, over=None, number=None, what="added"):
-    told.note(who, begun, "adding", of="c")
+def add(builder, who, begun, over=None, number=None, what="added"):
+    builder.note(who, begun, "adding", of="c")
     if over is not None:
         facts = {} if number is None else {"number": number}
-        told.note(who, over, what, of="c", **facts)
+        builder.note(who, over, what, of="c", **facts)
 
 
 @pytest.mark.parametrize("final", [2, 3])
-def test_addition_with_unknown_outcome_may_or_may_not_count(told, final):
-    add(told, "a", 1, 2, 1)
-    add(told, "b", 1, 3, 2)
-    add(told, "c", 1, 2, what="who knows")
-    add(told, "d", 1, 2, what="not added")
-    assert judge_counter(told.record, "c", final) == []
+def test_addition_with_unknown_outcome_may_or_may_not_count(builder, final):
+    add(builder, "a", 1, 2, 1)
+    add(builder, "b", 1, 3, 2)
+    add(builder, "c", 1, 2, what="who knows")
+    add(builder, "d", 1, 2, what="not added")
+    assert check_counter(builder.record, "c", final) == []
 
 
 @pytest.mark.parametrize("final", [1, 4])
-def test_lost_or_duplicated_addition_is_detected(told, final):
-    add(told, "a", 1, 2)
-    add(told, "b", 1, 3)
-    add(told, "c", 1, 2, what="who knows")
-    assert "additions" in judge_counter(told.record, "c", final)[0]
+def test_lost_or_duplicated_addition_is_detected(builder, final):
+    add(builder, "a", 1, 2)
+    add(builder, "b", 1, 3)
+    add(builder, "c", 1, 2, what="who knows")
+    assert "additions" in check_counter(builder.record, "c", final)[0]
 
 
-def test_duplicate_counter_value_is_detected(told):
-    add(told, "a", 1, 2, 1)
-    add(told, "b", 1, 3, 1)
-    assert "1 for b and a" in judge_counter(told.record, "c", 2)[0]
+def test_duplicate_counter_value_is_detected(builder):
+    add(builder, "a", 1, 2, 1)
+    add(builder, "b", 1, 3, 1)
+    assert "1 for b and a" in check_counter(builder.record, "c", 2)[0]
 
 
-def test_non_increasing_counter_value_is_detected(told):
-    add(told, "a", 1, 2, 2)
-    add(told, "b", 3, 4, 1)
-    assert "1 for b after 2" in judge_counter(told.record, "c", 2)[0]
+def test_non_increasing_counter_value_is_detected(builder):
+    add(builder, "a", 1, 2, 2)
+    add(builder, "b", 3, 4, 1)
+    assert "1 for b after 2" in check_counter(builder.record, "c", 2)[0]
 
 
-def pass_gates(told, *notes):
+def pass_gates(builder, *notes):
     for at, (who, what) in enumerate(notes):
-        told.note(who, at, what, gate="g")
+        builder.note(who, at, what, gate="g")
 
 
 @pytest.mark.parametrize(
@@ -226,9 +226,9 @@ def pass_gates(told, *notes):
         ["g blocked", "a waiting", "g releasing", "g blocked", "a passed"],
     ],
 )
-def test_passing_a_released_barrier_is_accepted(told, notes):
-    pass_gates(told, *(note.split() for note in notes))
-    assert judge_barriers(told.record) == []
+def test_passing_a_released_barrier_is_accepted(builder, notes):
+    pass_gates(builder, *(note.split() for note in notes))
+    assert check_barriers(builder.record) == []
 
 
 @pytest.mark.parametrize(
@@ -238,18 +238,18 @@ def test_passing_a_released_barrier_is_accepted(told, notes):
         ["g releasing", "g blocked", "a waiting", "a passed", "g releasing"],
     ],
 )
-def test_passing_a_blocked_barrier_is_detected(told, notes):
-    pass_gates(told, *(note.split() for note in notes))
-    assert "it is blocked" in judge_barriers(told.record)[0]
+def test_passing_a_blocked_barrier_is_detected(builder, notes):
+    pass_gates(builder, *(note.split() for note in notes))
+    assert "it is blocked" in check_barriers(builder.record)[0]
 
 
-def test_never_passing_a_barrier_is_detected_unless_killed(told):
-    pass_gates(told, ("a", "waiting"), ("b", "waiting"))
-    told.kill("b", 5)
-    assert judge_barriers(told.record) == ["a never passed g"]
+def test_never_passing_a_barrier_is_detected_unless_killed(builder):
+    pass_gates(builder, ("a", "waiting"), ("b", "waiting"))
+    builder.kill("b", 5)
+    assert check_barriers(builder.record) == ["a never passed g"]
 
 
-class Worked(Told):
+class QueueLogBuilder(LogBuilder):
     """The log of a queue with two completed items, one of which took two attempts."""
 
     def __init__(self):
@@ -277,7 +277,7 @@ class Worked(Told):
         self.note("x", 2.0, "worked", text="b")
 
     def happened(self, index, action, name, value="c"):
-        return Happened(index, action, f"/q/{name}", value, index)
+        return HistoryEvent(index, action, f"/q/{name}", value, index)
 
     def try_item(self, who, text, token, begun, over, *, attempts):
         self.hold(who, token, begun, over, of=f"item {text}", attempts=attempts)
@@ -290,70 +290,87 @@ class Worked(Told):
         ]
 
     def judged(self):
-        return judge_queue(self.record, self.history, "/q", self.failed, 3)
+        return check_queue(self.record, self.history, "/q", self.failed, 3)
 
 
 def test_a_queue_whose_items_were_done_is_accepted():
-    assert Worked().judged() == []
+    assert QueueLogBuilder().judged() == []
 
 
 def test_dead_lettered_item_need_not_be_completed():
-    told = Worked()
-    told.forget("worked", "b")
-    told.failed["b"] = 3
-    assert told.judged() == []
+    builder = QueueLogBuilder()
+    builder.forget("worked", "b")
+    builder.failed["b"] = 3
+    assert builder.judged() == []
 
 
 @pytest.mark.parametrize(
     ("breach", "said"),
     [
-        (lambda told: told.forget("worked", "a"), "never done"),
-        (lambda told: told.forget("worked", "a"), "nobody worked on it"),
-        (lambda told: told.forget("putting", "b"), "never put"),
+        (lambda builder: builder.forget("worked", "a"), "never done"),
+        (lambda builder: builder.forget("worked", "a"), "nobody worked on it"),
+        (lambda builder: builder.forget("putting", "b"), "never put"),
         (
-            lambda told: told.try_item("y", "a", 9, 3.9, 5.0, attempts=3),
+            lambda builder: builder.try_item("y", "a", 9, 3.9, 5.0, attempts=3),
             "held it while",
         ),
-        (lambda told: told.try_item("y", "a", 9, 5.0, 6.0, attempts=3), "came again"),
-        (lambda told: told.try_item("y", "b", 9, 5.0, 6.0, attempts=1), "was tried"),
-        (lambda told: told.history.pop(2), "order"),
-        (lambda told: told.try_item("y", "b", 9, 5.0, 6.0, attempts=4), "was tried"),
-        (lambda told: told.failed.update(b=2), "set aside after 2"),
+        (
+            lambda builder: builder.try_item("y", "a", 9, 5.0, 6.0, attempts=3),
+            "came again",
+        ),
+        (
+            lambda builder: builder.try_item("y", "b", 9, 5.0, 6.0, attempts=1),
+            "was tried",
+        ),
+        (lambda builder: builder.history.pop(2), "order"),
+        (
+            lambda builder: builder.try_item("y", "b", 9, 5.0, 6.0, attempts=4),
+            "was tried",
+        ),
+        (lambda builder: builder.failed.update(b=2), "set aside after 2"),
     ],
 )
 def test_queue_violations_are_detected(breach, said):
-    told = Worked()
-    breach(told)
-    assert any(said in problem for problem in told.judged())
+    builder = QueueLogBuilder()
+    breach(builder)
+    assert any(said in problem for problem in builder.judged())
 
 
 def meet(
-    told, who, came, begun, over, left=None, *, number=9, why="released by this client"
+    builder,
+    who,
+    came,
+    begun,
+    over,
+    left=None,
+    *,
+    number=9,
+    why="released by this client",
 ):
     token = 100 * number + ord(who)
-    told.note(who, came, "entering")
-    told.hold(who, token, begun, over, of="meeting", why=why, round=number)
+    builder.note(who, came, "entering")
+    builder.hold(who, token, begun, over, of="meeting", why=why, round=number)
     if left is not None:
-        told.note(who, left, "left", round=number)
+        builder.note(who, left, "left", round=number)
 
 
-def met(told):
-    meet(told, "a", 1.0, 3.0, 5.0, 6.0)
-    meet(told, "b", 2.9, 3.5, 5.9, 6.1)
+def add_valid_round(builder):
+    meet(builder, "a", 1.0, 3.0, 5.0, 6.0)
+    meet(builder, "b", 2.9, 3.5, 5.9, 6.1)
 
 
-def meetings(told):
-    return judge_meetings(told.record, 2)
+def double_barrier_violations(builder):
+    return check_double_barrier(builder.record, 2)
 
 
-def test_processes_enter_and_leave_a_double_barrier_together(told):
-    met(told)
-    meet(told, "a", 7.0, 8.0, 9.0, 12.0, number=10)
-    meet(told, "c", 6.0, 8.0, None, number=10)
-    told.kill("c", 9.5)
-    meet(told, "d", 13.0, 14.0, 15.0, 19.0, number=11)
+def test_processes_enter_and_leave_a_double_barrier_together(builder):
+    add_valid_round(builder)
+    meet(builder, "a", 7.0, 8.0, 9.0, 12.0, number=10)
+    meet(builder, "c", 6.0, 8.0, None, number=10)
+    builder.kill("c", 9.5)
+    meet(builder, "d", 13.0, 14.0, 15.0, 19.0, number=11)
     meet(
-        told,
+        builder,
         "e",
         13.0,
         14.0,
@@ -361,29 +378,29 @@ def test_processes_enter_and_leave_a_double_barrier_together(told):
         number=11,
         why="the TTL could not be renewed in time",
     )
-    told.stall("e", 14.5, 20.0)
-    assert meetings(told) == []
+    builder.stall("e", 14.5, 20.0)
+    assert double_barrier_violations(builder) == []
 
 
-def test_overfull_double_barrier_round_is_detected(told):
-    met(told)
-    meet(told, "c", 2.0, 3.0, 5.0)
-    assert "3 met" in meetings(told)[0]
+def test_overfull_double_barrier_round_is_detected(builder):
+    add_valid_round(builder)
+    meet(builder, "c", 2.0, 3.0, 5.0)
+    assert "3 met" in double_barrier_violations(builder)[0]
 
 
-def test_entering_double_barrier_early_is_detected(told):
-    meet(told, "a", 1.0, 3.0, 5.0)
-    meet(told, "b", 3.1, 3.5, 5.0)
-    assert "went on before b" in meetings(told)[0]
+def test_entering_double_barrier_early_is_detected(builder):
+    meet(builder, "a", 1.0, 3.0, 5.0)
+    meet(builder, "b", 3.1, 3.5, 5.0)
+    assert "went on before b" in double_barrier_violations(builder)[0]
 
 
-def test_leaving_double_barrier_early_is_detected(told):
-    meet(told, "a", 1.0, 3.0, 5.0, 5.5)
-    meet(told, "b", 2.0, 3.5, 5.9)
-    assert "a left" in meetings(told)[0]
+def test_leaving_double_barrier_early_is_detected(builder):
+    meet(builder, "a", 1.0, 3.0, 5.0, 5.5)
+    meet(builder, "b", 2.0, 3.5, 5.9)
+    assert "a left" in double_barrier_violations(builder)[0]
 
 
 def test_partial_last_line_of_worker_log_is_ignored(tmp_path):
     (tmp_path / "w0.0.notes").write_text('["w0.0", 2.5, "begun", {}]\n["w0.0", 3')
-    record = Record.read(tmp_path, {})
-    assert record.notes == [Note("w0.0", 2.5, "begun", {})]
+    record = RunLog.read(tmp_path, {})
+    assert record.notes == [LogEntry("w0.0", 2.5, "begun", {})]

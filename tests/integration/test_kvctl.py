@@ -60,7 +60,7 @@ def key(request):
     return "/" + request.node.name.replace("[", "-").strip("]")
 
 
-def started(program, server, *words, **options):
+def start_client(program, server, *words, **options):
     return subprocess.Popen(
         [*program, *LONG_TIMEOUTS, "--endpoints", server.url, *words],
         env={**os.environ, "ETCDCTL_API": "2"},
@@ -93,7 +93,7 @@ def put(server, key, value):
 def test_watch_prints_changes_immediately_and_exits_zero_on_ctrl_c(
     program, server, key
 ):
-    with started(program, server, "watch", "-f", "-r", key) as watch:
+    with start_client(program, server, "watch", "-f", "-r", key) as watch:
         try:
             wait_watchers(server, 1)
             put(server, f"{key}/a", "1")
@@ -114,7 +114,7 @@ def test_watch_prints_changes_immediately_and_exits_zero_on_ctrl_c(
 
 def test_exec_watch_runs_its_command_for_each_change(program, server, key):
     words = ["exec-watch", "-r", key, "--", "sh", "-c", SHOW]
-    with started(program, server, *words) as watch:
+    with start_client(program, server, *words) as watch:
         try:
             wait_watchers(server, 1)
             put(server, f"{key}/a", "1")
@@ -141,7 +141,7 @@ def test_exec_watch_runs_its_command_for_each_change(program, server, key):
 def test_exec_watch_accepts_documented_argument_orders(server, key, words):
     """etcdctl 3.4.23 differs here: it treats the last word as the key."""
     words = [*words.format(key=key).split(), SHOW]
-    with started(PROGRAMS["kvctl"], server, "exec-watch", *words) as watch:
+    with start_client(PROGRAMS["kvctl"], server, "exec-watch", *words) as watch:
         try:
             if "--after-index=1" not in words:
                 wait_watchers(server, 1)
@@ -165,7 +165,7 @@ def test_ctrl_c_interrupts_a_waiting_command():
     words = ["--timeout", "0", "--total-timeout", "1h", "--no-sync", "get", "/a"]
     with (
         misbehaving_server() as url,
-        started(PROGRAMS["kvctl"], _At(f"{url}/never"), *words) as get,
+        start_client(PROGRAMS["kvctl"], _UrlOnly(f"{url}/never"), *words) as get,
     ):
         try:
             time.sleep(0.5)  # the process may be at any stage
@@ -177,7 +177,7 @@ def test_ctrl_c_interrupts_a_waiting_command():
             get.kill()
 
 
-class _At:
+class _UrlOnly:
     """A stand-in for a server that has only a URL."""
 
     def __init__(self, url):
@@ -282,7 +282,7 @@ def test_closed_standard_streams_cause_no_traceback(server, key):
 
 def test_ctrl_c_during_startup_never_prints_a_traceback(server, key):
     for delay in range(0, 200, 20):
-        with started(PROGRAMS["kvctl"], server, "watch", key) as watch:
+        with start_client(PROGRAMS["kvctl"], server, "watch", key) as watch:
             time.sleep(delay / 1000)  # interrupt at different stages
             while watch.poll() is None:
                 watch.send_signal(signal.SIGINT)

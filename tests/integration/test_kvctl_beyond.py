@@ -19,7 +19,7 @@ from unittest.mock import ANY
 import pytest
 
 from tests.cli.kvctl.conftest import run_kvctl
-from tests.integration.secure import Folder, secure_port, secured
+from tests.integration.secure import CertificateDirectory, secure_port, tls_cluster
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import (
     HOST,
@@ -61,10 +61,10 @@ def etcd(etcdctl_installed, tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def sealed(tmp_path_factory):
+def tls_member(tmp_path_factory):
     """A TLS member and its certificate directory."""
-    files = Folder(tmp_path_factory.mktemp("files"))
-    with started(secured(tmp_path_factory.mktemp("sealed"), files, 1)) as (server,):
+    files = CertificateDirectory(tmp_path_factory.mktemp("files"))
+    with started(tls_cluster(tmp_path_factory.mktemp("sealed"), files, 1)) as (server,):
         yield server, files
 
 
@@ -73,7 +73,7 @@ def servers(request):
     return request.getfixturevalue(request.param)
 
 
-def at(servers):
+def endpoint_flags(servers):
     """
     Return endpoint flags. A lone member advertises an unreachable URL, so skip sync.
     """
@@ -81,21 +81,21 @@ def at(servers):
     return flags if len(servers) > 1 else [*flags, "--no-sync"]
 
 
-def well(servers, *words, **more):
-    ended = run_kvctl(*at(servers), *words, **more)
-    assert ended.status == 0, ended
-    return ended
+def run_ok(servers, *words, **more):
+    result = run_kvctl(*endpoint_flags(servers), *words, **more)
+    assert result.status == 0, result
+    return result
 
 
-def found(servers, *words, flags=()):
+def check_findings(servers, *words, flags=()):
     """
     Run ``kvctl check``, and return its findings as (check, level, message) tuples.
     """
-    ended = run_kvctl(*at(servers), *flags, "-o", "json", "check", *words)
-    findings = json.loads(ended.out)
-    bad = any(each["level"] == "problem" for each in findings)
-    assert ended.status == int(bad)
-    return [(each["about"], each["level"], each["seen"]) for each in findings]
+    result = run_kvctl(*endpoint_flags(servers), *flags, "-o", "json", "check", *words)
+    findings = json.loads(result.out)
+    bad = any(item["level"] == "problem" for item in findings)
+    assert result.status == int(bad)
+    return [(item["about"], item["level"], item["seen"]) for item in findings]
 
 
 def levels(findings, about):
@@ -103,7 +103,7 @@ def levels(findings, about):
 
 
 def cells(servers):
-    heading, *rows = well(servers, "top", "--once", "--interval", "100ms").out.split(
+    heading, *rows = run_ok(servers, "top", "--once", "--interval", "100ms").out.split(
         "\n"
     )[:-1]
     names = heading.split()
@@ -112,19 +112,19 @@ def cells(servers):
 
 def remove(servers, *keys):
     for key in keys:
-        well(servers, "rm", "--recursive", key)
+        run_ok(servers, "rm", "--recursive", key)
 
 
 def test_ls_tree_draws_the_key_hierarchy(servers):
     for key in ("/draw/a/b", "/draw/c"):
-        well(servers, "set", key, "v")
-    well(servers, "mkdir", "/draw/d")
-    ended = well(
+        run_ok(servers, "set", key, "v")
+    run_ok(servers, "mkdir", "/draw/d")
+    result = run_ok(
         servers, "ls", "--tree", "--sort", "/draw", environ={"LANG": "C.UTF-8"}
     )
-    assert ended.out == "/draw/\n├── a/\n│   └── b\n├── c\n└── d/\n"
-    ended = well(servers, "ls", "--values", "--sort", "/draw")
-    assert ended.out == "/draw/\n|-- a/\n|   `-- b = v\n|-- c = v\n`-- d/\n"
+    assert result.out == "/draw/\n├── a/\n│   └── b\n├── c\n└── d/\n"
+    result = run_ok(servers, "ls", "--values", "--sort", "/draw")
+    assert result.out == "/draw/\n|-- a/\n|   `-- b = v\n|-- c = v\n`-- d/\n"
     remove(servers, "/draw")
 
 
@@ -148,7 +148,7 @@ def test_top_shows_metrics_that_etcd_provides(etcd):
 
 
 def test_check_passes_on_a_healthy_cluster(three):
-    findings = found(three)
+    findings = check_findings(three)
     for about in ("quorum", "leader", "version", "clock"):
         assert levels(findings, about) == {"ok"}
     assert levels(findings, "names") == {"ok", "warning"}  # all on loopback
@@ -156,7 +156,7 @@ def test_check_passes_on_a_healthy_cluster(three):
 
 
 def test_check_works_against_etcd(etcd):
-    findings = found(etcd)
+    findings = check_findings(etcd)
     assert levels(findings, "size") == {"warning"}
     for about in ("quorum", "leader", "version", "clock", "names"):
         assert levels(findings, about) == {"ok"}
@@ -167,17 +167,18 @@ def test_top_and_check_work_with_members_down(three):
     away.kill()
     try:
         assert cells(three)["m3"]["STATE"] == "unreachable"
-        findings = found(three)
+        findings = check_findings(three)
         assert levels(findings, "quorum") == {"warning"}
         assert any("m3 is unreachable" in seen for _, _, seen in findings)
         three[1].kill()
         until(
             lambda: (
-                ("leader", {"problem"}) == ("leader", levels(found(three), "leader"))
+                ("leader", {"problem"})
+                == ("leader", levels(check_findings(three), "leader"))
             ),
             "the lack of a majority",
         )
-        assert levels(found(three), "quorum") == {"problem"}
+        assert levels(check_findings(three), "quorum") == {"problem"}
         assert cells(three)["m2"]["STATE"] == "unreachable"
     finally:
         for server in three[1:]:
@@ -191,28 +192,28 @@ def test_a_disk_and_a_configuration_are_checked_without_a_cluster(tmp_path):
     nobody = ["--endpoints", "http://127.0.0.1:1", "-o", "json"]
     good = tmp_path / "good.yml"
     good.write_text(f"data-dir: {tmp_path}/data\n")
-    ended = run_kvctl(
+    result = run_kvctl(
         *nobody, "check", "--data-dir", str(tmp_path), "--config", str(good)
     )
-    findings = json.loads(ended.out)
-    assert ended.status == 1
-    assert "p99 write and fsync latency is" in ended.out
-    assert "the configuration is valid" in ended.out
-    assert [each["about"] for each in findings if "127.0.0.1:1" in each["seen"]] == [
+    findings = json.loads(result.out)
+    assert result.status == 1
+    assert "p99 write and fsync latency is" in result.out
+    assert "the configuration is valid" in result.out
+    assert [item["about"] for item in findings if "127.0.0.1:1" in item["seen"]] == [
         "quorum"
     ]
     assert sorted(os.listdir(tmp_path)) == ["good.yml"]
     bad = tmp_path / "bad.yml"
     bad.write_text("election-timeout: never\n")
-    ended = run_kvctl(
+    result = run_kvctl(
         *nobody, "check", "--data-dir", str(tmp_path / "none"), "--config", str(bad)
     )
-    assert "cannot write to " in ended.out
-    assert ": No such file or directory" in ended.out
-    assert "election-timeout" in ended.out
+    assert "cannot write to " in result.out
+    assert ": No such file or directory" in result.out
+    assert "election-timeout" in result.out
 
 
-def flags_of(files, client="anna", ca="ca.pem"):
+def tls_flags(files, client="anna", ca="ca.pem"):
     return [
         "--ca-file",
         files.file(ca),
@@ -223,26 +224,26 @@ def flags_of(files, client="anna", ca="ca.pem"):
     ]
 
 
-def test_check_verifies_certificates_presented_by_members(sealed, tmp_path):
-    server, files = sealed
+def test_check_verifies_certificates_presented_by_members(tls_member, tmp_path):
+    server, files = tls_member
     url = f"https://127.0.0.1:{secure_port(server)}"
-    trusted = ["--endpoints", url, *flags_of(files), "-o", "json", "check"]
+    trusted = ["--endpoints", url, *tls_flags(files), "-o", "json", "check"]
     shown = json.loads(run_kvctl(*trusted).out)
-    seen = [each for each in shown if each["about"] == "certificates"]
-    assert {each["level"] for each in seen} == {"ok"}
-    assert any(each["seen"].startswith(f"{url}: ") for each in seen)
-    other = Folder(tmp_path)
-    strange = ["--endpoints", url, *flags_of(other), "-o", "json", "check"]
-    ended = run_kvctl(*strange)
-    assert ended.status == 1
+    seen = [item for item in shown if item["about"] == "certificates"]
+    assert {item["level"] for item in seen} == {"ok"}
+    assert any(item["seen"].startswith(f"{url}: ") for item in seen)
+    other = CertificateDirectory(tmp_path)
+    strange = ["--endpoints", url, *tls_flags(other), "-o", "json", "check"]
+    result = run_kvctl(*strange)
+    assert result.status == 1
     assert (
         "self-signed certificate in certificate chain; the certificate is for"
-        in ended.out
+        in result.out
     )
-    crossed = [*flags_of(files)[:4], "--key-file", files.file("client-bert.key")]
-    ended = run_kvctl("--endpoints", url, *crossed, "-o", "json", "check")
-    assert ended.status == 1
-    assert "--key-file does not match --cert-file" in ended.out
+    crossed = [*tls_flags(files)[:4], "--key-file", files.file("client-bert.key")]
+    result = run_kvctl("--endpoints", url, *crossed, "-o", "json", "check")
+    assert result.status == 1
+    assert "--key-file does not match --cert-file" in result.out
 
 
 # Export and import
@@ -250,7 +251,7 @@ def test_check_verifies_certificates_presented_by_members(sealed, tmp_path):
 
 def exported(servers, *words):
     """Export and return the records by key, with volatile fields normalized."""
-    lines = well(servers, "export", "-", *words).out.splitlines()
+    lines = run_ok(servers, "export", "-", *words).out.splitlines()
     header, *records, end = map(json.loads, lines)
     assert header["format"] == "kvd-export"
     assert end == {"end": len(records)}
@@ -269,14 +270,14 @@ def fill(servers):
         ("/tree/b/d e", "späť\n<&>"),
         ("/tree/slash?#%41", "x"),
     ):
-        well(servers, "set", key, stdin=value.encode()) if value else servers[0].ask(
+        run_ok(servers, "set", key, stdin=value.encode()) if value else servers[0].ask(
             f"/v2/keys{key}", "PUT", "value="
         )
-    well(servers, "mkdir", "/tree/empty")
-    well(servers, "mkdir", "--ttl", "500", "/tree/short")
-    well(servers, "set", "/tree/short/x", "1")
-    well(servers, "set", "--ttl", "500", "/tree/session", "2")
-    well(servers, "set", "/tree/_hidden", "3")
+    run_ok(servers, "mkdir", "/tree/empty")
+    run_ok(servers, "mkdir", "--ttl", "500", "/tree/short")
+    run_ok(servers, "set", "/tree/short/x", "1")
+    run_ok(servers, "set", "--ttl", "500", "/tree/session", "2")
+    run_ok(servers, "set", "/tree/_hidden", "3")
 
 
 TREE = {
@@ -300,20 +301,20 @@ def test_export_and_import_work_between_kvd_and_etcd(three, etcd, tmp_path, back
     source, target = (etcd, three) if back else (three, etcd)
     fill(source)
     file = str(tmp_path / "tree.jsonl")
-    well(source, "export", "--prefix", "/tree", file)
+    run_ok(source, "export", "--prefix", "/tree", file)
     assert (tmp_path / "tree.jsonl").stat().st_mode & 0o777 == 0o600
     assert os.listdir(tmp_path) == ["tree.jsonl"]
     assert exported(source, "--prefix", "/tree") == below("/tree")
     assert list(below("/tree")) == list(exported(source, "--prefix", "/tree"))
     assert exported(source, "--prefix", "tree/", "--piecewise") == below("/tree")
 
-    dry = well(target, "import", file, "--prefix", "/copy", "--dry-run").out
+    dry = run_ok(target, "import", file, "--prefix", "/copy", "--dry-run").out
     assert dry == "8 would be created; 8 in the file\n"
-    assert run_kvctl(*at(target), "ls", "/copy").status == 4
-    done = well(target, "import", file, "--prefix", "/copy").out
+    assert run_kvctl(*endpoint_flags(target), "ls", "/copy").status == 4
+    done = run_ok(target, "import", file, "--prefix", "/copy").out
     assert done == "8 created; 8 in the file\n"
     assert exported(target, "--prefix", "/copy") == below("/copy")
-    again = well(target, "import", file, "--prefix", "/copy").out
+    again = run_ok(target, "import", file, "--prefix", "/copy").out
     assert again == "8 unchanged; 8 in the file\n"
     remove(source, "/tree")
     remove(target, "/copy")
@@ -322,25 +323,25 @@ def test_export_and_import_work_between_kvd_and_etcd(three, etcd, tmp_path, back
 def test_import_keeps_existing_keys_unless_overwrite_is_given(servers, tmp_path):
     fill(servers)
     file = str(tmp_path / "tree.jsonl")
-    well(servers, "export", "--prefix", "/tree", file)
-    well(servers, "set", "/tree/b/c", "mine")
-    ended = run_kvctl(*at(servers), "import", file)
-    assert ended.status == 1
+    run_ok(servers, "export", "--prefix", "/tree", file)
+    run_ok(servers, "set", "/tree/b/c", "mine")
+    result = run_kvctl(*endpoint_flags(servers), "import", file)
+    assert result.status == 1
     assert (
         "line 3: /tree/b/c already exists with different content; use --overwrite "
         "or --skip"
-    ) in ended.err
-    assert "stopped after line 2;" in ended.err
-    done = well(servers, "import", "--skip", file).out
+    ) in result.err
+    assert "stopped after line 2;" in result.err
+    done = run_ok(servers, "import", "--skip", file).out
     assert done == "7 unchanged, 1 skipped; 8 in the file\n"
-    assert well(servers, "get", "/tree/b/c").out == "mine\n"
-    done = well(servers, "import", "--overwrite", file).out
+    assert run_ok(servers, "get", "/tree/b/c").out == "mine\n"
+    done = run_ok(servers, "import", "--overwrite", file).out
     assert done == "1 replaced, 7 unchanged; 8 in the file\n"
     # The exported directory has a TTL, but the existing one does not.
     remove(servers, "/tree/short")
-    well(servers, "mkdir", "/tree/short")
-    assert ", 1 skipped; " in well(servers, "import", "--skip", file).out
-    assert "1 replaced, " in well(servers, "import", "--overwrite", file).out
+    run_ok(servers, "mkdir", "/tree/short")
+    assert ", 1 skipped; " in run_ok(servers, "import", "--skip", file).out
+    assert "1 replaced, " in run_ok(servers, "import", "--overwrite", file).out
     assert exported(servers, "--prefix", "/tree") == below("/tree")
     remove(servers, "/tree")
 
@@ -348,23 +349,29 @@ def test_import_keeps_existing_keys_unless_overwrite_is_given(servers, tmp_path)
 def test_non_utf8_values_are_marked_lossy_and_not_overwritten(servers):
     server = servers[0]
     assert server.ask("/v2/keys/raw/bytes", "PUT", "value=%ff%fe")[0] == 201
-    ended = run_kvctl(*at(servers), "export", "-", "--prefix", "/raw")
-    assert ended.status == 0
-    assert "1 records are marked as lossy" in ended.err
-    assert json.loads(ended.out.splitlines()[1]) == {
+    result = run_kvctl(*endpoint_flags(servers), "export", "-", "--prefix", "/raw")
+    assert result.status == 0
+    assert "1 records are marked as lossy" in result.err
+    assert json.loads(result.out.splitlines()[1]) == {
         "created": ANY,
         "key": "/raw/bytes",
         "value": "\ufffd\ufffd",
         "lossy": True,
     }
     again = run_kvctl(
-        *at(servers), "import", "-", "--overwrite", stdin=ended.out.encode()
+        *endpoint_flags(servers),
+        "import",
+        "-",
+        "--overwrite",
+        stdin=result.out.encode(),
     )
     assert again.status == 1
     assert again.out == "1 left out; 1 in the file\n"
     # Raw bytes in a file are sent unchanged, and the server compares them.
-    lines = ended.out.replace('"value":"\ufffd\ufffd","lossy":true', '"value64":"//4="')
-    done = well(servers, "import", "-", stdin=lines.encode()).out
+    lines = result.out.replace(
+        '"value":"\ufffd\ufffd","lossy":true', '"value64":"//4="'
+    )
+    done = run_ok(servers, "import", "-", stdin=lines.encode()).out
     assert done == "1 unchanged; 1 in the file\n"
     remove(servers, "/raw")
 
@@ -372,30 +379,32 @@ def test_non_utf8_values_are_marked_lossy_and_not_overwritten(servers):
 def test_invalid_import_file_is_reported_by_line_and_changes_nothing(servers, tmp_path):
     file = tmp_path / "broken.jsonl"
     file.write_text(f'{HEADER}\n{{"key":"/broken/a","value":"1"}}\n{{"key":"/bro')
-    ended = run_kvctl(*at(servers), "import", str(file))
-    assert ended.status == 1
-    assert ended.err == (
+    result = run_kvctl(*endpoint_flags(servers), "import", str(file))
+    assert result.status == 1
+    assert result.err == (
         f"{file}: line 3: expected one JSON object per line\n{file}: the end marker "
         "is missing: the export did not finish, or the file is truncated\nkvctl: "
         "nothing was imported\n"
     )
-    assert run_kvctl(*at(servers), "get", "/broken/a").status == 4
+    assert run_kvctl(*endpoint_flags(servers), "get", "/broken/a").status == 4
 
 
 def test_an_export_that_fails_leaves_no_file(servers, tmp_path):
     file = tmp_path / "none.jsonl"
-    ended = run_kvctl(*at(servers), "export", str(file), "--prefix", "/not/there")
-    assert (ended.status, ended.out) == (4, "")
-    assert "100: Key not found (/not)" in ended.err
-    ended = run_kvctl(*at(servers), "export", str(tmp_path / "no" / "x"))
-    assert ended.status == 1
-    assert ended.err.endswith("no such file or directory\n")
+    result = run_kvctl(
+        *endpoint_flags(servers), "export", str(file), "--prefix", "/not/there"
+    )
+    assert (result.status, result.out) == (4, "")
+    assert "100: Key not found (/not)" in result.err
+    result = run_kvctl(*endpoint_flags(servers), "export", str(tmp_path / "no" / "x"))
+    assert result.status == 1
+    assert result.err.endswith("no such file or directory\n")
     assert os.listdir(tmp_path) == []
 
 
-def begun(servers, *words):
+def start_kvctl(servers, *words):
     return subprocess.Popen(
-        [*KVCTL, *at(servers), *words],
+        [*KVCTL, *endpoint_flags(servers), *words],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -403,7 +412,7 @@ def begun(servers, *words):
     )
 
 
-def ended_by(process, number):
+def stop_with_signal(process, number):
     process.send_signal(number)
     out, err = process.communicate(timeout=WAIT_TIMEOUT_SECONDS)
     return process.returncode, out, err
@@ -415,9 +424,9 @@ def test_interrupted_import_can_be_resumed(three, tmp_path):
     lines = [HEADER]
     lines += [f'{{"key":"/long/{n}","value":"{n}"}}' for n in range(count)]
     file.write_text("\n".join([*lines, f'{{"end":{count}}}', ""]))
-    process = begun(three, "import", "--jobs", "2", str(file))
+    process = start_kvctl(three, "import", "--jobs", "2", str(file))
     until(lambda: three[0].ask("/v2/keys/long/40")[0] == 200, "a first key")
-    status, out, err = ended_by(process, signal.SIGINT)
+    status, out, err = stop_with_signal(process, signal.SIGINT)
     assert status == 130
     assert "Traceback" not in err
     far = int(err.partition("stopped after line ")[2].split(";")[0])
@@ -428,7 +437,7 @@ def test_interrupted_import_can_be_resumed(three, tmp_path):
     # Resume with the same file, shortened to 50 records beyond the imported part.
     shorter = lines[: far + 50]
     file.write_text("\n".join([*shorter, f'{{"end":{len(shorter) - 1}}}', ""]))
-    again = well(three, "import", str(file)).out
+    again = run_ok(three, "import", str(file)).out
     created, unchanged = (
         int(part.split()[0]) for part in again.partition(";")[0].split(",")
     )
@@ -445,9 +454,11 @@ def keys_of(server):
     return {node["key"] for node in json.loads(body)["node"].get("nodes", [])}
 
 
-def measured(servers, *words):
+def run_bench(servers, *words):
     """Run a benchmark and return its report, or None if any request failed."""
-    process = begun(servers, "--total-timeout", "1m", "-o", "json", "bench", *words)
+    process = start_kvctl(
+        servers, "--total-timeout", "1m", "-o", "json", "bench", *words
+    )
     out, err = process.communicate(timeout=WAIT_TIMEOUT_SECONDS)
     assert "saturates the cluster" in err
     figures = json.loads(out)
@@ -460,7 +471,7 @@ def measured(servers, *words):
 def test_a_bench_measures_and_cleans_up(servers):
     before = keys_of(servers[0])
     few = ["--total", "300", "--keys", "20", "--size", "3000", "--clients", "8"]
-    tried = (measured(servers, "mixed", *few) for _ in range(3))
+    tried = (run_bench(servers, "mixed", *few) for _ in range(3))
     figures = next(filter(None, tried))
     assert figures["answered"] == 300
     assert figures["endpoints"] == len(servers)
@@ -469,11 +480,11 @@ def test_a_bench_measures_and_cleans_up(servers):
     assert keys_of(servers[0]) == before
 
 
-def test_bench_works_over_tls(sealed):
-    server, files = sealed
+def test_bench_works_over_tls(tls_member):
+    server, files = tls_member
     url = f"https://127.0.0.1:{secure_port(server)}"
     few = ["--total", "50", "--keys", "5", "--clients", "2"]
-    flags = ["--endpoints", url, *flags_of(files)]
+    flags = ["--endpoints", url, *tls_flags(files)]
     done = subprocess.run(
         [*KVCTL, *flags, "bench", "quorum-get", *few],
         capture_output=True,
@@ -488,10 +499,10 @@ def test_bench_works_over_tls(sealed):
 
 def test_interrupted_bench_reports_partial_results_and_cleans_up(three):
     before = keys_of(three[0])
-    process = begun(three, "bench", "put", "--seconds", "300s", "--keys", "10")
+    process = start_kvctl(three, "bench", "put", "--seconds", "300s", "--keys", "10")
     until(lambda: keys_of(three[0]) != before, "its keys")
     time.sleep(0.3)
-    status, out, err = ended_by(process, signal.SIGINT)
+    status, out, err = stop_with_signal(process, signal.SIGINT)
     assert status == 130
     assert "Traceback" not in err
     assert not out or out.startswith("put: 64 clients, 10 keys")
@@ -533,7 +544,7 @@ def test_ctrl_c_does_not_wait_for_unresponsive_member(command):
         )
         silent.settimeout(WAIT_TIMEOUT_SECONDS)
         with silent.accept()[0]:
-            threads = {int(each) for each in os.listdir(f"/proc/{process.pid}/task")}
+            threads = {int(item) for item in os.listdir(f"/proc/{process.pid}/task")}
             os.kill(max(threads - {process.pid}), signal.SIGINT)
             _, said = process.communicate(timeout=WAIT_TIMEOUT_SECONDS)
     assert process.returncode == 130
@@ -568,7 +579,7 @@ __main__.main()
 def test_top_on_a_terminal_refreshes_until_interrupted(three):
     master, slave = pty.openpty()
     process = subprocess.Popen(
-        [*KVCTL, *at(three), "top", "--interval", "100ms"],
+        [*KVCTL, *endpoint_flags(three), "top", "--interval", "100ms"],
         stdin=slave,
         stdout=slave,
         stderr=slave,
@@ -597,7 +608,7 @@ def test_top_on_a_terminal_refreshes_until_interrupted(three):
 
 
 def test_bash_completes_existing_keys(three, tmp_path):
-    well(three, "set", "/complete/me/now", "1")
+    run_ok(three, "set", "/complete/me/now", "1")
     program = tmp_path / "kvctl"
     program.write_text(f'#!/bin/sh\nexec {" ".join(KVCTL)} "$@"\n')
     program.chmod(0o755)

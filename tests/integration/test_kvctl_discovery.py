@@ -38,7 +38,7 @@ SERVICES = [
 PROGRAMS = {"etcdctl": ["etcdctl"], "kvctl": [sys.executable, "-m", "kvd.cli.kvctl"]}
 
 
-class Inside(Server):
+class NamespacedServer(Server):
     """A member in a namespace."""
 
     namespace = ""
@@ -57,7 +57,7 @@ def namespace(tmp_path_factory):
     alone = single_member(Implementation.KVD, tmp_path_factory.mktemp("alone"))
     url = "http://127.0.0.1:2379"
     options = alone.options | {"listen-client-urls": url, "advertise-client-urls": url}
-    member = Inside(Implementation.KVD, alone.location, options)
+    member = NamespacedServer(Implementation.KVD, alone.location, options)
     member.namespace = name
     dns = None
     try:
@@ -74,7 +74,9 @@ def namespace(tmp_path_factory):
             stdout=subprocess.PIPE,
         )
         assert dns.stdout.readline() == b"53\n"
-        until(lambda: typed(name, "kvctl", "set /a found")[0] == 0, member.log_tail)
+        until(
+            lambda: run_client(name, "kvctl", "set /a found")[0] == 0, member.log_tail
+        )
         yield name
     finally:
         kill_all([member])
@@ -89,7 +91,7 @@ def namespace(tmp_path_factory):
             resolving.parent.parent.rmdir()
 
 
-def typed(namespace, program, line, **environ):
+def run_client(namespace, program, line, **environ):
     done = subprocess.run(
         [
             "ip",
@@ -138,14 +140,14 @@ def typed(namespace, program, line, **environ):
 def test_srv_discovery_matches_etcdctl(namespace, status, line, environ):
     line = line.format(domain=DOMAIN)
     environ = {name: text.format(domain=DOMAIN) for name, text in environ.items()}
-    told = typed(namespace, "etcdctl", line, **environ)
-    assert typed(namespace, "kvctl", line, **environ) == told
+    told = run_client(namespace, "etcdctl", line, **environ)
+    assert run_client(namespace, "kvctl", line, **environ) == told
     assert told[0] == status
 
 
 def test_more_records_than_fit_into_a_datagram_are_found(namespace):
     """The server truncates this response in a way that Go's resolver cannot parse."""
     line = f"--debug --no-sync --insecure-discovery -D many.{DOMAIN} get /a"
-    status, out, err = typed(namespace, "kvctl", line)
+    status, out, err = run_client(namespace, "kvctl", line)
     assert (status, out) == (0, "found\n")
     assert err.partition("\n")[0].count("http://m1.cluster.example.:") == 50

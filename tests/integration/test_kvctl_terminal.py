@@ -100,15 +100,15 @@ def server(tmp_path_factory):
         kill_all([server])
 
 
-def at(server, program, line):
+def start_on_terminal(server, program, line):
     # etcdctl's timeout includes the time spent at a prompt.
     flags = ["--timeout", "20s", "--total-timeout", "50s", "--endpoints", server.url]
     return Terminal([*program, *flags, "--no-sync", *line.split()])
 
 
-def answered(server, program, line, *answers):
+def run_with_prompts(server, program, line, *answers):
     """Run a command, respond to each prompt, and return the output and exit status."""
-    with at(server, program, line) as terminal:
+    with start_on_terminal(server, program, line) as terminal:
         for question, answer in answers:
             terminal.wait_shown(question)
             terminal.wait_hidden()
@@ -121,31 +121,33 @@ def test_password_prompts_do_not_echo_input(server, program):
     if program is ETCDCTL:
         require(not missing_tools("etcdctl"), "etcdctl 3.4 (Debian 12: etcd-client)")
     new = ("New password: ", "öffne dich")
-    shown = answered(server, program, "user add root", new)
+    shown = run_with_prompts(server, program, "user add root", new)
     assert shown == ("New password: \r\nUser root created\r\n", 0)
-    shown = answered(server, program, "user passwd root", new)
+    shown = run_with_prompts(server, program, "user passwd root", new)
     assert shown == ("New password: \r\nPassword updated\r\n", 0)
-    assert answered(server, program, "auth enable")[1] == 0
+    assert run_with_prompts(server, program, "auth enable")[1] == 0
     own = ("Password: ", new[1])
-    shown = answered(
+    shown = run_with_prompts(
         server, program, "-u root user add ann", own, ("New password: ", "x")
     )
     assert shown == ("Password: \r\nNew password: \r\nUser ann created\r\n", 0)
-    shown = answered(server, program, "-u root user list", ("Password: ", "wrong"))
+    shown = run_with_prompts(
+        server, program, "-u root user list", ("Password: ", "wrong")
+    )
     said = "Password: \r\nInsufficient credentials\r\n"
     if program is KVCTL:  # kvctl adds a hint, but only on a terminal
         said += "hint: use --username to authenticate as a user with the root role\r\n"
     assert shown == (said, 1)
-    assert answered(server, program, "-u root auth disable", own)[1] == 0
+    assert run_with_prompts(server, program, "-u root auth disable", own)[1] == 0
     for name in ("ann", "root"):
-        assert answered(server, program, f"user remove {name}")[1] == 0
+        assert run_with_prompts(server, program, f"user remove {name}")[1] == 0
 
 
 def test_ctrl_c_at_password_prompt_restores_echo(server):
-    with at(server, KVCTL, "user add ann") as terminal:
+    with start_on_terminal(server, KVCTL, "user add ann") as terminal:
         terminal.wait_shown("New password: ")
         terminal.wait_hidden()
         terminal.type("half a pass\x03")
         assert terminal.end() == ("New password: \r\n", 130)
         assert terminal.shows_what_is_typed()
-    assert answered(server, KVCTL, "user list") == ("", 0)
+    assert run_with_prompts(server, KVCTL, "user list") == ("", 0)

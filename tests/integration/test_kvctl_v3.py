@@ -29,7 +29,7 @@ _LEFT = re.compile(r"(?<=remaining\()\d+|(?<=\"ttl\":)\d+")
 _LOG = re.compile(r'^\{"level":.*\n', re.MULTILINE)
 
 
-class Typed(NamedTuple):
+class CommandCase(NamedTuple):
     """A command line with its expected exit status and its standard input."""
 
     line: str
@@ -73,58 +73,58 @@ def kvctl(member, *words, stdin=""):
     )
 
 
-def told(program, member, rows):
+def run_cases(program, member, rows):
     """
     Delete all keys, run each command with ``program``, and yield normalized results.
     """
     etcdctl(member, "del", "--from-key", "")
     for row in rows:
-        said = program(member, *shlex.split(row.line), stdin=row.stdin)
-        yield row, tuple(_REVISION.sub(r"\1#", str(each)) for each in said)
+        output = program(member, *shlex.split(row.line), stdin=row.stdin)
+        yield row, tuple(_REVISION.sub(r"\1#", str(each)) for each in output)
 
 
-def agree(member, rows):
-    expected = list(told(etcdctl, member, rows))
+def check_same_as_etcdctl(member, rows):
+    expected = list(run_cases(etcdctl, member, rows))
     for (row, theirs), (_, ours) in zip(
-        expected, told(kvctl, member, rows), strict=True
+        expected, run_cases(kvctl, member, rows), strict=True
     ):
         assert ours == theirs, row.line
         assert ours[0] == str(row.status), row.line
 
 
 def test_key_commands_match_etcdctl(member):
-    agree(
+    check_same_as_etcdctl(
         member,
         [
-            Typed("put /a 1"),
-            Typed("put /a", stdin="from standard input\n"),
-            Typed("put /b 2 -w json"),
-            Typed("put /c -- -x"),
-            Typed("put /d 'späť'"),
-            Typed("put", 128),
-            Typed("put /a", 128),
-            Typed("put '' 1", 1),
-            Typed("put /a 1 --lease zz", 128),
-            Typed("put /a 1 --lease 7fffffffffffffff0", 128),
-            Typed("put /a 1 --lease=7", 1),
-            Typed("put /a 1 -w yaml", 4),
-            Typed("get /a"),
-            Typed("get /none"),
-            Typed("get /d -w json"),
-            Typed("-w simple get /a --write-out json"),
-            Typed("get --prefix /"),
-            Typed("get --prefix ''"),
-            Typed("get --from-key /b --limit 1"),
-            Typed("get /a /c --keys-only"),
-            Typed("get / --prefix --print-value-only --limit=2"),
-            Typed("get /a --rev 99999", 1),
-            Typed("get", 128),
-            Typed("get /a /b --prefix", 128),
-            Typed("get /a --prefix --from-key", 128),
-            Typed("del", 128),
-            Typed("del /none"),
-            Typed("del /a -w json"),
-            Typed("del --prefix /"),
+            CommandCase("put /a 1"),
+            CommandCase("put /a", stdin="from standard input\n"),
+            CommandCase("put /b 2 -w json"),
+            CommandCase("put /c -- -x"),
+            CommandCase("put /d 'späť'"),
+            CommandCase("put", 128),
+            CommandCase("put /a", 128),
+            CommandCase("put '' 1", 1),
+            CommandCase("put /a 1 --lease zz", 128),
+            CommandCase("put /a 1 --lease 7fffffffffffffff0", 128),
+            CommandCase("put /a 1 --lease=7", 1),
+            CommandCase("put /a 1 -w yaml", 4),
+            CommandCase("get /a"),
+            CommandCase("get /none"),
+            CommandCase("get /d -w json"),
+            CommandCase("-w simple get /a --write-out json"),
+            CommandCase("get --prefix /"),
+            CommandCase("get --prefix ''"),
+            CommandCase("get --from-key /b --limit 1"),
+            CommandCase("get /a /c --keys-only"),
+            CommandCase("get / --prefix --print-value-only --limit=2"),
+            CommandCase("get /a --rev 99999", 1),
+            CommandCase("get", 128),
+            CommandCase("get /a /b --prefix", 128),
+            CommandCase("get /a --prefix --from-key", 128),
+            CommandCase("del", 128),
+            CommandCase("del /none"),
+            CommandCase("del /a -w json"),
+            CommandCase("del --prefix /"),
         ],
     )
 
@@ -196,10 +196,10 @@ def test_lease_commands_match_etcdctl(member):
             "lease timetolive",
             "lease keep-alive",
         ):
-            said = program(member, *line.format(id=lease_id).split())
+            output = program(member, *line.format(id=lease_id).split())
             for shown in (lease_id, str(int(lease_id, 16))):
-                said = tuple(str(each).replace(shown, "<lease>") for each in said)
-            yield line, tuple(_REVISION.sub(r"\1#", _LEFT.sub("#", s)) for s in said)
+                output = tuple(str(each).replace(shown, "<lease>") for each in output)
+            yield line, tuple(_REVISION.sub(r"\1#", _LEFT.sub("#", s)) for s in output)
 
     assert list(rows(kvctl)) == list(rows(etcdctl))
 
@@ -295,14 +295,14 @@ def test_missing_key_hints_at_other_api_on_a_terminal(member):
     assert member.ask("/v2/keys/hint/two", "PUT", "value=2")[0] == 201
     for api, key, other in (("2", "/hint/three", "3"), ("3", "/hint/two", "2")):
         words = [*LONG_TIMEOUTS, "--no-sync", "--api", api, "--endpoints", member.url]
-        for name, told in ((key, True), ("/hint/none", False)):
+        for name, run_cases in ((key, True), ("/hint/none", False)):
             streams = Streams(io.BytesIO(), io.StringIO(), Terminal())
             program.run([*words, "get", name], {}, streams)
             hint = (
                 f"hint: this key exists in the v{other} API: kvctl --api {other} get "
                 f"{name}\n"
             )
-            assert streams.err.getvalue().endswith(hint) == told
+            assert streams.err.getvalue().endswith(hint) == run_cases
     left_out = (
         "kvctl: 1 keys of the v2 API were not exported; use kvctl --api 2 export "
         "for those\n"

@@ -6,7 +6,7 @@ import pytest
 
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.integration.conftest import SUBJECT
-from tests.integration.growing import Growing, ask_v3, votes
+from tests.integration.growing import DynamicCluster, call_v3, is_voter
 from tests.polling import until
 from tests.servers import start_all
 
@@ -18,7 +18,7 @@ NOT_READY = "etcdserver: can only promote a learner member which is in sync with
 @pytest.fixture
 def growing(tmp_path):
     # etcd needs the option as soon as it reads a configuration file.
-    grown = Growing(SUBJECT, tmp_path, 2, **{"enable-grpc-gateway": True})
+    grown = DynamicCluster(SUBJECT, tmp_path, 2, **{"enable-grpc-gateway": True})
     grown.start()
     yield grown
     grown.kill()
@@ -26,48 +26,48 @@ def growing(tmp_path):
 
 def test_a_learner_copies_the_data_and_votes_once_it_is_promoted(growing):
     first, second = growing.servers.values()
-    assert "error" not in ask_v3(first, "kv/put", key=KEY, value=KEY)
+    assert "error" not in call_v3(first, "kv/put", key=KEY, value=KEY)
     learner = growing.add_learner("m3")
     member_id = str(int(growing.id_of(""), 16))
     promotion = {"ID": member_id}
     # A learner that has never started cannot be promoted (T35).
-    refused = ask_v3(growing.leader(), "cluster/member/promote", **promotion)
+    refused = call_v3(growing.leader(), "cluster/member/promote", **promotion)
     assert refused["error"] == NOT_READY
     second_one = {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True}
-    refused = ask_v3(first, "cluster/member/add", **second_one)
+    refused = call_v3(first, "cluster/member/add", **second_one)
     assert refused["error"] == "etcdserver: too many learner members in cluster"
 
     learner.start()
 
     def copied() -> bool:
-        asked = ask_v3(learner, "kv/range", key=KEY, serializable=True)
+        asked = call_v3(learner, "kv/range", key=KEY, serializable=True)
         return "kvs" in asked
 
     until(lambda: learner.ask("/version")[0] == 200, "the learner answers")
     until(copied, "the learner's copy")
-    assert ask_v3(learner, "maintenance/status")["isLearner"]
+    assert call_v3(learner, "maintenance/status")["isLearner"]
     for path, request in (
         ("kv/range", {"key": KEY}),
         ("kv/put", {"key": KEY}),
         ("lease/grant", {"TTL": 10}),
         ("cluster/member/list", {}),
     ):
-        assert ask_v3(learner, path, **request)["error"] == NOT_SUPPORTED
-    assert not votes(learner)
+        assert call_v3(learner, path, **request)["error"] == NOT_SUPPORTED
+    assert not is_voter(learner)
 
     def promoted() -> bool:
-        return "error" not in ask_v3(second, "cluster/member/promote", **promotion)
+        return "error" not in call_v3(second, "cluster/member/promote", **promotion)
 
     until(promoted, "the promotion")
-    until(lambda: votes(learner), "the vote")
-    assert "error" not in ask_v3(learner, "kv/put", key=KEY, value=KEY)
+    until(lambda: is_voter(learner), "the vote")
+    assert "error" not in call_v3(learner, "kv/put", key=KEY, value=KEY)
 
     # The promotion survives a restart of all members (T34).
     for server in growing.servers.values():
         server.stop()
     start_all(list(growing.servers.values()))
-    assert all(votes(server) for server in growing.servers.values())
-    listed = ask_v3(learner, "cluster/member/list")["members"]
+    assert all(is_voter(server) for server in growing.servers.values())
+    listed = call_v3(learner, "cluster/member/list")["members"]
     assert len(listed) == 3
     assert not any(member.get("isLearner") for member in listed)
 

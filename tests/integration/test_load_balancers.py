@@ -32,7 +32,7 @@ def test_documented_load_balancer_commands_work(reader):
     reader.follow(steps(PAGE))
 
 
-class Follower(threading.Thread):
+class LongPollWatcher(threading.Thread):
     """A thread that follows a v2 key with consecutive long polls."""
 
     def __init__(self, port: str) -> None:
@@ -44,20 +44,22 @@ class Follower(threading.Thread):
     def run(self) -> None:
         while self.heard[-1:] != ["end"]:
             path = f"/v2/keys/seen?wait=true&waitIndex={self._index}"
-            status, body = ask(self._port, "GET", path)
+            status, body = send_request(self._port, "GET", path)
             if status == 200 and body:
                 node = json.loads(body)["node"]
                 self.heard.append(node["value"])
                 self._index = node["modifiedIndex"] + 1
 
 
-def ask(port: str, method: str, path: str, body: str | None = None) -> tuple[int, str]:
+def send_request(
+    port: str, method: str, path: str, body: str | None = None
+) -> tuple[int, str]:
     """Send a request to a proxy, and return the status (0 on failure) and body."""
     connection = HTTPConnection(HOST, int(port), timeout=WAIT_TIMEOUT_SECONDS)
     try:
         connection.request(method, path, body, FORM if body else {})
-        answer = connection.getresponse()
-        return answer.status, answer.read().decode()
+        response = connection.getresponse()
+        return response.status, response.read().decode()
     except (OSError, HTTPException):
         return 0, ""
     finally:
@@ -73,12 +75,14 @@ def write(reader, value: str) -> None:
     """Write to both APIs through both proxies, retrying until each write succeeds."""
 
     def has_put(number: str) -> bool:
-        answer = ask(reader.ports[number], "PUT", "/v2/keys/seen", f"value={value}")
-        return answer[0] in {200, 201}
+        response = send_request(
+            reader.ports[number], "PUT", "/v2/keys/seen", f"value={value}"
+        )
+        return response[0] in {200, 201}
 
     def has_put_by_grpc(number: str) -> bool:
         put = etcdctl(number, f"put seen {value}")
-        return "OK" in reader.terminal.type(reader.elsewhere(put))
+        return "OK" in reader.terminal.type(reader.remap_ports(put))
 
     for number in (HAPROXY, NGINX):
         until(lambda: has_put(number), lambda: f"no PUT of {value} through {number}")
@@ -109,7 +113,7 @@ def test_clients_behind_load_balancers_survive_member_failure(reader):
             Line(f"curl -sN http://{HOST}:{number}/v3/watch -d '{watch}'")
         )
         stream.wait_said(b64encode(b"first").decode())
-    followers = [Follower(reader.ports[number]) for number in (HAPROXY, NGINX)]
+    followers = [LongPollWatcher(reader.ports[number]) for number in (HAPROXY, NGINX)]
     for follower in followers:
         follower.start()
     assert "code: 400" not in haproxy.said()  # a health check lacking Host gets 400

@@ -13,7 +13,7 @@ BOOTSTRAPPED = "has already been bootstrapped"
 WAITS = "waiting for initial members"
 
 
-def start_that_ends(server: Server) -> tuple[int, str]:
+def start_expecting_exit(server: Server) -> tuple[int, str]:
     """Start a member that is expected to exit, and return its exit status and log."""
     server.start()
     status = server._process.wait(WAIT_TIMEOUT_SECONDS)
@@ -33,7 +33,7 @@ def test_member_that_lost_its_data_cannot_rejoin(make_cluster):
     first.kill()
     shutil.rmtree(first.options["data-dir"])
     for _ in range(2):  # the failed start must not leave usable data behind
-        status, log = start_that_ends(first)
+        status, log = start_expecting_exit(first)
         assert status == 1
         assert BOOTSTRAPPED in log
     if SUBJECT is Implementation.KVD:
@@ -66,7 +66,7 @@ def log_of(server: Server) -> str:
     return (server.location.directory / "log").read_text(encoding="utf-8")
 
 
-def with_a_write_that_second_has_not(make_cluster) -> list[Server]:
+def cluster_with_lost_replica(make_cluster) -> list[Server]:
     """
     Return three members, with only the first running.
 
@@ -84,7 +84,7 @@ def with_a_write_that_second_has_not(make_cluster) -> list[Server]:
     return servers
 
 
-def has_precious(*servers: Server) -> None:
+def check_write_survived(*servers: Server) -> None:
     for server in servers:
         server.wait_ready()
         status, _, body = server.ask("/v2/keys/precious?quorum=true")
@@ -93,7 +93,7 @@ def has_precious(*servers: Server) -> None:
 
 def test_empty_member_waits_for_stopped_initial_members(make_cluster):
     # After a power failure, the first machine to boot has not mounted its disk.
-    first, second, third = with_a_write_that_second_has_not(make_cluster)
+    first, second, third = cluster_with_lost_replica(make_cluster)
     first.kill()
     third.start()
     until(lambda: WAITS in log_of(third), third.log_tail)
@@ -101,12 +101,12 @@ def test_empty_member_waits_for_stopped_initial_members(make_cluster):
     assert third._process.wait(WAIT_TIMEOUT_SECONDS) == 1
     assert BOOTSTRAPPED in log_of(third)
     first.start()
-    has_precious(first, second)
+    check_write_survived(first, second)
 
 
 def test_empty_member_waits_for_unresponsive_initial_members(make_cluster):
     # For example, their VMs are being migrated, or a firewall is not open yet.
-    first, second, third = with_a_write_that_second_has_not(make_cluster)
+    first, second, third = cluster_with_lost_replica(make_cluster)
     os.kill(first.pid, signal.SIGSTOP)
     second.start()
     until(lambda: "listening for peers on" in log_of(second), second.log_tail)
@@ -118,4 +118,4 @@ def test_empty_member_waits_for_unresponsive_initial_members(make_cluster):
     assert third._process.wait(WAIT_TIMEOUT_SECONDS) == 1
     assert BOOTSTRAPPED in log_of(third)
     os.kill(first.pid, signal.SIGCONT)
-    has_precious(first, second)
+    check_write_survived(first, second)

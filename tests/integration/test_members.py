@@ -11,12 +11,12 @@ import pytest
 
 from tests.integration.conftest import SUBJECT
 from tests.integration.growing import (
-    Growing,
-    ask_change,
-    check_all_there,
+    DynamicCluster,
+    background_writes,
+    check_writes_present,
     exit_status,
-    votes,
-    writing,
+    is_voter,
+    request_change,
 )
 from tests.polling import until
 from tests.servers import HOST, Server, free_ports
@@ -28,13 +28,13 @@ ELECTION = {"heartbeat-interval": 50, "election-timeout": 500}
 
 
 @pytest.fixture(scope="module")
-def grow(tmp_path_factory) -> Iterator[Callable[..., Growing]]:
+def grow(tmp_path_factory) -> Iterator[Callable[..., DynamicCluster]]:
     """A factory for running clusters of a given size."""
-    made: list[Growing] = []
+    made: list[DynamicCluster] = []
 
-    def make(size: int) -> Growing:
+    def make(size: int) -> DynamicCluster:
         folder = tmp_path_factory.mktemp("growing")
-        made.append(Growing(SUBJECT, folder, size, **ELECTION))
+        made.append(DynamicCluster(SUBJECT, folder, size, **ELECTION))
         made[-1].start()
         return made[-1]
 
@@ -44,12 +44,12 @@ def grow(tmp_path_factory) -> Iterator[Callable[..., Growing]]:
 
 
 @pytest.fixture(scope="module")
-def three(grow) -> Growing:
+def three(grow) -> DynamicCluster:
     """A shared cluster. Each test must leave it with three serving members."""
     return grow(3)
 
 
-def it_is_needed(growing: Growing, server: Server) -> None:
+def check_counts_toward_quorum(growing: DynamicCluster, server: Server) -> None:
     """
     Check that ``server`` counts toward the quorum, by writing while another is down.
     """
@@ -71,7 +71,7 @@ def log_of(server: Server) -> str:
 
 def test_a_cluster_grows_to_five_and_shrinks_to_one_under_writes(grow) -> None:
     growing = grow(1)
-    with writing(growing.serving) as written:
+    with background_writes(growing.serving) as written:
         for name in ("m2", "m3", "m4", "m5"):
             growing.join(name)
         assert len(growing.members()) == 5
@@ -87,7 +87,7 @@ def test_a_cluster_grows_to_five_and_shrinks_to_one_under_writes(grow) -> None:
     assert list(growing.servers) == [survivor.name]
     (member,) = growing.members().values()
     assert member["name"] == survivor.name
-    check_all_there(written, survivor)
+    check_writes_present(written, survivor)
     for removed in growing.gone:
         log = log_of(removed)
         assert "stopping this member permanently" in log
@@ -102,7 +102,7 @@ def test_a_cluster_grows_to_five_and_shrinks_to_one_under_writes(grow) -> None:
 def test_a_dead_member_is_replaced(three) -> None:
     growing = three
     dead = growing.followers()[0]
-    with writing(growing.serving) as written:
+    with background_writes(growing.serving) as written:
         time.sleep(1)
         growing.serving.remove(dead)
         dead.kill()
@@ -112,8 +112,8 @@ def test_a_dead_member_is_replaced(three) -> None:
         assert len(growing.members()) == 3
         time.sleep(0.5)
     for server in growing.servers.values():
-        check_all_there(written, server)
-    it_is_needed(growing, new)
+        check_writes_present(written, server)
+    check_counts_toward_quorum(growing, new)
 
 
 @pytest.mark.parametrize("milliseconds", [1, 5, 12])
@@ -126,7 +126,7 @@ def test_cluster_survives_leader_stopping_during_its_own_removal(
     path = f"/v2/members/{growing.id_of(leader.name)}"
     answers = []
     asking = threading.Thread(
-        target=lambda: answers.append(ask_change(leader, "DELETE", path)[0])
+        target=lambda: answers.append(request_change(leader, "DELETE", path)[0])
     )
     asking.start()
     time.sleep(milliseconds / 1000)
@@ -150,7 +150,7 @@ def test_force_new_cluster_on_one_member_does_not_disrupt_the_others(grow) -> No
     rest = [server for server in growing.servers.values() if server is not forced]
     forced.stop()
     growing.serving.remove(forced)
-    with writing(growing.serving) as written:
+    with background_writes(growing.serving) as written:
         time.sleep(0.5)
         forced.options["force-new-cluster"] = True
         forced.start()
@@ -166,7 +166,7 @@ def test_force_new_cluster_on_one_member_does_not_disrupt_the_others(grow) -> No
         time.sleep(0.5)
     for server in rest:
         assert server.running
-        check_all_there(written, server)
+        check_writes_present(written, server)
 
 
 def test_member_joins_forced_cluster_with_a_long_log(grow) -> None:
@@ -203,7 +203,7 @@ def test_a_member_moves_to_another_address(three) -> None:
     moving.start()
     moving.wait_ready()
     assert growing.members()[member_id]["peerURLs"] == [url]
-    it_is_needed(growing, moving)
+    check_counts_toward_quorum(growing, moving)
 
 
 WRONG = [
@@ -221,9 +221,9 @@ def test_adding_member_with_wrong_peer_url_does_not_harm_the_cluster(
     stranger_url = str(stranger.options["listen-peer-urls"])
     leader = growing.leader()
     alias = str(leader.options["listen-peer-urls"]).replace(HOST, "localhost")
-    with writing(growing.serving) as written:
+    with background_writes(growing.serving) as written:
         for urls in (*WRONG, [stranger_url], [leader.url], [alias]):
-            status, told = ask_change(leader, "POST", "/v2/members", urls)
+            status, told = request_change(leader, "POST", "/v2/members", urls)
             assert status == 201, told
             time.sleep(0.7)
             path = f"/v2/members/{told['id']}"
@@ -231,7 +231,7 @@ def test_adding_member_with_wrong_peer_url_does_not_harm_the_cluster(
             assert growing.members()[told["id"]]["name"] == ""
             assert growing.change("DELETE", path)[0] == 204
     for server in growing.servers.values():
-        check_all_there(written, server)
+        check_writes_present(written, server)
         log = log_of(server)
         assert "Traceback" not in log
         assert " error " not in log
@@ -239,4 +239,4 @@ def test_adding_member_with_wrong_peer_url_does_not_harm_the_cluster(
     assert set(written.statuses) <= {200, 201}
     assert stranger.healthy()
     assert len(other.members()) == 1
-    assert votes(stranger)
+    assert is_voter(stranger)

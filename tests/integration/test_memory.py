@@ -59,7 +59,7 @@ def test_overwriting_a_key_does_not_accumulate_memory(
     until(lambda: member.resident_bytes() < allowed, "little memory after a restart")
 
 
-class Hostile:
+class StalledClients:
     """Connections that send large or incomplete requests, and never read or close."""
 
     def __init__(self, port: int) -> None:
@@ -73,7 +73,7 @@ class Hostile:
             client.setblocking(False)
             self._clients.append((client, memoryview(data)))
 
-    def go_on(self) -> None:
+    def send_more(self) -> None:
         """Send as much pending data as the sockets accept, without reading."""
         for place, (client, data) in enumerate(self._clients):
             left = data
@@ -96,7 +96,7 @@ def test_stalled_clients_use_bounded_memory(member):
     form = b"Content-Type: application/x-www-form-urlencoded\r\n"
     length = b"Content-Length: %d\r\n\r\n" % (10 * MIB)
     keys = b"/v2/keys"
-    hostile = Hostile(member.port)
+    hostile = StalledClients(member.port)
     try:
         unfinished = b"PUT %b/a %b%b%b" % (keys, head, form, length)
         hostile.connect(40, unfinished + b"a" * (10 * MIB - 1))
@@ -107,7 +107,7 @@ def test_stalled_clients_use_bounded_memory(member):
         hostile.connect(100, b"GET %b/watched?%b %b\r\n" % (keys, watch, head))
         hostile.connect(300, b"")
         for _ in range(25):
-            hostile.go_on()
+            hostile.send_more()
             write(member, "/watched", b"w" * 100_000, 1)
             assert member.resident_bytes() < allowed
     finally:

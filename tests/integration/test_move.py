@@ -14,8 +14,8 @@ import pytest
 
 from kvd.cli.kvctl.move.migrator import SMALL_STORE_KEYS
 from tests.integration.conftest import run
-from tests.integration.secure import Folder
-from tests.integration.writers import Writer, fill, held, revisions
+from tests.integration.secure import CertificateDirectory
+from tests.integration.writers import Writer, fill, revisions, stored_keys
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import HOST, Implementation, cluster, free_ports, kill_all, start_all
 
@@ -134,10 +134,10 @@ def test_live_cluster_migrates_both_ways_while_leaders_are_killed(
             )
             print(release, source[0].make.value, re.search("keys.* match.*", log())[0])
             assert ("and revisions match" in log()) == (target is new), log()
-            keys = held(source[0])
+            keys = stored_keys(source[0])
             assert {api for api, _ in keys} == {2, 3}
             assert len(keys) > count
-            assert held(target[0]) == keys
+            assert stored_keys(target[0]) == keys
             check_revisions(source[0], target[0])
     finally:
         kill_all([*old, *new])
@@ -152,7 +152,7 @@ def etcdctl(server, *words, typed=""):
 
 def with_tls(server, folder):
     """Add a TLS client port with its own CA, and return its URL and the CA file."""
-    files, url = Folder(folder), f"https://{HOST}:{free_ports(1)[0]}"
+    files, url = CertificateDirectory(folder), f"https://{HOST}:{free_ports(1)[0]}"
     server.options |= {
         "auth-token-ttl": 1,
         "bcrypt-cost": 4,

@@ -15,7 +15,7 @@ def put(member: Server, path: str, value: str) -> None:
     assert member.ask(f"/v2/keys{path}", "PUT", f"value={value}")[0] in {200, 201}
 
 
-def remembered(member: Server) -> list[object]:
+def ui_history(member: Server) -> list[object]:
     """Return the web UI's history of one key and its list of all recent changes."""
     key, events = (
         json.loads(member.ask(f"/ui/api/{question}")[2])
@@ -33,8 +33,8 @@ def test_web_ui_change_history_survives_restart(make_cluster):
         put(member, f"/queue/{number % 10}", str(number))
         if not number % 60:
             put(member, "/config/a", str(number))
-    before = remembered(member)
+    before = ui_history(member)
     assert [change["new"] for change in before[1]] == ["180", "120", "60", "0"]
     member.kill()
     start_all([member])
-    assert remembered(member) == before
+    assert ui_history(member) == before

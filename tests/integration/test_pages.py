@@ -14,7 +14,7 @@ from tests.integration.pages import (
     Commands,
     Line,
     commands,
-    lines_of,
+    parse_console_block,
     steps,
     stray_commands,
 )
@@ -61,7 +61,7 @@ PAGES = ("README.rst", *(f"docs/{each.name}" for each in sorted(DOCS.glob("*.rst
 
 def test_backslash_continues_a_command_line():
     text = "$ one \\\n  two\nsaid\nmore\n$ three\n"
-    assert lines_of(text) == (
+    assert parse_console_block(text) == (
         Line("one \\\n  two", "said\nmore\n"),
         Line("three"),
     )

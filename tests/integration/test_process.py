@@ -40,7 +40,7 @@ def started():
     kill_all(made)
 
 
-def text_of(server):
+def log_of(server):
     return (server.location.directory / "log").read_text(encoding="utf-8")
 
 
@@ -59,9 +59,9 @@ def test_a_start_logs_the_member_its_urls_and_that_it_is_ready(started, tmp_path
     server = single_member(Implementation.KVD, tmp_path, **{"snapshot-cont": 7})
     started.append(server)
     start_all([server])
-    said = text_of(server)
-    assert "did you mean" in said
-    assert "snapshot-count" in said
+    output = log_of(server)
+    assert "did you mean" in output
+    assert "snapshot-count" in output
     for words in (
         f"kvd {__version__}",
         f"configuration from {tmp_path / 'config.json'}",
@@ -71,13 +71,13 @@ def test_a_start_logs_the_member_its_urls_and_that_it_is_ready(started, tmp_path
         "starting member alone (ID ",
         "ready to serve",
     ):
-        assert said.count(words) == 1, words
-    assert (", compiled;" in said) == is_compiled()
-    assert "Traceback" not in said
+        assert output.count(words) == 1, words
+    assert (", compiled;" in output) == is_compiled()
+    assert "Traceback" not in output
     level = '{"Level":"ERROR"}'
     assert server.ask("/config/local/log", "PUT", level)[0] == 204
     assert server.stop() == 0
-    assert text_of(server) == said
+    assert log_of(server) == output
 
 
 def test_sigterm_ends_with_status_0_and_a_second_start_recovers(started, tmp_path):
@@ -95,7 +95,7 @@ def test_sigterm_ends_with_status_0_and_a_second_start_recovers(started, tmp_pat
     start_all([server])
     assert value_of(server, "/kept/0") == "0"
     assert put(server, "/more", 1) > index
-    assert "Traceback" not in text_of(server)
+    assert "Traceback" not in log_of(server)
 
 
 def test_sigterm_during_a_snapshot_finishes_it_for_the_next_start(started, tmp_path):
@@ -108,12 +108,12 @@ def test_sigterm_during_a_snapshot_finishes_it_for_the_next_start(started, tmp_p
     while begun is None:
         put(server, f"/large/{number}", value)
         number += 1
-        begun = re.search("saving a snapshot at index (\\d+)", text_of(server))
+        begun = re.search("saving a snapshot at index (\\d+)", log_of(server))
     assert server.stop() == 0
     start_all([server])
-    assert f": snapshot at index {begun[1]}, " in text_of(server)
+    assert f": snapshot at index {begun[1]}, " in log_of(server)
     assert value_of(server, f"/large/{number - 1}") == value
-    assert "Traceback" not in text_of(server)
+    assert "Traceback" not in log_of(server)
 
 
 def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
@@ -174,8 +174,8 @@ def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
     at_leader = [status for name, _, status in results if name[:2] == leader.name]
     assert set(at_leader) <= {201, 503, 0}
     assert at_leader.count(0) <= 2
-    said = text_of(leader)
-    assert "Traceback" not in said
+    output = log_of(leader)
+    assert "Traceback" not in output
     start_all([leader])
     assert value_of(leader, taken[-1]) == "x"
 
@@ -190,10 +190,10 @@ def test_second_process_on_same_data_dir_exits_with_error(started, tmp_path):
     started.append(second)
     second.start()
     assert second._process.wait(WAIT_TIMEOUT_SECONDS) == 1
-    complaint = [line for line in text_of(second).splitlines() if "critical" in line]
+    complaint = [line for line in log_of(second).splitlines() if "critical" in line]
     assert len(complaint) == 1
     assert str(tmp_path / "data") in complaint[0]
-    assert "Traceback" not in text_of(second)
+    assert "Traceback" not in log_of(second)
     assert put(server, "/unharmed", 1)
 
 
@@ -218,8 +218,8 @@ def test_all_configuration_errors_are_reported_together(tmp_path):
     )
     done = run_kvd("--config-file", str(file), cwd=tmp_path)
     assert done.returncode != 0
-    said = done.stdout + done.stderr
-    assert "Traceback" not in said
+    output = done.stdout + done.stderr
+    assert "Traceback" not in output
     for words in (
         "listen-client-urls",
         "nonsense",
@@ -227,7 +227,7 @@ def test_all_configuration_errors_are_reported_together(tmp_path):
         "-5",
         "initial-cluster",
     ):
-        assert words in said, words
+        assert words in output, words
     assert not list(tmp_path.glob("*.kvd"))
 
 
@@ -240,9 +240,9 @@ def test_port_in_use_fails_startup_without_traceback(started, tmp_path):
     started.append(second)
     second.start()
     assert second._process.wait(WAIT_TIMEOUT_SECONDS) == 1
-    said = text_of(second)
-    assert str(server.port) in said
-    assert "Traceback" not in said
+    output = log_of(second)
+    assert str(server.port) in output
+    assert "Traceback" not in output
 
 
 def test_flags_override_environment_which_overrides_file(tmp_path):
@@ -276,9 +276,9 @@ def test_flags_override_environment_which_overrides_file(tmp_path):
     try:
         read = (tmp_path / "log").read_text
         until(lambda: "ready to serve" in read() or process.poll() is not None, read)
-        said = read()
-        assert "member from-flag" in said
-        assert f"clients on {url}" in said
+        output = read()
+        assert "member from-flag" in output
+        assert f"clients on {url}" in output
         process.send_signal(signal.SIGINT)
         assert process.wait(WAIT_TIMEOUT_SECONDS) == 0
     finally:
@@ -299,7 +299,7 @@ def test_garbage_on_peer_port_closes_only_that_connection(started, tmp_path):
             with contextlib.suppress(ConnectionResetError):
                 assert peer.recv(1000) == b""
     assert put(server, "/fine", 1)
-    assert "Traceback" not in text_of(server)
+    assert "Traceback" not in log_of(server)
 
 
 def test_cluster_survives_one_failure_and_recovers_from_two(started, tmp_path):
@@ -311,7 +311,7 @@ def test_cluster_survives_one_failure_and_recovers_from_two(started, tmp_path):
     until(lambda: servers[0].ask("/v2/keys/b", "PUT", "value=2")[0] in (200, 201))
     servers[1].kill()
     assert json.loads(servers[0].ask("/v2/keys/b")[2])["node"]["value"] == "2"
-    assert ask_slowly(servers[0]) in (500, 503)
+    assert write_without_quorum(servers[0]) in (500, 503)
     servers[1].start()
     servers[1].wait_ready()
     assert value_of(servers[0], "/b") == "2"
@@ -320,7 +320,7 @@ def test_cluster_survives_one_failure_and_recovers_from_two(started, tmp_path):
     assert value_of(servers[2], "/b") == "2"
 
 
-def ask_slowly(server):
+def write_without_quorum(server):
     """
     Send a write without a quorum, and return the status after the request timeout.
     """
@@ -361,8 +361,8 @@ def test_connection_flood_leaves_file_descriptors_for_the_wal(started, tmp_path)
             answer = writer.getresponse()
             answer.read()
             assert answer.status == 201
-    assert "EMFILE" not in text_of(server)
-    assert "Traceback" not in text_of(server)
+    assert "EMFILE" not in log_of(server)
+    assert "Traceback" not in log_of(server)
 
 
 def test_low_descriptor_limit_still_allows_128_clients(started, tmp_path):
@@ -372,7 +372,7 @@ def test_low_descriptor_limit_still_allows_128_clients(started, tmp_path):
     server.start()
     resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (256, 256))
     server.wait_ready()
-    assert "which allows 128 clients" in text_of(server)
+    assert "which allows 128 clients" in log_of(server)
     form = {"Content-Type": "application/x-www-form-urlencoded"}
     with contextlib.ExitStack() as stack:
         clients = []
@@ -391,10 +391,10 @@ def test_low_descriptor_limit_still_allows_128_clients(started, tmp_path):
         for client in clients[::10]:
             client.request("PUT", "/v2/keys/a", f"value={'x' * 20_000}", form)
             assert client.getresponse().read()
-    assert "Traceback" not in text_of(server)
+    assert "Traceback" not in log_of(server)
 
 
-class Beginning:
+class BlockedStartup:
     """A starting member that is blocked on reading its configuration from a FIFO."""
 
     def __init__(self, folder, *before):
@@ -416,15 +416,15 @@ class Beginning:
             self.process.wait(timeout=5)
         self.writing.close()
         try:
-            said, _ = self.process.communicate(timeout=WAIT_TIMEOUT_SECONDS)
-            return said, self.process.returncode
+            output, _ = self.process.communicate(timeout=WAIT_TIMEOUT_SECONDS)
+            return output, self.process.returncode
         finally:
             self.process.kill()
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_signal_during_early_startup_exits_silently(tmp_path, number):
-    beginning = Beginning(tmp_path)
+    beginning = BlockedStartup(tmp_path)
     beginning.process.send_signal(signal.SIGHUP)  # ignored during startup
     beginning.process.send_signal(number)
     assert beginning.ended() == (b"", 0)
@@ -434,7 +434,9 @@ def test_signal_during_early_startup_exits_silently(tmp_path, number):
 def test_pid_1_handles_signals_during_early_startup(tmp_path):
     # The kernel drops signals that PID 1 does not handle.
     require(os.geteuid() == 0, "root")
-    beginning = Beginning(tmp_path, "unshare", "--pid", "--kill-child", "--mount-proc")
+    beginning = BlockedStartup(
+        tmp_path, "unshare", "--pid", "--kill-child", "--mount-proc"
+    )
     unshare = beginning.process.pid
     children = Path(f"/proc/{unshare}/task/{unshare}/children").read_text()
     os.kill(int(children), signal.SIGTERM)

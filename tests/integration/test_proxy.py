@@ -48,11 +48,11 @@ def run_proxy(started, server: Server, endpoints: int) -> Server:
     """Start a proxy, and wait until it has the given number of endpoints."""
     started.append(server)
     server.start()
-    until(lambda: has(server, endpoints), server.log_tail)
+    until(lambda: has_endpoints(server, endpoints), server.log_tail)
     return server
 
 
-def has(server: Server, endpoints: int) -> bool:
+def has_endpoints(server: Server, endpoints: int) -> bool:
     """Return whether the proxy responds and has the given number of endpoints."""
     found = server.endpoints()
     return found is not None and len(found) == endpoints
@@ -203,14 +203,14 @@ def test_proxy_tracks_new_members_and_restarts_from_its_data_dir(
     }
     started.append(second)
     second.start()
-    until(lambda: has(proxy, 2), proxy.log_tail)
+    until(lambda: has_endpoints(proxy, 2), proxy.log_tail)
     until(lambda: peer_url in kept.read_text(), proxy.log_tail)
     # With only its data directory, it restarts as a proxy for the same cluster.
     assert proxy.stop() == 0
     del proxy.options["proxy"]
     proxy.options["initial-cluster"] = "elsewhere=http://127.0.0.1:1"
     proxy.start()
-    until(lambda: has(proxy, 2), proxy.log_tail)
+    until(lambda: has_endpoints(proxy, 2), proxy.log_tail)
     assert "contains a proxy's data; starting as a proxy" in log_of(proxy)
     assert put(proxy, "/a", 1) == 201
     assert "Traceback" not in log_of(proxy)

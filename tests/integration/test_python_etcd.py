@@ -6,13 +6,13 @@ import time
 import etcd
 import pytest
 
-from tests.integration.conftest import ends, watchers
+from tests.integration.conftest import host_ports, watchers
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 
 
 @pytest.fixture
 def client(shared_cluster):
-    made = etcd.Client(host=ends(shared_cluster), allow_reconnect=True)
+    made = etcd.Client(host=host_ports(shared_cluster), allow_reconnect=True)
     yield made
     made.http.clear()
 
@@ -76,7 +76,7 @@ def test_watch_and_eternal_watch(client, shared_cluster):
         client.write(f"/pe/watch/{number}", str(number))
     events = client.eternal_watch("/pe/watch", index=start + 1, recursive=True)
     assert [next(events).value for _ in range(3)] == ["1", "2", "3"]
-    other = etcd.Client(host=ends(shared_cluster), allow_reconnect=True)
+    other = etcd.Client(host=host_ports(shared_cluster), allow_reconnect=True)
     heard = []
     until(lambda: not watchers(*shared_cluster), "the end of other watches")
     thread = threading.Thread(
@@ -109,7 +109,7 @@ def test_client_discovers_other_members_from_one(shared_cluster):
 
 
 def test_lock_has_a_single_holder(client, shared_cluster):
-    other = etcd.Client(host=ends(shared_cluster), allow_reconnect=True)
+    other = etcd.Client(host=host_ports(shared_cluster), allow_reconnect=True)
     first, second = etcd.Lock(client, "pe-lock"), etcd.Lock(other, "pe-lock")
     assert first.acquire(blocking=True, lock_ttl=30)
     assert not second.acquire(blocking=False)
@@ -121,7 +121,7 @@ def test_lock_has_a_single_holder(client, shared_cluster):
 
 def test_client_fails_over_when_its_member_is_killed(make_cluster):
     servers = make_cluster(3)
-    client = etcd.Client(host=ends(servers), allow_reconnect=True, read_timeout=5)
+    client = etcd.Client(host=host_ports(servers), allow_reconnect=True, read_timeout=5)
     client.write("/before", "1")
     used = next(each for each in servers if each.url == client.base_uri)
     used.kill()

@@ -53,7 +53,7 @@ def server(request, tmp_path_factory):
 
 
 @pytest.fixture
-def begin(etcdctl_installed, server):
+def start_etcdctl(etcdctl_installed, server):
     """Start a long-running etcdctl v3 command, which is killed after the test."""
     running = []
 
@@ -212,24 +212,24 @@ def test_leaders_are_observed_in_order(server):
     react(work)
 
 
-async def come(reactor, client, path, count):
+async def wait_for_contenders(reactor, client, path, count):
     """Wait until a lock or election has ``count`` contenders, including its holder."""
     while (await client.range(prefix(f"{path}/"))).count < count:
         await deferLater(reactor, 0.02)
 
 
-def test_v3_lock_interoperates_with_etcdctl_lock(server, begin):
+def test_v3_lock_interoperates_with_etcdctl_lock(server, start_etcdctl):
     path = "/my-lock/"  # trailing slash, as in the Go package's example
 
     async def work(reactor):
         client = V3Client(reactor, [server.url])
         lock = Lock(client, path, ttl=TTL)
         first = await lock.acquire()
-        etcdctl = begin("lock", path)
+        etcdctl = start_etcdctl("lock", path)
         said = deferToThread(etcdctl.stdout.readline)
-        await come(reactor, client, path, 2)
+        await wait_for_contenders(reactor, client, path, 2)
         waiting = lock.acquire()
-        await come(reactor, client, path, 3)
+        await wait_for_contenders(reactor, client, path, 3)
         assert not said.called
         await first.release()
         theirs = await client.get((await said).strip())
@@ -247,21 +247,21 @@ def test_v3_lock_interoperates_with_etcdctl_lock(server, begin):
     react(work)
 
 
-def test_v3_election_interoperates_with_etcdctl_elect(server, begin):
+def test_v3_election_interoperates_with_etcdctl_elect(server, start_etcdctl):
     async def work(reactor):
         client = V3Client(reactor, [server.url])
         election = Election(client, "/boss", ttl=TTL)
         observer = election.observe()
         assert await observer.next() is None
-        etcdctl = begin("elect", "/boss", "ann with etcdctl")
+        etcdctl = start_etcdctl("elect", "/boss", "ann with etcdctl")
         assert (await observer.next()).name == "ann with etcdctl"
         waiting = election.campaign("bob")
-        await come(reactor, client, "/boss", 2)
+        await wait_for_contenders(reactor, client, "/boss", 2)
         assert not waiting.called
         etcdctl.send_signal(signal.SIGINT)
         held = await waiting
         assert (await observer.next()).name == "bob"
-        listening = begin("elect", "-l", "/boss")
+        listening = start_etcdctl("elect", "-l", "/boss")
         key, name = [await deferToThread(listening.stdout.readline) for _ in range(2)]
         assert (await client.get(key.strip())).create_revision == held.token
         assert name == "bob\n"

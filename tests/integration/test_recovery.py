@@ -19,14 +19,14 @@ from kvd.cli.kvctl import program
 from kvd.cli.kvctl.streams import Streams
 from kvd.testing.servers import FORM
 from tests.integration.pages import steps
-from tests.integration.reader import Chapter, Reader, needs_clients
+from tests.integration.reader import Chapter, DocsRunner, needs_clients
 from tests.polling import WAIT_TIMEOUT_SECONDS
 from tests.servers import HOST
 
 FORCE = "force-new-cluster: "
 
 
-class Operator(Reader):
+class Operator(DocsRunner):
     """A documentation runner that can also query the members over HTTP."""
 
     def ask(self, port, path, method="GET", form=None):

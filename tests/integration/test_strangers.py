@@ -21,7 +21,7 @@ from tests.servers import HOST, Server, kill_all, start_all
 LAST_TERM = (1 << 63) - 1
 
 
-class Stranger:
+class PeerAttacker:
     """An attacker's connection to a peer port, made with public knowledge only."""
 
     def __init__(self, server: Server) -> None:
@@ -51,7 +51,7 @@ def folder_id(server: Server) -> int:
         return int(re.search(r"^folder (\w+)$", file.read(), re.MULTILINE)[1], 16)
 
 
-def writes(servers: list[Server], value: str) -> None:
+def check_writable(servers: list[Server], value: str) -> None:
     for server in servers:
         server.wait_ready()
     status, _, _ = servers[0].ask("/v2/keys/still", "PUT", f"value={value}")
@@ -62,7 +62,7 @@ def test_peer_port_attacker_causes_no_lasting_damage(make_cluster):
     servers = make_cluster(3)
     first, second, _ = servers
     versions = {"newest": PROTOCOL_VERSION, "oldest": PROTOCOL_VERSION}
-    with Stranger(first) as stranger:
+    with PeerAttacker(first) as stranger:
         piece = stranger.ask(Members, **versions, start=0)["piece"]
     assert b"folder" not in piece
     facts = decode_cluster_info(piece)
@@ -77,16 +77,16 @@ def test_peer_port_attacker_causes_no_lasting_damage(make_cluster):
         "ping_milliseconds": 60_000,
     }
     for folder in (None, 1):
-        with Stranger(first) as stranger:
+        with PeerAttacker(first) as stranger:
             assert stranger.ask(Hello, **hello, folder=folder)["refusal"]
     # An attacker who knows the directory ID gets in, but cannot exhaust the terms.
-    with Stranger(first) as insider:
+    with PeerAttacker(first) as insider:
         assert not insider.ask(Hello, **hello, folder=folder_id(second))["refusal"]
         vote = RequestVote(you, me, LAST_TERM, LAST_TERM, LAST_TERM, False, True)
         insider.socket.sendall(batch_box(frame(encode_message(vote))))
         log = first.location.directory / "log"
         until(lambda: "term rejected" in log.read_text(), first.log_tail)
-    writes(servers, "1")
+    check_writable(servers, "1")
     kill_all(servers)
     start_all(servers)
-    writes(servers, "2")
+    check_writable(servers, "2")

@@ -16,11 +16,11 @@ import pytest
 
 from tests.integration.conftest import require
 from tests.integration.secure import (
-    Busy,
+    CertificateDirectory,
     Client,
-    Folder,
+    LoadThread,
     secure_port,
-    secured,
+    tls_cluster,
 )
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import (
@@ -37,7 +37,7 @@ from tests.servers import (
 
 @pytest.fixture
 def files(tmp_path):
-    return Folder(tmp_path / "certificates")
+    return CertificateDirectory(tmp_path / "certificates")
 
 
 @pytest.fixture
@@ -45,7 +45,7 @@ def members(files, tmp_path):
     made = []
 
     def make(size, make=Implementation.KVD):
-        servers = secured(tmp_path / make.value, files, size, make)
+        servers = tls_cluster(tmp_path / make.value, files, size, make)
         made.extend(servers)
         start_all(servers)
         return servers
@@ -54,7 +54,7 @@ def members(files, tmp_path):
     kill_all(made)
 
 
-def refused(server, context):
+def is_rejected(server, context):
     """Return whether a client with this TLS context is rejected."""
     try:
         Client(server, context, keep=False).ask("/v2/keys/")
@@ -69,7 +69,7 @@ def test_certificate_rotation_and_revocation_do_not_disrupt_other_clients(
     servers = members(3)
     anna = files.context("anna")
     busy = [
-        Busy(Client(server, anna, keep=keep), f"{server.name}{keep}")
+        LoadThread(Client(server, anna, keep=keep), f"{server.name}{keep}")
         for server in servers
         for keep in (True, False)
     ]
@@ -77,16 +77,18 @@ def test_certificate_rotation_and_revocation_do_not_disrupt_other_clients(
         each.start()
     time.sleep(1)
     bert = files.context("bert")
-    assert not any(refused(server, bert) for server in servers)
+    assert not any(is_rejected(server, bert) for server in servers)
     before = certificate_of(servers[0], files)
     files.make("--renew", "--revoke", "bert")
     until(
         lambda: all(certificate_of(server, files) != before for server in servers),
         "new certificates are shown",
     )
-    until(lambda: all(refused(server, bert) for server in servers), "bert is refused")
+    until(
+        lambda: all(is_rejected(server, bert) for server in servers), "bert is refused"
+    )
     # New peer connections also use the new files.
-    follower = next(server for server in servers if not leads(server))
+    follower = next(server for server in servers if not is_leader(server))
     follower.kill()
     done = [each.done for each in busy]
     others = [each for each in busy if not each._key.startswith(follower.name)]
@@ -122,15 +124,15 @@ def test_http_and_https_can_share_one_address(files, tmp_path, make):
     server.options["listen-client-urls"] = f"{secure},{server.url}"
     try:
         start_all([server])  # the readiness check uses plain HTTP
-        assert not refused(server, files.context("anna"))
-        assert refused(server, files.context())
+        assert not is_rejected(server, files.context("anna"))
+        assert is_rejected(server, files.context())
     finally:
         server.kill()
 
 
 def test_member_starts_with_k3s_etcd_configuration(files, tmp_path):
     """The other configurations: tests/server/options/test_third_party_configurations.py."""
-    (server,) = secured(tmp_path, files, 1)
+    (server,) = tls_cluster(tmp_path, files, 1)
     (port,) = free_ports(1)
     server.options |= {
         "listen-client-http-urls": f"https://{HOST}:{port}",
@@ -148,7 +150,7 @@ def test_member_starts_with_k3s_etcd_configuration(files, tmp_path):
         context = files.context("anna")
         with urllib.request.urlopen(url, timeout=10, context=context) as answer:
             assert answer.status == 200
-        assert not refused(server, context)
+        assert not is_rejected(server, context)
         assert '"level":"warn"' not in server.log_tail()
     finally:
         server.kill()
@@ -168,7 +170,7 @@ def test_python_etcd_connects_with_client_certificate(files, members):
     client.http.clear()
 
 
-def leads(server):
+def is_leader(server):
     return server.leader_name() == server.name
 
 
@@ -260,7 +262,7 @@ def test_peer_port_rejects_plaintext_and_untrusted_certificates(
     with socket.create_connection((HOST, port), timeout=WAIT_TIMEOUT_SECONDS) as plain:
         plain.sendall(b"\0\x04_ask\0\x011\0\x08_command\0\x05Hello\0\0")
         assert plain.recv(100)[:1] in {b"", b"\x15"}  # closed, or a TLS alert first
-    foreign = Folder(tmp_path / "foreign")
+    foreign = CertificateDirectory(tmp_path / "foreign")
     context = ssl.create_default_context(cafile=files.file("ca.pem"))
     context.load_cert_chain(foreign.file("peer.pem"), foreign.file("peer.key"))
     with (
@@ -297,7 +299,7 @@ def test_cluster_works_with_peer_auto_tls(tmp_path):
 
 
 def test_invalid_tls_files_are_each_reported_at_startup(files, tmp_path):
-    (server,) = secured(tmp_path, files, 1)
+    (server,) = tls_cluster(tmp_path, files, 1)
     for name in ("server.key", "peer.pem"):
         (files.path / name).write_text("rubbish")
     server.start()

@@ -5,7 +5,12 @@ import random
 
 import pytest
 
-from tests.integration.torture import Book, Torture, broken_promises, settled
+from tests.integration.torture import (
+    ClientHistory,
+    Torture,
+    converged_trees,
+    find_violations,
+)
 
 SECONDS = float(os.environ.get("KVD_TORTURE_SECONDS", "20"))
 SEED = int(os.environ.get("KVD_TORTURE_SEED", random.randrange(1 << 32)))
@@ -25,12 +30,12 @@ def test_acknowledged_writes_survive_member_kills_and_freezes(make_cluster):
     torture = Torture(servers, seed=SEED, seconds=SECONDS)
     book = torture.run()
     again = f"KVD_TORTURE_SEED={SEED} KVD_TORTURE_SECONDS={SECONDS:g}"
-    trees = settled(servers)
+    trees = converged_trees(servers)
     index, leaves = trees[0]
     for server, (other_index, other) in zip(servers, trees, strict=True):
         differing = [key for key in leaves | other if leaves.get(key) != other.get(key)]
         assert (other_index, differing[:5]) == (index, []), f"{server.name}; {again}"
-    problems = broken_promises(book, leaves)
+    problems = find_violations(book, leaves)
     assert not problems, "\n".join([*problems[:10], again])
     print(
         f"{len(book.writes)} writes, {len(book.swaps)} swaps, {len(book.posts)} posts,"
@@ -49,9 +54,9 @@ def leaf(key, value, index):
     return {"key": key, "value": value, "modifiedIndex": index}
 
 
-def kept():
+def consistent_history():
     """Return a client history, and a final tree that is consistent with it."""
-    book = Book()
+    book = ClientHistory()
     book.tried = {"/torture/w0/1": "0-1", "/torture/w0/2": "0-2", "/torture/w1/1": "x"}
     book.writes = {"/torture/w0/1": ("0-1", 5), "/torture/w0/2": ("0-2", 6)}
     book.posts = {"/torture-queue/7": ("1", 7)}
@@ -73,7 +78,7 @@ def kept():
 
 
 def test_checker_accepts_consistent_history():
-    assert broken_promises(*kept()) == []
+    assert find_violations(*consistent_history()) == []
 
 
 @pytest.mark.parametrize(
@@ -95,6 +100,6 @@ def test_checker_accepts_consistent_history():
     ],
 )
 def test_checker_detects_inconsistent_history(breach):
-    book, leaves = kept()
+    book, leaves = consistent_history()
     breach(book, leaves)
-    assert broken_promises(book, leaves)
+    assert find_violations(book, leaves)

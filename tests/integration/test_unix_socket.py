@@ -30,7 +30,7 @@ class UnixConnection(HTTPConnection):
         self.sock.connect(self._path)
 
 
-def ask(path, method, target, form=None):
+def send_request(path, method, target, form=None):
     connection = UnixConnection(path)
     headers = {"Content-Type": "application/x-www-form-urlencoded"} if form else {}
     try:
@@ -55,16 +55,16 @@ def test_unix_socket_serves_requests_and_is_removed_on_stop(server, monkeypatch)
     path = server.location.directory / "localhost:2379"
     start_all([server])
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
-    event = ask(path.name, "PUT", "/v2/keys/a", f"value={'x' * 1_000_000}")
+    event = send_request(path.name, "PUT", "/v2/keys/a", f"value={'x' * 1_000_000}")
     assert event["action"] == "set"
-    assert ask(path.name, "GET", "/v2/keys/a") == event | {"action": "get"}
-    (member,) = ask(path.name, "GET", "/v2/members")["members"]
+    assert send_request(path.name, "GET", "/v2/keys/a") == event | {"action": "get"}
+    (member,) = send_request(path.name, "GET", "/v2/members")["members"]
     assert member["clientURLs"][1] == "unix://localhost:2379"
     # A stale socket file left by SIGKILL does not prevent a restart.
     server.kill()
     assert path.exists()
     start_all([server])
-    assert ask(path.name, "GET", "/v2/keys/a")["node"]["value"][0] == "x"
+    assert send_request(path.name, "GET", "/v2/keys/a")["node"]["value"][0] == "x"
     # A socket that is in use does prevent a second member from starting.
     other = single_member(Implementation.KVD, server.location.directory)
     other.options["listen-client-urls"] += ",unix://localhost:2379"

@@ -28,12 +28,12 @@ from kvd.testing.servers import FORM
 from tests.polling import WAIT_TIMEOUT_SECONDS
 from tests.servers import HOST, Server
 
-ANSWER_SECONDS = 4.0
+RESPONSE_SECONDS = 4.0
 PAUSE_SECONDS = 0.01  # between two requests of one client
 
 
 @attrs.frozen
-class Answer:
+class HttpResult:
     """An HTTP response. Status 0 means that the request's outcome is unknown."""
 
     status: int
@@ -64,27 +64,27 @@ class Client:
             self._connection = None
 
     def ask(
-        self, method: str, path: str, seconds: float = ANSWER_SECONDS, **form: object
-    ) -> Answer:
+        self, method: str, path: str, seconds: float = RESPONSE_SECONDS, **form: object
+    ) -> HttpResult:
         """Send a request once, without retries, which could duplicate a write."""
         body = "&".join(f"{name}={quote(str(form[name]))}" for name in form) or None
         if self._connection is None:
             self._connection = HTTPConnection(HOST, self._port, timeout=seconds)
         try:
             self._connection.request(method, path, body, FORM if body else {})
-            answer = self._connection.getresponse()
-            content = answer.read()
+            response = self._connection.getresponse()
+            content = response.read()
             parsed = json.loads(content)
         except (OSError, HTTPException, ValueError):
             self.hop()
-            return Answer(0, 0, {})
-        if answer.status >= 500:
+            return HttpResult(0, 0, {})
+        if response.status >= 500:
             self.hop()
-        index = int(answer.getheader("X-Etcd-Index") or 0)
-        return Answer(answer.status, index, parsed)
+        index = int(response.getheader("X-Etcd-Index") or 0)
+        return HttpResult(response.status, index, parsed)
 
 
-class Book:
+class ClientHistory:
     """
     The operations that clients attempted and had acknowledged, and any violations.
     """
@@ -103,7 +103,7 @@ class Book:
         self.leader_kills = 0
         self.freezes = 0
 
-    def note(self, change: Callable[[Book], None]) -> None:
+    def note(self, change: Callable[[ClientHistory], None]) -> None:
         with self._lock:
             change(self)
 
@@ -135,7 +135,7 @@ class Torture:
         self.servers = list(servers)
         self.seed = seed
         self.seconds = seconds
-        self.book = Book()
+        self.book = ClientHistory()
         self._ports = [server.port for server in servers]
         self._over = threading.Event()
         self._clients: list[Client] = []
@@ -143,7 +143,7 @@ class Torture:
     def chance(self, role: str) -> random.Random:
         return random.Random(f"{self.seed} {role}")
 
-    def run(self) -> Book:
+    def run(self) -> ClientHistory:
         """
         Run the workloads and faults, and return the history once all members are ready.
         """
@@ -162,7 +162,7 @@ class Torture:
         for thread in threads:
             thread.start()
         try:
-            self._disturb(self.chance("nemesis"))
+            self._inject_faults(self.chance("nemesis"))
         finally:
             self._over.set()
             for thread in threads:
@@ -180,7 +180,7 @@ class Torture:
 
     # -- Fault injection ---------------------------------------------------------------
 
-    def _disturb(self, chance: random.Random) -> None:
+    def _inject_faults(self, chance: random.Random) -> None:
         end = time.monotonic() + self.seconds
         latest = end + WAIT_TIMEOUT_SECONDS  # extra time for a busy machine
         while not self.book.problems and (
@@ -189,7 +189,7 @@ class Torture:
         ):
             time.sleep(chance.uniform(0.2, 1.0))
             leader = next(
-                (each for each in self.servers if each.leader_name() == each.name), None
+                (item for item in self.servers if item.leader_name() == item.name), None
             )
             victims = chance.sample(self.servers, 2)
             if leader is not None and chance.random() < 0.75:
@@ -230,22 +230,22 @@ class Torture:
         self._clients.append(Client(self._ports, chance))
         return self._clients[-1]
 
-    def _going(self) -> bool:
+    def _keep_running(self) -> bool:
         return not self._over.wait(PAUSE_SECONDS)
 
     def _write(self, number: int) -> Callable[[random.Random], None]:
         def write(chance: random.Random) -> None:
             client, other = self._client(chance), self._client(chance)
             serial = 0
-            while self._going():
+            while self._keep_running():
                 serial += 1
                 key = f"/torture/w{number}/{serial}"
                 value = f"{number}-{serial}-" + "x" * chance.randrange(4000)
                 self.book.note(lambda book: book.tried.update({key: value}))
-                answer = client.ask("PUT", f"/v2/keys{key}", value=value)
-                if answer.status not in (200, 201):
+                response = client.ask("PUT", f"/v2/keys{key}", value=value)
+                if response.status not in (200, 201):
                     continue
-                index = answer.node["modifiedIndex"]
+                index = response.node["modifiedIndex"]
                 self.book.note(lambda book: book.writes.update({key: (value, index)}))
                 if serial % 5 == 0:
                     other.hop()
@@ -263,19 +263,19 @@ class Torture:
         """Count upwards by compare-and-swap; each number is reached once."""
         client = self._client(chance)
         path = "/v2/keys/torture-counter"
-        while self._going():
+        while self._keep_running():
             seen = client.ask("GET", f"{path}?quorum=true")
             if seen.status == 404:
                 client.ask("PUT", f"{path}?prevExist=false", value=0)
             if seen.status != 200:
                 continue
             now = int(seen.node["value"])
-            answer = client.ask("PUT", f"{path}?prevValue={now}", value=now + 1)
-            if answer.status == 200:
-                index = answer.node["modifiedIndex"]
+            response = client.ask("PUT", f"{path}?prevValue={now}", value=now + 1)
+            if response.status == 200:
+                index = response.node["modifiedIndex"]
 
                 def note(
-                    book: Book, reached: int = now + 1, index: int = index
+                    book: ClientHistory, reached: int = now + 1, index: int = index
                 ) -> None:
                     if reached in book.swaps:
                         book.problems.append(f"the counter reached {reached} twice")
@@ -286,14 +286,17 @@ class Torture:
     def _post(self, chance: random.Random) -> None:
         client = self._client(chance)
         serial = 0
-        while self._going():
+        while self._keep_running():
             serial += 1
-            answer = client.ask("POST", "/v2/keys/torture-queue", value=serial)
-            if answer.status == 201:
-                key, index = answer.node["key"], answer.node["modifiedIndex"]
+            response = client.ask("POST", "/v2/keys/torture-queue", value=serial)
+            if response.status == 201:
+                key, index = response.node["key"], response.node["modifiedIndex"]
 
                 def note(
-                    book: Book, key: str = key, index: int = index, value: int = serial
+                    book: ClientHistory,
+                    key: str = key,
+                    index: int = index,
+                    value: int = serial,
                 ) -> None:
                     if key in book.posts:
                         book.problems.append(f"{key} was given out twice")
@@ -306,20 +309,20 @@ class Torture:
         client = self._client(chance)
         wanted = 1
         while not self._over.is_set():
-            answer = client.ask(
+            response = client.ask(
                 "GET",
                 f"/v2/keys/torture/w0?wait=true&recursive=true&waitIndex={wanted}",
                 seconds=1.0,
             )
-            if answer.status == 0 or answer.status >= 500:
+            if response.status == 0 or response.status >= 500:
                 continue
-            if answer.status != 200:
-                self.book.problem(f"the watch from {wanted} was answered {answer}")
+            if response.status != 200:
+                self.book.problem(f"the watch from {wanted} was answered {response}")
                 return
-            index = answer.node["modifiedIndex"]
+            index = response.node["modifiedIndex"]
             if index < wanted:
                 self.book.problem(f"the watch from {wanted} got {index}")
-            self.book.watched[index] = answer.node["key"]
+            self.book.watched[index] = response.node["key"]
             self.book.watch_passed = index
             wanted = index + 1
 
@@ -335,13 +338,13 @@ class Torture:
                 contextlib.suppress(OSError, HTTPException, ValueError),
             ):
                 connection.request("GET", path)
-                answer = connection.getresponse()
-                if answer.status != 200:
+                response = connection.getresponse()
+                if response.status != 200:
                     continue
                 seen: list[int] = []
-                start = int(answer.getheader("X-Etcd-Index") or 0)
+                start = int(response.getheader("X-Etcd-Index") or 0)
                 self.book.streams.append((start, seen))
-                while not self._over.is_set() and (line := answer.readline()):
+                while not self._over.is_set() and (line := response.readline()):
                     seen.append(json.loads(line)["node"]["modifiedIndex"])
 
 
@@ -350,8 +353,8 @@ def tree(server: Server) -> tuple[int, dict[str, dict]]:
     connection = HTTPConnection(HOST, server.port, timeout=WAIT_TIMEOUT_SECONDS)
     with contextlib.closing(connection):
         connection.request("GET", "/v2/keys/?recursive=true&sorted=true")
-        answer = connection.getresponse()
-        body = json.loads(answer.read())
+        response = connection.getresponse()
+        body = json.loads(response.read())
     leaves: dict[str, dict] = {}
     waiting = [body["node"]]
     while waiting:
@@ -360,10 +363,10 @@ def tree(server: Server) -> tuple[int, dict[str, dict]]:
             waiting.extend(node.get("nodes", ()))
         else:
             leaves[node["key"]] = node
-    return int(answer.getheader("X-Etcd-Index") or 0), leaves
+    return int(response.getheader("X-Etcd-Index") or 0), leaves
 
 
-def settled(
+def converged_trees(
     servers: Sequence[Server], seconds: float = WAIT_TIMEOUT_SECONDS
 ) -> list[tuple[int, dict[str, dict]]]:
     """
@@ -372,12 +375,12 @@ def settled(
     end = time.monotonic() + seconds
     while True:
         trees = [tree(server) for server in servers]
-        if all(each == trees[0] for each in trees) or time.monotonic() > end:
+        if all(item == trees[0] for item in trees) or time.monotonic() > end:
             return trees
         time.sleep(0.2)
 
 
-def broken_promises(book: Book, leaves: dict[str, dict]) -> list[str]:
+def find_violations(book: ClientHistory, leaves: dict[str, dict]) -> list[str]:
     """
     Return the violations found by comparing the client history with the final tree.
     """
@@ -410,7 +413,7 @@ def broken_promises(book: Book, leaves: dict[str, dict]) -> list[str]:
     for start, seen in book.streams:
         if seen != sorted(set(seen)) or (seen and seen[0] <= start):
             problems.append(f"a stream after {start} went {seen}")
-        passed = {each for each in written if start < each <= max(seen, default=0)}
+        passed = {item for item in written if start < item <= max(seen, default=0)}
         if passed - set(seen):
             problems.append(f"a stream after {start} did not see {passed - set(seen)}")
     return problems

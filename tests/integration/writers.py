@@ -52,9 +52,9 @@ class Writer:
                 self._v3(name, None)
                 self._v2("DELETE", name)
                 self._v2("PUT", f"/brief/{self.done}", "value=1&ttl=1")
-                self._brief(f"/brief/{self.done}")
+                self._put_short_lived(f"/brief/{self.done}")
 
-    def _ask(self, *request):
+    def _send(self, *request):
         """Send an idempotent write, trying each member until one responds."""
         for server in cycle(self._servers):
             status = server.ask(*request)[0]
@@ -63,7 +63,7 @@ class Writer:
             time.sleep(0.05)  # the only member of a cluster may be starting
 
     def _v2(self, method, name, form=None):
-        self._ask(f"/v2/keys{name}", method, form)
+        self._send(f"/v2/keys{name}", method, form)
 
     def _v3(self, name, value):
         """Put or delete a key and its binary-named twin in one transaction."""
@@ -76,14 +76,14 @@ class Writer:
                 operations.append(
                     {"request_put": fields | {"value": text(value.encode())}}
                 )
-        self._ask("/v3/kv/txn", "POST", json.dumps({"success": operations}))
+        self._send("/v3/kv/txn", "POST", json.dumps({"success": operations}))
 
-    def _brief(self, name):
+    def _put_short_lived(self, name):
         """Write a key with its own two-second lease."""
         lease = self.done + 1
-        self._ask("/v3/lease/grant", "POST", json.dumps({"ID": lease, "TTL": 2}))
+        self._send("/v3/lease/grant", "POST", json.dumps({"ID": lease, "TTL": 2}))
         put = {"key": text(name.encode()), "lease": lease}
-        self._ask("/v3/kv/put", "POST", json.dumps(put))
+        self._send("/v3/kv/put", "POST", json.dumps(put))
 
 
 def fill(server, number):
@@ -108,33 +108,33 @@ def fill(server, number):
         assert server.ask("/v3/kv/txn", "POST", body)[0] == 200
 
 
-def held(server):
+def stored_keys(server):
     """Return a cluster's v2 and v3 test keys, except the short-lived ones."""
 
-    def told(*request):
+    def fetch_json(*request):
         return json.loads(until(lambda: server.ask(*request)[2], "an answer"))
 
-    found = told("/v3/kv/range", "POST", json.dumps(ALL))
+    found = fetch_json("/v3/kv/range", "POST", json.dumps(ALL))
     keys = {
         (3, b64decode(kv["key"])): (b64decode(kv.get("value", "")), kv.get("lease"))
         for kv in found.get("kvs", ())
         if not b64decode(kv["key"]).startswith(b"/brief/")
     }
-    tree = told("/v2/keys/live?recursive=true&quorum=true")
+    tree = fetch_json("/v2/keys/live?recursive=true&quorum=true")
     return keys | {(2, each["key"]): each["value"] for each in tree["node"]["nodes"]}
 
 
 def revisions(server, api):
     """Return the revision or index of a cluster, and those of its lasting keys."""
 
-    def told(*request):
+    def fetch_json(*request):
         return json.loads(until(lambda: server.ask(*request)[2], "a response"))
 
     if api == 2:
-        nodes = told("/v2/keys/live?recursive=true&quorum=true")["node"]["nodes"]
+        nodes = fetch_json("/v2/keys/live?recursive=true&quorum=true")["node"]["nodes"]
         keys = {n["key"]: (n["createdIndex"], n["modifiedIndex"]) for n in nodes}
-        return told("/v2/keys/absent?quorum=true")["index"], keys
-    found = told("/v3/kv/range", "POST", json.dumps(ALL | {"keys_only": True}))
+        return fetch_json("/v2/keys/absent?quorum=true")["index"], keys
+    found = fetch_json("/v3/kv/range", "POST", json.dumps(ALL | {"keys_only": True}))
     fields = "create_revision", "mod_revision", "version"
     return int(found["header"]["revision"]), {
         kv["key"]: tuple(int(kv[field]) for field in fields)

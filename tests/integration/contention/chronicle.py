@@ -9,13 +9,13 @@ from collections.abc import Sequence
 
 import attrs
 
-from tests.integration.contention.worker import END_SECONDS, Failed
+from tests.integration.contention.worker import END_SECONDS, WorkerFailed
 from tests.integration.torture import Client
 from tests.servers import Server
 
 
 @attrs.frozen
-class Happened:
+class HistoryEvent:
     """One v2 watch event."""
 
     index: int
@@ -29,7 +29,7 @@ class Happened:
         return self.action in {"delete", "compareAndDelete", "expire"}
 
 
-class Chronicle:
+class HistoryRecorder:
     """
     Records all events under a directory, using long polls in a thread.
 
@@ -38,15 +38,15 @@ class Chronicle:
     """
 
     def __init__(self, servers: Sequence[Server], directory: str, seed: int) -> None:
-        self._ports = [each.port for each in servers]
+        self._ports = [item.port for item in servers]
         self._chance = random.Random(f"{seed} chronicle")
         self._directory = directory
-        self._next = 1 + max(each.etcd_index() for each in servers)
+        self._next = 1 + max(item.etcd_index() for item in servers)
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._read, daemon=True)
         self._problem = ""
         self._last = f"{directory}/that-is-all"
-        self.events: list[Happened] = []
+        self.events: list[HistoryEvent] = []
 
     def start(self) -> None:
         self._thread.start()
@@ -55,14 +55,16 @@ class Chronicle:
         self._over.set()
         self._thread.join(END_SECONDS)
 
-    def finish(self) -> list[Happened]:
+    def finish(self) -> list[HistoryEvent]:
         """Write a sentinel key, wait for its event, and return all events before it."""
         client = Client(self._ports, self._chance)
         deadline = time.monotonic() + END_SECONDS
-        while not any(each.key == self._last for each in self.events):
+        while not any(item.key == self._last for item in self.events):
             client.ask("PUT", f"/v2/keys{self._last}?prevExist=false", value="")
             if self._problem or time.monotonic() > deadline:
-                raise Failed(f"the chronicle ends at {self._next}: {self._problem}")
+                raise WorkerFailed(
+                    f"the chronicle ends at {self._next}: {self._problem}"
+                )
             time.sleep(0.1)
         client.close()
         self.stop()
@@ -72,16 +74,16 @@ class Chronicle:
         client = Client(self._ports, self._chance)
         path = f"/v2/keys{self._directory}?wait=true&recursive=true&waitIndex="
         while not self._over.is_set():
-            answer = client.ask("GET", f"{path}{self._next}", seconds=2.0)
-            if answer.status == 0 or answer.status >= 500:
+            response = client.ask("GET", f"{path}{self._next}", seconds=2.0)
+            if response.status == 0 or response.status >= 500:
                 continue
-            if answer.status != 200:
-                self._problem = str(answer)
+            if response.status != 200:
+                self._problem = str(response)
                 break
-            node = answer.node
-            happened = Happened(
+            node = response.node
+            happened = HistoryEvent(
                 index=node["modifiedIndex"],
-                action=answer.body["action"],
+                action=response.body["action"],
                 key=node["key"],
                 value=node.get("value"),
                 created_index=node["createdIndex"],

@@ -17,7 +17,7 @@ from kvd.client.recipes import (
     Subscription,
     Topic,
 )
-from tests.integration.contention.program import Work
+from tests.integration.contention.program import RoleContext
 from tests.integration.contention.roles import TIMES
 
 KEPT = "kept"
@@ -35,71 +35,73 @@ BEFORE_RESUMING = 8
 _relisted = Watch._relist
 
 
-def registry_of(work: Work) -> ServiceRegistry:
+def registry_of(work: RoleContext) -> ServiceRegistry:
     return ServiceRegistry(work.client, f"{work.root}/services", **TIMES)
 
 
-def topic_of(work: Work, of: str) -> Topic:
+def topic_of(work: RoleContext, of: str) -> Topic:
     return Topic(work.client, f"{work.root}/topics/{of}", **RETAINED[of])
 
 
 # Registry
 
 
-async def be_found(work: Work, of: str, registration: Registration) -> None:
+async def track_registration(
+    work: RoleContext, of: str, registration: Registration
+) -> None:
     """Log each time the registration is established or lost, until the worker stops."""
     try:
         while True:
             work.note("found", of=of)
-            why = await work.until_over(registration.when_lost())
+            why = await work.wait_or_stop(registration.when_lost())
             work.note("lost", of=of, why=why)
-            await work.until_over(registration.when_registered())
+            await work.wait_or_stop(registration.when_registered())
     finally:
         work.note("leaves", of=of)
         await registration.stop()
 
 
-async def serve(work: Work) -> None:
+async def register_instance(work: RoleContext) -> None:
     """Register this process as its own service instance."""
     facts = {"who": work.who}
     registering = registry_of(work).register("each", work.who, "10.0.0.1:80", facts)
-    await be_found(work, "each", await work.until_over(registering))
+    await track_registration(work, "each", await work.wait_or_stop(registering))
 
 
-async def succeed(work: Work) -> None:
+async def register_replacement(work: RoleContext) -> None:
     """Register under the worker's name, replacing the previous process of that name."""
     facts = {"who": work.who}
     registering = registry_of(work).register("one", work.name, "10.0.0.1:80", facts)
-    await be_found(work, "one", await work.until_over(registering))
+    await track_registration(work, "one", await work.wait_or_stop(registering))
 
 
-async def look_for(work: Work, of: str) -> None:
+async def log_instances(work: RoleContext, of: str) -> None:
     """Log the service's instance list each time it changes."""
 
-    def hear(now: tuple[Instance, ...]) -> None:
-        work.note("list", of=of, there=[each.metadata["who"] for each in now])
+    def subscribe_new(now: tuple[Instance, ...]) -> None:
+        work.note("list", of=of, there=[instance.metadata["who"] for instance in now])
 
-    instances = registry_of(work).instances(of, hear)
+    instances = registry_of(work).instances(of, subscribe_new)
     try:
-        await work.until_over(instances.start())
+        await work.wait_or_stop(instances.start())
         while True:
             await work.pause(1.0, 1.0)
     finally:
         instances.close()
 
 
-async def look(work: Work) -> None:
-    await look_for(work, "each")
+async def watch_instances(work: RoleContext) -> None:
+    await log_instances(work, "each")
 
 
-async def look_by_name(work: Work) -> None:
-    await look_for(work, "one")
+async def watch_named_instances(work: RoleContext) -> None:
+    await log_instances(work, "one")
 
 
 # Topic
 
 
-async def say(work: Work) -> None:
+async def publish_messages(work: RoleContext) -> None:
     """Publish to both topics until the faults stop and a final publish succeeds."""
     topics = {of: topic_of(work, of) for of in RETAINED}
     serial = 0
@@ -111,7 +113,7 @@ async def say(work: Work) -> None:
             text = f"{work.who} {serial}"
             work.note("saying", of=of, text=text)
             try:
-                offset = await work.until_over(topic.publish(text))
+                offset = await work.wait_or_stop(topic.publish(text))
             except (NoResponse, OutcomeUnknown):
                 continue
             work.note("said", of=of, offset=offset, text=text)
@@ -121,14 +123,16 @@ async def say(work: Work) -> None:
     work.note("said all")
 
 
-def noted(work: Work, of: str, item: Message | Missed, **facts: object) -> None:
+def log_item(
+    work: RoleContext, of: str, item: Message | Missed, **facts: object
+) -> None:
     if isinstance(item, Message):
         work.note("heard", of=of, offset=item.offset, text=item.text, **facts)
     else:
         work.note("missed", of=of, after=item.after, before=item.before, **facts)
 
 
-async def until_removed(work: Work, of: str, offset: int) -> None:
+async def until_removed(work: RoleContext, of: str, offset: int) -> None:
     """
     Wait until the topic retains no message up to ``offset``, or the faults stop.
 
@@ -137,14 +141,14 @@ async def until_removed(work: Work, of: str, offset: int) -> None:
     """
     while not work.calm:
         with closing(topic_of(work, of).subscribe(after=0)) as retained:
-            oldest = await work.until_over(retained.next())
+            oldest = await work.wait_or_stop(retained.next())
         if oldest.position > offset:
             return
         await work.pause(0.5, 0.5)
 
 
-async def hear_all(
-    work: Work, of: str, subscription: Subscription, *, dozes: float
+async def log_subscription(
+    work: RoleContext, of: str, subscription: Subscription, *, dozes: float
 ) -> None:
     """
     Log every message and gap that a subscription delivers.
@@ -153,10 +157,10 @@ async def hear_all(
         missed.
     """
     try:
-        begun = await work.until_over(subscription.start())
+        begun = await work.wait_or_stop(subscription.start())
         work.note("listens", of=of, after=begun, by="")
         while True:
-            noted(work, of, await work.until_over(subscription.next()), by="")
+            log_item(work, of, await work.wait_or_stop(subscription.next()), by="")
             if work.chance.random() < dozes and not work.calm:
                 await work.pause(1.0, 3.0)
                 await until_removed(work, of, subscription.position)
@@ -164,7 +168,7 @@ async def hear_all(
         subscription.close()
 
 
-async def hear(work: Work) -> None:
+async def subscribe_new(work: RoleContext) -> None:
     """Subscribe to new messages, and log each time any watch loses history."""
 
     async def relisted(watch: Watch) -> Change | None:
@@ -172,32 +176,32 @@ async def hear(work: Work) -> None:
         return await _relisted(watch)
 
     Watch._relist = relisted
-    await hear_all(work, KEPT, topic_of(work, KEPT).subscribe(), dozes=0.0)
+    await log_subscription(work, KEPT, topic_of(work, KEPT).subscribe(), dozes=0.0)
 
 
-async def hear_late(work: Work) -> None:
+async def subscribe_lagging(work: RoleContext) -> None:
     """
     Subscribe to the short-retention topic, pausing sometimes so that messages are
     missed.
     """
     subscription = topic_of(work, SHORT).subscribe(after=0)
-    await hear_all(work, SHORT, subscription, dozes=0.03)
+    await log_subscription(work, SHORT, subscription, dozes=0.03)
 
 
-async def consume(work: Work) -> None:
+async def consume(work: RoleContext) -> None:
     """Consume a durable subscription, periodically resuming from its saved position."""
     topic = topic_of(work, KEPT)
     while True:
         subscription = topic.durable(work.name)
         try:
-            begun = await work.until_over(subscription.start())
+            begun = await work.wait_or_stop(subscription.start())
             work.note("listens", of=KEPT, after=begun, by=work.name)
             for _ in range(BEFORE_RESUMING):
-                item = await work.until_over(subscription.next())
-                noted(work, KEPT, item, by=work.name)
+                item = await work.wait_or_stop(subscription.next())
+                log_item(work, KEPT, item, by=work.name)
                 if work.chance.random() < 0.5:
                     work.note("finishing", by=work.name, position=item.position)
-                    await work.until_over(subscription.done(item))
+                    await work.wait_or_stop(subscription.done(item))
                     work.note("finished", by=work.name, position=item.position)
         finally:
             subscription.close()
@@ -209,14 +213,17 @@ KEYS = ("a", "b", "dir/c", "dir/d")
 
 
 async def write(
-    work: Work, key: str, value: str | None, ask: Callable[[], Awaitable[Response]]
+    work: RoleContext,
+    key: str,
+    value: str | None,
+    send: Callable[[], Awaitable[Response]],
 ) -> bool:
     """
     Perform a write, logging before and after. Return whether its outcome is known.
     """
     work.note("setting", key=key, value=value)
     try:
-        response = await ask()
+        response = await send()
     except (NoResponse, OutcomeUnknown):
         return False
     except KeyNotFound as absent:
@@ -226,7 +233,7 @@ async def write(
     return True
 
 
-async def configure(work: Work) -> None:
+async def configure(work: RoleContext) -> None:
     """
     Randomly set and delete this worker's configuration keys, and finally set them all.
     """
@@ -240,28 +247,28 @@ async def configure(work: Work) -> None:
         path = f"{work.root}/config/{key}"
         value = None if work.chance.random() < 0.2 and not calm else str(serial)
 
-        async def ask(path: str = path, value: str | None = value) -> Response:
+        async def send(path: str = path, value: str | None = value) -> Response:
             if value is None:
-                return await work.until_over(work.client.delete(path))
+                return await work.wait_or_stop(work.client.delete(path))
             said = f"{work.who} {value}"
-            return await work.until_over(work.client.set(path, said))
+            return await work.wait_or_stop(work.client.set(path, said))
 
         said = None if value is None else f"{work.who} {value}"
-        if await write(work, key, said, ask) and calm:
+        if await write(work, key, said, send) and calm:
             left.discard(name)
         await work.pause(0.05, 0.15)
     work.note("configured")
 
 
-async def obey(work: Work) -> None:
+async def watch_config(work: RoleContext) -> None:
     """Log the whole configuration each time it changes, with its index."""
 
-    def hear(settings: Settings[str], _: object) -> None:
+    def subscribe_new(settings: Settings[str], _: object) -> None:
         work.note("config", index=settings.index, values=dict(settings.values))
 
-    config = ConfigWatcher(work.client, f"{work.root}/config", changed=hear)
+    config = ConfigWatcher(work.client, f"{work.root}/config", changed=subscribe_new)
     try:
-        await work.until_over(config.start())
+        await work.wait_or_stop(config.start())
         while True:
             await work.pause(0.5, 0.5)
             work.note("config reached", index=config.index)

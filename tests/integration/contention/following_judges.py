@@ -13,7 +13,7 @@ from itertools import pairwise
 
 import attrs
 
-from tests.integration.contention.record import Note, Record
+from tests.integration.contention.record import LogEntry, RunLog
 
 EXPIRED_SECONDS = 12.0
 """
@@ -21,7 +21,7 @@ Maximum time after a key's TTL until every running process sees that it has expi
 """
 
 
-def living(record: Record) -> set[str]:
+def surviving_processes(record: RunLog) -> set[str]:
     """Return the processes that started and were not killed."""
     return {note.who for note in record.of("begun")} - set(record.killed)
 
@@ -29,28 +29,28 @@ def living(record: Record) -> set[str]:
 # Registry
 
 
-def lists_of(record: Record, of: str) -> dict[str, list[Note]]:
+def instance_lists(record: RunLog, of: str) -> dict[str, list[LogEntry]]:
     """Return the instance lists that each process received, in order."""
-    lists: dict[str, list[Note]] = defaultdict(list)
+    lists: dict[str, list[LogEntry]] = defaultdict(list)
     for note in record.of("list", of=of):
         lists[note.who].append(note)
     return lists
 
 
-def converged(record: Record, of: str) -> bool:
+def converged(record: RunLog, of: str) -> bool:
     """True if every process had the complete list before the first one left."""
-    alive = living(record)
+    alive = surviving_processes(record)
     left = min((note.at for note in record.of("leaves", of=of)), default=math.inf)
     ends = {
         who: sorted(note["there"])
-        for who, lists in lists_of(record, of).items()
+        for who, lists in instance_lists(record, of).items()
         for note in lists
         if note.at < left
     }
     return all(ends.get(who) == sorted(alive) for who in alive)
 
 
-def may_be_gone(record: Record, who: str, of: str, at: float) -> bool:
+def may_be_gone(record: RunLog, who: str, of: str, at: float) -> bool:
     """
     Return whether a process's own log shows that its key may have been absent at
     ``at``.
@@ -60,13 +60,13 @@ def may_be_gone(record: Record, who: str, of: str, at: float) -> bool:
     since = at - EXPIRED_SECONDS
     if who in record.killed and record.killed[who] <= at:
         return True
-    if any(each.begun <= at and since <= each.over for each in record.stalls_of(who)):
+    if any(item.begun <= at and since <= item.over for item in record.stalls_of(who)):
         return True
     words = record.of("lost", "leaves", of=of)
     return any(note.who == who and since <= note.at <= at for note in words)
 
 
-def judge_lists(record: Record, of: str, ttl: float) -> list[str]:
+def check_instance_lists(record: RunLog, of: str, ttl: float) -> list[str]:
     """
     Check the instance lists that the processes received.
 
@@ -75,7 +75,7 @@ def judge_lists(record: Record, of: str, ttl: float) -> list[str]:
     lists must be correct.
     """
     problems = []
-    for who, lists in lists_of(record, of).items():
+    for who, lists in instance_lists(record, of).items():
         for before, after in pairwise(lists):
             if before["there"] == after["there"]:
                 problems.append(f"{of}: {who} was told twice of {after}")
@@ -84,15 +84,17 @@ def judge_lists(record: Record, of: str, ttl: float) -> list[str]:
                 for gone in set(before["there"]) - set(after["there"])
                 if not may_be_gone(record, gone, of, after.at)
             ]
-        problems += _too_late(record, of, who, lists, ttl)
+        problems += _stale_instances(record, of, who, lists, ttl)
     if not converged(record, of):
-        ends = {who: lists[-1] for who, lists in lists_of(record, of).items()}
-        problems.append(f"{of}: there are {living(record)}, and the lists {ends}")
+        ends = {who: lists[-1] for who, lists in instance_lists(record, of).items()}
+        problems.append(
+            f"{of}: there are {surviving_processes(record)}, and the lists {ends}"
+        )
     return problems
 
 
-def _too_late(
-    record: Record, of: str, who: str, lists: list[Note], ttl: float
+def _stale_instances(
+    record: RunLog, of: str, who: str, lists: list[LogEntry], ttl: float
 ) -> Iterator[str]:
     """
     Yield a message for each dead instance that stayed in a list well beyond its TTL.
@@ -110,7 +112,7 @@ def _too_late(
 
 
 @attrs.define
-class Heard:
+class SubscriptionLog:
     """The messages and gaps that one subscription delivered."""
 
     who: str
@@ -127,11 +129,13 @@ class Heard:
         )
 
 
-def subscriptions(record: Record, of: str, by: str | None = "") -> Iterator[Heard]:
+def subscriptions(
+    record: RunLog, of: str, by: str | None = ""
+) -> Iterator[SubscriptionLog]:
     """
     Reconstruct a topic's subscriptions from the log. ``by`` selects a durable name.
     """
-    open_now: dict[tuple[str, str], Heard] = {}
+    open_now: dict[tuple[str, str], SubscriptionLog] = {}
     for note in record.of("listens", "heard", "missed", of=of):
         if by is not None and note["by"] != by:
             continue
@@ -140,7 +144,7 @@ def subscriptions(record: Record, of: str, by: str | None = "") -> Iterator[Hear
             if key in open_now:
                 yield open_now[key]
             after = note["after"]
-            open_now[key] = Heard(note.who, of, after, reached=after)
+            open_now[key] = SubscriptionLog(note.who, of, after, reached=after)
         elif note.what == "heard":
             open_now[key].offsets.append(note["offset"])
             open_now[key].reached = note["offset"]
@@ -150,32 +154,32 @@ def subscriptions(record: Record, of: str, by: str | None = "") -> Iterator[Hear
     yield from open_now.values()
 
 
-def said(record: Record, of: str) -> dict[int, str]:
+def published_messages(record: RunLog, of: str) -> dict[int, str]:
     """The messages that are known to have been published, by offset."""
     return {note["offset"]: note["text"] for note in record.of("said", of=of)}
 
 
-def all_heard(record: Record, of: str, names: set[str]) -> bool:
+def all_caught_up(record: RunLog, of: str, names: set[str]) -> bool:
     """
     Return whether every process and durable subscription received the last message.
     """
-    last = max(said(record, of), default=0)
+    last = max(published_messages(record, of), default=0)
     reached: dict[str, int] = defaultdict(int)
-    for each in subscriptions(record, of):
-        reached[each.who] = max(reached[each.who], each.reached)
+    for item in subscriptions(record, of):
+        reached[item.who] = max(reached[item.who], item.reached)
     for name in names:
-        for each in subscriptions(record, of, name):
-            reached[name] = max(reached[name], each.reached)
-    return all(reached[who] >= last for who in living(record) | names)
+        for item in subscriptions(record, of, name):
+            reached[name] = max(reached[name], item.reached)
+    return all(reached[who] >= last for who in surviving_processes(record) | names)
 
 
-def judge_messages(record: Record, of: str) -> list[str]:
+def check_messages(record: RunLog, of: str) -> list[str]:
     """
     Check that subscriptions receive every later message exactly once and in order.
 
     Messages in a reported gap may be missing. Unpublished messages must never appear.
     """
-    known = said(record, of)
+    known = published_messages(record, of)
     tried = {note["text"] for note in record.of("saying", of=of)}
     problems = [
         f"{of}: {note} was not said"
@@ -183,33 +187,33 @@ def judge_messages(record: Record, of: str) -> list[str]:
         if note["text"] not in tried
         or known.get(note["offset"], note["text"]) != note["text"]
     ]
-    for each in subscriptions(record, of, None):
-        if each.offsets != sorted(set(each.offsets)):
-            problems.append(f"{of}: {each.who} heard {each.offsets}")
+    for item in subscriptions(record, of, None):
+        if item.offsets != sorted(set(item.offsets)):
+            problems.append(f"{of}: {item.who} heard {item.offsets}")
         skipped = [
             offset
             for offset in known
-            if each.after < offset <= each.reached and not each.was_told(offset)
+            if item.after < offset <= item.reached and not item.was_told(offset)
         ]
-        if skipped and each.after:
-            problems.append(f"{of}: {each.who} did not hear {sorted(skipped)}")
-        problems += _skipped_since_oldest(each, skipped)
+        if skipped and item.after:
+            problems.append(f"{of}: {item.who} did not hear {sorted(skipped)}")
+        problems += _skipped_since_oldest(item, skipped)
     return problems
 
 
-def _skipped_since_oldest(each: Heard, skipped: list[int]) -> Iterator[str]:
+def _skipped_since_oldest(item: SubscriptionLog, skipped: list[int]) -> Iterator[str]:
     """Check that a subscription from the oldest message skips none after its first."""
-    first = min(each.offsets, default=0)
+    first = min(item.offsets, default=0)
     late = [offset for offset in skipped if offset > first]
-    if not each.after and late:
-        yield f"{each.of}: {each.who} did not hear {late}"
+    if not item.after and late:
+        yield f"{item.of}: {item.who} did not hear {late}"
 
 
-def judge_nothing_missed(record: Record, of: str) -> list[str]:
+def check_no_gaps(record: RunLog, of: str) -> list[str]:
     """
     Check that a topic that retains everything reports no gaps after its first message.
     """
-    first = min(said(record, of), default=0)
+    first = min(published_messages(record, of), default=0)
     return [
         f"{of}: {note} though nothing was removed"
         for note in record.of("missed", of=of)
@@ -217,7 +221,7 @@ def judge_nothing_missed(record: Record, of: str) -> list[str]:
     ]
 
 
-def judge_durable(record: Record, of: str, name: str) -> list[str]:
+def check_durable_subscription(record: RunLog, of: str, name: str) -> list[str]:
     """
     Check that a durable subscription resumes at the right position.
 
@@ -235,13 +239,13 @@ def judge_durable(record: Record, of: str, name: str) -> list[str]:
         elif finished is not None and note["after"] < finished:
             problems.append(f"{of}: {name} goes back from {finished} in {note}")
     heard = list(subscriptions(record, of, name))
-    offsets = {offset for each in heard for offset in each.offsets}
+    offsets = {offset for item in heard for offset in item.offsets}
     if heard:
-        reached = max(each.reached for each in heard)
-        begun = min(each.after for each in heard)
+        reached = max(item.reached for item in heard)
+        begun = min(item.after for item in heard)
         problems += [
             f"{of}: {name} never heard {offset}"
-            for offset in said(record, of)
+            for offset in published_messages(record, of)
             if begun < offset <= reached and offset not in offsets
         ]
     return problems
@@ -250,7 +254,7 @@ def judge_durable(record: Record, of: str, name: str) -> list[str]:
 # Configuration
 
 
-def judge_config(record: Record) -> list[str]:
+def check_config(record: RunLog) -> list[str]:
     """
     Check that configuration indexes increase, and that the values match each index.
     """
@@ -261,8 +265,8 @@ def judge_config(record: Record) -> list[str]:
     for note in record.of("set"):
         writes[note["key"]].append((note["index"], note["value"]))
         doubts[note["key"]][note["value"]] -= 1
-    for each in writes.values():
-        each.sort(key=lambda write: write[0])
+    for item in writes.values():
+        item.sort(key=lambda write: write[0])
     problems = []
     last: dict[str, int] = {}
     for note in record.of("config"):
@@ -278,15 +282,15 @@ def judge_config(record: Record) -> list[str]:
     return problems
 
 
-def last_config(record: Record, who: str) -> dict[str, str]:
+def last_config(record: RunLog, who: str) -> dict[str, str]:
     """Return the last configuration that a process received."""
     return [note for note in record.of("config") if note.who == who][-1]["values"]
 
 
-def config_reached(record: Record) -> bool:
+def config_reached(record: RunLog) -> bool:
     """Return whether every process has seen the last acknowledged write."""
     newest = max(
         (note["index"] for note in record.of("set") if note["value"]), default=0
     )
     reached = {note.who: note["index"] for note in record.of("config reached")}
-    return all(reached.get(who, -1) >= newest for who in living(record))
+    return all(reached.get(who, -1) >= newest for who in surviving_processes(record))

@@ -11,8 +11,8 @@ from collections.abc import Iterator, Sequence
 
 import attrs
 
-from tests.integration.contention.chronicle import Happened
-from tests.integration.contention.record import Record
+from tests.integration.contention.chronicle import HistoryEvent
+from tests.integration.contention.record import RunLog
 
 
 @attrs.frozen
@@ -33,7 +33,7 @@ class Hold:
     facts: dict
 
 
-def holds(record: Record, of: str) -> list[Hold]:
+def holds(record: RunLog, of: str) -> list[Hold]:
     """Return all holds of one resource, sorted by fencing token."""
     ends = {
         (note.who, note["token"]): (note.at, note["why"])
@@ -52,7 +52,7 @@ def holds(record: Record, of: str) -> list[Hold]:
     return sorted(found, key=lambda hold: hold.token)
 
 
-def at_once(record: Record, of: str) -> Iterator[str]:
+def overlapping_holds(record: RunLog, of: str) -> Iterator[str]:
     """Yield a message for each pair of overlapping holds, ignoring suspended time."""
     found = holds(record, of)
     for place, first in enumerate(found):
@@ -63,7 +63,7 @@ def at_once(record: Record, of: str) -> Iterator[str]:
                 yield f"{of}: {first} held it while {second} did"
 
 
-def not_told(record: Record, of: str, ttl: float) -> Iterator[str]:
+def unnoticed_losses(record: RunLog, of: str, ttl: float) -> Iterator[str]:
     """Find holders that were suspended beyond the TTL but did not notice the loss."""
     for hold in holds(record, of):
         for stall in record.stalls_of(hold.who):
@@ -72,21 +72,21 @@ def not_told(record: Record, of: str, ttl: float) -> Iterator[str]:
                 yield f"{of}: {hold} slept through {stall} and did not notice"
 
 
-def judge_turns(record: Record, of: str, ttl: float) -> list[str]:
+def check_mutual_exclusion(record: RunLog, of: str, ttl: float) -> list[str]:
     """
     Check a lock or an election.
 
     Running processes must never hold it at the same time, fencing tokens must increase,
     and a holder must be notified when it loses it.
     """
-    problems = [*at_once(record, of), *not_told(record, of, ttl)]
+    problems = [*overlapping_holds(record, of), *unnoticed_losses(record, of, ttl)]
     for hold in holds(record, of):
         if not hold.why and hold.who not in record.killed:
             problems.append(f"{of}: {hold} never ended")
     return problems
 
 
-def leaders(history: Sequence[Happened], directory: str) -> list[int]:
+def leaders(history: Sequence[HistoryEvent], directory: str) -> list[int]:
     """
     Return the successive leaders' tokens from the event history, with 0 for no leader.
     """
@@ -105,8 +105,8 @@ def leaders(history: Sequence[Happened], directory: str) -> list[int]:
     return led
 
 
-def judge_observers(
-    record: Record, history: Sequence[Happened], directory: str
+def check_observers(
+    record: RunLog, history: Sequence[HistoryEvent], directory: str
 ) -> list[str]:
     """
     Check that each observer saw consecutive leaders, in order and with the right names.
@@ -129,7 +129,7 @@ def judge_observers(
     ]
 
 
-def judge_counter(record: Record, of: str, final: int) -> list[str]:
+def check_counter(record: RunLog, of: str, final: int) -> list[str]:
     """
     Check a counter's final value and the numbers that it returned.
 
@@ -162,7 +162,7 @@ def judge_counter(record: Record, of: str, final: int) -> list[str]:
     return problems
 
 
-def judge_barriers(record: Record) -> list[str]:
+def check_barriers(record: RunLog) -> list[str]:
     """
     Check that no process passes a blocked barrier, and that all pass eventually.
 
@@ -192,9 +192,9 @@ def judge_barriers(record: Record) -> list[str]:
     return problems
 
 
-def judge_queue(
-    record: Record,
-    history: Sequence[Happened],
+def check_queue(
+    record: RunLog,
+    history: Sequence[HistoryEvent],
     directory: str,
     failed: dict[str, int],
     attempts_max: int,
@@ -223,37 +223,37 @@ def judge_queue(
         done.setdefault(note["text"], note.at)
     for text in worked | put:
         of = f"item {text}"
-        problems += at_once(record, of)
+        problems += overlapping_holds(record, of)
         attempts = [hold.facts["attempts"] for hold in holds(record, of)]
         if attempts != sorted(set(attempts)) or max(attempts, default=0) > attempts_max:
             problems.append(f"{text} was tried {attempts}")
         again = [
-            each for each in holds(record, of) if each.begun > done.get(text, 1e99)
+            item for item in holds(record, of) if item.begun > done.get(text, 1e99)
         ]
         if again:
             problems.append(f"{text} was done, and came again: {again}")
-    return [*problems, *_in_order(history, directory, worked)]
+    return [*problems, *_check_claim_order(history, directory, worked)]
 
 
-def _in_order(
-    history: Sequence[Happened], directory: str, worked: set[str]
+def _check_claim_order(
+    history: Sequence[HistoryEvent], directory: str, worked: set[str]
 ) -> Iterator[str]:
     texts: dict[str, str] = {}
     claimed: dict[str, int] = {}
     for event in history:
-        folder, _, name = event.key.rpartition("/")
-        if folder == f"{directory}/items" and event.action == "create":
+        parent, _, name = event.key.rpartition("/")
+        if parent == f"{directory}/items" and event.action == "create":
             texts[name] = (event.value or "").rpartition(" ")[2]
-        elif folder == f"{directory}/items" and event.removed:
+        elif parent == f"{directory}/items" and event.removed:
             if texts[name] not in worked:
                 yield f"{texts[name]} is gone, and nobody worked on it"
-        elif folder == f"{directory}/claims" and not event.removed:
+        elif parent == f"{directory}/claims" and not event.removed:
             claimed.setdefault(name, len(claimed))
     if list(claimed) != sorted(claimed):
         yield f"claimed in the order {[texts[name] for name in claimed]}"
 
 
-def judge_meetings(record: Record, size: int) -> list[str]:
+def check_double_barrier(record: RunLog, size: int) -> list[str]:
     """
     Check that processes enter and leave a double barrier together.
 

@@ -28,7 +28,7 @@ from twisted.web.client import ResponseNeverReceived
 from twisted.web.iweb import IResponse
 
 from kvd.client import Client, Limits
-from tests.integration.contention.record import PULSE_SECONDS, STALL_SECONDS, Book
+from tests.integration.contention.record import PULSE_SECONDS, STALL_SECONDS, WorkerLog
 
 T = TypeVar("T")
 LIMITS = Limits(request_seconds=1.5, connect_seconds=1.0)
@@ -36,7 +36,7 @@ CALM = "calm"
 """Name of the file whose existence signals that fault injection has stopped."""
 
 
-class Lossy:
+class LossyHttpClient:
     """
     An HTTP client wrapper that drops some responses to writes that were executed.
 
@@ -60,11 +60,11 @@ class Lossy:
         raise ResponseNeverReceived([Failure(ConnectionLost())])
 
 
-class Over(Exception):
+class WorkerStopping(Exception):
     """Raised from a wait when the worker is shutting down."""
 
 
-class Work:
+class RoleContext:
     """
     The context passed to each worker role.
 
@@ -75,7 +75,9 @@ class Work:
     :ivar root: the directory that contains all keys of the run.
     """
 
-    def __init__(self, client: Client, book: Book, settings: dict, role: str) -> None:
+    def __init__(
+        self, client: Client, book: WorkerLog, settings: dict, role: str
+    ) -> None:
         self.client = client
         self.reactor = reactor
         self.note = book.note
@@ -98,7 +100,7 @@ class Work:
         for waited in tuple(self._waiting):
             waited.cancel()
 
-    async def until_over(self, waited: Deferred[T]) -> T:
+    async def wait_or_stop(self, waited: Deferred[T]) -> T:
         """
         Await a Deferred, canceling it if the worker shuts down.
 
@@ -111,35 +113,35 @@ class Work:
             return await waited
         except BaseException as problem:
             if self.over:
-                raise Over from problem
+                raise WorkerStopping from problem
             raise
         finally:
             self._waiting.discard(waited)
 
     async def pause(self, least_seconds: float, most_seconds: float) -> None:
         seconds = self.chance.uniform(least_seconds, most_seconds)
-        await self.until_over(deferLater(reactor, seconds))
+        await self.wait_or_stop(deferLater(reactor, seconds))
 
 
-Role = Callable[[Work], Awaitable[None]]
+Role = Callable[[RoleContext], Awaitable[None]]
 
 
-async def play(name: str, work: Work) -> None:
+async def run_role(name: str, work: RoleContext) -> None:
     """Run one role to completion, and log any unexpected exception."""
     try:
         module, _, function = name.partition(":")
         role: Role = getattr(importlib.import_module(module), function)
         await role(work)
-    except Over:
+    except WorkerStopping:
         pass
     except Exception:
         work.note("broke", role=name, how=traceback.format_exc())
 
 
-class Pulse:
+class StallDetector:
     """Logs when the process was suspended, and exits if the parent process dies."""
 
-    def __init__(self, book: Book) -> None:
+    def __init__(self, book: WorkerLog) -> None:
         self._book = book
         self._parent = os.getppid()
         self._last = time.monotonic()
@@ -158,11 +160,13 @@ class Pulse:
 
 
 def main(settings: dict) -> None:
-    book = Book(Path(settings["folder"]), settings["who"])
+    book = WorkerLog(Path(settings["folder"]), settings["who"])
     client = Client(reactor, settings["urls"], limits=LIMITS)
     chance = random.Random(f"{settings['seed']} {settings['who']} answers")
-    client._wire._http = Lossy(client._wire._http, chance, settings["lost_share"])
-    works = [Work(client, book, settings, role) for role in settings["roles"]]
+    client._wire._http = LossyHttpClient(
+        client._wire._http, chance, settings["lost_share"]
+    )
+    works = [RoleContext(client, book, settings, role) for role in settings["roles"]]
     ended = []
 
     def end(*_: object) -> None:
@@ -174,7 +178,7 @@ def main(settings: dict) -> None:
     async def live() -> None:
         book.note("begun")
         await gatherResults(
-            Deferred.fromCoroutine(play(role, work))
+            Deferred.fromCoroutine(run_role(role, work))
             for role, work in zip(settings["roles"], works, strict=True)
         )
         await client.close()
@@ -183,7 +187,7 @@ def main(settings: dict) -> None:
 
     signal.signal(signal.SIGTERM, end)
     reactor.callWhenRunning(lambda: Deferred.fromCoroutine(live()))
-    LoopingCall(Pulse(book).beat).start(PULSE_SECONDS)
+    LoopingCall(StallDetector(book).beat).start(PULSE_SECONDS)
     reactor.run(installSignalHandlers=False)
 
 

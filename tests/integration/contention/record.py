@@ -21,7 +21,7 @@ PULSE_SECONDS = 0.1
 
 
 @attrs.frozen
-class Note:
+class LogEntry:
     """One log entry: the process, time, event name and details."""
 
     who: str
@@ -33,12 +33,14 @@ class Note:
         return self.facts[name]
 
 
-class Book:
+class WorkerLog:
     """A process's log file. Writes are unbuffered, so they survive SIGKILL."""
 
-    def __init__(self, folder: Path, who: str) -> None:
+    def __init__(self, directory: Path, who: str) -> None:
         self._who = who
-        self._file = os.open(folder / f"{who}.notes", os.O_WRONLY | os.O_CREAT, 0o600)
+        self._file = os.open(
+            directory / f"{who}.notes", os.O_WRONLY | os.O_CREAT, 0o600
+        )
 
     def note(self, what: str, **facts: object) -> None:
         line = json.dumps([self._who, time.monotonic(), what, facts])
@@ -53,7 +55,7 @@ class Stall:
     over: float
 
 
-class Record:
+class RunLog:
     """
     The merged logs of all workers.
 
@@ -61,19 +63,19 @@ class Record:
         mid-operation.
     """
 
-    def __init__(self, notes: list[Note], killed: dict[str, float]) -> None:
+    def __init__(self, notes: list[LogEntry], killed: dict[str, float]) -> None:
         self.notes = sorted(notes, key=lambda note: note.at)
         self.killed = killed
 
     @classmethod
-    def read(cls, folder: Path, killed: dict[str, float]) -> Record:
+    def read(cls, directory: Path, killed: dict[str, float]) -> RunLog:
         notes = []
-        for path in folder.glob("*.notes"):
+        for path in directory.glob("*.notes"):
             for line in path.read_bytes().split(b"\n")[:-1]:
-                notes.append(Note(*json.loads(line)))
+                notes.append(LogEntry(*json.loads(line)))
         return cls(notes, killed)
 
-    def of(self, *whats: str, **facts: object) -> Iterator[Note]:
+    def of(self, *whats: str, **facts: object) -> Iterator[LogEntry]:
         """Yield the entries that have one of these event names and matching details."""
         for note in self.notes:
             if note.what in whats and facts.items() <= note.facts.items():

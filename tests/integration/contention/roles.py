@@ -14,7 +14,7 @@ from kvd.client.recipes import (
     Lock,
     Queue,
 )
-from tests.integration.contention.program import Work
+from tests.integration.contention.program import RoleContext
 
 TTL = 3
 ATTEMPTS_MAX = 5
@@ -25,7 +25,7 @@ MEETING = 3
 TIMES = {"ttl": TTL, "margin_seconds": 0.8}
 
 
-def noted(work: Work, of: str, held: Held, **facts: object) -> None:
+def log_hold(work: RoleContext, of: str, held: Held, **facts: object) -> None:
     """Log the start of a hold, and arrange to log its end."""
     work.note("held", of=of, token=held.token, **facts)
 
@@ -35,49 +35,49 @@ def noted(work: Work, of: str, held: Held, **facts: object) -> None:
     held.when_lost().addCallback(over)
 
 
-async def hold(work: Work, of: str, held: Held) -> None:
+async def hold(work: RoleContext, of: str, held: Held) -> None:
     """Keep a lock or leadership briefly, then release it."""
-    noted(work, of, held)
+    log_hold(work, of, held)
     try:
         await work.pause(0.05, 0.3)
     finally:
         await held.release()
 
 
-async def lock(work: Work) -> None:
+async def lock(work: RoleContext) -> None:
     guarded = Lock(work.client, f"{work.root}/lock", **TIMES)
     while True:
-        await hold(work, "lock", await work.until_over(guarded.acquire()))
+        await hold(work, "lock", await work.wait_or_stop(guarded.acquire()))
         await work.pause(0.0, 0.2)
 
 
-async def lead(work: Work) -> None:
+async def lead(work: RoleContext) -> None:
     election = Election(work.client, f"{work.root}/election", **TIMES)
     while True:
         campaign = election.campaign(work.who)
-        await hold(work, "election", await work.until_over(campaign))
+        await hold(work, "election", await work.wait_or_stop(campaign))
         await work.pause(0.0, 0.2)
 
 
-async def observe(work: Work) -> None:
+async def observe(work: RoleContext) -> None:
     """Log each leader that an election observer reports, with token 0 for no leader."""
     observer = Election(work.client, f"{work.root}/election").observe()
     try:
         while True:
-            leader = await work.until_over(observer.next())
+            leader = await work.wait_or_stop(observer.next())
             name, token = (leader.name, leader.token) if leader else ("", 0)
             work.note("saw", token=token, name=name)
     finally:
         observer.close()
 
 
-async def count(work: Work) -> None:
+async def count(work: RoleContext) -> None:
     """Increment the counter repeatedly, never retrying an addition."""
     counter = Counter(work.client, f"{work.root}/counter", retry_seconds=4)
     while True:
         work.note("adding", of="counter")
         try:
-            number = await work.until_over(counter.add())
+            number = await work.wait_or_stop(counter.add())
         except NoResponse:
             work.note("not added", of="counter")
         except OutcomeUnknown:
@@ -87,7 +87,7 @@ async def count(work: Work) -> None:
         await work.pause(0.05, 0.15)
 
 
-async def count_by_name(work: Work) -> None:
+async def count_by_name(work: RoleContext) -> None:
     """
     Increment a counter with named operations, retrying each until it is acknowledged.
     """
@@ -102,7 +102,7 @@ async def count_by_name(work: Work) -> None:
         while True:
             adding = counter.add(operation=f"{work.who}-{serial}")
             try:
-                await work.until_over(adding)
+                await work.wait_or_stop(adding)
             except (NoResponse, OutcomeUnknown):
                 continue
             break
@@ -110,35 +110,35 @@ async def count_by_name(work: Work) -> None:
         await work.pause(0.05, 0.15)
 
 
-async def gate(work: Work) -> None:
+async def toggle_barrier(work: RoleContext) -> None:
     """Repeatedly block and release this worker's barrier, and finally leave it open."""
     barrier = Barrier(work.client, f"{work.root}/gate/{work.name}")
     while True:
         work.note("releasing", gate=work.name)
-        await work.until_over(barrier.release())
+        await work.wait_or_stop(barrier.release())
         if work.calm:
             break
         await work.pause(0.0, 0.3)
         work.note("blocking", gate=work.name)
-        await work.until_over(barrier.block())
+        await work.wait_or_stop(barrier.block())
         work.note("blocked", gate=work.name)
         await work.pause(0.1, 0.5)
     work.note("gate left open")
 
 
-async def go(work: Work) -> None:
+async def wait_at_barriers(work: RoleContext) -> None:
     """Repeatedly wait at a random worker's barrier."""
     while not work.calm:
         name = work.chance.choice(work.peers)
         barrier = Barrier(work.client, f"{work.root}/gate/{name}")
         work.note("waiting", gate=name)
-        await work.until_over(barrier.wait())
+        await work.wait_or_stop(barrier.wait())
         work.note("passed", gate=name)
         await work.pause(0.05, 0.15)
     work.note("went home")
 
 
-async def put(work: Work) -> None:
+async def put(work: RoleContext) -> None:
     """Put unique items into the queue, including some that can never be processed."""
     queue = Queue(work.client, f"{work.root}/queue", size_max=40, retry_seconds=4)
     serial = 0
@@ -148,7 +148,7 @@ async def put(work: Work) -> None:
         text = f"{work.who}-{serial}-{kind}"
         work.note("putting", text=text)
         try:
-            name = await work.until_over(queue.put(text))
+            name = await work.wait_or_stop(queue.put(text))
         except (Full, NoResponse) as problem:
             work.note("not put", text=text, why=str(problem))
         except OutcomeUnknown:
@@ -159,34 +159,34 @@ async def put(work: Work) -> None:
     work.note("stopped putting")
 
 
-async def take(work: Work) -> None:
+async def process_items(work: RoleContext) -> None:
     """Process queue items, but release all poison items and 10 % of the others."""
     queue = Queue(work.client, f"{work.root}/queue", attempts_max=ATTEMPTS_MAX, **TIMES)
     while True:
-        claim = await work.until_over(queue.take())
+        claim = await work.wait_or_stop(queue.take())
         text = claim.item.text
-        noted(work, f"item {text}", claim, attempts=claim.item.attempts)
+        log_hold(work, f"item {text}", claim, attempts=claim.item.attempts)
         await work.pause(0.02, 0.1)
         if text.endswith(POISON) or work.chance.random() < 0.1:
             await claim.release()
             continue
         work.note("worked", text=text)
         try:
-            await work.until_over(claim.done())
+            await work.wait_or_stop(claim.done())
         except (ClaimLost, NoResponse, OutcomeUnknown) as problem:
             work.note("not done", text=text, why=str(problem))
         else:
             work.note("done", text=text)
 
 
-async def meet(work: Work) -> None:
+async def use_double_barrier(work: RoleContext) -> None:
     """Repeatedly enter and leave the double barrier."""
     barrier = DoubleBarrier(work.client, f"{work.root}/meet", MEETING, **TIMES)
     while not work.calm:
         work.note("entering")
-        entered = await work.until_over(barrier.enter())
-        noted(work, "meeting", entered, round=entered.round)
+        entered = await work.wait_or_stop(barrier.enter())
+        log_hold(work, "meeting", entered, round=entered.round)
         await work.pause(0.05, 0.2)
-        await work.until_over(entered.leave())
+        await work.wait_or_stop(entered.leave())
         work.note("left", round=entered.round)
         await work.pause(0.1, 0.4)

@@ -15,8 +15,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from tests.integration.contention.program import CALM
-from tests.integration.contention.record import Record
-from tests.integration.contention.worker import Failed, Worker
+from tests.integration.contention.record import RunLog
+from tests.integration.contention.worker import Worker, WorkerFailed
 from tests.servers import Server
 
 BEGIN_SECONDS = 60.0
@@ -35,12 +35,12 @@ FAULTS = (
 )
 
 
-class Storm:
+class FaultInjectionRun:
     """
     One run of workers under fault injection.
 
     :param servers: a running cluster.
-    :param folder: directory for the run's logs.
+    :param directory: directory for the run's logs.
     :param root: the key directory that contains all keys of the run.
     :param roles: ``module:function`` names. Every worker runs all of them.
     :param seconds: minimum duration of fault injection, which continues until every
@@ -52,7 +52,7 @@ class Storm:
     def __init__(
         self,
         servers: Sequence[Server],
-        folder: Path,
+        directory: Path,
         *,
         seed: int,
         root: str,
@@ -62,18 +62,18 @@ class Storm:
         frozen_seconds: float = 4.5,
     ) -> None:
         self._servers = list(servers)
-        self._folder = folder
+        self._folder = directory
         self._chance = random.Random(seed)
         self._seconds = seconds
         self._frozen_seconds = frozen_seconds
         self.faults: list[str] = []
-        urls = [each.url for each in servers]
+        urls = [item.url for item in servers]
         names = [f"w{number}" for number in range(workers)]
         self._workers = [
             Worker(
                 name,
                 {
-                    "folder": str(folder),
+                    "folder": str(directory),
                     "roles": list(roles),
                     "seed": seed,
                     "lost_share": LOST_SHARE if seconds else 0,
@@ -86,8 +86,8 @@ class Storm:
         ]
 
     def run(
-        self, enough: Callable[[Record], bool], at_rest: Callable[[Record], bool]
-    ) -> Record:
+        self, enough: Callable[[RunLog], bool], at_rest: Callable[[RunLog], bool]
+    ) -> RunLog:
         """
         Start the workers, inject faults, wait for the work to finish, and stop the
         workers.
@@ -101,8 +101,8 @@ class Storm:
         try:
             for worker in self._workers:
                 worker.start()
-            self._await(BEGIN_SECONDS, self._all_began)
-            self._disturb()
+            self._await(BEGIN_SECONDS, self._all_started)
+            self._inject_faults()
             self._await(SETTLE_SECONDS, enough)
             (self._folder / CALM).touch()
             self._await(SETTLE_SECONDS, at_rest)
@@ -112,41 +112,41 @@ class Storm:
                 worker.wait()
         finally:
             for worker in self._workers:
-                worker.sweep()
+                worker.ensure_killed()
         return self._record()
 
-    def _record(self) -> Record:
+    def _record(self) -> RunLog:
         killed: dict[str, float] = {}
         for worker in self._workers:
             killed |= worker.killed
-        return Record.read(self._folder, killed)
+        return RunLog.read(self._folder, killed)
 
-    def _await(self, seconds: float, come: Callable[[Record], bool]) -> None:
+    def _await(self, seconds: float, come: Callable[[RunLog], bool]) -> None:
         deadline = time.monotonic() + seconds
         while not come(record := self._record()):
             if broken := record.broken():
-                raise Failed("\n".join(broken))
+                raise WorkerFailed("\n".join(broken))
             if time.monotonic() > deadline:
-                raise Failed(f"not in {seconds} s; {self._last_words(record)}")
+                raise WorkerFailed(f"not in {seconds} s; {self._log_tail(record)}")
             time.sleep(0.2)
 
-    def _all_began(self, record: Record) -> bool:
+    def _all_started(self, record: RunLog) -> bool:
         began = {note.who for note in record.of("begun")}
         return all(worker.who in began for worker in self._workers)
 
     @staticmethod
-    def _last_words(record: Record) -> str:
+    def _log_tail(record: RunLog) -> str:
         return "\n".join(str(note) for note in record.notes[-30:])
 
     # -- Fault injection ---------------------------------------------------------------
 
-    def _disturb(self) -> None:
+    def _inject_faults(self) -> None:
         """
         Inject faults in random order until time is up and every kind has occurred.
         """
         end = time.monotonic() + self._seconds
         waiting: list[str] = []
-        while time.monotonic() < end or (self._seconds and self._spared):
+        while time.monotonic() < end or (self._seconds and self._pending_faults):
             if not waiting:
                 waiting = self._chance.sample(FAULTS, len(FAULTS))
             self._pause(0.2, 0.8)
@@ -154,22 +154,22 @@ class Storm:
             self.faults.append(fault)
             how, _, whom = fault.partition(" ")
             if whom == "a worker":
-                self._harm_worker(how)
+                self._inject_worker_fault(how)
             elif whom == "a holder":
                 self._freeze_holder()
             else:
-                self._harm_member(how, leads=whom == "the leader")
+                self._inject_member_fault(how, leads=whom == "the leader")
         while any(worker.thaw_at for worker in self._workers):
             self._pause(0.1, 0.1)
         for server in self._servers:
             server.wait_ready()
 
     @property
-    def _spared(self) -> set[str]:
+    def _pending_faults(self) -> set[str]:
         """Faults that have not happened yet."""
         return set(FAULTS) - set(self.faults)
 
-    def _harm_worker(self, how: str) -> None:
+    def _inject_worker_fault(self, how: str) -> None:
         """
         Kill and restart a random worker, or freeze it while other faults continue.
         """
@@ -191,19 +191,19 @@ class Storm:
         deadline = time.monotonic() + 1
         while time.monotonic() < deadline:
             holders = self._record().holders()
-            found = [each for each in self._workers if each.who in holders]
-            found = [each for each in found if each.thaw_at is None]
+            found = [item for item in self._workers if item.who in holders]
+            found = [item for item in found if item.thaw_at is None]
             if found:
                 least = 0.75 * self._frozen_seconds
                 seconds = self._chance.uniform(least, self._frozen_seconds)
                 self._chance.choice(found).freeze(seconds)
                 return
             self._pause(0.02, 0.02)
-        self._harm_worker("freeze")
+        self._inject_worker_fault("freeze")
 
-    def _harm_member(self, how: str, *, leads: bool) -> None:
-        names = [each.leader_name() for each in self._servers]
-        fitting = [each for each in self._servers if (each.name in names) == leads]
+    def _inject_member_fault(self, how: str, *, leads: bool) -> None:
+        names = [item.leader_name() for item in self._servers]
+        fitting = [item for item in self._servers if (item.name in names) == leads]
         server = self._chance.choice(fitting or self._servers)
         if how == "kill":
             server.kill()

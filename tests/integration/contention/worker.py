@@ -15,7 +15,7 @@ PROGRAM = "tests.integration.contention.program"
 END_SECONDS = 60.0
 
 
-class Failed(Exception):
+class WorkerFailed(Exception):
     """A worker failed, or did not finish its work in time."""
 
 
@@ -78,9 +78,11 @@ class Worker:
             status = "not there yet"
         if status != 0:
             log = Path(self._settings["folder"]) / f"{self.who}.log"
-            raise Failed(f"{self.who} ended with {status}: {log.read_text()[-2000:]}")
+            raise WorkerFailed(
+                f"{self.who} ended with {status}: {log.read_text()[-2000:]}"
+            )
 
-    def sweep(self) -> None:
+    def ensure_killed(self) -> None:
         """Kill the process if it is still running."""
         if self._process is not None and self._process.poll() is None:
             self._process.kill()

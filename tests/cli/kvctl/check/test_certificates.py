@@ -25,7 +25,7 @@ from tests.cli.kvctl.observations import healthy_observation
 
 NOW = datetime(2026, 6, 1, tzinfo=UTC)
 CA = make_ca("authority", now=NOW, days=365)
-BETWEEN = make_ca("between", now=NOW, days=365, issuer=CA)
+CHAINED_CA = make_ca("between", now=NOW, days=365, issuer=CA)
 ANN = issue(CA, "ann", now=NOW, days=100)
 
 
@@ -133,8 +133,8 @@ def test_invalid_certificate_file_is_reported_by_flag_name(tmp_path):
 
 
 def test_certificate_chain_with_intermediate_ca_is_accepted(files):
-    leaf = issue(BETWEEN, "ann", now=NOW, days=100)
-    assert problem_messages(files(leaf, chain=BETWEEN.certificate_pem)) == []
+    leaf = issue(CHAINED_CA, "ann", now=NOW, days=100)
+    assert problem_messages(files(leaf, chain=CHAINED_CA.certificate_pem)) == []
     assert "was not issued by a CA" in problem_messages(files(leaf))[0]
 
 
