@@ -24,7 +24,7 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.rpc_errors import RequestRejected
-from tests.frontend.v3.asked import ServiceHarness
+from tests.frontend.v3.harness import ServiceHarness
 
 READ, WRITE, READWRITE = 0, 1, 2
 SELF_CHECKING_METHODS = {

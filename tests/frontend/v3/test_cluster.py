@@ -14,7 +14,7 @@ from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from tests.client_port import NOW_NS
-from tests.frontend.v3.asked import ServiceHarness
+from tests.frontend.v3.harness import ServiceHarness
 
 ONE = MemberRecord(1, "", ("http://a:1",), ())
 

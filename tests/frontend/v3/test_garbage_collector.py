@@ -8,7 +8,7 @@ from kvd.frontend.v3.garbage_collector import (
     GarbageCollector,
 )
 from kvd.store.mvcc import messages as pb
-from tests.frontend.v3.asked import ServiceHarness
+from tests.frontend.v3.harness import ServiceHarness
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from kvd.net.http.exchange import Client
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import ranges, rpc_errors, transaction
 from kvd.store.mvcc.rpc_errors import RequestRejected
-from tests.frontend.v3.asked import ServiceHarness
+from tests.frontend.v3.harness import ServiceHarness
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 

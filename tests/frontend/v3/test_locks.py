@@ -19,7 +19,7 @@ from kvd.store.mvcc.rpc_errors import (
     NO_LEADER,
     Status,
 )
-from tests.frontend.v3.small_store import FakeStore
+from tests.frontend.v3.fake_store import FakeStore
 
 CALLER = Caller(metadata={"token": b"x"})
 

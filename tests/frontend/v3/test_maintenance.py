@@ -12,7 +12,7 @@ from kvd.net.http.exchange import Client
 from kvd.store.mvcc import machine, rpc_errors
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import RequestRejected, Status
-from tests.frontend.v3.asked import ServiceHarness
+from tests.frontend.v3.harness import ServiceHarness
 
 NOSPACE, CORRUPT = 1, 2
 

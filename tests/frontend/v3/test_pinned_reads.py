@@ -17,7 +17,7 @@ from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import Status
-from tests.frontend.v3.asked import ServiceHarness
+from tests.frontend.v3.harness import ServiceHarness
 
 QUOTA_BYTES = 10 << 20
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0", serializable=True)

@@ -11,7 +11,7 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.leases import LEASE_BYTES
 from kvd.store.mvcc.machine import V3
-from tests.frontend.v3.asked import ServiceHarness
+from tests.frontend.v3.harness import ServiceHarness
 
 PUT = pb.PutRequest(key=b"a", value=b"v" * 1000)
 

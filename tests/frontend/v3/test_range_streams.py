@@ -8,7 +8,7 @@ from kvd.frontend.v3.quota import Quota
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import RequestRejected
-from tests.frontend.v3.asked import ServiceHarness
+from tests.frontend.v3.harness import ServiceHarness
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 

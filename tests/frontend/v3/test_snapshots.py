@@ -19,8 +19,8 @@ from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import RequestRejected
-from tests.frontend.v3.asked import ServiceHarness
 from tests.frontend.v3.bolt_reader import PAGE, BoltReader
+from tests.frontend.v3.harness import ServiceHarness
 
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
 names = st.binary(min_size=1, max_size=9)

@@ -10,7 +10,7 @@ from kvd.frontend.v3.quota import Quota
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
 from kvd.store.state_machine import IncrementalApply, run_to_completion
-from tests.frontend.v3.asked import ServiceHarness
+from tests.frontend.v3.harness import ServiceHarness
 from tests.reactor_timing import count_executed_lines
 
 STEP_LINES_MAX = 100_000

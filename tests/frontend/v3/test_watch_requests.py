@@ -5,7 +5,7 @@ import pytest
 from kvd.frontend.v3.calls import Caller
 from kvd.frontend.v3.watches import Watches
 from kvd.store.mvcc import messages as pb
-from tests.frontend.v3.asked import ServiceHarness
+from tests.frontend.v3.harness import ServiceHarness
 
 
 class Outlet:

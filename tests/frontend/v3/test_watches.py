@@ -18,7 +18,7 @@ from kvd.store.mvcc.records import is_deletion
 from kvd.store.mvcc.snapshot import encode_history
 from kvd.store.mvcc.watchers import WatcherGroup
 from kvd.store.state_machine import IncrementalApply, run_to_completion
-from tests.frontend.v3.asked import ServiceHarness
+from tests.frontend.v3.harness import ServiceHarness
 
 
 class Outlet:
