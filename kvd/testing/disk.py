@@ -86,7 +86,7 @@ class SimulatedDisk:
     def read(self, path: str, offset: int, size: int) -> bytes:
         return self.read_from(self._inode(path), offset, size)
 
-    def hold(self, path: str) -> SimulatedHeldFile:
+    def open_for_reading(self, path: str) -> SimulatedHeldFile:
         return SimulatedHeldFile(self, self._inode(path))
 
     def read_from(self, inode: Inode, offset: int, size: int) -> bytes:

@@ -49,7 +49,9 @@ def test_watch_without_an_index_starts_at_the_current_index(cluster):
     assert result(absent) == 12
 
 
-@pytest.mark.parametrize("failure", ["refuse", "break_off", "fails", "empty", "half"])
+@pytest.mark.parametrize(
+    "failure", ["refuse", "drop_connection", "fails", "empty", "half"]
+)
 def test_watch_resumes_from_the_same_index_after_a_failure(cluster, failure):
     watch = cluster.client(A, B).watch("/k", after_index=4)
     change = watch.next()

@@ -56,7 +56,7 @@ class MixedReleaseWorld(World):
         self.until(lambda: results)
         return results[0]
 
-    def set_feature_level(self):
+    def wait_for_new_level(self):
         """
         Wait for the new feature level, write a ledger line, and return the leader.
         """
@@ -140,7 +140,7 @@ def test_old_release_exits_at_raised_level_without_losing_data(way):
     )
     away = next(run.member_id for run in runs() if not run.node.is_leader)
     world.stop(away)
-    leader = world.set_feature_level()
+    leader = world.wait_for_new_level()
     for number in range(20):
         world.put(leader, f"/k{number}", "v")
         world.write(leader, str(number))
@@ -161,7 +161,7 @@ def test_old_release_exits_at_raised_level_without_losing_data(way):
 def test_member_at_new_level_refuses_to_start_with_old_release(count):
     """The member learns the level from its own snapshot or log, without any peers."""
     world = MixedReleaseWorld(NEW, NEW, NEW, snapshot_count=count)
-    leader = world.set_feature_level()
+    leader = world.wait_for_new_level()
     for number in range(20):
         world.write(leader, str(number))
     world.settle()
@@ -204,7 +204,7 @@ def an_old_leader_finds_the_raise(seed):
     world.stop(old)
     for member_id in {1, 2, 3} - {other}:
         world.start(member_id, NEW)
-    world.set_feature_level()
+    world.wait_for_new_level()
     world.settle()
     return old in leaders
 
@@ -224,7 +224,7 @@ def add_learner(world, member_id):
 
 def test_old_release_cannot_join_cluster_at_new_level():
     world = MixedReleaseWorld(NEW, NEW, NEW)
-    world.set_feature_level()
+    world.wait_for_new_level()
     add_learner(world, 4)
     world.cluster.failed = lambda run, error: world.cluster.problems.append(error)
     world.start(4, OLD)
@@ -251,7 +251,7 @@ def test_unstarted_new_member_blocks_raising_the_feature_level():
 @pytest.mark.parametrize("count", [5, 10_000])
 def test_forced_new_cluster_keeps_its_feature_level(count):
     world = MixedReleaseWorld(NEW, NEW, NEW, snapshot_count=count)
-    leader = world.set_feature_level()
+    leader = world.wait_for_new_level()
     for number in range(20):
         world.write(leader, str(number))
     world.settle()

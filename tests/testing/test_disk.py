@@ -335,7 +335,7 @@ def test_closed_file_rejects_writes(disk):
 def test_open_file_stays_readable_after_removal(disk):
     file = disk.create("/d/a")
     file.append(b"hello")
-    held = disk.hold("/d/a")
+    held = disk.open_for_reading("/d/a")
     disk.remove("/d/a")
     assert held.size() == 5
     assert held.read(1, 3) == b"ell"
@@ -344,7 +344,7 @@ def test_open_file_stays_readable_after_removal(disk):
         held.read(0, 1)
     held.close()
     with pytest.raises(FileNotFoundError):
-        disk.hold("/d/a")
+        disk.open_for_reading("/d/a")
 
 
 def test_directory_is_renamed_with_its_contents(disk):

@@ -188,7 +188,7 @@ def test_canceling_a_put_cancels_its_http_request(gateway):
     assert not gateway.clock.getDelayedCalls()
 
 
-@pytest.mark.parametrize("trouble", ["break_off", "fails"])
+@pytest.mark.parametrize("trouble", ["drop_connection", "fails"])
 def test_only_idempotent_requests_are_resent(gateway, trouble):
     def lose():
         if trouble == "fails":

@@ -145,7 +145,9 @@ def test_incomplete_fragmented_revision_is_requested_again(gateway):
     assert summarize(change) == (5, "/d/a", "/d/b")
 
 
-@pytest.mark.parametrize("failure", ["refuse", "break_off", "fails", "ends", "error"])
+@pytest.mark.parametrize(
+    "failure", ["refuse", "drop_connection", "fails", "ends", "error"]
+)
 def test_watch_fails_over_to_another_member(gateway, failure):
     change = gateway.client().watch(KEYS, after=4).next()
     if failure == "fails":
