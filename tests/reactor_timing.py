@@ -4,8 +4,8 @@ Measures the duration of reactor iterations, independently of machine speed.
 An iteration's thread CPU time is divided by that of a fixed reference workload, which a
 busy or slow machine slows down equally.
 
-For pure Python work, :func:`count_executed_lines` counts executed lines instead, which is the same
-on every machine.
+For pure Python work, :func:`count_executed_lines` counts executed lines instead, which
+is the same on every machine.
 """
 
 from __future__ import annotations

@@ -64,8 +64,8 @@ class Admission(Generic[C]):
     Decides which connections read their large requests.
 
     Addresses take turns, each with its smallest request: so many large requests do not
-    keep out a single one, nor the largest the others. For the same reason no address gets
-    more than it leaves to others, but for a request that is alone.
+    keep out a single one, nor the largest the others. For the same reason no address
+    gets more than it leaves to others, but for a request that is alone.
 
     What is said of memory holds for anything else that clients need for a time
     (:mod:`kvd.frontend.v3.permits`).
@@ -85,8 +85,9 @@ class Admission(Generic[C]):
         self._left = size_max
         self._admitted: dict[C, _Place] = {}
         self._waiting: dict[C, _Place] = {}
-        # The waiting requests by address, the address whose turn is next first. Each queue has
-        # size, number and connection of its requests, the smallest request first.
+        # The waiting requests by address, the address whose turn is next first. Each
+        # queue has size, number and connection of its requests, the smallest request
+        # first.
         self._queues: dict[str, SortedMap[tuple[int, int, C], None]] = {}
         self._number = 0
         self._shares: Counter[str] = Counter()  # bytes of those admitted, by address

@@ -7,8 +7,9 @@ from collections import Counter
 
 class ClientShares:
     """
-    Counts what clients keep. No address on the network gets more than it leaves to others, so
-    that one client with very many watchers does not keep all others from watching.
+    Counts what clients keep. No address on the network gets more than it leaves to
+    others, so that one client with very many watchers does not keep all others from
+    watching.
 
     :ivar taken: part of the room that all clients have taken.
     """
@@ -22,7 +23,8 @@ class ClientShares:
         """
         Take some of the room; false if there is not enough.
 
-        :param address: address of the client; empty: it is on this host, and may have all.
+        :param address: address of the client; empty: it is on this host, and may have
+            all.
         """
         if self.taken + self._of[address] + size > self._room:
             return False

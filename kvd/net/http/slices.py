@@ -20,7 +20,10 @@ TURN_BYTES: Final = 256 << 10
 """Size of the text that is rendered in one turn; the worst takes ten milliseconds."""
 
 TURN_SECONDS: Final = 0.003
-"""Time after which the slices of a turn end anyway: a write takes two turns, and waits for both."""
+"""
+Time after which the slices of a turn end anyway: a write takes two turns, and waits for
+both.
+"""
 
 SLICE_BYTES: Final = 32 << 10
 """Approximate size of one slice."""
@@ -59,7 +62,10 @@ class SliceQueue:
         return True
 
     def spend(self, size: int) -> None:
-        """Count work on so many bytes that cannot be cut; for too many, others wait a turn."""
+        """
+        Count work on so many bytes that cannot be cut; for too many, others wait a
+        turn.
+        """
         self._left -= size
         self._call()
 
@@ -100,8 +106,8 @@ class _SlicedWork(Generic[T]):
     """
     A generator on its way through a queue.
 
-    Nothing but the queue refers to it: what the generator holds is let go of as soon as it
-    is left off, and not when the garbage collector finds a cycle.
+    Nothing but the queue refers to it: what the generator holds is let go of as soon as
+    it is left off, and not when the garbage collector finds a cycle.
     """
 
     def __init__(

@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 HELD_BYTES_MAX: Final = 8 << 20
-"""Size of the answers held for a connection from which on nothing new is begun for it."""
+"""
+Size of the answers held for a connection from which on nothing new is begun for it.
+"""
 
 ALL_BYTES_MAX: Final = 256 << 20
 """Size of the answers held for all connections from which on each may have less."""
@@ -16,8 +18,8 @@ LEAST_BYTES: Final = 64 << 10
 
 class AnswerMemory:
     """
-    Counts what is held for all clients, so that many of them cannot ask for more than there
-    is, each a little: the time until they are cut off is enough for gigabytes.
+    Counts what is held for all clients, so that many of them cannot ask for more than
+    there is, each a little: the time until they are cut off is enough for gigabytes.
 
     :ivar share: bytes that a connection may hold before nothing new is begun for it.
     """

@@ -8,9 +8,9 @@ Requests of an HTTP/2 connection that come in several frames: memory and windows
                      v          |
       refused <-- waiting --> admitted
 
-A client may send a window of each stream at any time. It gets more for a request that has
-its place among the large ones of all clients (:mod:`kvd.net.http.admission`); as in HTTP/1, one
-request of a connection at a time waits for such a place.
+A client may send a window of each stream at any time. It gets more for a request that
+has its place among the large ones of all clients (:mod:`kvd.net.http.admission`); as in
+HTTP/1, one request of a connection at a time waits for such a place.
 """
 
 from __future__ import annotations
@@ -22,12 +22,14 @@ from kvd.net.http2 import frames
 from kvd.net.http2.stream import Stream
 
 SMALL_BYTES_MAX: Final = 256 << 10
-"""Maximum size of a connection's incomplete requests without a place among the large ones."""
+"""
+Maximum size of a connection's incomplete requests without a place among the large ones.
+"""
 
 WAITING_BYTES_MAX: Final = 1 << 20
 """
-Maximum size of a connection's incomplete requests while all places for large ones are taken: a
-request that gets more data beyond it is refused.
+Maximum size of a connection's incomplete requests while all places for large ones are
+taken: a request that gets more data beyond it is refused.
 """
 
 
@@ -117,7 +119,9 @@ class Arrivals:
             self._ask()
 
     def complete(self, stream: Stream) -> None:
-        """Note that all of a request has come; its memory is free when it is answered."""
+        """
+        Note that all of a request has come; its memory is free when it is answered.
+        """
         arrival = self._arriving.get(stream)
         if arrival is None:
             return

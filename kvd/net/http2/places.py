@@ -1,4 +1,6 @@
-"""Places for the streams of all connections, shared by the addresses of their clients."""
+"""
+Places for the streams of all connections, shared by the addresses of their clients.
+"""
 
 from __future__ import annotations
 

@@ -22,7 +22,9 @@ each_name = pytest.mark.parametrize("name", NAMES.split())
 
 
 def debug_lines(option: str, form: str = "capnslog") -> list[str]:
-    """Log a debug message in every package, with ``log-package-levels: option=DEBUG``."""
+    """
+    Log a debug message in every package, with ``log-package-levels: option=DEBUG``.
+    """
     output, publisher = io.StringIO(), LogPublisher()
     Logs(
         package_levels=[(option, "debug")],

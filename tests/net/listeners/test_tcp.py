@@ -175,7 +175,7 @@ def harness() -> PollSetHarness:
     return PollSetHarness()
 
 
-# -- reading ----------------------------------------------------------------------------
+# -- reading ---------------------------------------------------------------------------
 
 
 def test_polled_server_provides_all_interfaces_of_tcp_server():
@@ -352,7 +352,7 @@ def test_connection_lost_error_does_not_skip_other_connections(
     logged_failures.clear()
 
 
-# -- writing ----------------------------------------------------------------------------
+# -- writing ---------------------------------------------------------------------------
 
 
 def test_response_is_sent_immediately_without_the_reactor(harness) -> None:
