@@ -16,7 +16,9 @@ HERE = Path(__file__).parent
 
 
 def commit() -> str:
-    """In a clone that is no release: time and hash of its commit, as versions have them."""
+    """
+    Return a local version suffix with the commit's time and hash, except for releases.
+    """
     if not (HERE / ".git").exists():
         return ""
     git = ("git", "-C", str(HERE))
@@ -37,8 +39,8 @@ VERSION = (
     + commit()
 )
 
-# With KVD_COMPILE=1 mypyc makes native code of what each request passes;
-# docs/design/compiled.rst says how it is written, and why some of it is left out.
+# With KVD_COMPILE=1, mypyc compiles these hot-path modules to native code.
+# docs/design/compiled.rst explains their coding rules and why others are left out.
 COMPILED = {
     "": "errors",
     "base": "completion histogram sorted_map after_reading value_class",
@@ -71,13 +73,13 @@ COMPILED = {
     "store/v2": "*",
 }
 INTERPRETED = ("kvd/store/v2/accounts.py",)
-# So many have work for all processors to the end, and leave memory for each compiler.
+# Enough files to keep all cores busy, and small enough for each compiler's memory.
 C_FILES = 16
 
 
 def compiled() -> list[object]:
-    """Make the extension modules, if they are asked for."""
-    # pip runs this file three times for a wheel, and twice only for its metadata.
+    """Return the mypyc extension modules, if a native build was requested."""
+    # pip runs this file three times per wheel, twice only for the metadata.
     if os.environ.get("KVD_COMPILE") != "1" or "bdist_wheel" not in sys.argv:
         return []
     from mypyc.build import mypycify  # noqa: PLC0415 -- only here is it needed
@@ -97,12 +99,12 @@ def compiled() -> list[object]:
             *sorted(sources.difference(INTERPRETED)),
         ],
         opt_level=optimise,
-        debug_level="0",  # which takes a fifth of the compiler's time, and nobody reads
+        debug_level="0",  # debug info would take a fifth of the compile time
         multi_file=True,
         group_name="kvd",
     )
     if sys.platform == "linux":
-        # Else each call from one module to another goes through the dynamic linker's tables.
+        # Avoid the dynamic linker's indirection for calls between modules.
         library.extra_compile_args += ["-fvisibility=hidden", "-fno-plt"]
     if optimise == "0":
         library.sources = joined(library.sources)
@@ -111,10 +113,10 @@ def compiled() -> list[object]:
 
 def joined(sources: list[str]) -> list[str]:
     """
-    Make a few C files of many.
+    Merge many C files into a few.
 
-    Each includes headers of a megabyte. A compiler that does not optimise would read them for a
-    quarter of its time.
+    Each file includes a megabyte of headers, which would take a quarter of the time of
+    an unoptimized build.
     """
     files = []
     for number in range(C_FILES):
@@ -126,7 +128,7 @@ def joined(sources: list[str]) -> list[str]:
 
 
 class BuildWithVersion(build_py):
-    """Writes the whole version into the package."""
+    """Writes the full version, including the commit suffix, into the built package."""
 
     def build_module(self, module: str, module_file: str, package: object) -> object:
         done = super().build_module(module, module_file, package)
@@ -141,10 +143,10 @@ class BuildWithVersion(build_py):
 
 
 class BuildInParallel(build_ext):
-    """Runs as many C compilers as there are processors."""
+    """Runs one C compiler per core."""
 
     def build_extensions(self) -> None:
-        self.parallel = True  # for each module has a small library of its own, too
+        self.parallel = True  # each module also has a small shim library
         compile_some = self.compiler.compile
 
         def compile_all(sources: list[str], **options: object) -> list[str]:
@@ -159,13 +161,13 @@ class BuildInParallel(build_ext):
             super().build_extensions()
 
 
-# What an earlier build left there would go into the wheel, modules that are gone included.
+# Remove earlier build output, or deleted modules would end up in the wheel.
 for left in (HERE / "build").glob("lib*"):
     shutil.rmtree(left, ignore_errors=True)
 
 setup(
     version=VERSION,
-    # So an editable installation puts this folder on the path, where Twisted finds the plugin.
+    # Makes an editable install add this directory to sys.path, for the Twisted plugin.
     package_dir={"": "."},
     packages=[*find_packages(include=["kvd", "kvd.*"]), "twisted.plugins"],
     package_data={

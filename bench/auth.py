@@ -1,13 +1,13 @@
 """
-What authentication costs kvd, and what a flood of wrong passwords costs the others.
+Measures the cost of authentication, and the effect of a password-guessing attack.
 
 Run from the root of the project::
 
     .venv/bin/python bench/auth.py --rounds 9
 
-Each ratio is of two runs that followed each other, as in ``run.py``; here both are
-kvd's. What a password costs is counted in requests for each second of the server's
-processor time, which other programs disturb least. The flood comes from one address (127.0.0.2) and guesses at one user.
+Each ratio compares two consecutive runs of kvd. The cost of authentication is measured
+in requests per second of server CPU time, which other processes affect least. The
+attack comes from one address (127.0.0.2) and targets one user.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def basic(user: str, password: str = "pw") -> str:
 def ask(
     server: Server, method: str, target: str, body: object = None, user: str = ""
 ) -> int:
-    """The status of the answer."""
+    """Send one request and return the response status."""
     connection = HTTPConnection(HOST, server.port, timeout=30)
     headers = {"Authorization": f"Basic {basic(user)}"} if user else {}
     data = None if body is None else json.dumps(body)
@@ -63,7 +63,7 @@ def ask(
 
 
 def turn_on(server: Server, users: int) -> None:
-    """Users who may read everything by a role of theirs, and the switch."""
+    """Create users with a read-only role, and enable authentication."""
     permissions = {"kv": {"read": ["/other/*", "/bench/*"], "write": []}}
     role = {"role": "reader", "permissions": permissions}
     ask(server, "PUT", "/v2/auth/roles/reader", role)
@@ -74,7 +74,7 @@ def turn_on(server: Server, users: int) -> None:
 
 
 def guess(port: int, stop: object) -> None:
-    """Wrong passwords for one user, each another, as many as are answered."""
+    """Send distinct wrong passwords for one user as fast as the server responds."""
 
     class Place:
         pass
@@ -104,7 +104,7 @@ def guess(port: int, stop: object) -> None:
 
 
 class Flood:
-    """A process that guesses while it is told to; in a ``with``."""
+    """A context manager for a password-guessing process that can be paused."""
 
     def __init__(self, server: Server) -> None:
         context = multiprocessing.get_context("spawn")
@@ -132,7 +132,7 @@ class Flood:
 
 
 def first_look(server: Server, user: str) -> float:
-    """Seconds until a correct password that was not checked before is accepted."""
+    """Return the seconds taken to accept a correct password that is not yet cached."""
     began = time.perf_counter()
     assert ask(server, "GET", "/v2/keys/bench/1/1", user=user) in {200, 404}
     return time.perf_counter() - began

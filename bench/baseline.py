@@ -1,4 +1,4 @@
-"""The baseline of instructions for each request, and what has become dearer since."""
+"""Stores the baseline of instructions per request, and detects regressions."""
 
 from __future__ import annotations
 
@@ -15,28 +15,28 @@ TOLERATED = 0.03
 @attrs.frozen
 class Baseline:
     """
-    Counts by path, for each build of kvd that has a baseline.
+    The recorded instruction counts per request type, for each build of kvd.
 
-    :ivar builds: by what :class:`conditions.Build` says of itself.
+    :ivar builds: keyed by the string form of :class:`conditions.Build`.
     """
 
     builds: Mapping[str, Mapping[str, int]]
 
     @classmethod
     def load(cls, file: Path) -> Self:
-        """Empty if there is no such file."""
+        """Load a baseline file, or return an empty baseline if it does not exist."""
         if not file.exists():
             return cls({})
         return cls(json.loads(file.read_text(encoding="utf-8")))
 
     def write(self, file: Path, build: str, counts: Mapping[str, int]) -> None:
-        """Replace the counts of one build; the others stay."""
+        """Replace the counts of one build in the file, keeping the other builds."""
         builds = {**self.builds, build: dict(counts)}
         text = json.dumps(builds, indent=2, sort_keys=True)
         file.write_text(text + "\n", encoding="utf-8")
 
     def refusal(self, build: str) -> str:
-        """Explain that a build without a baseline is not compared."""
+        """Return the error message for a build that has no baseline."""
         have = "".join(f"\n  {each}" for each in self.builds) or " nothing"
         return (
             f"cannot compare {build}; there is a baseline for:{have}\n"
@@ -46,14 +46,14 @@ class Baseline:
 
 @attrs.frozen
 class Comparison:
-    """Counts beside those of the baseline."""
+    """Current instruction counts, compared with the baseline's."""
 
     before: Mapping[str, int]
     now: Mapping[str, int]
 
     @property
     def dearer(self) -> list[str]:
-        """The paths that take more instructions than is tolerated."""
+        """The request types whose instruction count grew by more than the tolerance."""
         return [
             path
             for path, count in self.now.items()

@@ -1,4 +1,6 @@
-"""The conditions of a measurement: which kvd it was, and what else the machine did."""
+"""
+Describes the conditions of a benchmark: the kvd build and other load on the machine.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,7 @@ import attrs
 
 QUIET_SHARE = 0.1
 _TURNS = re.compile(rb'kvd_event_loop_iteration_seconds_bucket{le="(\S+)"} (\S+)')
-# One module of each compiled room would do; this one is of all of them.
+# Prints the build's properties. value_class is compiled in every native build.
 PROBE = """
 import json, platform, sys, sysconfig
 from importlib.util import find_spec
@@ -36,10 +38,10 @@ print(json.dumps({
 @attrs.frozen
 class Build:
     """
-    The kvd that is measured.
+    The build of kvd that is measured.
 
-    :ivar optimised: the interpreter was, with a profile.
-    :ivar compiled: the busiest rooms are native code.
+    :ivar optimised: the interpreter was built with profile-guided optimization.
+    :ivar compiled: the hot paths are compiled to native code.
     """
 
     python: str
@@ -59,16 +61,16 @@ class Build:
 
 def use_build(folder: str) -> Build:
     """
-    Have all servers that are started from now on run this build of kvd.
+    Make all servers that start from now on run the given build of kvd.
 
-    They may keep the bytecode of what they import: else each start would compile it.
+    Bytecode caching is enabled, so that restart times do not include compilation.
 
-    :param folder: for ``PYTHONPATH``; empty for the source beside the bench.
+    :param folder: the build's directory, or an empty string for this source tree.
     """
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     if folder:
         os.environ["PYTHONPATH"] = str(Path(folder).resolve())
-    # Not from here: the source in the current folder would go before PYTHONPATH.
+    # Run in /, because the current directory takes precedence over PYTHONPATH.
     command = [sys.executable, "-c", PROBE]
     said = subprocess.run(command, cwd="/", capture_output=True, text=True, check=True)
     return Build(**json.loads(said.stdout))
@@ -77,11 +79,11 @@ def use_build(folder: str) -> Build:
 @attrs.frozen
 class ProcessorTime:
     """
-    Seconds since the machine's start, of all processors together.
+    CPU seconds since boot, summed over all cores.
 
-    :ivar passed: idle or not.
-    :ivar busy: with anything, also what other virtual machines took from this one.
-    :ivar own: of them, the bench's with all servers and loads that have ended.
+    :ivar passed: the total, including idle time.
+    :ivar busy: the non-idle time, including time stolen by other virtual machines.
+    :ivar own: the time used by the benchmark and its finished child processes.
     """
 
     passed: float
@@ -96,13 +98,13 @@ class ProcessorTime:
 
     @classmethod
     def read(cls, line: str, own: float, ticks: int) -> Self:
-        """:param line: the first of ``/proc/stat``."""
+        """Parse the first line of ``/proc/stat``."""
         each = [int(field) / ticks for field in line.split()[1:9]]
         idle, waiting_for_disk = each[3:5]
         return cls(sum(each), sum(each) - idle - waiting_for_disk, own)
 
     def others_share(self, before: ProcessorTime) -> float:
-        """The share of the machine that others took since ``before``."""
+        """Return the share of CPU time that other processes used since ``before``."""
         busy, own = self.busy - before.busy, self.own - before.own
         return max(0.0, busy - own) / max(self.passed - before.passed, 1e-9)
 
@@ -110,10 +112,10 @@ class ProcessorTime:
 @attrs.frozen
 class Machine:
     """
-    The other work of the machine during the bench.
+    The background load on the machine during the benchmark.
 
-    :ivar load: the average of the minute before.
-    :ivar others: the share of its processors that others took meanwhile.
+    :ivar load: the one-minute load average before the run.
+    :ivar others: the share of CPU time that other processes used during the run.
     """
 
     processors: int
@@ -136,10 +138,11 @@ class Machine:
 
 def turn_counts(metrics: bytes) -> Counter[float]:
     """
-    Read how many turns kvd's event loop has made, by the shortest bound, in seconds of
-    processor time, that none of them reached.
+    Return kvd's event-loop iteration counts per histogram bucket, non-cumulative.
 
-    :param metrics: of ``/metrics``; etcd's have no such counts.
+    The keys are the buckets' upper bounds in CPU seconds.
+
+    :param metrics: the body of ``/metrics``. etcd has no such histogram.
     """
     counts, shorter = Counter(), 0
     for bound, count in _TURNS.findall(metrics):
@@ -149,5 +152,5 @@ def turn_counts(metrics: bytes) -> Counter[float]:
 
 
 def longest_turn(counts: Counter[float]) -> float:
-    """The bound of the longest of these turns; 0 if there was none."""
+    """Return the upper bound of the highest non-empty bucket, or 0 if all are empty."""
     return max((bound for bound, count in counts.items() if count), default=0.0)

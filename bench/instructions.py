@@ -1,14 +1,14 @@
 """
-Instructions for each request of the paths that matter most, beside those of a baseline.
+Counts CPU instructions per request on the hot paths, and compares with a baseline.
 
 Run from the root of the project::
 
     make bench-check
     .venv/bin/python bench/instructions.py --write
 
-A member runs in valgrind, which counts its instructions in user mode (not the kernel's).
-Unlike times, they hardly depend on what else the machine does. Counted is what a thousand
-requests add, so that the start is left out.
+A member runs under valgrind, which counts its user-mode instructions. Unlike timings,
+these counts barely depend on other load on the machine. Counting starts after a
+warm-up, so startup is excluded.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ from tests.servers import Implementation, Server, missing_tools, single_member
 
 BASELINE = Path(__file__).parent / "baseline.json"
 CONNECTIONS = 50
-TURNS = 40  # of a request on each connection: 2,000 requests
+TURNS = 40  # requests per connection, for 2,000 in total
 PASSES = 3
 START_SECONDS = 600.0  # valgrind is slow, more so on a busy machine
 TOTAL = re.compile(r"^(?:summary|totals): (\d+)", re.MULTILINE)
-# In valgrind little is done in a second, and less on a busy machine. Timers would take a tenth of a GET,
-# and the time limits of a turn would let it read, apply and answer a few requests where it does hundreds.
-# So the member's clock is a hundred times as slow, and made of builtins, to cost what the real one does;
-# and a signal puts its periodic work off.
+# Under valgrind, a member is so slow that timers would add a tenth to the cost of a
+# GET, and per-iteration deadlines would shrink batches from hundreds of requests to a
+# few. This launcher therefore slows the member's clock a hundredfold, using only
+# builtins so that reading it costs the same. SIGUSR1 postpones all periodic work.
 PROGRAM = """
 import itertools, operator, signal, time
 from functools import partial
@@ -57,7 +57,7 @@ OPTIONS = {"heartbeat-interval": 10, "election-timeout": 100, "hang-timeout": 0}
 
 
 class CountedServer(Server):
-    """A member in valgrind, which counts from :meth:`begin` on."""
+    """A member that runs under valgrind, which counts instructions on demand."""
 
     def _command(self, file: Path) -> list[str]:
         return [
@@ -76,7 +76,7 @@ class CountedServer(Server):
         self.count()
 
     def count(self) -> int:
-        """Instructions since the last call."""
+        """Return the number of instructions executed since the last call."""
         before = set(self.location.directory.glob("instructions.*"))
         self._tell("dump")
         (dump,) = set(self.location.directory.glob("instructions.*")) - before
@@ -92,7 +92,7 @@ class CountedServer(Server):
 
 
 def in_step(server: Server, method: str, query: str = "", body: str = "") -> None:
-    """All connections ask at once, and again when all have their answers."""
+    """Send requests in lockstep: one per connection, then wait for all responses."""
     clients = Clients(server, CONNECTIONS)
     form = "Content-Type: application/x-www-form-urlencoded\r\n" if body else ""
     try:
@@ -119,7 +119,7 @@ PATHS: dict[str, Callable[[Server], object]] = {
 
 
 def measure(folder: Path) -> dict[str, int]:
-    """The least of some passes, by path."""
+    """Return the lowest instruction count per request type over several passes."""
     plain = single_member(Implementation.KVD, folder, **OPTIONS)
     server = CountedServer(plain.make, plain.location, plain.options)
     counts: dict[str, list[int]] = {path: [] for path in PATHS}

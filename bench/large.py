@@ -1,8 +1,8 @@
 """
-A member with a million keys of v3: how long its work takes, and what a writer notices.
+Benchmarks maintenance operations and write latency with a million v3 keys.
 
-``run.py --large`` measures it. Each server runs alone and goes through the same phases, while
-another process puts one key every 20 ms.
+``run.py --large`` runs this. Each server runs alone and goes through the same phases,
+while another process puts one key every 20 ms to measure latency.
 """
 
 from __future__ import annotations
@@ -26,23 +26,21 @@ from kvd.store.mvcc import messages as pb
 from tests.servers import Server
 
 PROBE_SECONDS = 0.02
-TIMES_MIN = 20  # in shorter phases too few keys were put to tell their times
+TIMES_MIN = 20  # phases with fewer latency samples report no latency
 PATIENCE_SECONDS = 300.0
 SETTLE_SECONDS = 2.0
 PAGES, PAGE_KEYS = 40, 500
-LEASES_END_AFTER_SECONDS = (
-    30  # counted from the first grant; the last takes some seconds
-)
+LEASES_END_AFTER_SECONDS = 30  # from the first grant; granting all takes some seconds
 LEASED, LEASED_END = b"/leased/", b"/leased0"
 
 
 @attrs.frozen
 class Scale:
     """
-    How much is stored.
+    The size of the large-store benchmark.
 
-    :ivar leases: leases that end together, each with a key.
-    :ivar rest_seconds: the time between loading the keys and the next phase.
+    :ivar leases: the number of leases that expire together, each with one key.
+    :ivar rest_seconds: the idle time after loading the keys.
     """
 
     keys: int = 1_000_000
@@ -52,8 +50,9 @@ class Scale:
 
 Phase: TypeAlias = Callable[[Server, Scale], Iterator[float | None]]
 """
-Prepares its work and yields; what it does from then on is measured. It may yield a result of
-its own in the end; else the result is the time.
+A generator that sets up a phase, yields, and then does the work that is measured.
+
+It may yield its own result at the end. Otherwise, the result is the elapsed time.
 """
 
 
@@ -70,13 +69,13 @@ def _rest(server: Server, scale: Scale) -> Iterator[float | None]:
 
 
 def _work_so_far(server: Server, _scale: Scale) -> Iterator[float | None]:
-    """All processor time since the start: etcd writes its database amid a load, kvd after it."""
+    """Report total CPU time, since etcd persists during a load and kvd after it."""
     yield None
     yield server.cpu_seconds()
 
 
 def _list(server: Server, scale: Scale) -> Iterator[None]:
-    """Pages from places all over the store, as of the revision of the first."""
+    """Read pages from all over the key space, at one fixed revision."""
     with V3Client(server.port) as client:
         ask = client.call("KV/Range")
         first = pb.RangeResponse.FromString(ask(pb.RangeRequest(key=key_of(0))))
@@ -93,7 +92,7 @@ def _list(server: Server, scale: Scale) -> Iterator[None]:
 
 
 def _compact(server: Server, scale: Scale) -> Iterator[None]:
-    """Compact a store in which a fifth of the keys was put again."""
+    """Compact a store in which a fifth of the keys have been overwritten."""
     load_keys(server, scale.keys // 5)
     with V3Client(server.port) as client:
         last = pb.PutResponse.FromString(client.call("KV/Put")(new_put(key_of(0))))
@@ -104,7 +103,7 @@ def _compact(server: Server, scale: Scale) -> Iterator[None]:
 
 
 def _end_leases(server: Server, scale: Scale) -> Iterator[None]:
-    """From the end of the leases until the last of their keys is deleted."""
+    """Measure the time from a mass lease expiry until all leased keys are deleted."""
     end = time.monotonic() + LEASES_END_AFTER_SECONDS
     with V3Client(server.port) as client:
         client.call_each(
@@ -158,10 +157,10 @@ PHASES: dict[str, tuple[str, Phase]] = {
 
 def measure(server: Server, scale: Scale) -> Iterator[tuple[str, Load, float]]:
     """
-    Take a server that has just been started through all phases.
+    Run all phases on a freshly started server.
 
-    :returns: of each phase its name, the result with the times of the other process's puts,
-        and the longest turn of kvd's event loop, with what the phase prepared; 0 for etcd.
+    :returns: for each phase, its name, its result with the probe's put latencies, and
+        kvd's longest event-loop iteration including setup (0 for etcd).
     """
     with _probing(server) as ask_times:
         for name, (_, phase) in PHASES.items():
@@ -187,7 +186,7 @@ def measure(server: Server, scale: Scale) -> Iterator[tuple[str, Load, float]]:
 
 
 def _turns(server: Server) -> Counter[float]:
-    # A member imports some modules only once it serves, and the metrics need them.
+    # Metrics need modules that a member imports only after it starts serving.
     time.sleep(SETTLE_SECONDS)
     status = 0
     while status != 200:
@@ -197,7 +196,7 @@ def _turns(server: Server) -> Counter[float]:
 
 @contextmanager
 def _probing(server: Server) -> Iterator[Callable[[], list[float]]]:
-    """Put a key every 20 ms; what this gives returns the answers' times since the last call."""
+    """Put a key every 20 ms, and yield a function that collects the new latencies."""
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe()
     probe = context.Process(target=_probe, args=(server.port, theirs), daemon=True)
@@ -224,12 +223,12 @@ def _probe(port: int, pipe: Connection) -> None:
                 pipe.send(times)
                 times, due = [], time.monotonic()
                 continue
-            # Puts do not wait for each other, as those of many clients do not.
+            # Send puts without waiting for responses, as independent clients would.
             answer = put.future(request, timeout=PATIENCE_SECONDS, wait_for_ready=True)
             answer.add_done_callback(partial(_note, times, due))
             due += PROBE_SECONDS
 
 
 def _note(times: list[float], due: float, answer: grpc.Future) -> None:
-    if answer.code() is grpc.StatusCode.OK:  # not if the server was killed meanwhile
+    if answer.code() is grpc.StatusCode.OK:  # fails if the server was killed
         times.append(time.monotonic() - due)

@@ -1,4 +1,6 @@
-"""The loads: wrk for requests, and small clients of our own for keys and watchers."""
+"""
+Load generators for the v2 API: wrk, and small clients for bulk loads and watchers.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ from tests.servers import HOST, Server
 KEYS = 10_000
 VALUE = "v" * 64
 PATIENCE_SECONDS = 60.0
-# Requests are made before the clock runs, so that making them costs nothing.
+# The wrk script builds all requests up front, so that this is not measured.
 SCRIPT = """
 local method, keys, value, query = "{method}", {keys}, "{value}", "{query}"
 local requests, headers, body = {{}}, {{}}, nil
@@ -44,7 +46,7 @@ end
 
 
 def path_of(key: int) -> str:
-    """As the script has it: a hundred directories, so that none is very large."""
+    """Return a key's URL path, spread over 100 directories as in the wrk script."""
     return f"/v2/keys/bench/{key % 100}/{key}"
 
 
@@ -61,11 +63,11 @@ def wrk(
     anew: bool = False,
 ) -> Load:
     """
-    Requests to random keys, as many as it can answer.
+    Run wrk against random keys at the highest rate that the server sustains.
 
-    :param credentials: name and password, in base64.
-    :param url: in place of the server's own.
-    :param anew: each request on a connection of its own.
+    :param credentials: base64-encoded user name and password.
+    :param url: overrides the server's default URL.
+    :param anew: open a new connection for each request.
     """
     script = folder / f"{method.lower()}{len(query)}{len(credentials)}{anew}.lua"
     script.write_text(
@@ -89,7 +91,7 @@ def wrk(
         command, capture_output=True, text=True, timeout=seconds + 60, check=False
     )
     spent, after = time.perf_counter() - began, os.times()
-    used = sum(after[2:4]) - sum(before[2:4])  # of children that have ended
+    used = sum(after[2:4]) - sum(before[2:4])  # CPU time of finished children
     if done.returncode:
         raise BenchFailed(f"wrk failed:\n{done.stdout}{done.stderr}")
     return read_wrk(done.stdout, used / spent)
@@ -125,10 +127,10 @@ def load_keys(server: Server, count: int, connections: int = 64) -> None:
 
 def fan_out(server: Server, watchers: int, sets: int) -> Load:
     """
-    Events delivered a second to long-polls that all wait for one key.
+    Measure events per second delivered to long-polls that all watch one key.
 
-    Timed from each set until the last watcher has its event; making the watchers
-    anew between two sets is not.
+    The time runs from each write until the last watcher has its event. Re-establishing
+    the watches between writes is not measured.
     """
     poll = b"GET /v2/keys/fan?wait=true HTTP/1.1\r\nHost: bench\r\n\r\n"
     change = (
@@ -157,7 +159,7 @@ def fan_out(server: Server, watchers: int, sets: int) -> Load:
 
 
 class Clients:
-    """Many connections of one thread."""
+    """Many client connections, multiplexed in one thread."""
 
     def __init__(self, server: Server, count: int, source: str = HOST) -> None:
         self._selector = selectors.DefaultSelector()
@@ -176,7 +178,7 @@ class Clients:
             client.close()
 
     def answers(self):
-        """What comes, piece by piece, with whom it came to, for ever."""
+        """Yield (socket, data) for each chunk received, indefinitely."""
         while True:
             ready = self._selector.select(PATIENCE_SECONDS)
             if not ready:
@@ -188,7 +190,7 @@ class Clients:
                 yield key.fileobj, data
 
     def until_each(self, end: bytes, count: int) -> None:
-        """Read until everybody has seen ``end`` so often."""
+        """Read until every connection has received ``end`` at least ``count`` times."""
         seen = dict.fromkeys(self.sockets, b"")
         left = len(seen)
         for client, data in self.answers():

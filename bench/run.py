@@ -65,9 +65,9 @@ LOADS = {
 @attrs.frozen
 class Size:
     """
-    How much is measured.
+    The duration and scale of a benchmark run.
 
-    :ivar rounds_max: of a row whose first rounds are far apart.
+    :ivar rounds_max: the number of rounds for a row whose first rounds vary widely.
     """
 
     rounds: int
@@ -83,17 +83,19 @@ FULL = Size(3, 5, 2, (1, 64, 256), 1000, 10, 120_000)
 QUICK = Size(2, 2, 1, (64,), 200, 5, 24_000)
 LARGE = large.Scale()
 LARGE_QUICK = large.Scale(keys=100_000, leases=1000, rest_seconds=5)
-# Of the keys: the rest gives both the time to finish a snapshot, so that both start from
-# one. In a full run this is the default of snapshot-count.
+# Trigger a snapshot after this fraction of the keys, so that both servers finish it
+# during the load and restart from it. In a full run, this equals the default
+# snapshot-count.
 SNAPSHOT_PART = 5 / 6
 
 
 class Bench:
     """
-    Runs the measurements that were asked for, and keeps their figures.
+    Runs the selected benchmarks and collects their results.
 
-    :param etcds: programs of the releases of etcd that kvd is compared with, by version.
-    :ivar longest_turns: of kvd's event loop in seconds, by the phase of a large store.
+    :param etcds: the etcd binaries to compare with, by version.
+    :ivar longest_turns: kvd's longest event-loop iteration in seconds, per phase of the
+        large-store benchmark.
     """
 
     def __init__(
@@ -127,7 +129,7 @@ class Bench:
         )
 
     def run_large(self, scale: large.Scale) -> None:
-        """Measure a large store: one server after the other, each alone."""
+        """Run the large-store benchmark on one server at a time."""
         loads: dict[str, dict[str, Load]] = {}
         for who in (*self._etcds, "kvd"):
             loads[who] = {}
@@ -174,7 +176,7 @@ class Bench:
                 self._rounds(name, "requests/s", servers, measure)
 
     def _secured(self) -> None:
-        """Requests over TLS, and handshakes: a connection for each request."""
+        """Measure TLS requests, and handshakes with a new connection per request."""
         count = 64
         rows = [
             (f"TLS {what}, {count} at a time", unit, method, anew)
@@ -228,7 +230,9 @@ class Bench:
         api: str = "",
         keys_in_entry: int = 1,
     ) -> None:
-        """:param api: before the names of the rows."""
+        """
+        Measure memory use and restart time with many keys. ``api`` prefixes the rows.
+        """
         memory = f"{api}resident memory with {self._size.keys} keys"
         restart = f"{api}restart with {self._size.keys} keys"
         if not (self._wanted(memory) or self._wanted(restart)):
@@ -238,7 +242,7 @@ class Bench:
             resident = {}
             for server in servers.values():
                 load(server, self._size.keys)
-                # Each has the same time to finish its snapshot, whichever is loaded first.
+                # Give each server the same time to finish its snapshot.
                 time.sleep(large.SETTLE_SECONDS)
                 resident[server] = server.resident_bytes()
             self._rounds(
@@ -303,7 +307,7 @@ class Bench:
 
         def run(numbers: range) -> list[Figure]:
             for number in numbers:
-                # Who goes second finds a warmer machine: take turns.
+                # Alternate the order, because the second server finds a warmer machine.
                 for who in sorted(servers, reverse=bool(number % 2)):
                     loads[who].append(measure(servers[who]))
             return self._compared(name, unit, loads, less_is_better=less_is_better)
@@ -323,7 +327,7 @@ class Bench:
         *,
         less_is_better: bool,
     ) -> list[Figure]:
-        """Set kvd's loads beside those of each etcd."""
+        """Pair kvd's measurements with those of each etcd release."""
         kvd = tuple(loads["kvd"])
         return [
             Figure(name, unit, tuple(loads[etcd]), kvd, less_is_better, etcd)
@@ -339,11 +343,11 @@ class Bench:
         **options: object,
     ) -> Iterator[dict[str, Server]]:
         """
-        All clusters, started; of each the member that leads.
+        Start a cluster of each server, and yield their leaders.
 
-        :param certificates: a lone member has a second client port, over TLS, with
-            these.
-        :param only: start this one alone.
+        :param certificates: adds a TLS client port with these certificates to a single
+            member.
+        :param only: start only this server.
         """
         started: list[Server] = []
         leaders: dict[str, Server] = {}
@@ -385,11 +389,11 @@ def _secure(server: Server, certificates: Path) -> None:
 
 def _find_etcds(folders: Sequence[str]) -> dict[str, str]:
     """
-    The programs to compare with, by what they say of their version.
+    Return the etcd binaries to compare with, keyed by their reported version.
 
-    :param folders: empty for the installed one.
-    :raises OSError: there is none.
-    :raises subprocess.CalledProcessError: it cannot say its version.
+    :param folders: directories that contain etcd. If empty, ``PATH`` is searched.
+    :raises OSError: a binary is missing.
+    :raises subprocess.CalledProcessError: ``etcd --version`` failed.
     """
     etcds = {}
     for program in [f"{folder}/etcd" for folder in folders] or ["etcd"]:

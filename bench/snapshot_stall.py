@@ -1,16 +1,17 @@
 """
-How long a member with many keys stands still while it takes a snapshot.
+Measures how long a snapshot of a large v2 store blocks the reactor.
 
 Run from the root of the project::
 
     python bench/snapshot_stall.py --keys 1000000
 
-All keys lie in one directory, the worst case. Writes go on between any two slices of
-the snapshot, and every slice and every write is timed by itself. Also printed: the
-rate of loading and restoring, memory for each key, and the pauses of Python's garbage
-collector. If ``immutables`` is installed, its persistent map is measured beside the
-store's own tree. Nothing is written to the disk; about 1 KiB of memory a key. Times are of this thread's processor, so that a
-busy machine does not distort them.
+All keys are in one directory, which is the worst case. Writes continue between the
+snapshot's time slices, and every slice and write is timed separately. The script also
+prints load and restore rates, memory per key and garbage collection pauses. If
+``immutables`` is installed, its persistent map is compared with the store's tree.
+
+Nothing is written to disk, and each key needs about 1 KiB of memory. Times are thread
+CPU times, so other load on the machine does not distort them.
 """
 
 import argparse
@@ -27,7 +28,7 @@ from kvd.store.v2.tree import Directory, make_file
 
 KEYS_MAX = 5_000_000
 VALUE_BYTES = 32
-# Between two slices; at 10,000 writes a second a slice of 1 ms meets ten.
+# At 10,000 writes per second, ten writes arrive during each 1 ms slice.
 WRITES_A_SLICE = 10
 
 
@@ -38,7 +39,7 @@ def resident_bytes() -> int:
 
 
 class Pauses:
-    """The longest of many short stretches of time, and which one it was."""
+    """Times many short calls, and reports their maximum, p99 and median."""
 
     def __init__(self) -> None:
         self.each: list[float] = []
@@ -59,7 +60,7 @@ class Pauses:
 
 
 class CollectorPauses:
-    """How long each run of the garbage collector took, by generation."""
+    """Records the longest garbage collection pause of each generation."""
 
     def __init__(self) -> None:
         self.longest = [0.0, 0.0, 0.0]
@@ -101,11 +102,11 @@ def load(keys: int, collector: CollectorPauses) -> V2:
         body = set_body(number, 0)
         applied.run(lambda body=body: store.apply(index=1, time_ns=0, body=body))
     took = time.thread_time() - begin
-    del applied.each[:1000]  # the interpreter warming up
+    del applied.each[:1000]  # discard the warm-up
     print(f"load      {keys / took:10.0f} keys/s")
     print(f"  apply     {applied}")
     print(f"  collector {collector}")
-    used = resident_bytes() - before - 8 * keys  # the timings themselves
+    used = resident_bytes() - before - 8 * keys  # exclude the recorded timings
     print(f"  memory    {used / keys:8.0f} bytes a key, {used >> 20} MiB")
     return store
 
@@ -175,7 +176,7 @@ def timed(name: str, work: Iterator[object]) -> None:
 
 
 def compare(keys: int) -> None:
-    """The store's directories beside a hash array mapped trie in C, same keys."""
+    """Compare the store's directories with a hash array mapped trie written in C."""
     try:
         import immutables
     except ImportError:

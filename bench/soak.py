@@ -1,5 +1,5 @@
 """
-Three members under the load of a control plane for an hour, with faults, beside etcd.
+Soak test: runs three members under a Kubernetes-like load with faults, next to etcd.
 
 Run from the root of the project::
 
@@ -7,9 +7,9 @@ Run from the root of the project::
     MINUTES=5 make soak
     .venv/bin/python bench/soak.py --minutes 5 --seed 7
 
-Each round loads kvd for some minutes and then, with the same load and the same fault, etcd.
-The first promise that kvd breaks ends the soak with exit status 1, its details, and the
-folder with the members' logs and data. ``soak_judge.py`` says what is a broken promise.
+Each round loads kvd for some minutes, and then etcd with the same load and fault. The
+first violation by kvd ends the run with exit status 1, and prints the details and the
+directory with the members' logs and data. ``soak_checker.py`` defines the violations.
 """
 
 from __future__ import annotations
@@ -54,27 +54,27 @@ from tests.servers import (
 
 RESULTS = Path(__file__).parent / "results"
 ROUND_SECONDS = 240.0
-PARTS = {Implementation.KVD: 0.75, Implementation.ETCD: 0.25}  # of each round
+PARTS = {Implementation.KVD: 0.75, Implementation.ETCD: 0.25}  # share of each round
 FAULT_SECONDS = 8.0
-AFTER_SECONDS = 4.0  # in which clients find their way again
+AFTER_SECONDS = 4.0  # time for clients to reconnect after a fault
 SAMPLE_SECONDS = 5.0
 TURN_MAX_SECONDS = 0.1
-# The memory of the first third of the soak is not judged, nor that of a short one.
+# Memory growth is checked only in runs this long, ignoring their first third.
 JUDGED_MINUTES = 30
-GROWTH_MAX = 0.1  # of the memory, in an hour
-OPTIONS: dict[str, object] = {"snapshot-count": 10_000}  # as kubeadm has it
+GROWTH_MAX = 0.1  # tolerated memory growth per hour, as a fraction
+OPTIONS: dict[str, object] = {"snapshot-count": 10_000}  # kubeadm's setting
 
-# Linux's numbers of fsync and fdatasync, and of what a debugger asks for.
+# The Linux syscall numbers of fsync and fdatasync, and ptrace constants.
 SYNCS = {"x86_64": {"74", "75"}, "aarch64": {"82", "83"}}
 _SEIZE, _INTERRUPT, _DETACH, _ANY_THREAD = 0x4206, 0x4207, 17, 0x40000000
 
 
 def stop_disk(pid: int, seconds: float) -> None:
     """
-    Let no sync of a process come back for so long, as if its disk hung.
+    Simulate a hung disk by blocking a process's fsync calls for some seconds.
 
-    Each thread that is in a sync is stopped there, the way a debugger does it; the others
-    go on. Nothing else on the machine notices.
+    Each thread that is in fsync is stopped with ptrace, while the other threads keep
+    running. Other processes are not affected.
     """
     trace = ctypes.CDLL(None).ptrace
     trace.argtypes = [ctypes.c_long] * 4
@@ -84,7 +84,7 @@ def stop_disk(pid: int, seconds: float) -> None:
         while time.monotonic() < end:
             for thread in {*map(int, os.listdir(f"/proc/{pid}/task"))} - stopped:
                 file = Path(f"/proc/{pid}/task/{thread}/syscall")
-                with suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+                with suppress(FileNotFoundError, ProcessLookupError):  # it has exited
                     if file.read_text(encoding="ascii").split()[0] in syncs:
                         trace(_SEIZE, thread, 0, 0)
                         trace(_INTERRUPT, thread, 0, 0)
@@ -106,13 +106,16 @@ def kill(server: Server, seconds: float) -> None:
 
 class Soak:
     """
-    :ivar longest_turn: of the event loops of all members, in seconds, as the bound of a
-        histogram that it stayed below.
-    :ivar memory: of the first member, which is never killed: times and bytes.
+    Runs the soak test's rounds on a kvd cluster and an etcd cluster.
+
+    :ivar longest_turn: an upper bound in seconds on any member's longest event-loop
+        iteration.
+    :ivar memory: (time, resident bytes) samples of the first member, which is never
+        killed.
     """
 
     def __init__(self, folder: Path, *, minutes: float, seed: int) -> None:
-        self._rounds = max(2, round(minutes * 60 / ROUND_SECONDS))  # for both faults
+        self._rounds = max(2, round(minutes * 60 / ROUND_SECONDS))  # one per fault
         self._round_seconds = minutes * 60 / self._rounds
         self._seed = seed
         self.servers = {
@@ -141,7 +144,7 @@ class Soak:
                 task.cancel()
 
     async def _round(self, number: int) -> None:
-        """Load both in turn; kvd alone once etcd has broken a promise."""
+        """Load kvd and then etcd, skipping etcd once it has had a violation."""
         loads = {make: load for make, load in self.loads.items() if not load.broken}
         for make, load in loads.items():
             seconds = PARTS[make] / sum(map(PARTS.get, loads)) * self._round_seconds
@@ -152,7 +155,7 @@ class Soak:
                 say(f"{make.value} is excluded from further rounds: {load.broken}")
 
     async def _disturb(self, make: Implementation, number: int, seconds: float) -> None:
-        """Leave the members alone for most of the time; then stop one, or its disk."""
+        """Wait for most of the round, then kill the leader or stall a member's disk."""
         load, servers = self.loads[make], self.servers[make]
         victim = random.Random(f"{self._seed} {number}").choice(servers[1:])
         await asyncio.sleep(seconds - FAULT_SECONDS - AFTER_SECONDS)
@@ -180,7 +183,9 @@ class Soak:
             await asyncio.sleep(SAMPLE_SECONDS)
 
     def _judge_turns(self, server: Server, metrics: bytes) -> None:
-        """:raises Violation: one was too long."""
+        """
+        Raise ``Violation`` if an event-loop iteration of the member took too long.
+        """
         longest = longest_turn(turn_counts(metrics))
         self.longest_turn = max(self.longest_turn, longest)
         if longest > TURN_MAX_SECONDS:
@@ -190,7 +195,7 @@ class Soak:
             )
 
     def growth(self) -> str:
-        """:raises Violation: the memory grows."""
+        """Describe the first member's memory trend, raising ``Violation`` on a leak."""
         times, sizes = zip(*self.memory[len(self.memory) // 3 :], strict=True)
         if times[-1] - self.memory[0][0] < JUDGED_MINUTES * 60:
             return "not checked, because the run was too short"
@@ -202,7 +207,7 @@ class Soak:
         return text
 
     def table(self) -> str:
-        """Times of all answers by kind of call, while all members worked and while not."""
+        """Format the latency of each call type, separately for periods with faults."""
         headings = (
             "milliseconds",
             "kvd p50",
@@ -254,7 +259,7 @@ def main() -> int:
     say(f"seed {arguments.seed}, kvd: {build}, logs and data: {folder}")
     soak = Soak(folder, minutes=arguments.minutes, seed=arguments.seed)
     load, before = os.getloadavg()[0], ProcessorTime.now()
-    # Shells start what runs in the background with SIGINT ignored.
+    # Shells start background jobs with SIGINT ignored.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     status = 0
     try:

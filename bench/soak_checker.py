@@ -1,4 +1,4 @@
-"""The judge of the soak: states that keys may have, and events that watchers must hear."""
+"""The soak test's checker for key states, range results and watch events."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kvd.store.mvcc import messages as pb
 
 
 class Violation(Exception):
-    """A server broke a promise; the text says which one, and of which key."""
+    """A server violated a consistency guarantee. The message gives the details."""
 
 
 class Record(NamedTuple):
@@ -25,20 +25,20 @@ ABSENT: Final = Record(0, b"")
 
 
 def record_of(found: Sequence[pb.KeyValue]) -> Record:
-    """Read a key's state from the answer of a range that asks for this key alone."""
+    """Extract a key's state from the result of a single-key range request."""
     return Record(found[0].mod_revision, found[0].value) if found else ABSENT
 
 
 @attrs.define
 class GuardedKey:
     """
-    The state of a key that one client alone changes, with transactions that compare its
-    MOD revision with the known one.
+    Tracks a key that a single client writes with compare-and-swap transactions.
 
-    :ivar known: as the last answer showed it.
-    :ivar unanswered: writes without an answer so far, or for ever: the MOD revision that
-        guards each, and its value, empty for a deletion. Each can only take effect while
-        the key has this revision; one that is guarded by absence, at any later absence.
+    :ivar known: the state according to the last response.
+    :ivar unanswered: writes without a response, each as the mod revision that it
+        compares and its value (empty for a deletion). Such a write can take effect only
+        while the key has that revision. A create can take effect whenever the key is
+        absent.
     """
 
     name: bytes
@@ -46,20 +46,20 @@ class GuardedKey:
     unanswered: list[Record] = attrs.Factory(list)
 
     def ask(self, value: bytes) -> Record:
-        """Note a write that is sent now."""
+        """Record a write that is about to be sent."""
         self.unanswered.append(Record(self.known.mod_revision, value))
         return self.unanswered[-1]
 
     def wrote(self, write: Record, revision: int) -> None:
-        """Note that a write is acknowledged."""
+        """Record that a write was acknowledged."""
         self.unanswered.remove(write)
         self._become(Record(revision, write.value) if write.value else ABSENT)
 
     def held_off(self, write: Record, record: Record) -> None:
         """
-        Note that the guard held a write off, since the key had another state.
+        Record that a write's compare failed, and the state that the server returned.
 
-        :raises Violation: it cannot have had this one.
+        :raises Violation: the key cannot have been in that state.
         """
         self.unanswered.remove(write)
         if record == self.known:
@@ -68,9 +68,9 @@ class GuardedKey:
 
     def found(self, record: Record) -> None:
         """
-        Note the state that a linearizable read has shown.
+        Check and record the state that a linearizable read returned.
 
-        :raises Violation: it is neither the known one nor that of an unanswered write.
+        :raises Violation: it is neither the known state nor an unacknowledged write's.
         """
         if record == self.known:
             return
@@ -92,10 +92,10 @@ def judge_list(
     listed: Sequence[pb.KeyValue],
 ) -> None:
     """
-    Compare a list with the keys that nobody changed while it was read.
+    Check a paginated range result against the keys that did not change meanwhile.
 
-    :param before: their known states when the list was asked for.
-    :raises Violation: one is missing, or has another state.
+    :param before: the keys' known states when the first page was requested.
+    :raises Violation: a key is missing, duplicated or in the wrong state.
     """
     found = {each.key: Record(each.mod_revision, each.value) for each in listed}
     if len(found) != len(listed):
@@ -110,9 +110,9 @@ def judge_list(
 
 class HeardEvents:
     """
-    The events that one watcher has heard, on one stream after the other.
+    Checks the events that one watcher receives, across reconnections.
 
-    :ivar next_revision: the first one that it has yet to hear, where it continues.
+    :ivar next_revision: the revision from which the watcher resumes.
     """
 
     def __init__(self, name: str, next_revision: int) -> None:
@@ -124,11 +124,12 @@ class HeardEvents:
 
     def hear(self, event: pb.Event, *, compacted: int = 0) -> None:
         """
-        Note an event.
+        Check and record one watch event.
 
-        :param compacted: the revision that a compaction was asked for: what a key was before
-            it may be missing in the event of a watcher that lags.
-        :raises Violation: twice, out of order, or after another state than told.
+        :param compacted: the latest compaction revision. Events up to it may lack
+            ``prev_kv``.
+        :raises Violation: the event is duplicated, out of order, or has a wrong
+            ``prev_kv``.
         """
         now = event.kv
         if now.mod_revision < self.next_revision:
@@ -153,21 +154,24 @@ class HeardEvents:
         self.next_revision = now.mod_revision + 1
 
     def promised(self, revision: int) -> None:
-        """Note a progress response: it has heard everything up to this revision."""
+        """
+        Record a progress notification, which promises all events up to a revision.
+        """
         self.next_revision = max(self.next_revision, revision + 1)
 
     def compacted(self, revision: int) -> None:
-        """Go on behind a compaction that came while it had no stream."""
+        """
+        Resume after a compaction that happened while the watcher was disconnected.
+        """
         self.next_revision = self._complete_from = revision + 1
         self._keys.clear()
 
     def settle(self, acknowledged: Mapping[int, tuple[bytes, bytes]]) -> None:
         """
-        Compare what it heard with the acknowledged writes, and begin anew.
+        Check that every acknowledged write was delivered, then reset the record.
 
-        :param acknowledged: key and value of each, by revision; an empty value is a
-            deletion.
-        :raises Violation: it has not heard of one.
+        :param acknowledged: (key, value) by revision. An empty value is a deletion.
+        :raises Violation: the watcher missed a write.
         """
         for revision, write in acknowledged.items():
             heard = self._changes.get(revision)

@@ -1,6 +1,8 @@
 """
-The load of the soak, shaped like a Kubernetes control plane: objects of some kinds that are
-written by transactions with a guard, listed in pages and watched, and leases kept alive.
+The soak test's workload, modeled on a Kubernetes control plane.
+
+Objects of several kinds are written with compare-and-swap transactions, listed in pages
+and watched, while leases are kept alive.
 """
 
 from __future__ import annotations
@@ -23,18 +25,16 @@ from tests.servers import HOST, Implementation, Server
 
 KINDS: Final = ("configmaps", "events", "nodes", "pods")
 KEYS_EACH, WATCHERS_EACH, LEASES = 1200, 12, 300
-LEASE_SECONDS: Final = 300  # each is renewed every quarter of a minute
+LEASE_SECONDS: Final = 300  # each is renewed every 15 seconds
 PAGE: Final = 500
-PADDING: Final = b" " * 1000  # of each value
-# In each second.
+PADDING: Final = b" " * 1000  # appended to each value
+# Rates per second.
 WRITES, READS, LISTS, RENEWALS, PROGRESS_REQUESTS, COMPACTIONS = 50, 50, 2, 20, 20, 0.25
-DELETIONS: Final = 0.15  # of the writes of a key that is there
-LEAVING: Final = (
-    1 / 800
-)  # of the responses after which a watcher goes to another member
+DELETIONS: Final = 0.15  # share of writes to an existing key that delete it
+LEAVING: Final = 1 / 800  # probability that a watcher switches members after a response
 CALL_SECONDS: Final = 5.0
 SETTLE_SECONDS: Final = 60.0
-# Of calls that may have had an effect, or not.
+# Status codes after which a call may or may not have taken effect.
 _UNANSWERED: Final = {
     grpc.StatusCode.CANCELLED,
     grpc.StatusCode.DEADLINE_EXCEEDED,
@@ -43,7 +43,7 @@ _UNANSWERED: Final = {
 
 
 def channel_to(servers: Sequence[Server]) -> grpc.aio.Channel:
-    """Make a client that takes those members in turn that it reaches."""
+    """Create a gRPC channel that balances round-robin over the reachable members."""
     options = {
         "grpc.lb_policy_name": "round_robin",
         "grpc.use_local_subchannel_pool": 1,
@@ -56,10 +56,10 @@ def channel_to(servers: Sequence[Server]) -> grpc.aio.Channel:
 
 class Kind:
     """
-    The objects of one kind, with a client and watchers of their own.
+    The objects of one Kubernetes resource kind, with their own client and watchers.
 
-    :ivar idle: the names of those that no write or read is under way for.
-    :ivar acknowledged: key and value of each write, by revision, since the last judgement.
+    :ivar idle: the keys that have no read or write in flight.
+    :ivar acknowledged: (key, value) by revision, for the writes since the last check.
     """
 
     def __init__(self, name: str, servers: Sequence[Server]) -> None:
@@ -78,9 +78,11 @@ class Kind:
 
 class ControlPlane:
     """
-    :param seed: of all that is chosen; the order of answers is the machine's.
-    :ivar disturbed: true while a member is down or its disk stopped, and shortly after.
-    :ivar seconds: that answers took, by the kind of call, and whether it was disturbed.
+    Generates the workload for one cluster, and checks all responses.
+
+    :param seed: seeds the random choices. The order of responses is not deterministic.
+    :ivar disturbed: true during a fault and shortly afterward.
+    :ivar seconds: latencies, by call type and by whether a fault was active.
     """
 
     def __init__(self, servers: Sequence[Server], seed: int) -> None:
@@ -88,7 +90,7 @@ class ControlPlane:
         self._kinds = [Kind(name, servers) for name in KINDS]
         self._members = [channel_to([server]) for server in servers]
         self._is_kvd = servers[0].make is Implementation.KVD
-        # etcd 3.4.23 says UNKNOWN when it has waited in vain for a leader or a disk.
+        # etcd 3.4.23 returns UNKNOWN when it times out waiting for a leader or disk.
         self._unanswered = _UNANSWERED | (
             set() if self._is_kvd else {grpc.StatusCode.UNKNOWN}
         )
@@ -101,16 +103,16 @@ class ControlPlane:
         self._busy = asyncio.Event()
         self._under_way: set[asyncio.Task[object]] = set()
         self._newest = self._compacted = 1
-        self._needed: dict[object, int] = {}  # revisions that may not be compacted yet
-        self.broken = ""  # the first promise that etcd has broken
-        self._streams: list[Any] = []  # of watchers; some may be broken
+        self._needed: dict[object, int] = {}  # revisions that must not be compacted yet
+        self.broken = ""  # etcd's first violation
+        self._streams: list[Any] = []  # watch streams, some of which may be closed
 
     def __str__(self) -> str:
         counts = (f"{count} {name}" for name, count in sorted(self._counts.items()))
         return f"{sum(map(len, self.seconds.values()))} answers, {', '.join(counts)}"
 
     async def _ask(self, client: grpc.aio.Channel, path: str, **fields: object) -> Any:
-        """:return: None if it is not known what has become of the call."""
+        """Make one unary call. Return None if its outcome is unknown."""
         method = pb.METHODS[f"/etcdserverpb.{path}"]
         request = method.request(**fields).SerializeToString()
         try:
@@ -118,7 +120,7 @@ class ControlPlane:
                 request, timeout=CALL_SECONDS, wait_for_ready=True
             )
         except grpc.aio.AioRpcError as error:
-            # A compaction was held up in a member, and the next one has passed it.
+            # A delayed compaction may have been overtaken by the next one.
             is_passed = path == "KV/Compact" and fields["revision"] != self._compacted
             if is_passed and error.code() is grpc.StatusCode.OUT_OF_RANGE:
                 return None
@@ -131,7 +133,9 @@ class ControlPlane:
         return response
 
     async def _insist(self, client: grpc.aio.Channel, path: str, **fields: Any) -> Any:
-        """:raises Violation: there is no answer, however often it is asked for."""
+        """
+        Retry a call until it gets a response, or raise ``Violation`` at the deadline.
+        """
         end = time.monotonic() + SETTLE_SECONDS
         while (response := await self._ask(client, path, **fields)) is None:
             if time.monotonic() > end:
@@ -139,7 +143,7 @@ class ControlPlane:
         return response
 
     async def _time(self, name: str, kind: Kind, path: str, **fields: object) -> Any:
-        """Ask, and note how long the answer took."""
+        """Make a call and record its latency."""
         disturbed, begin = self.disturbed, time.perf_counter()
         response = await self._ask(kind.channel, path, **fields)
         if response is not None:
@@ -150,9 +154,10 @@ class ControlPlane:
 
     async def _write(self, kind: Kind, name: bytes | None = None) -> int:
         """
-        Create, update or delete a key, guarded by the revision that is known of it.
+        Create, update or delete a key, comparing its last known revision.
 
-        :return: the revision of the write; 0 if it is unknown, or the guard held it off.
+        :return: the write's revision, or 0 if the outcome is unknown or the compare
+            failed.
         """
         name = name or self._take(kind)
         key = kind.keys[name]
@@ -196,7 +201,7 @@ class ControlPlane:
             kind.keys[name].found(record_of(found.kvs))
 
     async def _list(self, kind: Kind) -> None:
-        """Read all keys of a kind in pages, all at the revision of the first one."""
+        """Read all keys of a kind in pages, at the revision of the first page."""
         before = {name: key.known for name, key in kind.keys.items()}
         listed: list[pb.KeyValue] = []
         fields = {"key": kind.prefix, "range_end": kind.end, "limit": PAGE}
@@ -212,7 +217,7 @@ class ControlPlane:
         del self._needed[token]
 
     async def _compact(self, kind: Kind) -> None:
-        """Compact up to the newest known revision, as far as no client needs it."""
+        """Compact up to the newest revision that no client still needs."""
         revision = min([self._newest, *self._needed.values()])
         if revision > self._compacted:
             self._compacted = revision
@@ -222,7 +227,7 @@ class ControlPlane:
         """Keep the next lease alive."""
         self._counts["renewals"] += 1
         lease = 1 + self._counts["renewals"] % LEASES
-        # One message in each direction is on the wire what a unary call is.
+        # On the wire, one message in each direction is the same as a unary call.
         kept = await self._time("renew a lease", kind, "Lease/LeaseKeepAlive", ID=lease)
         if kept is not None and kept.TTL <= 0:
             raise Violation(f"lease {lease} has ended, although it was kept alive")
@@ -230,7 +235,7 @@ class ControlPlane:
     # -- watchers ---------------------------------------------------------------------
 
     async def _watch(self, kind: Kind, heard: HeardEvents) -> None:
-        """Watch all keys of a kind, on one stream after the other."""
+        """Watch all keys of a kind, reconnecting whenever the stream ends."""
         method = pb.METHODS["/etcdserverpb.Watch/Watch"]
         open_stream = kind.channel.stream_stream(
             method.path, method.request.SerializeToString, method.response.FromString
@@ -243,7 +248,7 @@ class ControlPlane:
                 await stream.write(pb.WatchRequest(create_request=create))
                 await self._hear(stream, heard)
             except grpc.aio.AioRpcError as error:
-                # grpcio's own words when a request for progress meets a broken connection.
+                # grpcio reports this for a progress request on a broken connection.
                 is_unsent = error.details() == "Internal error from Core"
                 if not is_unsent and error.code() not in self._unanswered:
                     raise Violation(f"{heard.name} was ended: {error}") from error
@@ -252,7 +257,9 @@ class ControlPlane:
             self._counts["streams continued"] += 1
 
     async def _hear(self, stream: Any, heard: HeardEvents) -> None:
-        """Judge all events of a stream, until the watcher leaves it."""
+        """
+        Check the events of one stream until it ends or the watcher leaves at random.
+        """
         is_up_to_date = False
         while self._chance.random() >= LEAVING:
             response = await stream.read()
@@ -268,7 +275,7 @@ class ControlPlane:
                 heard.compacted(compacted)
                 self._counts["streams begun behind a compaction"] += 1
                 return
-            # etcd 3.4.23 answers a request for progress before events that it has yet to tell.
+            # etcd 3.4.23 may send a progress response ahead of pending events.
             elif response.events or self._is_kvd:
                 is_up_to_date = True
                 self._needed.pop(heard, None)
@@ -286,19 +293,19 @@ class ControlPlane:
                 self.seconds["write to event", self.disturbed].append(taken)
 
     async def _ask_progress(self, _kind: Kind) -> None:
-        """Ask on one stream how far its watcher has heard everything."""
+        """Send a progress request on a random watch stream."""
         if self._streams:
-            # While it is written to, no other request finds it here.
+            # Remove the stream while writing, so that writes do not overlap.
             stream = self._streams.pop(self._chance.randrange(len(self._streams)))
             request = pb.WatchRequest(progress_request=pb.WatchProgressRequest())
-            with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):  # it ended
+            with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):  # closed
                 await stream.write(request)
                 self._streams.append(stream)
 
-    # -- the whole --------------------------------------------------------------------
+    # -- Orchestration -----------------------------------------------------------------
 
     async def begin(self, tasks: asyncio.TaskGroup) -> None:
-        """Grant the leases, begin to watch, and create the keys."""
+        """Grant the leases, start the watchers, and create the keys."""
         self._tasks = tasks
         for lease in range(1, LEASES + 1):
             member = self._members[lease % len(self._members)]
@@ -329,11 +336,13 @@ class ControlPlane:
 
     def _spawn(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[None]:
         task = self._tasks.create_task(self._judged(work))
-        task.add_done_callback(lambda _: work.close())  # it may be cancelled unbegun
+        task.add_done_callback(lambda _: work.close())  # may never have started
         return task
 
     async def _judged(self, work: Awaitable[object]) -> None:
-        """:raises Violation: of kvd; etcd runs for its times alone, and is :attr:`broken` then."""
+        """
+        Await work, raising kvd's violations but only recording etcd's in ``broken``.
+        """
         try:
             await work
         except (Violation, ServerFailed) as violation:
@@ -347,7 +356,9 @@ class ControlPlane:
         do: Callable[[Kind], Coroutine[Any, Any, object]],
         wanted: asyncio.Event | None = None,
     ) -> None:
-        """Begin something so often in each second, however long it takes."""
+        """
+        Start an operation at a mean rate per second, without waiting for it to finish.
+        """
         while True:
             await asyncio.sleep(self._chance.expovariate(rate))
             if wanted is not None:
@@ -358,7 +369,7 @@ class ControlPlane:
                 task.add_done_callback(self._under_way.discard)
 
     async def run(self, during: Awaitable[object]) -> None:
-        """Load the members as long as something else is done; then judge everything."""
+        """Run the load until ``during`` completes, then check the cluster's state."""
         self._busy.set()
         await self._judged(during)
         self._busy.clear()
@@ -370,7 +381,7 @@ class ControlPlane:
             await self._settle(kind)
         revision, hashes = self._newest, set()
         for member in self._members:
-            # After a linearizable read a member has applied everything.
+            # A linearizable read ensures that the member has applied all writes.
             await self._insist(member, "KV/Range", key=b"0")
             path = "Maintenance/HashKV"
             hashes.add((await self._insist(member, path, revision=revision)).hash)
@@ -378,7 +389,9 @@ class ControlPlane:
             raise Violation(f"members differ at revision {revision}: hashes {hashes}")
 
     async def _settle(self, kind: Kind) -> None:
-        """Wait until each watcher has heard of a last write, and judge all of them."""
+        """
+        Write once more, wait until every watcher receives it, then check all watchers.
+        """
         end = time.monotonic() + SETTLE_SECONDS
         while not (last := await self._write(kind)):
             if time.monotonic() > end:
@@ -394,9 +407,11 @@ class ControlPlane:
         kind.acknowledged.clear()
 
     async def hand_over(self, to: int) -> None:
-        """Let this member lead, if it does not yet."""
+        """
+        Transfer leadership to the member at index ``to``, unless it is the leader.
+        """
         for each in self._members:
-            await self._insist(each, "KV/Range", key=b"0")  # it knows a leader then
+            await self._insist(each, "KV/Range", key=b"0")  # waits for a leader
         found = [
             await self._insist(each, "Maintenance/Status") for each in self._members
         ]

@@ -1,4 +1,4 @@
-"""Figures of paired rounds into one table of ratios, and what wrk prints into figures."""
+"""Parses wrk's output, and formats paired benchmark rounds as a table of ratios."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ BROKEN = re.compile(
     re.MULTILINE,
 )
 MILLISECONDS = {"us": 0.001, "ms": 1.0, "s": 1000.0}
-# Rounds that are further apart than this part of their median say little.
+# A result is unreliable if its rounds spread by more than this share of the median.
 WIDE = 0.2
-# A load that took so much of its one processor could not have asked for more.
+# A load generator that uses this share of its core is the bottleneck.
 LIMIT = 0.9
 
 
 class BenchFailed(Exception):
-    """A measurement that says nothing, for example because requests were refused."""
+    """A measurement is invalid, for example because requests failed."""
 
 
 @attrs.frozen
@@ -31,10 +31,10 @@ class Load:
     """
     The measurement of one server in one round.
 
-    :ivar value: answers a second, or what else the row counts.
-    :ivar median_ms: of the answers' times; 0 where they are not measured.
-    :ivar slowest_ms: the 99th percentile of these.
-    :ivar busy: the share of a processor that the load itself took.
+    :ivar value: the throughput, or whatever else the row measures.
+    :ivar median_ms: the median latency, or 0 if it was not measured.
+    :ivar slowest_ms: the p99 latency.
+    :ivar busy: the share of a core that the load generator used.
     """
 
     value: float
@@ -44,7 +44,7 @@ class Load:
 
 
 def read_wrk(output: str, busy: float = 0.0) -> Load:
-    """:raises BenchFailed: no figures, refused requests, or broken connections."""
+    """Parse wrk's output, raising ``BenchFailed`` if it has errors or no results."""
     rate = RATE.search(output)
     times = {
         percent: float(number) * MILLISECONDS[unit]
@@ -63,10 +63,10 @@ def read_wrk(output: str, busy: float = 0.0) -> Load:
 @attrs.frozen
 class Figure:
     """
-    One row: the same measurement of both, once a round.
+    One row of the table: a measurement of kvd and of etcd in each round.
 
-    :ivar less_is_better: seconds and bytes, not rates.
-    :ivar release: the version of this etcd.
+    :ivar less_is_better: true for durations and sizes, false for rates.
+    :ivar release: the etcd version.
     """
 
     name: str
@@ -78,7 +78,7 @@ class Figure:
 
     @property
     def ratios(self) -> list[float]:
-        """kvd's divided by etcd's, round by round."""
+        """The ratio of kvd's value to etcd's in each round."""
         return self._ratios("value")
 
     @property
@@ -87,22 +87,24 @@ class Figure:
 
     @property
     def median_time_ratio(self) -> float | None:
-        """Of the median times of an answer; None where they are not measured."""
+        """The ratio of kvd's median latency to etcd's, or None if not measured."""
         return self._time_ratio("median_ms")
 
     @property
     def slowest_time_ratio(self) -> float | None:
-        """The same of the 99th percentiles."""
+        """The ratio of kvd's p99 latency to etcd's, or None if not measured."""
         return self._time_ratio("slowest_ms")
 
     @property
     def is_wide(self) -> bool:
-        """True if the rounds are too far apart to believe in their median."""
+        """Whether the rounds vary too much for their median to be trusted."""
         return max(self.ratios) - min(self.ratios) > WIDE * self.ratio
 
     @property
     def limited(self) -> list[str]:
-        """The servers that were faster than their load in most rounds."""
+        """
+        The servers for which the load generator was the bottleneck in most rounds.
+        """
         both = {"etcd": self.etcd, "kvd": self.kvd}
         return [
             who
@@ -131,7 +133,10 @@ class Figure:
 
 
 def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
-    """Set rows under the first one, their names on the left and figures on the right."""
+    """
+    Format rows under a header, left-aligning the first column and right-aligning
+    others.
+    """
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = [
         "  ".join(
@@ -146,8 +151,9 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
 
 def table(figures: Sequence[Figure]) -> str:
     """
-    Ratios for reading, with columns for each release of etcd; ``ahead`` says whose figure is
-    the better one, ``p50`` and ``p99`` are of the times of answers.
+    Format the kvd/etcd ratios as a table, with one column group per etcd release.
+
+    ``ahead`` names the better server, and ``p50`` and ``p99`` are latency ratios.
     """
     headings, rows = ["kvd / etcd"], {}
     for figure in figures:
@@ -174,7 +180,7 @@ def _cells(figure: Figure) -> tuple[str, ...]:
 
 
 def _ahead(figure: Figure) -> str:
-    """Neither is ahead where the rounds disagree."""
+    """Name the server that was better in every round, or return ``-``."""
     better = [(ratio < 1) == figure.less_is_better for ratio in figure.ratios]
     if all(better):
         return "kvd"

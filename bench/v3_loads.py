@@ -1,4 +1,6 @@
-"""The loads of the v3 API: h2load for calls, and a gRPC client for keys and watchers."""
+"""
+Load generators for the v3 API: h2load, and gRPC clients for bulk loads and watchers.
+"""
 
 from __future__ import annotations
 
@@ -67,9 +69,9 @@ def h2load(
     server: Server, folder: Path, call: str, *, streams: int, seconds: int
 ) -> Load:
     """
-    One call again and again, as often as it is answered.
+    Run h2load to repeat one gRPC call at the highest rate that the server sustains.
 
-    :param streams: concurrent ones, on up to eight connections.
+    :param streams: the number of concurrent streams, on up to eight connections.
     """
     path, request = CALLS[call]
     data = request.SerializeToString()
@@ -96,10 +98,10 @@ def h2load(
 
 
 class V3Client:
-    """Calls of one connection, through other people's gRPC."""
+    """A v3 client with one connection, based on grpcio."""
 
     def __init__(self, port: int) -> None:
-        # A channel of its own: grpcio shares connections between equal ones.
+        # Use a private subchannel pool, or grpcio would share connections.
         options = [
             ("grpc.use_local_subchannel_pool", 1),
             ("grpc.initial_reconnect_backoff_ms", 100),
@@ -120,11 +122,11 @@ class V3Client:
             if method.client_streams
             else self._channel.unary_unary
         )
-        # Responses stay bytes: reading them is not what is measured.
+        # Leave responses as bytes, so that decoding them is not measured.
         return make(method.path, request_serializer=_encoded)
 
     def call_each(self, path: str, requests: Iterable[pb.Message | bytes]) -> None:
-        """Call a method with each request, some at a time; return after the last answer."""
+        """Call a method once per request with bounded concurrency, and wait for all."""
         call, waiting = self.call(path), deque()
         for request in requests:
             waiting.append(call.future(request))
@@ -139,15 +141,15 @@ def _encoded(request: pb.Message | bytes) -> bytes:
 
 
 def grant_lease(server: Server) -> None:
-    """Grant the lease that is kept alive."""
+    """Grant the lease that the keep-alive benchmark renews."""
     with V3Client(server.port) as client:
         client.call("Lease/LeaseGrant")(pb.LeaseGrantRequest(ID=LEASE, TTL=3600))
 
 
 def load_keys(server: Server, count: int) -> None:
     """Put every key once, a hundred in a transaction."""
-    # Encoded messages may be joined, which takes a tenth of the time that a million puts need:
-    # the server is to be the limit.
+    # Concatenating encoded messages is ten times as fast as building a million puts,
+    # which keeps the server as the bottleneck.
     put = pb.RequestOp(request_put=new_put(key_of(0)))
     before, after = pb.TxnRequest(success=[put]).SerializeToString().split(key_of(0))
     txns = (
@@ -163,14 +165,14 @@ def load_keys(server: Server, count: int) -> None:
 
 def fan_out(server: Server, watchers: int, puts: int, *, connections: int = 10) -> Load:
     """
-    Events delivered a second to watchers of one key, on ten connections.
+    Measure events per second delivered to watchers of one key, on ten connections.
 
-    The client looks only for the key in what comes: to take the messages apart would take longer
-    than the server needs to send them.
+    The client only searches the received bytes for the key, because decoding the
+    messages would take longer than the server needs to send them.
     """
     each = watchers // connections
     create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=key_of(0)))
-    # Answered when the watchers before it are there.
+    # The progress response arrives once all earlier watchers have been created.
     progress = pb.WatchRequest(progress_request=pb.WatchProgressRequest())
     begin = _opened("Watch/Watch") + b"".join(
         [_sent(create)] * each + [_sent(progress)]
@@ -194,7 +196,7 @@ def fan_out(server: Server, watchers: int, puts: int, *, connections: int = 10) 
 
 
 def _opened(path: str) -> bytes:
-    """The beginning of an HTTP/2 connection whose first stream is a call of gRPC."""
+    """Return the HTTP/2 preface and headers that start a gRPC call on stream 1."""
     head = [
         (":method", "POST"),
         (":scheme", "http"),
@@ -214,6 +216,6 @@ def _opened(path: str) -> bytes:
 
 
 def _sent(request: pb.Message) -> bytes:
-    """A message on the first stream."""
+    """Encode a gRPC message as a DATA frame on stream 1."""
     data = request.SerializeToString()
     return frames.frame(frames.DATA, 0, 1, prefix(len(data)) + data)

@@ -1,14 +1,14 @@
 """
-Makes the virtual environment that ``make`` runs kvd and its tests in.
+Creates the virtual environment in which ``make`` runs kvd and its tests.
 
-``make`` calls it with whatever Python there is, also with one that is too old for kvd::
+``make`` runs this script with any available Python, even one that is too old for kvd::
 
     python3 tools/environment.py .venv [--tests]
 
-``PYTHON`` in the environment names the interpreter to use. An environment that cannot be
-used, because it is half made, its interpreter is gone or too old, or its folder was renamed,
-is made anew. At the end its file ``made`` says where it is and which interpreter it has;
-``make`` compares that to notice that it has to call this program again.
+The ``PYTHON`` environment variable selects the interpreter. An existing environment is
+recreated if it is incomplete, has been moved, or its interpreter is missing or too old.
+Finally, the script writes the environment's path and interpreter to the file ``made``,
+which ``make`` checks to decide whether to run it again.
 """
 
 from __future__ import annotations
@@ -27,12 +27,13 @@ CANDIDATES = (
     "/usr/bin/python3",
     *(f"python3.{minor}" for minor in range(19, OLDEST[1] - 1, -1)),
 )
-# Two fifths of the installed lines: other packages' tests, and what is native or hardly used.
+# Skipped when precompiling: other packages' tests and rarely imported code, which are
+# two fifths of the installed lines.
 NEVER_IMPORTED = (
     r"site-packages/(.*/tests?|mypyc?|pip|pygments/lexers|playwright/async_api)/"
 )
-# An interpreter that was optimised with a profile needs about a sixth less processor time.
-# Distributions build theirs so; others must have been told to.
+# An interpreter built with profile-guided optimization uses about a sixth less CPU.
+# Distributions build theirs that way; other builds need --enable-optimizations.
 PROBE = """
 import json, sys, sysconfig
 try:
@@ -52,11 +53,13 @@ print(json.dumps({
 
 
 class Unusable(Exception):
-    """The environment cannot be made; the message says what to install."""
+    """The environment cannot be created. The message says what to install."""
 
 
 def probe(python: str) -> dict[str, Any] | None:
-    """What an interpreter says of itself; None if there is none of this name."""
+    """
+    Return an interpreter's path, version and features, or None if it does not run.
+    """
     try:
         said = subprocess.run(
             [python, "-c", PROBE],
@@ -72,9 +75,9 @@ def probe(python: str) -> dict[str, Any] | None:
 
 def choose(wanted: str) -> str:
     """
-    Find the interpreter for a new environment: ``wanted``, or the best one installed.
+    Return the interpreter for a new environment: ``wanted``, or the best one installed.
 
-    :raises Unusable: there is none of version 3.11 that can make an environment.
+    :raises Unusable: no Python 3.11 or newer can create virtual environments.
     """
     found = [each for each in map(probe, [wanted] if wanted else CANDIDATES) if each]
     recent = [each for each in found if tuple(each["version"]) >= OLDEST]
@@ -99,7 +102,7 @@ def choose(wanted: str) -> str:
 
 
 def is_usable(folder: str, wanted: str) -> bool:
-    """Whether the environment was made here, with an interpreter that will do."""
+    """Return whether an environment is complete, unmoved and has a suitable Python."""
     python = os.path.join(folder, "bin", "python")
     own = probe(python)
     if own is None or tuple(own["version"]) < OLDEST:
@@ -107,7 +110,7 @@ def is_usable(folder: str, wanted: str) -> bool:
     if wanted and not os.path.samefile(shutil.which(wanted) or os.devnull, python):
         return False
     try:
-        # It is written last: there is none if the making was interrupted.
+        # venv writes this file last, so it is missing after an interruption.
         with open(os.path.join(folder, "bin", "activate")) as file:
             made_here = os.path.realpath(folder) in file.read()
     except FileNotFoundError:
@@ -116,7 +119,9 @@ def is_usable(folder: str, wanted: str) -> bool:
 
 
 def run(command: list[str], log: str) -> bool:
-    """Run a command, with all that it prints appended to a file; true if it succeeds."""
+    """
+    Run a command, appending its output to a log file. Return whether it succeeded.
+    """
     with open(log, "ab") as output:
         done = subprocess.run(
             command, stdout=output, stderr=subprocess.STDOUT, check=False
@@ -126,11 +131,11 @@ def run(command: list[str], log: str) -> bool:
 
 def make(folder: str, wanted: str, for_tests: bool) -> None:
     """
-    Make or repair the environment, with kvd in it as an editable installation.
+    Create or repair the environment, and install kvd in editable mode.
 
     The dependencies get the versions that ``constraints.txt`` pins.
 
-    :raises Unusable: there is no interpreter for it, or pip failed.
+    :raises Unusable: there is no suitable interpreter, or pip failed.
     """
     made = os.path.join(folder, "made")
     if os.path.exists(made):
@@ -157,7 +162,7 @@ def make(folder: str, wanted: str, for_tests: bool) -> None:
     if not (run([*pip, "setuptools>=77"], log) and run([*pip, *kvd], log)):
         with open(log, errors="replace") as file:
             raise Unusable(f"{file.read()}\ncannot install kvd; see the output above")
-    # Pip would do it on one processor. What is no Python for this version may fail.
+    # Precompile on all cores, which pip cannot. Failures for some files are harmless.
     compileall = [python, "-m", "compileall", "-q", "-j", "0", "-x", NEVER_IMPORTED]
     run([*compileall, os.path.join(folder, "lib")], log)
     with open(made, "w") as file:

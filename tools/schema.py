@@ -145,5 +145,5 @@ def generate(directory: Path) -> None:
 if __name__ == "__main__":
     try:
         generate(OUTPUT)
-    except subprocess.CalledProcessError as error:  # it has printed its own message
+    except subprocess.CalledProcessError as error:  # it already printed an error
         sys.exit(error.returncode)
