@@ -40,11 +40,11 @@ ROLES = (
     "observe",
     "count",
     "count_by_name",
-    "gate",
-    "go",
+    "toggle_barrier",
+    "wait_at_barriers",
     "put",
-    "take",
-    "meet",
+    "process_items",
+    "use_double_barrier",
 )
 WORKERS = 4
 

@@ -33,9 +33,14 @@ from tests.servers import Implementation, cluster, kill_all, start_all
 pytestmark = pytest.mark.slow
 
 ROLES = (
-    *("serve", "succeed", "look", "look_by_name"),
-    *("say", "hear", "hear_late", "consume"),
-    *("configure", "obey"),
+    *(
+        "register_instance",
+        "register_replacement",
+        "watch_instances",
+        "watch_named_instances",
+    ),
+    *("publish_messages", "subscribe_new", "subscribe_lagging", "consume"),
+    *("configure", "watch_config"),
 )
 WORKERS = 3
 NAMES = {f"w{number}" for number in range(WORKERS)}
