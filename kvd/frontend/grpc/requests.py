@@ -124,7 +124,8 @@ class RequestParser:
             )
         )
 
-    def parse(self, body: bytes) -> Any:  # noqa: ANN401 -- a message of the method's class
+    # The request type depends on the method.
+    def parse(self, body: bytes) -> Any:  # noqa: ANN401
         """
         Parse a request.
 

@@ -113,7 +113,7 @@ class StreamingCall(StreamReceiver):
             self._method.deadlines.add(self, seconds)
         try:
             requests = self._method.open(cast(Caller, head.context), self)
-        except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
+        except Exception:  # noqa: BLE001 -- a bug must not stop the member
             self._fail(Failure())
         else:
             if self._has_ended:
@@ -123,7 +123,7 @@ class StreamingCall(StreamReceiver):
 
     # -- StreamReceiver ----------------------------------------------------------------
 
-    def received(self, stream: Stream, data: bytes, ended: bool) -> None:  # noqa: ARG002 -- it has only one
+    def received(self, stream: Stream, data: bytes, ended: bool) -> None:  # noqa: ARG002
         """See ``StreamReceiver``."""
         self._reader.feed(data)
         self._input_ended = ended
@@ -132,26 +132,26 @@ class StreamingCall(StreamReceiver):
             missing = 0 if self._is_waiting else self._reader.missing
             self._stream.layer.arrivals.came(self._stream, len(data), missing)
 
-    def time_out(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+    def time_out(self, stream: Stream) -> None:  # noqa: ARG002
         """
         See ``StreamReceiver``. Only a stalled client times out, not a slow service.
         """
         if not self._is_waiting:
             self.expire()
 
-    def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+    def drain(self, stream: Stream) -> None:  # noqa: ARG002
         """
         See ``StreamReceiver``. The call ends so that the client fails over to another
         member.
         """
         self._abort(rpc_errors.STOPPED)
 
-    def resumed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+    def resumed(self, stream: Stream) -> None:  # noqa: ARG002
         """See ``StreamReceiver``."""
         if self._requests is not None:
             self._requests.resume()
 
-    def closed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+    def closed(self, stream: Stream) -> None:  # noqa: ARG002
         """See ``StreamReceiver``."""
         if not self._has_ended:
             self._has_ended = True
@@ -170,7 +170,7 @@ class StreamingCall(StreamReceiver):
         self._is_reading = True
         try:
             self._read_all()
-        except Exception:  # noqa: BLE001 -- as in begin()
+        except Exception:  # noqa: BLE001 -- any error fails the call
             self._fail(Failure())
         finally:
             self._is_reading = False

@@ -61,7 +61,8 @@ class UnaryMethod(StreamReceiver):
         self.deadlines = services.deadlines
         self.counts = counts
 
-    def opened(self, stream: Stream) -> None:  # noqa: ARG002 -- all are counted alike
+    # The stream is not needed for counting.
+    def opened(self, stream: Stream) -> None:  # noqa: ARG002
         """See ``StreamReceiver``."""
         self.counts.started += 1
 
@@ -79,7 +80,8 @@ class UnaryMethod(StreamReceiver):
             stream.receiver = _MultiFrameRequest(self)
             stream.receiver.received(stream, data, ended)
 
-    def closed(self, stream: Stream) -> None:  # noqa: ARG002 -- all are counted alike
+    # The stream is not needed for counting.
+    def closed(self, stream: Stream) -> None:  # noqa: ARG002
         """See ``StreamReceiver``."""
         self.counts.count_failed(Status.CANCELLED)
 
@@ -95,7 +97,7 @@ class UnaryMethod(StreamReceiver):
         except RequestRejected as rejected:
             self.reject(stream, rejected.refusal)
             return
-        except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
+        except Exception:  # noqa: BLE001 -- a bug must not stop the member
             self.fail(stream, Failure())
             return
         if isinstance(response, (bytes, ChunkedMessage)):
@@ -198,14 +200,14 @@ class _PendingCall(StreamReceiver):
             self._end()
             try:
                 self._method.respond(self._stream, response)
-            except Exception:  # noqa: BLE001 -- our bug: the member lives
+            except Exception:  # noqa: BLE001 -- a bug must not stop the member
                 self._reset_stream()
 
     def on_failure(self, failure: Failure) -> None:
         """Send the handler's failure as a gRPC error."""
         try:
             self._send_error(failure)
-        except Exception:  # noqa: BLE001 -- likewise
+        except Exception:  # noqa: BLE001 -- a bug must not stop the member
             self._reset_stream()
 
     def _send_error(self, failure: Failure) -> None:
@@ -222,7 +224,7 @@ class _PendingCall(StreamReceiver):
         if self._stream.id in self._stream.layer.streams:
             try:
                 self._stream.layer.reset(self._stream, frames.INTERNAL_ERROR)
-            except Exception:  # noqa: BLE001 -- it would reach the driver, and stop the member
+            except Exception:  # noqa: BLE001 -- a bug must not stop the member
                 _log.failure("internal error while resetting a gRPC stream")
 
     @property
@@ -230,7 +232,7 @@ class _PendingCall(StreamReceiver):
         """See ``StreamReceiver``."""
         return "patient" in self._method.counts.method.traits
 
-    def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+    def drain(self, stream: Stream) -> None:  # noqa: ARG002
         """See ``StreamReceiver``."""
         if self.is_idle:
             self._abort(rpc_errors.STOPPED)
@@ -250,7 +252,7 @@ class _PendingCall(StreamReceiver):
         self._response = None
         self._method.deadlines.remove(self)
 
-    def closed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+    def closed(self, stream: Stream) -> None:  # noqa: ARG002
         """See ``StreamReceiver``."""
         response = self._response
         self._end()

@@ -338,7 +338,7 @@ class AuthApi:
     def _on_failure(self, failure: Failure) -> AnyResponse:
         if isinstance(failure.value, Unavailable | RequestError):
             return self._internal_error()
-        return failure  # type: ignore[return-value]  # a failure goes on as such
+        return failure  # type: ignore[return-value]  # propagate the failure
 
     # -- Responses ---------------------------------------------------------------------
 

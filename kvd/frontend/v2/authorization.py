@@ -176,4 +176,4 @@ class Authorization:
 def _on_check_overload(failure: Failure) -> AnyResponse:
     if isinstance(failure.value, Unavailable):
         return common_responses.message(500, f"etcdserver: {failure.value}")
-    return failure  # type: ignore[return-value]  # a failure goes on as such
+    return failure  # type: ignore[return-value]  # propagate the failure

@@ -312,7 +312,7 @@ class Keys:
         error = failure.value
         if isinstance(error, RequestError | Unavailable):
             return self._failure_response(error, method)
-        return failure  # type: ignore[return-value]  # a failure goes on as such
+        return failure  # type: ignore[return-value]  # propagate the failure
 
     def _failure_response(
         self, error: RequestError | Unavailable, method: str
@@ -376,7 +376,7 @@ class _PendingWrite:
         """See ``ProposalListener``."""
         try:
             response = self._keys.applied(applied, self._parsed)
-        except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
+        except Exception:  # noqa: BLE001 -- a bug must not stop the member
             _log.failure(
                 "internal error while handling a {method} request",
                 method=self._parsed.method,

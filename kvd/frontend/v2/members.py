@@ -91,8 +91,9 @@ class MembersApi:
 
         return self._authorization.as_root(http_request, change)
 
+    # Klein requires this signature.
     @app.handle_errors(MethodNotAllowed)
-    def wrong_method(self, request: object, failure: Failure) -> IResource:  # noqa: ARG002 -- Klein's signature
+    def wrong_method(self, request: object, failure: Failure) -> IResource:  # noqa: ARG002
         """List the allowed methods in etcd's order."""
         return ResponseResource(common_responses.method_not_allowed(ALLOWED))
 

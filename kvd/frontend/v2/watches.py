@@ -179,7 +179,7 @@ class Watch:
         outlet = self._outlet
         try:
             self._publish(event)
-        except Exception:  # noqa: BLE001 -- whatever it is
+        except Exception:  # noqa: BLE001 -- a bug must not stop the member
             self._abort_on_error(outlet)
 
     def _publish(self, event: Event | None) -> None:
@@ -288,7 +288,7 @@ class Watch:
                     left -= len(rendered) if isinstance(rendered, bytes) else 0
                     self._send(outlet, rendered)
             self.resume()
-        except Exception:  # noqa: BLE001 -- as in publish()
+        except Exception:  # noqa: BLE001 -- a bug must not stop the member
             self._abort_on_error(outlet)
 
     def _write_chunk(self, outlet: BodySink, chunks: Iterator[bytes]) -> int:

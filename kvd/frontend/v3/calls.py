@@ -191,7 +191,8 @@ class ResponseOutlet(Protocol):
 class RequestStream(Protocol):
     """The service's side of a streaming call, which receives the client's requests."""
 
-    def received(self, request: Any) -> Deferred[None] | None:  # noqa: ANN401 -- a message of the method's class
+    # The request type depends on the method.
+    def received(self, request: Any) -> Deferred[None] | None:  # noqa: ANN401
         """
         Handle the next request.
 

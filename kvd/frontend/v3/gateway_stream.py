@@ -92,7 +92,7 @@ class GatewayStream:
         """
         try:
             self._requests = open_call(caller, self)
-        except Exception:  # noqa: BLE001 -- whatever it is, the call fails with it
+        except Exception:  # noqa: BLE001 -- any error fails the call
             self._on_failure(Failure())
         else:
             self._receive(first, body)
@@ -118,7 +118,7 @@ class GatewayStream:
                     requests.half_closed()
                     return
                 waiting = requests.received(message)
-            except Exception:  # noqa: BLE001 -- as in open()
+            except Exception:  # noqa: BLE001 -- any error fails the call
                 self._on_failure(Failure())
                 return
             if waiting is not None:

@@ -352,7 +352,8 @@ def _read_integer(value: object) -> int:
     return value
 
 
-def _enum_reader(enum: Any) -> Callable[[object], int]:  # noqa: ANN401 -- protobuf has no types
+# Protobuf does not provide a type for this argument.
+def _enum_reader(enum: Any) -> Callable[[object], int]:  # noqa: ANN401
     """Return a function that parses an enum value given by name or number."""
     numbers = {name: value.number for name, value in enum.values_by_name.items()}
     package = enum.file.package
@@ -381,8 +382,9 @@ _READERS: Final[dict[int, Callable[[object], object] | None]] = {
 }
 
 
+# Protobuf does not provide a type for this argument.
 @cache
-def _field_table(descriptor: Any) -> dict[str, _Field]:  # noqa: ANN401 -- protobuf has no types
+def _field_table(descriptor: Any) -> dict[str, _Field]:  # noqa: ANN401
     """Return a message's fields, keyed by both their protobuf and JSON names."""
     fields = {}
     for field_descriptor in descriptor.fields:

@@ -559,7 +559,7 @@ class _Proposal(PendingResponse):
             return
         try:
             response = self._done(cast(ApplyResult, result))
-        except Exception as error:  # noqa: BLE001 -- whoever answers logs a bug of ours
+        except Exception as error:  # noqa: BLE001 -- the listener logs it
             self._fail(listener, error)
             return
         # Test for bytes first: that is the common case, and testing for a Deferred is
@@ -589,7 +589,7 @@ class _Proposal(PendingResponse):
     def _fail(self, listener: ResponseCallbacks, error: Exception) -> None:
         if self._notes is not None:
             self._notes.failed(error)
-        listener[1](Failure(error))  # type: ignore[no-untyped-call]  # Twisted's
+        listener[1](Failure(error))  # type: ignore[no-untyped-call]  # untyped
 
     def cancel(self) -> None:
         """See ``PendingResponse``."""

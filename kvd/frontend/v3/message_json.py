@@ -96,12 +96,13 @@ def _value_parts(write: _Write, value: object) -> Iterator[str]:
         yield from escape_in_chunks(value)
         yield '"'
     elif write is message_json and _may_be_long(value):
-        yield from _json_parts((value,))  # type: ignore[arg-type]  # the same
+        yield from _json_parts((value,))  # type: ignore[arg-type]  # value is a message
     else:
         yield write(value)
 
 
-def _may_be_long(message: Any) -> bool:  # noqa: ANN401 -- protobuf has no types
+# Protobuf does not provide a type for this argument.
+def _may_be_long(message: Any) -> bool:  # noqa: ANN401
     """
     Return whether a message should be rendered incrementally.
 
@@ -111,8 +112,9 @@ def _may_be_long(message: Any) -> bool:  # noqa: ANN401 -- protobuf has no types
     return _has_messages(message.DESCRIPTOR) or message.ByteSize() > SLICE_BYTES
 
 
+# Protobuf does not provide a type for this argument.
 @cache
-def _has_messages(descriptor: Any) -> bool:  # noqa: ANN401 -- protobuf has no types
+def _has_messages(descriptor: Any) -> bool:  # noqa: ANN401
     return any(field.message_type for field in descriptor.fields)
 
 
@@ -135,8 +137,9 @@ _WRITERS: Final[dict[int, _Write]] = {
 }
 
 
+# Protobuf does not provide a type for this argument.
 @cache
-def _field_format(field: Any) -> tuple[str, _Write, bool]:  # noqa: ANN401 -- protobuf has no types
+def _field_format(field: Any) -> tuple[str, _Write, bool]:  # noqa: ANN401
     """
     Return a field's JSON key prefix, its render function, and whether it is repeated.
     """

@@ -57,7 +57,7 @@ class ServiceClient:
         :raises RequestRejected: the watch could not be opened.
         """
         rpc = self._rpcs["/etcdserverpb.Watch/Watch"]
-        assert rpc.open is not None  # noqa: S101 -- it is a stream
+        assert rpc.open is not None  # noqa: S101 -- Watch is a streaming method
         events = WatchEvents(self._clock)
         try:
             events.begin(rpc.open(caller, events), request)

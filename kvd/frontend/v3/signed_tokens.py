@@ -39,7 +39,7 @@ class SignedTokens:
     def __init__(
         self, settings: TokenSigning, *, wall_time_ns: Callable[[], int]
     ) -> None:
-        import jwt  # noqa: PLC0415 -- few need it
+        import jwt  # noqa: PLC0415 -- only needed for signed tokens
 
         self._settings: Final = settings
         self._wall_time_ns: Final = wall_time_ns
@@ -88,7 +88,7 @@ class SignedTokens:
                 token,
                 self._public,
                 algorithms=[self._settings.method],
-                options=_UNCHECKED,  # type: ignore[arg-type]  # the names are right
+                options=_UNCHECKED,  # type: ignore[arg-type]  # valid option names
             )
         except self._failure:
             return None
@@ -107,8 +107,9 @@ class SignedTokens:
         return Principal(user, int(revision))
 
 
-def _read_key(method: str, path: str) -> Any:  # noqa: ANN401 -- what the algorithm takes for a key
-    import jwt  # noqa: PLC0415 -- as above
+# The key type depends on the algorithm.
+def _read_key(method: str, path: str) -> Any:  # noqa: ANN401
+    import jwt  # noqa: PLC0415 -- only needed for signed tokens
 
     if not path:
         return None

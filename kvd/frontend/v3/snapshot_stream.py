@@ -43,7 +43,8 @@ class SnapshotStream(StepStream):
     # The timer that aborts a slow snapshot, or None if none is in progress.
     _time_limit: IDelayedCall | None = attrs.field(default=None, init=False)
 
-    def prepare(self, request: SnapshotRequest) -> Deferred[Iterator[None]]:  # noqa: ARG002 -- it has no fields
+    # The request has no fields.
+    def prepare(self, request: SnapshotRequest) -> Deferred[Iterator[None]]:  # noqa: ARG002
         """See ``StepStream``."""
         file = self._database()
         self._time_limit = self._clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)

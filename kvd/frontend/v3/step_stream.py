@@ -39,7 +39,8 @@ class StepStream:
         self._is_scheduled = False  # a step is queued for a time slice
         self._is_closed = False
 
-    def prepare(self, request: Any) -> Deferred[Iterator[None]]:  # noqa: ANN401 -- a message of the method's class
+    # The request type depends on the method.
+    def prepare(self, request: Any) -> Deferred[Iterator[None]]:  # noqa: ANN401
         """
         Return a Deferred that fires with an iterator whose steps each send some
         responses.
@@ -48,7 +49,8 @@ class StepStream:
         """
         raise NotImplementedError
 
-    def received(self, request: Any) -> None:  # noqa: ANN401 -- as above
+    # The type depends on the method.
+    def received(self, request: Any) -> None:  # noqa: ANN401
         """See ``RequestStream``; there is one request."""
         self._preparing = self.prepare(request).addCallbacks(
             self._start_steps, self._failed
@@ -91,7 +93,7 @@ class StepStream:
             next(self._steps)
         except StopIteration:
             self.end()
-        except Exception:  # noqa: BLE001 -- whatever it is, the answer is none
+        except Exception:  # noqa: BLE001 -- any error fails the call
             self._failed(Failure())
         else:
             self.resume()

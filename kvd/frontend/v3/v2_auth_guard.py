@@ -73,7 +73,7 @@ class V2AuthGuard:
         method: Method,
         handler: UnaryHandler,
         caller: Caller,
-        request: Any,  # noqa: ANN401 -- a message of the method's class
+        request: Any,  # noqa: ANN401 -- the request type depends on the method
     ) -> UnaryResult:
         if (
             self._users.enabled

@@ -443,7 +443,7 @@ class WatchCall:
         try:
             self.stop()
             self.outlet.end(rpc_errors.INTERNAL_ERROR)
-        except Exception:  # noqa: BLE001 -- whatever it is
+        except Exception:  # noqa: BLE001 -- a bug must not stop the member
             _log.failure("internal error while closing a watch")
 
     def send(self, response: WatchResponse, revision: int = -1) -> None:
@@ -606,7 +606,7 @@ class _OpenWatcher:
                 self._call.fell_behind()
                 return False
             self._send(changes, revision)
-        except Exception:  # noqa: BLE001 -- whatever it is
+        except Exception:  # noqa: BLE001 -- a bug must not stop the member
             _log.failure("internal error while sending events to a watcher")
             self._call.fail()
         return True

@@ -413,9 +413,9 @@ def test_large_lease_list_is_chunked(service):
 def test_renewal_queue_rejects_requests_when_full(service, monkeypatch):
     monkeypatch.setattr("kvd.frontend.v3.lease_batcher.WAITING_MAX", 2)
     numbers = LeaseRequestBatcher(service.context, "lease-renew")
-    responses = [numbers.ask(7), numbers.ask(7)]
+    responses = [numbers.request(7), numbers.request(7)]
     errors = []
-    numbers.ask(7).addErrback(lambda failure: errors.append(failure.value.reason))
+    numbers.request(7).addErrback(lambda failure: errors.append(failure.value.reason))
     assert errors == [UnavailableReason.TOO_MANY_REQUESTS]
     service.member.clock.advance(0)
     assert [answer.result for answer in responses] == [0, 0]
@@ -435,9 +435,9 @@ def test_renewal_queued_by_a_result_waits_for_the_next_iteration(service):
 
     def ask_again(number):
         responses.append(number)
-        numbers.ask(7).addCallback(responses.append)
+        numbers.request(7).addCallback(responses.append)
 
-    service.after_reading.read(lambda: numbers.ask(7).addCallback(ask_again))
+    service.after_reading.read(lambda: numbers.request(7).addCallback(ask_again))
     assert responses == [0]
     service.member.clock.advance(0)
     assert responses == [0, 0]

@@ -65,7 +65,7 @@ class WatchHarness:
     def cancel(self, watch_id):
         self.send(cancel_request=pb.WatchCancelRequest(watch_id=watch_id))
 
-    def queue_progress_request(self):
+    def request_progress(self):
         return self.send(progress_request=pb.WatchProgressRequest())
 
     def apply(self, **request):
@@ -167,7 +167,7 @@ def test_watcher_of_a_future_revision_gets_no_earlier_events(harness):
     harness.watch(start_revision=5, progress_notify=True)
     harness.put(b"a")
     harness.put(b"a")
-    harness.queue_progress_request()
+    harness.request_progress()
     harness.clock.advance(700)
     assert harness.take_responses() == [(0, "created")]
     harness.put(b"a")
@@ -194,7 +194,7 @@ def test_progress_response_follows_the_events_of_all_watchers(harness):
     harness.take_responses()
     harness.put(b"a")
     harness.put(b"b")
-    harness.queue_progress_request()
+    harness.request_progress()
     harness.clock.advance(PROGRESS_SECONDS)
     assert harness.outlet.told == []
     harness.take_responses()
@@ -208,7 +208,7 @@ def test_progress_response_waits_for_a_blocked_client(harness):
     harness.outlet.blocked = True
     harness.put(b"a")
     assert harness.take_responses() == []
-    harness.queue_progress_request()
+    harness.request_progress()
     harness.clock.advance(1)
     assert harness.take_responses() == []
     harness.outlet.blocked = False
@@ -529,7 +529,7 @@ def test_later_responses_wait_for_a_large_revision_to_be_encoded(harness):
     harness.put(b"a")
     while harness.v3.publish():
         pass
-    harness.queue_progress_request()
+    harness.request_progress()
     assert harness.outlet.told == []
     heard = harness.take_responses()
     harness.clock.advance(PROGRESS_SECONDS)
@@ -589,12 +589,12 @@ def test_client_blocked_during_encoding_still_gets_all_events(harness):
 def test_blocked_client_cannot_send_further_watch_requests(harness):
     """Otherwise every response would be buffered without limit."""
     harness.outlet.blocked = True
-    next_ = harness.queue_progress_request()
+    next_ = harness.request_progress()
     assert not next_.called
     harness.outlet.blocked = False
     harness.call.resume()
     assert next_.called
-    assert harness.queue_progress_request() is None
+    assert harness.request_progress() is None
 
 
 def test_watcher_count_and_total_key_size_are_limited(monkeypatch):
@@ -630,7 +630,7 @@ def test_the_end_of_a_call_frees_its_watchers(harness):
     harness.watch(progress_notify=True)
     harness.watch()
     harness.put(b"b")
-    harness.queue_progress_request()
+    harness.request_progress()
     harness.call.stop()
     assert harness.service.watcher_count == 0
     harness.put(b"a")
@@ -694,7 +694,7 @@ def test_internal_error_during_catch_up_ends_the_affected_calls(
 def test_stopping_the_watch_service_cancels_its_timers(harness):
     harness.watch(progress_notify=True, start_revision=9)
     harness.take_responses()
-    harness.queue_progress_request()
+    harness.request_progress()
     harness.service.stop()
     harness.service.stop()
     assert not harness.clock.getDelayedCalls()
@@ -747,7 +747,7 @@ def test_progress_requests_for_many_watchers_share_one_response(harness, checks)
     harness.clock.advance(PROGRESS_SECONDS)
     harness.take_responses()
     for _ in range(100):
-        harness.queue_progress_request()
+        harness.request_progress()
     assert not checks
     for _ in range(5):
         harness.clock.advance(PROGRESS_SECONDS)
@@ -760,7 +760,7 @@ def test_progress_waits_for_a_confirmed_watcher_that_falls_behind(harness, check
         harness.watch()
     harness.clock.advance(PROGRESS_SECONDS)
     harness.take_responses()
-    harness.queue_progress_request()
+    harness.request_progress()
     harness.clock.advance(PROGRESS_SECONDS)
     assert checks == [5, 4]
     harness.outlet.blocked = True
@@ -782,7 +782,7 @@ def test_progress_check_polls_only_the_future_revision_watcher(harness, checks):
     for revision in (0, 0, 0, 0, 9):
         harness.watch(start_revision=revision)
     harness.clock.advance(PROGRESS_SECONDS)
-    harness.queue_progress_request()
+    harness.request_progress()
     for _ in range(10):
         harness.clock.advance(PROGRESS_SECONDS)
     assert checks == [4] * 10
