@@ -64,7 +64,7 @@ class InProcess:
         self,
         method: str,
         url: str,
-        **options: Any,  # noqa: ANN401 -- treq's have many types
+        **options: Any,  # noqa: ANN401 -- as in treq
     ) -> Deferred[IResponse]:
         """
         Send a request like treq. Only the options ``headers`` and ``data`` are used.
@@ -129,7 +129,7 @@ class InProcessResponse:
 
     # -- ResponseSink ------------------------------------------------------------------
 
-    def write_response(self, response: Response, cors: bytes) -> None:  # noqa: ARG002 -- there is no browser
+    def write_response(self, response: Response, cors: bytes) -> None:  # noqa: ARG002 -- no CORS
         """Deliver a complete response to the client."""
         self._set_headers(response.status, response.headers + response.late)
         self.length = len(response.body)
@@ -138,7 +138,7 @@ class InProcessResponse:
         self._reason = Failure(ResponseDone())
         self._set_outcome(self)
 
-    def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:  # noqa: ARG002 -- the same
+    def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:  # noqa: ARG002 -- no CORS
         """Deliver the status and headers of a streamed response."""
         self._set_headers(status, headers)
         self._set_outcome(self)
@@ -165,7 +165,7 @@ class InProcessResponse:
             self._reason = Failure(ConnectionLost(STOPPED))
             self._deliver()
 
-    # -- IResponse ------------------------------------------------------------------------
+    # -- IResponse ---------------------------------------------------------------------
 
     def deliverBody(self, protocol: IProtocol) -> None:
         """Deliver the body to ``protocol``, which may pause or close its transport."""

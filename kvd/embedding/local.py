@@ -47,7 +47,7 @@ def v3_client(
     service: KvdService,
     *,
     user: str | None = ROOT,
-    **options: Any,  # noqa: ANN401 -- of several types
+    **options: Any,  # noqa: ANN401 -- passed to the client
 ) -> V3Client:
     """
     Create a v3 client for a member in this process. See :func:`local_client`.
@@ -63,7 +63,7 @@ def _make_client(
     client_class: Callable[..., AnyClient],
     service: KvdService,
     user: str | None,
-    **options: Any,  # noqa: ANN401 -- of several types
+    **options: Any,  # noqa: ANN401 -- passed to the client
 ) -> AnyClient:
     # Use the advertised URLs, so that the endpoints still match after
     # ``client.sync()``.

@@ -366,7 +366,7 @@ class Components:
             auth=self.auth,
             cluster=self.cluster,
             diagnostics=ProcessDiagnostics(
-                metrics=lambda: self.exposition.page(),  # noqa: PLW0108 -- made when it is read
+                metrics=lambda: self.exposition.page(),  # noqa: PLW0108 -- defer creation
                 set_log_level=self.process.set_log_level,
                 load=self.storage.load,
                 stuck_seconds=self.settings.request_timeout_seconds,
@@ -399,7 +399,7 @@ class Components:
         return site
 
     def _make_root(self, port: ClientPort) -> IResource:
-        from kvd.server.http_api import HttpApi  # noqa: PLC0415 -- a late import
+        from kvd.server.http_api import HttpApi  # noqa: PLC0415 -- lazy import
 
         return HttpApi(port, self.page, self.world.randbelow).app.resource()
 

@@ -122,7 +122,7 @@ class Daemon(MultiService):
                 self._member, become_proxy=self._fall_back_to_proxy
             )
         else:
-            from kvd.server.proxy.service import ProxyService  # noqa: PLC0415 -- a member needs none
+            from kvd.server.proxy.service import ProxyService  # noqa: PLC0415
 
             discovery = InitialMemberDiscovery(
                 config=self.config, reactor=self._reactor

@@ -28,7 +28,7 @@ class MemberSide(ComparedServer):
     """
     A server under comparison whose members change.
 
-    :ivar added: the ids that this server gave, in their order.
+    :ivar added: the member IDs that this server assigned, in order.
     :ivar forgets: whether it may drop a change that comes while another is not yet
         applied everywhere, as etcd does, and must be asked again.
     """

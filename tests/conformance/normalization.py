@@ -23,7 +23,8 @@ _VERSIONS = re.compile(
 # pattern matches only at the start of a word, because a 10 MiB value may be one word.
 _ERROR_PATTERNS = {
     b"<bad JSON>": re.compile(
-        rb"(?:invalid character |unexpected (?:end of JSON input|EOF)|json: cannot unmarshal "
+        rb"(?:invalid character |unexpected (?:end of JSON input|EOF)|json: "
+        rb"cannot unmarshal "
         rb'|invalid JSON: |(?<![A-Za-z ])[A-Za-z ]+: expected an? )(?:[^"\\]|\\.)*'
     ),
     b"<bad type>": re.compile(rb'mime: [^"]*'),

@@ -40,7 +40,10 @@ ROWS = [
     ),
     row(
         "other characters are raw",
-        f"PUT $/a value={escaped(0xE9, 0x20AC, 0x1F600, 0x7F, 0x85, 0xFEFF, 0xFFFD, 0xFFFE, 0x10FFFF)}",
+        (
+            "PUT $/a "
+            f"value={escaped(0xE9, 0x20AC, 0x1F600, 0x7F, 0x85, 0xFEFF, 0xFFFD, 0xFFFE, 0x10FFFF)}"
+        ),
     ),
     row(
         "control characters are escaped in three ways",

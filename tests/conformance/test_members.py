@@ -146,7 +146,12 @@ ALONE = [
         "POST /v2/members",
     ),
     row("the only member cannot be removed", f"DELETE {OWN}", "GET /v2/members"),
-    row("what is asked for does not matter", "DELETE /v2/members/1?x=%zz", "DELETE /v2/members//1"),
+    row(
+        (
+            "what is asked for does not "
+            "matter"
+        ), "DELETE /v2/members/1?x=%zz", "DELETE /v2/members//1",
+    ),
 ]  # fmt: skip
 
 

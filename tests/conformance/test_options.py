@@ -160,7 +160,10 @@ ROWS = [
     url(
         "listen-client-urls",
         "http://127.0.0.1:9",
-        "--advertise-client-urls is required when --listen-client-urls is set explicitly",
+        (
+            "--advertise-client-urls is required when --listen-client-urls is set "
+            "explicitly"
+        ),
         status=1,
     ),
     flags(

@@ -124,7 +124,10 @@ SOURCES = [
         put("application/json", b'{"value":"1"}'),
         put(
             "multipart/form-data; boundary=x",
-            b'--x\r\nContent-Disposition: form-data; name="value"\r\n\r\n1\r\n--x--\r\n',
+            (
+                b'--x\r\nContent-Disposition: form-data; name="value"\r\n\r\n1\r\n'
+                b"--x--\r\n"
+            ),
         ),
         put(None, b"value=1"),
         put("multipart/mixed", b"x"),
@@ -224,7 +227,8 @@ SOURCES = [
         "a form of a byte more is too large",
         put("application/x-www-form-urlencoded", b"value=" + b"x" * (10 * MIB - 5)),
         "GET $/a",
-        meant="the same answer; kvd then closes the connection, etcd reads up to 256 KiB "
+        meant="the same answer; kvd then closes the connection, etcd reads up to 256 "
+        "KiB "
         "more away and keeps it",
     ),
     row(

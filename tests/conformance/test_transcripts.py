@@ -43,7 +43,8 @@ class Operator:
                 "<no URL>: http://127.0.0.1:x"
             ),
             (
-                "expected a peer URL like http://host:port (scheme http, https, unix or "
+                "expected a peer URL like http://host:port (scheme http, https, "
+                "unix or "
                 "unixs, and no path)"
             ): "<no URL>",
         }

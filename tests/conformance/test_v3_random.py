@@ -49,7 +49,10 @@ class MessageTemplate:
         self.revisions = revisions
 
     def __repr__(self):
-        return f"{self.kind.DESCRIPTOR.name}({self.fields}, behind the base: {self.revisions})"
+        return (
+            f"{self.kind.DESCRIPTOR.name}({self.fields}, behind the base: "
+            f"{self.revisions})"
+        )
 
     def build(self, base):
         fields = {

@@ -320,7 +320,8 @@ REFUSALS = [
             + b"7\r\nvalue=1\r\n0\r\n\r\n"
         ),
         "GET $/a",
-        meant="both take the chunked body; kvd then closes the connection, as RFC 9112 6.1 "
+        meant="both take the chunked body; kvd then closes the connection, as RFC 9112 "
+        "6.1 "
         "asks, because two lengths are how requests are smuggled past a proxy",
     ),
     row(
@@ -400,7 +401,10 @@ REFUSALS = [
     row(
         "a first request line above 4096 bytes",
         RawStep(get(b"/v2/keys/" + b"n" * 5000)),
-        meant="etcd drops the connection (its protocol sniffer reads 4096 bytes); kvd answers, as on any later line",
+        meant=(
+            "etcd drops the connection (its protocol sniffer reads 4096 bytes); kvd "
+            "answers, as on any later line"
+        ),
     ),
     row(
         "a later request line above 4096 bytes is answered",
@@ -573,7 +577,10 @@ CORS = [
                 b"OPTIONS",
                 b"/v2/keys/a",
                 HOST
-                + b"Origin: http://o\r\nAccess-Control-Request-Method: PUT\r\nAccess-Control-Request-Headers: x\r\n",
+                + (
+                    b"Origin: http://o\r\nAccess-Control-Request-Method: PUT\r\n"
+                    b"Access-Control-Request-Headers: x\r\n"
+                ),
             )
         ),
     ),

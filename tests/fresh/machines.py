@@ -21,7 +21,8 @@ set -e
 lower=$1 folder=$2 name=$3 root=$2/root
 mkdir -p "$folder"/{upper,work,root}
 hostname "$name"
-mount -t overlay -o "lowerdir=$lower,upperdir=$folder/upper,workdir=$folder/work" overlay "$root"
+mount -t overlay \
+    -o "lowerdir=$lower,upperdir=$folder/upper,workdir=$folder/work" overlay "$root"
 mount -t proc proc "$root/proc"
 mount -t sysfs -o ro sysfs "$root/sys"
 mount -t cgroup2 cgroup2 "$root/sys/fs/cgroup"
@@ -40,7 +41,8 @@ cd "$root"
 mkdir -p before
 pivot_root . before
 umount -l /before
-exec env -i container=lxc PATH=/usr/sbin:/usr/bin:/sbin:/bin /lib/systemd/systemd --show-status=0
+exec env -i container=lxc PATH=/usr/sbin:/usr/bin:/sbin:/bin \
+    /lib/systemd/systemd --show-status=0
 """
 
 

@@ -182,7 +182,8 @@ def test_disaster_recovery_guide_works(newcomer, machines, root):
         item.type(
             [
                 Line(
-                    "rm -rf /var/lib/kvd; printf '10.10.0.%s kvd%s\\n' 1 1 2 2 3 3 > /etc/hosts"
+                    "rm -rf /var/lib/kvd; printf '10.10.0.%s kvd%s\\n' 1 1 2 2 3 "
+                    "3 > /etc/hosts"
                 ),
                 Line(f"apt-get install -y ./dist/{package.name}", "...\n"),
                 Line(f"cp conf/machines-tls/kvd{number}.yml /etc/kvd/kvd.yml"),
@@ -235,8 +236,10 @@ def test_disaster_recovery_guide_works(newcomer, machines, root):
 def test_package_downgrade_restores_the_previous_version(newcomer, machines):
     """Also checks that an upgrade restarts a running member."""
     newer = (
-        "dpkg-deb -R dist/kvd_*.deb newer && sed -i 's/^Version: /&9./' newer/DEBIAN/control"
-        " && echo '# changed' >> newer/opt/kvd/lib/python3*/site-packages/attr/__init__.py"
+        "dpkg-deb -R dist/kvd_*.deb newer && sed -i 's/^Version: /&9./' "
+        "newer/DEBIAN/control"
+        " && echo '# changed' >> "
+        "newer/opt/kvd/lib/python3*/site-packages/attr/__init__.py"
         " && dpkg-deb -Znone -b newer newer.deb"
     )
     goes_on = [

@@ -724,7 +724,8 @@ def test_ports_in_use_are_all_reported_before_any_file_is_created(harness):
     assert harness.process.said == ["prepare", 1]
     assert [text for level, text in harness.lines if level == "critical"] == [
         (
-            f"cannot start: {option}: cannot listen on {url}: Address already in use; use "
+            f"cannot start: {option}: cannot listen on {url}: Address already in "
+            "use; use "
             "an address of this machine and a free port"
         )
         for option, url in (

@@ -120,7 +120,7 @@ class InitialMemberDiscovery:
         )
 
     def _make_srv_discovery(self) -> SrvDiscovery:
-        from kvd.server.discovery.dns_client import DnsRecords  # noqa: PLC0415 -- few need its DNS
+        from kvd.server.discovery.dns_client import DnsRecords  # noqa: PLC0415
 
         config = self._config
         self._log.info(

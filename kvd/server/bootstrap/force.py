@@ -83,7 +83,8 @@ async def force_new_cluster(
     recovered = opened.recovered
     if recovered.hard_state.term > TERM_FIRST_MAX:
         raise ConfigError(
-            f"force-new-cluster: this member's Raft term ({recovered.hard_state.term}) is "
+            "force-new-cluster: this member's Raft term "
+            f"({recovered.hard_state.term}) is "
             f"implausibly high, so no other member could ever join it{_BACKUP_ADVICE}"
         )
     cluster = await read_membership(opened, feature_level_max)

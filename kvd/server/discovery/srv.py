@@ -126,7 +126,7 @@ class SrvDiscovery:
         numbers = (str(n) for n in count() if str(n) != self._name)
         for scheme, service in _SERVICE_NAMES:
             if self._suffix:
-                service += f"-{self._suffix}"  # noqa: PLW2901 -- with its suffix
+                service += f"-{self._suffix}"  # noqa: PLW2901 -- intentional
             try:
                 targets = await self._records.targets(f"_{service}._tcp.{self._domain}")
             except LookupFailed as error:

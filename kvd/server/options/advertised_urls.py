@@ -10,7 +10,7 @@ import attrs
 
 from kvd.config import Config
 
-_ALL_INTERFACES: Final = "0.0.0.0"  # noqa: S104 -- compared with, not bound
+_ALL_INTERFACES: Final = "0.0.0.0"  # noqa: S104 -- only compared, never bound
 _DEFAULTS: Final = Config()
 
 

@@ -281,7 +281,7 @@ def _build_config(collector: _SettingsCollector) -> Config:
         urls = values.get("initial_advertise_peer_urls", urls)
     discovered = values.get("discovery") or values.get("discovery_srv")
     values.setdefault("initial_cluster", () if discovered else ((name, urls),))
-    return Config(**values)  # type: ignore[arg-type]  # each read by its own kind
+    return Config(**values)  # type: ignore[arg-type]  # validated by each ValueType
 
 
 def _config_file_path(
@@ -292,7 +292,8 @@ def _config_file_path(
     named = [text for name, text in flags if name in FILE_FLAGS and text]
     if len(set(named)) > 1:
         collector.problems.append(
-            f"config-file: expected one file, got {' and '.join(map(quote_for_log, named))}"
+            "config-file: expected one file, got "
+            f"{' and '.join(map(quote_for_log, named))}"
         )
         collector.incomplete = True
     named += [environ[name] for name in _FILE_VARIABLES if environ.get(name)]

@@ -34,7 +34,9 @@ OPTIONS: Final = (
         "name",
         MemberName(),
         "human-readable name of this member; must be unique in the cluster",
-        difference="The name must not contain an equals sign, a comma or a control character",
+        difference=(
+            "The name must not contain an equals sign, a comma or a control character"
+        ),
     ),
     Option(
         "data-dir",
@@ -42,7 +44,9 @@ OPTIONS: Final = (
         "data directory, which holds this member's write-ahead log (WAL), snapshots "
         "and identity",
         default="${name}.kvd",
-        difference="The default in etcd is ${name}.etcd; kvd uses a different on-disk format",
+        difference=(
+            "The default in etcd is ${name}.etcd; kvd uses a different on-disk format"
+        ),
     ),
     Option(
         "wal-dir",
@@ -172,7 +176,9 @@ OPTIONS: Final = (
         StringList(),
         "origins that may read and write through cross-origin (CORS) requests; * lets "
         "any origin read; empty allows none",
-        difference="The default in etcd is *, and an empty list also allows all origins",
+        difference=(
+            "The default in etcd is *, and an empty list also allows all origins"
+        ),
     ),
     Option(
         "host-whitelist",
@@ -334,9 +340,12 @@ OPTIONS: Final = (
     Option(
         "proxy",
         Choice(("off", "readonly", "on")),
-        "proxy mode: on runs a proxy, which forwards requests to the members in initial-cluster "
+        "proxy mode: on runs a proxy, which forwards requests to the members in "
+        "initial-cluster "
         "and is not a member itself; readonly forwards only GET requests",
-        difference="Forwarding and retries differ from etcd; see the page on differences",
+        difference=(
+            "Forwarding and retries differ from etcd; see the page on differences"
+        ),
     ),
     Option(
         "proxy-failure-wait",
@@ -374,7 +383,8 @@ OPTIONS: Final = (
     Option(
         "bcrypt-cost",
         Integer(4, 31),
-        "the bcrypt cost for hashing new passwords; each increment doubles the time of a "
+        "the bcrypt cost for hashing new passwords; each increment doubles the "
+        "time of a "
         "password check",
         difference="For v2 users, etcd always uses 10",
     ),

@@ -42,7 +42,10 @@ def _port_tls_options(
     yield Option(
         f"{prefix}ca-file",
         _FILE,
-        f"legacy option that combines {prefix}trusted-ca-file and {prefix}client-cert-auth",
+        (
+            f"legacy option that combines {prefix}trusted-ca-file and "
+            f"{prefix}client-cert-auth"
+        ),
         difference="This option exists in etcd 3.2 but not in 3.4",
     )
     yield Option(

@@ -60,7 +60,10 @@ _STALL_WARNING_INSTEAD = (
     "election-timeout"
 )
 _USE_LOGROTATE = "rotate the log file with logrotate, then send SIGHUP"
-_ROTATION_DEFAULT = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
+_ROTATION_DEFAULT = (
+    '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": '
+    "false}"
+)
 _OBSOLETE_IN_ETCD = "etcd has also ignored it since 0.5"
 _COUNT = Integer(0, 10**18 - 1)
 _DURATION = Milliseconds()

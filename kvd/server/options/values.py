@@ -417,7 +417,7 @@ class Members(ValueType):
             raise ValueError("expected at least one member in the form name=url")
         return tuple((name, tuple(urls)) for name, urls in members.items())
 
-    def show(self, value: Any) -> str:  # noqa: ANN401 -- what it has read
+    def show(self, value: Any) -> str:  # noqa: ANN401 -- the result of read()
         return ",".join(f"{name}={url}" for name, urls in value for url in urls)
 
 

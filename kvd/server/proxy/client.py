@@ -182,7 +182,7 @@ def enable_keepalive(transport: object, *, write_milliseconds: int) -> None:
     if not ITCPTransport.providedBy(transport):
         return
     transport.setTcpKeepAlive(True)
-    handle = transport.getHandle()  # type: ignore[attr-defined]  # in no interface
+    handle = transport.getHandle()  # type: ignore[attr-defined]  # not in ITCPTransport
     options = [
         (socket.TCP_KEEPIDLE, KEEPALIVE_SECONDS),
         (socket.TCP_KEEPINTVL, _PROBE_INTERVAL_SECONDS),

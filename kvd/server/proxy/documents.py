@@ -53,7 +53,7 @@ def decode_members(data: bytes) -> MemberUrls:
     """
     document = _parse_json(data)
     if not isinstance(document, list):
-        raise ValueError("expected a JSON list of members")  # noqa: TRY004 -- the data is wrong
+        raise ValueError("expected a JSON list of members")  # noqa: TRY004 -- invalid data
     return MemberUrls(
         tuple(
             url for member in document for url in _string_list_field(member, "peerURLs")

@@ -152,7 +152,7 @@ class EndpointRefresh:
                 await self._refresh()
             except CancelledError:
                 raise
-            except Exception:  # noqa: BLE001 -- our bug: ask again all the same
+            except Exception:  # noqa: BLE001 -- keep refreshing after a bug
                 self._log.failure("internal error while refreshing the member list")
             if not first.called:
                 first.callback(None)

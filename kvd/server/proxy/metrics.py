@@ -28,7 +28,7 @@ counter   etcd_proxy_dropped_total{method,proxying_error}     Number of failed f
 histogram etcd_proxy_handling_duration_seconds{method}        Latency of forwarded requests, excluding watches
 gauge     kvd_proxy_endpoints                                 Number of member client URLs known to the proxy
 gauge     kvd_proxy_endpoints_available                       Number of member client URLs that have not failed recently
-""")
+""")  # noqa: E501
 
 
 @attrs.frozen

@@ -83,7 +83,7 @@ class Relay(Protocol, TimeoutMixin):
 
     While the client is not reading, reading from the member is paused, so only the
     transports buffer data. This class is both the body protocol for Twisted's HTTP
-    client and a ``Stream`` for kvd's HTTP server.
+    client and a ``BodyProducer`` for kvd's HTTP server.
 
     ::
 
@@ -118,7 +118,7 @@ class Relay(Protocol, TimeoutMixin):
     def begin(self, response: IResponse) -> None:
         """Start reading the body of the member's response."""
         response.deliverBody(cast(IProtocol, self))
-        # deliverBody() resumes reading even if the protocol has paused it, so pause only now.
+        # deliverBody() undoes an earlier pause, so pause only after calling it.
         self._started = True
         self._pause_if_blocked()
 
@@ -175,12 +175,12 @@ class Relay(Protocol, TimeoutMixin):
 
     @property
     def is_idle(self) -> bool:
-        """See ``BodyProducer.is_idle``."""
+        """True if this response is a watch that is between two events."""
         return self._endless and self._between_events
 
     @property
     def held_bytes(self) -> int:
-        """See ``BodyProducer.held_bytes``: nothing, the member is not read meanwhile."""
+        """Always 0, because the relay pauses the member instead of buffering."""
         return 0
 
     def stop(self) -> None:

@@ -166,7 +166,10 @@ def test_default_fetch_connects_to_the_discovery_proxy():
             AlreadyRegistered(),
             [
                 "failed to join discovery cluster (discovery: found duplicate id)",
-                f'member "b" has previously registered with discovery service token ({URL}).',
+                (
+                    'member "b" has previously registered with discovery service '
+                    f"token ({URL})."
+                ),
                 "in the given data dir (default.kvd).",
                 "Please check the given data dir",
                 "or use a new discovery token",
@@ -176,7 +179,10 @@ def test_default_fetch_connects_to_the_discovery_proxy():
             DuplicateName(),
             [
                 "failed to join discovery cluster (discovery: found duplicate name)",
-                f"member with duplicated name has registered with discovery service token({URL}).",
+                (
+                    "member with duplicated name has registered with discovery "
+                    f"service token({URL})."
+                ),
                 "please check (cURL) the discovery token",
                 "please do not reuse the discovery token",
             ],

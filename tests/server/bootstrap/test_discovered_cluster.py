@@ -71,7 +71,8 @@ def test_failed_discovery_is_logged_and_creates_no_identity(harness, discovery):
     assert [text for level, text in harness.lines if level == "critical"] == [
         "cannot start: failed to join discovery cluster (discovery: cluster is full)",
         (
-            f"cannot start: discovery token {URL} was used, but failed to bootstrap the "
+            f"cannot start: discovery token {URL} was used, but failed to "
+            "bootstrap the "
             "cluster."
         ),
         (

@@ -71,7 +71,8 @@ def test_host_names_with_the_same_address_match(own, advertised):
 def test_mismatch_error_shows_the_resolved_addresses():
     (line,) = compare(("http://one.example:1",), ("http://10.0.0.2:1",))
     assert line == (
-        "initial-advertise-peer-urls: --initial-cluster has me=http://one.example:1 but "
+        "initial-advertise-peer-urls: --initial-cluster has "
+        "me=http://one.example:1 but "
         "missing from --initial-advertise-peer-urls=http://10.0.0.2:1 "
         "(http://one.example:1 resolves to 10.0.0.1, fd::1)"
     )

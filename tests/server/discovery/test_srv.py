@@ -167,7 +167,8 @@ def test_https_records_yield_valid_members():
 def test_own_record_must_match_the_advertised_scheme():
     error = run_discovery(FakeDns({HTTPS: TWO}))
     assert str(error) == (
-        "bootstrap at https://infra0.example.com:2380 from DNS has scheme mismatch with "
+        "bootstrap at https://infra0.example.com:2380 from DNS has scheme "
+        "mismatch with "
         "expected peer http://10.0.0.1:2380"
     )
 

@@ -203,7 +203,8 @@ def test_all_errors_are_reported_together_with_value_and_source():
             "kvd.yml:2)"
         ),
         (
-            "election-timeout: --election-timeout[400ms] should be at least as 5 times as "
+            "election-timeout: --election-timeout[400ms] should be at least as 5 "
+            "times as "
             '--heartbeat-interval[100ms] (got "400", kvd.yml:3)'
         ),
     ]
@@ -211,7 +212,10 @@ def test_all_errors_are_reported_together_with_value_and_source():
 
 def test_warnings_are_listed_after_the_errors():
     lines = problems(
-        "initial-cluser: a=http://127.0.0.1:1\nname: b\nenable-pprof: true\nmax-wals: x\n",
+        (
+            "initial-cluser: a=http://127.0.0.1:1\nname: b\nenable-pprof: true\n"
+            "max-wals: x\n"
+        ),
         environ={"ETCD_NAMEE": "c", "KVD_MAX_WALS": "y"},
     )
     assert lines == [
@@ -462,7 +466,8 @@ def test_unknown_options_warn_and_suggest_a_similar_name():
         'unknown option "zzzzzz" is ignored (kvd.yml:2)',
         'unknown option "data_dir" is ignored, did you mean data-dir? (kvd.yml:3)',
         (
-            'unknown option "namee" is ignored, did you mean name? (environment variable '
+            'unknown option "namee" is ignored, did you mean name? (environment '
+            "variable "
             "ETCD_NAMEE)"
         ),
     )
@@ -794,7 +799,7 @@ def test_long_or_unprintable_value_is_truncated_and_escaped():
     assert "\x1b" not in line
 
 
-# -- proxies -----------------------------------------------------------------------------
+# -- proxies ---------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("mode", ["on", "readonly"])

@@ -127,7 +127,7 @@ def test_informational_response_is_skipped(members):
     assert got[0].status == 200
 
 
-# -- connections -------------------------------------------------------------------------
+# -- connections -----------------------------------------------------------------------
 
 
 def test_connection_failure_is_reported_as_not_sent(members):

@@ -169,7 +169,7 @@ def test_half_closed_client_does_not_wait_for_the_rest_of_a_response(harness):
     assert source.said == ["drop"]
 
 
-# -- bodies ------------------------------------------------------------------------------
+# -- bodies ----------------------------------------------------------------------------
 
 
 def test_request_body_is_read_completely_before_forwarding(harness):
@@ -254,7 +254,8 @@ def test_one_client_cannot_use_all_capacity_for_bodies(make_harness):
 
 def test_expect_header_gets_100_continue(harness):
     client = harness.connect().send(
-        "PUT /a HTTP/1.1\r\nHost: k\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n"
+        "PUT /a HTTP/1.1\r\nHost: k\r\nExpect: 100-continue\r\nContent-Length: "
+        "3\r\n\r\n"
     )
     assert client.said == b"HTTP/1.1 100 Continue\r\n\r\n"
     client.send("abc")

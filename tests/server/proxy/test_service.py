@@ -242,8 +242,14 @@ def test_metrics_report_forwarded_requests(harness):
         'etcd_proxy_handling_duration_seconds_count{method="GET"} 1.0',
         "kvd_proxy_endpoints 1.0",
         'etcd_proxy_requests_total{method="PUT"} 1.0',
-        'etcd_proxy_dropped_total{method="PUT",proxying_error="failed_sending_request"} 1.0',
-        'etcd_proxy_dropped_total{method="PUT",proxying_error="failed_getting_response"} 1.0',
+        (
+            'etcd_proxy_dropped_total{method="PUT",'
+            'proxying_error="failed_sending_request"} 1.0'
+        ),
+        (
+            'etcd_proxy_dropped_total{method="PUT",'
+            'proxying_error="failed_getting_response"} 1.0'
+        ),
         "kvd_proxy_endpoints_available 0.0",
         'kvd_limit_used{option="outbox-bytes-max"} 0.0',
         "kvd_connections 3.0",
