@@ -63,7 +63,7 @@ class _CopiedFolder:
 
         return self._inner.directory_identity().addCallback(known)
 
-    reset_directory_identity = folder
+    reset_directory_identity = directory_identity
 
 
 def test_simulator_finds_initial_members_sharing_a_cloned_directory_id():

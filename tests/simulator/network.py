@@ -231,7 +231,7 @@ class SimulatedTransport:
                 self._network.counts.cut += 1
                 self._unreachable(message.to)
 
-    def ask(self, member_id: int, kind: bytes, body: bytes) -> Deferred[bytes]:
+    def call_member(self, member_id: int, kind: bytes, body: bytes) -> Deferred[bytes]:
         """See :class:`SimulatedRpc`."""
         if not self.has_route(member_id):
             missing = PeerError("there is no connection to the member")

@@ -62,7 +62,7 @@ class SimulatedRpc:
             self._target.process.run(self._handle_request, kind, body)
 
     def _handle_request(self, kind: bytes, body: bytes) -> None:
-        self._target.events.asked(kind, body).addBoth(self._send_response)
+        self._target.events.rpc_received(kind, body).addBoth(self._send_response)
 
     def _send_response(self, result: bytes | Failure) -> None:
         if not self._is_dropped(back=True):

@@ -72,14 +72,18 @@ def test_rpc_reaches_new_leader_after_old_one_is_isolated_or_paused(world, pause
 
 def test_rpc_fails_for_unknown_member_unknown_kind_or_dead_peer(world):
     follower = world.others(world.lead())[0]
-    answers = world.ask(follower, lambda run: run.transport.ask(9, b"double", b""))
+    answers = world.ask(
+        follower, lambda run: run.transport.call_member(9, b"double", b"")
+    )
     assert isinstance(world.until(lambda: answers)[0], PeerError)
     leader = world.lead()
     transport = follower.transport
-    answers = world.ask(follower, lambda _: transport.ask(leader.member_id, b"?", b""))
+    answers = world.ask(
+        follower, lambda _: transport.call_member(leader.member_id, b"?", b"")
+    )
     assert "does not support" in str(world.until(lambda: answers)[0])
     answers = world.ask(
-        follower, lambda _: transport.ask(leader.member_id, b"double", b"")
+        follower, lambda _: transport.call_member(leader.member_id, b"double", b"")
     )
     world.run(0.0001)
     leader.end()

@@ -254,6 +254,6 @@ class Applier:
                 replace()
             self.applied_index = reader.applied_index
             self._sync_feature_level()
-            self.checksums.forget()
+            self.checksums.reset()
 
         return replace_all

@@ -72,7 +72,7 @@ REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
     ("auth", "PutRole"): _FLOOR,
     ("auth", "RemoveUser"): _HALF,
     ("auth", "RemoveRole"): _HALF,
-    ("auth", "Switch"): _HALF,
+    ("auth", "SetAuthEnabled"): _HALF,
     ("v3", "put"): _FLOOR,
     ("v3", "txn that puts"): _FLOOR,
     ("v3", "import_keys"): _FLOOR,

@@ -30,19 +30,19 @@ class _PendingRequest:
     """
 
     __slots__ = (
-        "handle_rpc",
-        "last_attempt_at",
         "attempt",
-        "started_at",
         "body",
         "kind",
+        "last_attempt_at",
+        "result",
+        "started_at",
     )
 
     def __init__(self, kind: str, body: bytes, started_at: float) -> None:
         self.kind: Final = kind
         self.body: Final = body
         self.started_at: Final = started_at
-        self.handle_rpc: Deferred[bytes] = Deferred()
+        self.result: Deferred[bytes] = Deferred()
         self.last_attempt_at = started_at
         self.attempt: Deferred[bytes] | None = None
 
@@ -119,7 +119,7 @@ class LeaderRequests:
         pending = _PendingRequest(kind, body, self._now())
         self._pending[pending] = None
         result: Deferred[bytes] = Deferred(lambda _: self._remove_request(pending))
-        pending.handle_rpc = result
+        pending.result = result
         self._send_attempt(pending)
         return result
 
@@ -159,7 +159,7 @@ class LeaderRequests:
         if leader == self._member_id:
             attempt = self.handle_rpc(pending.kind, pending.body)
         else:
-            attempt = self._transport.call_leader(
+            attempt = self._transport.call_member(
                 leader, pending.kind.encode(), pending.body
             )
         pending.attempt = attempt
@@ -174,7 +174,7 @@ class LeaderRequests:
         if pending.attempt is attempt:
             pending.attempt = None
             self._remove_request(pending)
-            pending.handle_rpc.callback(response)
+            pending.result.callback(response)
 
     def _on_attempt_failed(
         self, pending: _PendingRequest, attempt: Deferred[bytes], _: Failure
@@ -194,7 +194,7 @@ class LeaderRequests:
         """Fail a request, unless another request's errback has already canceled it."""
         if pending in self._pending:
             self._remove_request(pending)
-            pending.handle_rpc.errback(Unavailable(reason, may_take_effect=True))
+            pending.result.errback(Unavailable(reason, may_take_effect=True))
 
     def _remove_request(self, pending: _PendingRequest) -> None:
         self._pending.pop(pending, None)

@@ -551,7 +551,7 @@ class Node:
         :raises Unavailable: there was no response within ``request_timeout_seconds``,
             the member is stopping, or too many RPCs are pending.
         """
-        return self._leader_requests.call_member(kind, body)
+        return self._leader_requests.call_leader(kind, body)
 
     def register_leader_rpc(
         self, kind: str, handler: Callable[[bytes], Deferred[bytes]]
@@ -665,7 +665,7 @@ class Node:
                 "the leader rejected a membership change that cannot be decoded: "
                 f"{error}"
             ) from error
-        rejection = ReconfigurationRejected(message.refusal.value)
+        rejection = ReconfigurationRejected(message.reason.value)
         self.proposals.reject(request_id, rejection)
 
     def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:

@@ -142,10 +142,10 @@ def load_snapshot_file(
     try:
         check_magic(start, SNAPSHOT_MAGIC, "a snapshot")
     except CorruptBytes as reason:
-        raise window.damaged(str(reason), 0) from reason
+        raise window.corruption_error(str(reason), 0) from reason
     meta, owner, own = decode_header(header)
     if owner != identity:
-        raise window.damaged(
+        raise window.corruption_error(
             f"this snapshot belongs to member {owner.member_id:x} of cluster"
             f" {owner.cluster_id:x}",
             0,

@@ -194,9 +194,9 @@ def test_no_duplicate_or_skipped_apply_after_crash(make_machines):
 REPLAY = """
 import hashlib, sys
 from tests.replica.apply.conftest import Machines
-from tests.replica.apply.test_applier import a_long_log
+from tests.replica.apply.test_applier import apply_long_history
 machines = Machines()
-told = a_long_log(machines)
+told = apply_long_history(machines)
 snapshot = b"".join(machines.applier.snapshot())
 print(hashlib.sha256(repr((machines.digest(), told)).encode()).hexdigest())
 print(hashlib.sha256(snapshot).hexdigest())
