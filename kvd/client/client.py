@@ -85,7 +85,7 @@ class Client(ClusterClient):
         """
         return self
 
-    # -- reading --------------------------------------------------------------------------
+    # -- reading -----------------------------------------------------------------------
 
     def get(
         self,
@@ -125,7 +125,7 @@ class Client(ClusterClient):
         found = self.get(key, recursive=recursive, in_order=True, quorum=quorum)
         return found.addCallback(to_nodes)
 
-    # -- writing --------------------------------------------------------------------------
+    # -- writing -----------------------------------------------------------------------
 
     def set(
         self, key: Text, value: Text, *, ttl: int | None = None

@@ -1,4 +1,6 @@
-"""Slow disks and paused processes: scenarios, and planted bugs that ordinary seeds find."""
+"""
+Slow disks and paused processes: scenarios, and planted bugs that ordinary seeds find.
+"""
 
 import re
 

@@ -18,8 +18,8 @@ class FaultyDisk(SimulatedDisk):
 
     :ivar capacity: the size in bytes. A write beyond it is truncated and fails with
         ENOSPC.
-    :ivar crash_in_directory: whether the power fails before the next directory change is
-        durable.
+    :ivar crash_in_directory: whether the power fails before the next directory change
+        is durable.
     :ivar failing_syncs: how many of the next file fsyncs fail with EIO.
     :ivar failing_reads: how many of the next reads fail with EIO.
     :ivar flips: the file, offset and mask of each flipped bit that was not repaired.

@@ -77,8 +77,8 @@ class OperatedMachine(Machine):
     A machine whose address, disk and kvd release an operator can change.
 
     :ivar addresses: the peer URLs at which it listens. Other members may have old ones.
-    :ivar initial_members: the records of the initial members, or empty if this member joins
-        later.
+    :ivar initial_members: the records of the initial members, or empty if this member
+        joins later.
     :ivar disks: the number of disks that it has had. It may rejoin only with the first.
     :ivar has_lost_its_data: it lost its disk after joining, and must not participate
         again.

@@ -281,7 +281,8 @@ class Run:
         self.transport.owner = self
         context = NodeContext(
             settings=NodeSettings(
-                snapshot_write_bytes=0,  # so that entries are applied between any two chunks
+                # so that entries are applied between any two chunks
+                snapshot_write_bytes=0,
                 member_id=self.member_id,
                 cluster_id=identity.cluster_id,
                 directory_id=self.directory_id,

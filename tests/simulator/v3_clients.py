@@ -142,7 +142,7 @@ class V3Client(RandomClient):
 
         rpc.invoke(self._caller, request).addCallbacks(on_success, failed)
 
-    # -- requests -----------------------------------------------------------------------
+    # -- requests ----------------------------------------------------------------------
 
     def _put(self, run: CheckedRun) -> None:
         key, value = self._random.choice(KEYS), self._value()

@@ -213,7 +213,8 @@ class ClaimAttempt:
         seen = KeyState.from_node(node)
         while seen.value is not None:
             before = ItemRecord.read(seen.value)
-            # A token that is no older than the item's last change is from another cluster.
+            # A token that is no older than the item's last change is from another
+            # cluster.
             if token < before.token < seen.index:
                 raise KeyLost("another client claimed the queue item")
             is_attempt = (
@@ -230,7 +231,8 @@ class ClaimAttempt:
                 raise KeyLost(self._renewed_key.loss_reason)
             if made is not None:
                 return after, made.index, is_attempt
-            # A worker with an older, lost claim has counted an attempt, or the item is done.
+            # A worker with an older, lost claim has counted an attempt, or the item is
+            # done.
             seen = await register.read()
         return None
 

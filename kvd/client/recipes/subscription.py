@@ -107,7 +107,8 @@ class Retention:
         retained = _message_nodes(directory)
         seen = [each for each in retained if each.created_index <= position]
         if self.count is not None and not seen and len(retained) >= self.count:
-            # The oldest messages are removed first, and none up to the position is left.
+            # The oldest messages are removed first, and none up to the position is
+            # left.
             return True
         if self.seconds is None:
             return False

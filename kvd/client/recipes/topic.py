@@ -193,5 +193,6 @@ class Topic:
     async def _trim(self, count: int) -> None:
         messages = await list_keys(self._client, self._path)
         for each in messages[:-count]:
-            # Oldest first and one at a time, so that the remaining messages have no gap.
+            # Oldest first and one at a time, so that the remaining messages have no
+            # gap.
             await delete_if_exists(self._client, each.key)

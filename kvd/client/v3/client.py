@@ -90,7 +90,7 @@ class Client(ClusterClient):
         """
         return Tree(self, self._gateway)
 
-    # -- keys -----------------------------------------------------------------------------
+    # -- keys --------------------------------------------------------------------------
 
     def get(
         self, key: Text, *, revision: int = 0, serializable: bool = False
@@ -256,7 +256,7 @@ class Client(ClusterClient):
             relists=relist,
         )
 
-    # -- the cluster ----------------------------------------------------------------------
+    # -- the cluster -------------------------------------------------------------------
 
     def members(self) -> Deferred[tuple[Member, ...]]:
         """List the cluster's members."""

@@ -188,7 +188,8 @@ class Tree:
     ) -> Response:
         if not ttl:
             return await self._change(condition, Put(key, value), error_class)
-        # A lease that an earlier attempt was granted may be about to expire: renew it first.
+        # A lease that an earlier attempt was granted may be about to expire: renew it
+        # first.
         if not (
             self._has_lease and await keep_alive(self._gateway, self._lease_id, ttl)
         ):

@@ -344,7 +344,8 @@ class Watch(Stream[Change]):
         if not self._changes.pending:
             if self._is_caught_up:
                 self.current_seconds = seconds
-            # The watch is up to date, unless a response before the next probe says otherwise.
+            # The watch is up to date, unless a response before the next probe says
+            # otherwise.
             self._is_caught_up = True
 
     async def _relist(self) -> None:
