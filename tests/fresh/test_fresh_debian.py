@@ -21,8 +21,8 @@ import pytest
 
 from tests import polling
 from tests.fresh.machines import Machines
+from tests.integration.docs_runner import PORTS, DocsRunner
 from tests.integration.pages import ROOT, Commands, Line, steps
-from tests.integration.reader import PORTS, DocsRunner
 from tests.integration.terminals import BackgroundProcess, Terminal
 from tests.integration.writers import Writer, fill, stored_keys
 from tests.polling import until

@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.docs_runner import DocsRunner
 from tests.integration.pages import ROOT
-from tests.integration.reader import DocsRunner
 from tests.servers import (
     Implementation,
     Server,

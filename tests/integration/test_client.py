@@ -24,7 +24,7 @@ from kvd.client import (
     Unauthorized,
 )
 from tests.integration.conftest import require
-from tests.integration.reacting import react
+from tests.integration.reactor_thread import react
 from tests.integration.secure import CertificateDirectory, secure_port, tls_cluster
 from tests.servers import (
     HOST,

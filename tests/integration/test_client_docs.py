@@ -11,7 +11,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from tests.certificates import make_certificates
-from tests.integration.reader import ROOT
+from tests.integration.docs_runner import ROOT
 from tests.servers import Implementation, kill_all, single_member, start_all
 
 _BLOCK = re.compile(r"^\.\. code-block:: python\n\n((?:   .*\n|\n)+)", re.MULTILINE)

@@ -26,7 +26,7 @@ from kvd.client.v3 import (
     unchanged,
 )
 from tests.integration.conftest import require
-from tests.integration.reacting import react
+from tests.integration.reactor_thread import react
 from tests.servers import (
     Implementation,
     cluster,

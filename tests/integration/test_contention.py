@@ -14,8 +14,7 @@ import random
 import pytest
 
 from tests.integration.conftest import SUBJECT
-from tests.integration.contention.chronicle import HistoryRecorder
-from tests.integration.contention.judges import (
+from tests.integration.contention.checkers import (
     check_barriers,
     check_counter,
     check_double_barrier,
@@ -23,8 +22,9 @@ from tests.integration.contention.judges import (
     check_observers,
     check_queue,
 )
+from tests.integration.contention.fault_injection import FAULTS, FaultInjectionRun
+from tests.integration.contention.history_recorder import HistoryRecorder
 from tests.integration.contention.roles import ATTEMPTS_MAX, MEETING, POISON, TTL
-from tests.integration.contention.storm import FAULTS, FaultInjectionRun
 from tests.polling import until
 from tests.servers import Implementation, cluster, kill_all, start_all
 

@@ -17,7 +17,7 @@ from kvd.api import Config, Embedded, KvdService
 from kvd.client import Client, Event
 from kvd.client.recipes import Election
 from kvd.embedding import InProcess, local_client, resource
-from tests.integration.reacting import react
+from tests.integration.reactor_thread import react
 from tests.servers import HOST, free_ports
 
 

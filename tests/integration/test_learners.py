@@ -6,7 +6,7 @@ import pytest
 
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.integration.conftest import SUBJECT
-from tests.integration.growing import DynamicCluster, call_v3, is_voter
+from tests.integration.dynamic_cluster import DynamicCluster, call_v3, is_voter
 from tests.polling import until
 from tests.servers import start_all
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.integration.conftest import SUBJECT
-from tests.integration.growing import (
+from tests.integration.dynamic_cluster import (
     DynamicCluster,
     background_writes,
     check_writes_present,

@@ -8,6 +8,7 @@ import subprocess
 import attrs
 import pytest
 
+from tests.integration.docs_runner import needs_clients
 from tests.integration.pages import (
     NOT_TYPED,
     ROOT,
@@ -18,7 +19,6 @@ from tests.integration.pages import (
     steps,
     stray_commands,
 )
-from tests.integration.reader import needs_clients
 
 pytestmark = pytest.mark.slow
 

@@ -24,7 +24,7 @@ from kvd.client.recipes import (
 from kvd.client.v3 import Client as V3Client
 from kvd.client.v3 import prefix
 from tests.integration.conftest import require
-from tests.integration.reacting import react
+from tests.integration.reactor_thread import react
 from tests.servers import (
     Implementation,
     kill_all,

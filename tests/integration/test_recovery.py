@@ -18,8 +18,8 @@ from kvd.cli import backup
 from kvd.cli.kvctl import program
 from kvd.cli.kvctl.streams import Streams
 from kvd.testing.servers import FORM
+from tests.integration.docs_runner import Chapter, DocsRunner, needs_clients
 from tests.integration.pages import steps
-from tests.integration.reader import Chapter, DocsRunner, needs_clients
 from tests.polling import WAIT_TIMEOUT_SECONDS
 from tests.servers import HOST
 

@@ -28,7 +28,7 @@ from kvd.client.recipes import (
     Topic,
 )
 from tests.integration.conftest import require
-from tests.integration.reacting import react
+from tests.integration.reactor_thread import react
 from tests.servers import HOST, Implementation, kill_all, missing_tools, single_member
 
 LIMITS = Limits(request_seconds=60, connect_seconds=20, watch_idle_seconds=0.5)

@@ -9,7 +9,7 @@ import sys
 import time
 from pathlib import Path
 
-from tests.integration.reader import ROOT
+from tests.integration.docs_runner import ROOT
 
 PROGRAM = "tests.integration.contention.program"
 END_SECONDS = 60.0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.integration.contention.following_judges import (
+from tests.integration.contention.subscriber_checkers import (
     all_caught_up,
     check_config,
     check_durable_subscription,
@@ -15,7 +15,7 @@ from tests.integration.contention.following_judges import (
     converged,
     last_config,
 )
-from tests.integration.test_judges import LogBuilder
+from tests.integration.test_contention_checkers import LogBuilder
 
 TTL = 3
 

@@ -12,8 +12,9 @@ import json
 import pytest
 
 from tests.integration.conftest import SUBJECT
-from tests.integration.contention.following import KEPT, SHORT
-from tests.integration.contention.following_judges import (
+from tests.integration.contention.fault_injection import FAULTS, FaultInjectionRun
+from tests.integration.contention.roles import TTL
+from tests.integration.contention.subscriber_checkers import (
     all_caught_up,
     check_config,
     check_durable_subscription,
@@ -25,8 +26,7 @@ from tests.integration.contention.following_judges import (
     last_config,
     surviving_processes,
 )
-from tests.integration.contention.roles import TTL
-from tests.integration.contention.storm import FAULTS, FaultInjectionRun
+from tests.integration.contention.subscriber_roles import KEPT, SHORT
 from tests.integration.test_contention import HERE, REPRODUCE, SECONDS, SEED, all_logged
 from tests.servers import Implementation, cluster, kill_all, start_all
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 
 import attrs
 
-from tests.integration.contention.chronicle import HistoryEvent
+from tests.integration.contention.history_recorder import HistoryEvent
 from tests.integration.contention.record import RunLog
 
 

@@ -6,7 +6,7 @@ import shutil
 import signal
 from urllib.request import urlopen
 
-from tests.integration.reader import Chapter, DocsRunner, needs_clients
+from tests.integration.docs_runner import Chapter, DocsRunner, needs_clients
 from tests.integration.terminals import BackgroundProcess
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import HOST

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.integration.contention.chronicle import HistoryEvent
-from tests.integration.contention.judges import (
+from tests.integration.contention.checkers import (
     check_barriers,
     check_counter,
     check_double_barrier,
@@ -14,6 +13,7 @@ from tests.integration.contention.judges import (
     check_queue,
     leaders,
 )
+from tests.integration.contention.history_recorder import HistoryEvent
 from tests.integration.contention.record import LogEntry, RunLog
 
 TTL = 3
