@@ -13,7 +13,8 @@ Maximum number of fields in a request, including nested messages. A transaction 
 operations and 128 comparisons has 2,000. A million fields take 0.2 s to parse.
 """
 
-# A request up to this size cannot have enough fields to matter, so they are not counted.
+# A request up to this size cannot have enough fields to matter, so they are not
+# counted.
 _SMALL_BYTES: Final = 16 << 10
 _VARINT_BYTES_MAX: Final = 10
 _TRANSACTION: Final = "TxnRequest"

@@ -103,7 +103,8 @@ def _node_json(node: NodeView, now_ns: int) -> str:
 
 def _node_parts(root: NodeView, now_ns: int) -> Iterator[str]:
     """Yield the JSON of a node and its children, using a stack instead of recursion."""
-    # For each directory on the way down: its children not yet seen, and its closing text.
+    # For each directory on the way down: its children not yet seen, and its closing
+    # text.
     above: list[tuple[Iterator[NodeView | None], str]] = []
     children: Iterator[NodeView | None] = iter((root,))
     ending = ""

@@ -23,7 +23,9 @@ from kvd.net.http.slices import SHORT_BYTES, SliceQueue
 from kvd.store.v2.events import Event
 
 FROZEN_BYTES: Final = 1 << 20
-"""Memory counted for a long listing: an estimate of the nodes replaced while it is sent."""
+"""
+Memory counted for a long listing: an estimate of the nodes replaced while it is sent.
+"""
 
 UNAUTHORIZED = 110
 

@@ -108,7 +108,7 @@ class MembersApi:
         )
         return common_responses.sniffed_text(encode(", ".join(urls)))
 
-    # -- changes ------------------------------------------------------------------------
+    # -- changes -----------------------------------------------------------------------
 
     async def _change(self, request: Request, rest: str, who: str) -> Response:
         """

@@ -134,7 +134,8 @@ class Audit:
         try:
             return open_(call, outlet)
         finally:
-            # Otherwise the call's headers would stay in memory until a full garbage collection.
+            # Otherwise the call's headers would stay in memory until a full garbage
+            # collection.
             call.audit_record = None
 
     def _intercept_unary(

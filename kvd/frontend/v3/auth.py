@@ -54,7 +54,7 @@ class Auth:
     _authorize: Authorize
     _v2: AuthOfV2 | None = None
 
-    # -- tokens ---------------------------------------------------------------------------
+    # -- tokens ------------------------------------------------------------------------
 
     async def authenticate(
         self, caller: Caller, request: pb.AuthenticateRequest
@@ -109,7 +109,7 @@ class Auth:
             self._known.add(password, password_hash)
         return Principal(name, revision)
 
-    # -- changes --------------------------------------------------------------------------
+    # -- changes -----------------------------------------------------------------------
 
     async def _propose_change(self, caller: Caller, request: pb.Message) -> Encoded:
         if isinstance(request, _WITH_PASSWORDS):
@@ -174,7 +174,7 @@ class Auth:
                 QueueKey(caller.client.address, ""),
             )
 
-    # -- reads ----------------------------------------------------------------------------
+    # -- reads -------------------------------------------------------------------------
 
     async def _read_accounts(self, caller: Caller, request: pb.Message) -> Accounts:
         """

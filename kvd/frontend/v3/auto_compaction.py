@@ -34,7 +34,8 @@ class AutoCompaction:
     _context: ServiceContext
 
     def __attrs_post_init__(self) -> None:
-        # History is kept up to an age, or up to a number of revisions; the unused limit is 0.
+        # History is kept up to an age, or up to a number of revisions; the unused limit
+        # is 0.
         self._period_seconds = self._context.config.compaction_period_seconds
         self._revisions = self._context.config.compaction_revisions
         # Samples of (time, store revision), oldest first.

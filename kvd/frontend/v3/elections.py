@@ -121,7 +121,7 @@ class _ObserveStream:
         self._running: Deferred[None] | None = None
         self._unblocked: Deferred[None] | None = None
 
-    # -- RequestStream ------------------------------------------------------------------
+    # -- RequestStream -----------------------------------------------------------------
 
     def received(self, request: pb.LeaderRequest) -> Deferred[None] | None:
         self._running = Deferred.fromCoroutine(self._run(request.name))

@@ -70,7 +70,8 @@ _HEADERS: Final = common_responses.JSON + (
 _METADATA: Final = b"grpc-metadata-"
 _AUTHORIZATION: Final = b"authorization"
 
-# Each service is followed by its paths; ``path=Method`` where the method has another name.
+# Each service is followed by its paths; ``path=Method`` where the method has another
+# name.
 _ROUTE_TABLE: Final = """
 etcdserverpb.KV kv/range kv/put kv/deleterange=DeleteRange kv/txn kv/compaction=Compact
 etcdserverpb.Watch watch
@@ -205,7 +206,7 @@ class Gateway:
             self._port.slices, 200, _HEADERS, chunks, held_bytes=size
         )
 
-    # -- streams ------------------------------------------------------------------------
+    # -- streams -----------------------------------------------------------------------
 
     def _open_stream(
         self, rpc: Rpc, caller: Caller, request: Request, seconds: float | None

@@ -103,7 +103,7 @@ class GatewayStream:
         self._stop_service()
         self.end(DEADLINE_EXCEEDED)
 
-    # -- requests -----------------------------------------------------------------------
+    # -- requests ----------------------------------------------------------------------
 
     def _receive(self, message: Message | None, body: JsonBody) -> None:
         """
@@ -145,7 +145,7 @@ class GatewayStream:
             self._stop_service()
             self.end(rejection)
 
-    # -- ResponseOutlet -----------------------------------------------------------------
+    # -- ResponseOutlet ----------------------------------------------------------------
 
     @property
     def blocked(self) -> bool:
@@ -177,7 +177,7 @@ class GatewayStream:
             else stream_error_response(rejection)
         )
 
-    # -- Stream -------------------------------------------------------------------------
+    # -- Stream ------------------------------------------------------------------------
 
     @property
     def is_idle(self) -> bool:
@@ -205,7 +205,7 @@ class GatewayStream:
         self._stop_service()
         self.end()
 
-    # -- writing ------------------------------------------------------------------------
+    # -- writing -----------------------------------------------------------------------
 
     def _write(self) -> None:
         """

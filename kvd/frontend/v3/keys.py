@@ -127,7 +127,7 @@ class Keys:
         self._quota = quota
         self._authorization = authorization
 
-    # -- methods ------------------------------------------------------------------------
+    # -- methods -----------------------------------------------------------------------
 
     def range(self, caller: Caller, request: pb.RangeRequest) -> UnaryResult:
         """Serve a linearizable or serializable range request."""
@@ -360,7 +360,7 @@ class Keys:
         )
         return self._pinned.track(encoded_response, oldest, error)
 
-    # -- local reads --------------------------------------------------------------------
+    # -- local reads -------------------------------------------------------------------
 
     def _read_linearizably(self, read: Callable[[], T | Deferred[T]]) -> Deferred[T]:
         """
@@ -494,7 +494,7 @@ class Keys:
         response = yield from range_response(header, result.request, found)
         return nested_field(b"\x0a", response)
 
-    # -- compaction ---------------------------------------------------------------------
+    # -- compaction --------------------------------------------------------------------
 
     def compact(
         self, caller: Caller, request: pb.CompactionRequest

@@ -1,6 +1,6 @@
 """
-Permits: shares of something that all clients together have a limited amount of, as memory
-for long responses. Who gets none at once waits for one.
+Permits: shares of something that all clients together have a limited amount of, as
+memory for long responses. Who gets none at once waits for one.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ class Permits:
     """
     Gives permits to clients, by the rules of :class:`kvd.net.http.admission.Admission`.
 
-    :param size_max: size of all permits together. No permit is larger than a quarter of it:
-        what needs more would wait for ever beside others.
+    :param size_max: size of all permits together. No permit is larger than a quarter of
+        it: what needs more would wait for ever beside others.
     """
 
     def __init__(self, clock: IReactorTime, size_max: int) -> None:
@@ -67,8 +67,8 @@ class Permit:
     """
     A permit; ends with :meth:`end`, or when nothing refers to it any more.
 
-    So a response may take it along, and nobody needs to be told that the response was given
-    up. What can fail ends it: an exception refers to all that was there.
+    So a response may take it along, and nobody needs to be told that the response was
+    given up. What can fail ends it: an exception refers to all that was there.
     """
 
     __slots__ = ("_number", "_permits")

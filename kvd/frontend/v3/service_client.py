@@ -118,7 +118,7 @@ class WatchEvents:
         if requests is not None:
             requests.stop()
 
-    # -- ResponseOutlet -----------------------------------------------------------------
+    # -- ResponseOutlet ----------------------------------------------------------------
 
     @property
     def blocked(self) -> bool:

@@ -14,8 +14,8 @@ from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 _REVISIONS: Final = 1 << 63
-# Claims that the library must not verify: the expiry is checked by our own clock, and the other
-# claims mean nothing to etcd.
+# Claims that the library must not verify: the expiry is checked by our own clock, and
+# the other claims mean nothing to etcd.
 _UNCHECKED: Final = {
     f"verify_{claim}": False
     for claim in ("exp", "iat", "nbf", "aud", "iss", "sub", "jti")

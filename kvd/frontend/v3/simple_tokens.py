@@ -48,10 +48,11 @@ class SimpleTokens:
 
     def __attrs_post_init__(self) -> None:
         self._ttl_seconds = self._context.config.auth_token_ttl
-        # Each token with its user and the time of its last use; the least recently used first.
+        # Each token with its user and the time of its last use; the least recently used
+        # first.
         self._tokens: OrderedDict[str, tuple[Principal, float]] = OrderedDict()
-        # Times of the last request for a read index, and of the last one that succeeded: all that
-        # was committed before ``_current_at`` has been applied.
+        # Times of the last request for a read index, and of the last one that
+        # succeeded: all that was committed before ``_current_at`` has been applied.
         self._requested_at = self._current_at = -inf
         self._context.store.token_issued = self._add
 

@@ -54,9 +54,11 @@ class _ResponseSplitter:
         self.parts: list[tuple[int, int, int, bool]] = []
         self._fragment_bytes_max = fragment_bytes_max
         self._count = 0  # events so far
-        # Number of the first event of the unfinished response, and that response's size.
+        # Number of the first event of the unfinished response, and that response's
+        # size.
         self._first = self._size = 0
-        # The revision being added, the number of events before it, and the response's size then.
+        # The revision being added, the number of events before it, and the response's
+        # size then.
         self._revision = self._before = self._size_before = 0
 
     def add(self, change: bytes, size: int) -> None:

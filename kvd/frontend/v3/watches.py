@@ -183,7 +183,7 @@ class Watches:
             events.append(encode_event(change, before))
         return b"".join(events)
 
-    # -- progress -----------------------------------------------------------------------
+    # -- progress ----------------------------------------------------------------------
 
     def queue_progress_request(self, call: WatchCall) -> None:
         """Queue a call's progress request, to be checked again shortly."""
@@ -284,7 +284,7 @@ class WatchCall:
         # Watchers that are paused because the client is not reading responses.
         self.waiting: dict[_OpenWatcher, None] = {}
 
-    # -- requests -----------------------------------------------------------------------
+    # -- requests ----------------------------------------------------------------------
 
     def received(self, request: WatchRequest) -> Deferred[None] | None:
         """
@@ -340,7 +340,7 @@ class WatchCall:
         if self._watchers:
             self.service.slices.later(self.stop)
 
-    # -- watchers -----------------------------------------------------------------------
+    # -- watchers ----------------------------------------------------------------------
 
     def _create(self, request: WatchCreateRequest) -> None:
         store = self.service.store
@@ -484,7 +484,8 @@ class _OpenWatcher:
         self._service = call.service
         self._previous = request.prev_kv
         self._bytes_max = call.service.response_bytes_max if request.fragment else inf
-        # Kinds of changes that the client has filtered out. False: puts; True: deletions.
+        # Kinds of changes that the client has filtered out. False: puts; True:
+        # deletions.
         self._unwanted = frozenset([bool(change) for change in request.filters])
         self._wants_progress = request.progress_notify
         self._permissions_stamp = call.service.store.accounts.stamp

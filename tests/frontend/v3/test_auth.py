@@ -113,7 +113,7 @@ def cluster():
     return Cluster().enable_auth()
 
 
-# -- users and passwords --------------------------------------------------------------------
+# -- users and passwords ---------------------------------------------------------------
 
 
 def test_authenticate_fails_while_auth_is_disabled(no_auth):
@@ -384,7 +384,7 @@ def test_tokens_are_ignored_while_auth_is_disabled(no_auth):
     assert no_auth.put(b"a").header.revision == 2
 
 
-# -- streams ----------------------------------------------------------------------------------
+# -- streams ---------------------------------------------------------------------------
 
 
 class Outlet:
@@ -561,7 +561,7 @@ def test_stream_stopped_during_permission_recheck_gets_no_response(cluster):
     assert not outlet.responses
 
 
-# -- simple tokens ----------------------------------------------------------------------------
+# -- simple tokens ---------------------------------------------------------------------
 
 
 def test_token_expires_after_being_idle_for_its_ttl(cluster):

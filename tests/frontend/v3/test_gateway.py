@@ -402,7 +402,7 @@ def test_shutdown_cancels_a_waiting_in_process_lock_request(port, service):
     assert sink.statuses == [408]
 
 
-# -- streams ------------------------------------------------------------------------------
+# -- streams ---------------------------------------------------------------------------
 
 
 def chunks(data):

@@ -97,7 +97,7 @@ def calls():
     return LockHarness()
 
 
-# -- locks --------------------------------------------------------------------------------
+# -- locks -----------------------------------------------------------------------------
 
 
 def test_a_lock_belongs_to_the_oldest_key(calls):
@@ -201,7 +201,7 @@ def test_unlock_deletes_the_key(calls):
     assert calls.begin(path, pb.UnlockRequest()).refusal.status == Status.UNKNOWN
 
 
-# -- elections ----------------------------------------------------------------------------
+# -- elections -------------------------------------------------------------------------
 
 
 def test_campaign_returns_once_the_candidate_is_leader(calls):
