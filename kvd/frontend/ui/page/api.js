@@ -1,15 +1,15 @@
-// Requests to the member that the page came from. All addresses are relative: any prefix works.
+// The client for the member's API. All URLs are relative, so any path prefix works.
 import { query } from "./format.js";
 
 export class ApiError extends Error {
-  // code: a word of the page's API, or "no-answer" if the member cannot be reached.
+  // code: an API error code, or "no-answer" if the member is unreachable.
   constructor(status, code, message, data = {}) {
     super(message);
     Object.assign(this, { status, code, data });
   }
 }
 
-// The password stays in this tab, and goes with it.
+// The password is kept only for the lifetime of this tab.
 const kept = "kvd" + location.pathname;
 export const toBase64 = (bytes) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
 
@@ -31,7 +31,7 @@ async function refusal(reply) {
   return new ApiError(reply.status, code, data.error ?? `The member returned HTTP status ${reply.status}.`, data);
 }
 
-// Fetch below `ui/`, as the one who is signed in. Raises ApiError for each answer that is none.
+// Fetch a URL below `ui/` as the signed-in user. Throws ApiError if the request fails.
 export async function ask(address, { signal } = {}) {
   let reply;
   try {
@@ -44,7 +44,7 @@ export async function ask(address, { signal } = {}) {
   return reply;
 }
 
-// Another source of the same answers, see plain.js.
+// Replace the API with another implementation; see plain.js.
 let source = null;
 export const replaceApi = (other) => {
   source = other;
@@ -53,7 +53,7 @@ export const replaceApi = (other) => {
 export const api = async (name, params = {}, options) =>
   source ? source.api(name, params, options) : (await ask(`api/${name}?${query(params)}`, options)).json();
 
-// Save a value as a file. A link would not do: it carries no password.
+// Download a value as a file. A plain link would not send the password.
 export async function download(params) {
   const reply = await ask(`api/value?${query(params)}`);
   const anchor = document.createElement("a");
@@ -63,8 +63,8 @@ export async function download(params) {
   setTimeout(() => URL.revokeObjectURL(anchor.href), 10_000);
 }
 
-// Read an answer in text/event-stream to its end. `on` has a function for each kind of event;
-// `on.any` hears of each sign of life, comments included.
+// Read server-sent events until the response ends. `on` has a handler per event type, and `on.any`
+// is called for any data, including comments.
 export async function readEvents(name, params, on, signal) {
   if (source) return source.readEvents(name, params, on, signal);
   const reply = await ask(`api/${name}?${query(params)}`, { signal });
@@ -88,8 +88,8 @@ export async function readEvents(name, params, on, signal) {
   }
 }
 
-// One stream a tab, since browsers open six connections to a host, all tabs together. What the
-// parts of the page want of it is merged; when that changes, it begins anew behind its last id.
+// Each tab uses one stream, because browsers allow only six connections per host. Subscriptions are
+// merged. When they change, the stream reconnects after its last event ID.
 const wishes = new Set();
 const SILENCE_MS = 20_000;
 let current = { wanted: null, controller: null };
@@ -129,9 +129,9 @@ async function follow(params, signal) {
     clearTimeout(alive);
     signal.removeEventListener("abort", stop);
     if (signal.aborted) return;
-    // The member ends a stream when rights have changed.
+    // The member closes the stream when permissions change.
     tell(problem ? "broken" : "ended", problem);
-    // Beyond the member's number of streams the page asks every 5 s.
+    // If the member has too many streams, poll every 5 s.
     await new Promise((resolve) => setTimeout(resolve, problem?.status ? 5000 : 1000));
   }
 }
@@ -153,8 +153,8 @@ function reconsiderSoon() {
 
 document.addEventListener("visibilitychange", reconsiderSoon);
 
-// Hear of what happens: `on` has functions `changes`, `key`, `figures`, `notice`, and `broken`,
-// `ended` and `open` for the connection itself. Returns the function that ends it.
+// Subscribe to live updates. `on` has the handlers `changes`, `key`, `figures` and `notice`, plus
+// `broken`, `ended` and `open` for the connection. Returns a function that unsubscribes.
 export function stream(params, on) {
   const wish = { params, on };
   wishes.add(wish);

@@ -1,4 +1,4 @@
-// The page: bar, one screen, foot. State that is worth sharing stands behind "#" in the address.
+// The app: header, current screen and footer. Shareable state is kept in the URL fragment.
 import { api, credentials, stream } from "./api.js";
 import { Find } from "./find.js";
 import { decodePath, format, setClock } from "./format.js";
@@ -138,7 +138,7 @@ function Help({ close }) {
   </dialog>`;
 }
 
-// The member does not answer: the page stays as it was, and links to the other members' pages.
+// If the member is unreachable, keep the page and link to the other members.
 function Gone({ me, since, others }) {
   const now = useNow();
   const name = me?.member ?? "This member";
@@ -242,7 +242,7 @@ function App() {
   useEffect(() => {
     document.title = [place, me?.title, "kvd"].filter(Boolean).join(" · ");
   }, [place, me]);
-  // Who was asked for a name may look elsewhere instead.
+  // Navigating away dismisses the sign-in form.
   useEffect(() => setSigning((reason) => (me ? null : reason)), [route]);
 
   if (!me && signing === null) return gone && html`<${Gone} since=${gone} others=${others} />`;

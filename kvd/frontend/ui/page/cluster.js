@@ -1,4 +1,4 @@
-// The Cluster screen: how the cluster is in one sentence, and how it came to that.
+// The Cluster screen: the health summary, timelines, charts and members.
 import {
   api, format, go, html, link, memberTime, registerScreen, useEffect, useKeys, useMemo, useState,
 } from "./shell.js";
@@ -18,7 +18,7 @@ const WIDTH = 1000;
 const HEIGHT = 60;
 const DRAG_PX = 4;
 
-// The known stretches of a line as paths: [stroke, fill].
+// Return SVG paths for the known parts of a series: [stroke, fill].
 function paths(times, values, from, to, top) {
   const x = (time) => (((time - from) / (to - from)) * WIDTH).toFixed(1);
   const runs = [];
@@ -30,14 +30,15 @@ function paths(times, values, from, to, top) {
       run.push(`${x(times[at])},${(HEIGHT * (1 - value / top)).toFixed(1)}`);
     }
   });
-  // A value alone between unknown ones has a width, too.
+  // Give an isolated value a visible width.
   const lines = runs.map((points) => `M${points.join(" ")}h3`);
   const under = (line) => `${line}V${HEIGHT}H${parseFloat(line.slice(1))}Z`;
   return [lines.join(""), lines.map(under).join("")];
 }
 
-// values: heights, null where nothing is known. top: the least height of the chart. at: the index under
-// the cursor, or null; `point` hears of another one. `choose(from, to)` is called after a drag.
+// values: the series, null where unknown. top: the minimum of the y axis's top. at: the index under
+// the cursor, or null; `point` is called when it changes. `choose(from, to)` is called after a
+// drag.
 function Line({ times, values, from, to, top, at, point, choose }) {
   const [drag, setDrag] = useState(null);
   const highest = useMemo(() => values.reduce((most, value) => Math.max(most, value ?? 0), top), [values, top]);
@@ -75,7 +76,7 @@ function Line({ times, values, from, to, top, at, point, choose }) {
   </div>`;
 }
 
-// A time of an address: "2026-12-20T19:35:00Z", or the newest "19:35" that has been.
+// Parse a time from the URL: "2026-12-20T19:35:00Z", or "19:35" for the latest such time.
 function readTime(text, now) {
   if (!/^\d?\d:\d\d/.test(text ?? "")) return Date.parse(text ?? "") || null;
   const [hour, minutes, seconds = 0] = text.split(":").map(Number);
@@ -83,14 +84,14 @@ function readTime(text, now) {
   return time > now ? time - 24 * HOUR : time;
 }
 
-// What the address asks for: {last} or {from, to}.
+// Parse the time range from the URL: {last} or {from, to}.
 function readRange({ last, from, to }, now = memberTime()) {
   const begin = readTime(from, now);
   if (begin) return { from: begin, to: Math.max(begin + 10_000, readTime(to, now) ?? now) };
   return { last: LENGTHS.some(([name]) => name === last) ? last : USUAL };
 }
 
-// The member's answer about a range, asked for again as long as one looks: {cluster, problem}.
+// Poll the cluster endpoint for a time range: {cluster, problem}.
 function useCluster(params, verdict) {
   const [answer, setAnswer] = useState({});
   const key = `${params.last} ${params.from} ${params.to}`;
@@ -105,7 +106,7 @@ function useCluster(params, verdict) {
       const asked = last ? { from: Math.max(since, memberTime() - length) } : range;
       try {
         const cluster = await api("cluster", asked, { signal: controller.signal });
-        // A young cluster is shown from its beginning on.
+        // Show a new cluster from its start time.
         const known = cluster.lanes.flatMap(({ spans }) => spans.filter(({ what }) => what !== "unknown"));
         const first = Math.min(cluster.to - MINUTE, ...known.map((span) => span.from));
         if (last && !since && first > cluster.from) {
@@ -117,7 +118,7 @@ function useCluster(params, verdict) {
         if (controller.signal.aborted) return;
         setAnswer((before) => ({ ...before, problem }));
       }
-      // A change would be less than a pixel wide before that.
+      // Polling sooner would move the chart by less than a pixel.
       if (!document.hidden) timer = setTimeout(ask, Math.min(30_000, Math.max(2000, length / 360)));
     };
     const look = () => document.hidden || ask();
@@ -135,8 +136,8 @@ function useCluster(params, verdict) {
 const two = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 2 });
 const milliseconds = (value) => (value < 1000 ? [two.format(value), "ms"] : [two.format(value / 1000), "s"]);
 
-// One chart each. `calm` is the height that a chart has as long as nothing is higher: so what is small
-// looks small. Heights are square roots, so that beside a peak the rest can still be seen.
+// One entry per chart. `calm` is the minimum scale, so that small values look small. Heights are
+// square roots, so that other values stay visible next to a peak.
 const FIGURES = [
   {
     name: "writes",
@@ -161,10 +162,10 @@ const STEPS = [1 / 6, 0.5, 1, 2, 5, 10, 15, 30, 60, 120, 180, 240, 360, 720, 144
 
 const percent = (part) => `${(Math.min(1, Math.max(0, part)) * 100).toFixed(3)}%`;
 
-// "19:41", and the day before it if that was not today.
+// Format as "19:41", with the date if it is not today.
 const minute = (ms) => format.moment(ms).replace(/:\d\d$/, "");
 
-// A link to a part of the past, in the one zone that all who get it share.
+// Link to a time range, in UTC so that it can be shared.
 function stretch(from, to) {
   const stamp = (ms) => new Date(ms).toISOString().replace(/\.\d+/, "");
   return `${link.cluster()}?from=${stamp(from)}&to=${stamp(to)}`;
@@ -172,7 +173,7 @@ function stretch(from, to) {
 
 const WORDS = { follows: "follower", silent: "unreachable", unknown: "unknown" };
 
-// What a lane shows: "leader in term 6 from 19:25 to 19:41, follower from 19:41 to 20:25".
+// Describe a timeline: "leader in term 6 from 19:25 to 19:41, follower from 19:41 to 20:25".
 const told = (spans) =>
   spans
     .slice(-6)
@@ -200,7 +201,7 @@ function Lane({ name, spans, part }) {
   </div>`;
 }
 
-// When the lead changed hands and members fell silent; each is a line through all charts.
+// The times of leader changes and outages, which are drawn as lines through all charts.
 function turns(lanes, from, to) {
   const starts = lanes
     .flatMap(({ spans }) => spans.filter(({ what }) => what === "leads" || what === "silent"))
@@ -210,7 +211,7 @@ function turns(lanes, from, to) {
   return starts.filter((time, at) => !at || time - starts[at - 1] > (to - from) / 100).slice(-8);
 }
 
-// The value of now: what is newest may not be known yet.
+// The latest known value; the newest samples may be missing.
 const last = (values) => values.slice(-3).findLast((value) => value != null);
 
 function described({ title, of, text }, values, peak) {
@@ -221,7 +222,7 @@ function described({ title, of, text }, values, peak) {
   return `${title}, ${of}: latest ${end}, peak ${text(highest).join(" ")}${who}.`;
 }
 
-// Whose peak that is, written into the chart.
+// Label a chart's peak with the member that caused it.
 function Peak({ figure, peak, part }) {
   const at = peak ? part(peak.time) : -1;
   if (at < 0 || at > 1 || peak.value < figure.calm / 2) return null;
@@ -246,7 +247,7 @@ function Chart({ figure, series, part, broken, at, ...line }) {
   </div>`;
 }
 
-// Round times of the browser's zone, at most eight.
+// At most eight round times for the axis, in the browser's time zone.
 function ticks(from, to) {
   const step = STEPS.find((size) => (to - from) / size <= 8) ?? 2 * STEPS.at(-1);
   const zone = new Date(from).getTimezoneOffset() * MINUTE;
@@ -268,7 +269,7 @@ function Axis({ from, to, live, part }) {
   </div>`;
 }
 
-// `words`: how many columns are no figures.
+// `words`: the number of non-numeric columns.
 function Table({ label, words, names, rows }) {
   const look = (at) => at >= words && "num";
   return html`<div class="wide-table scroll" tabindex="0" role="region" aria-label=${label}>
@@ -281,7 +282,7 @@ function Table({ label, words, names, rows }) {
 
 const ROWS = 12;
 
-// Show chart data as a table: means of the writes, and the highest of all else.
+// Show chart data as a table: the mean for writes, and the maximum for other metrics.
 function Numbers({ series }) {
   const size = Math.max(1, Math.ceil(series.times.length / ROWS));
   const cell = ({ name, linear, text }, at) => {
@@ -300,7 +301,7 @@ function Numbers({ series }) {
   </details>`;
 }
 
-// `cluster` is an answer of the member; `live` whether its end is now.
+// `cluster` is the endpoint's response. `live` is true if the range ends now.
 function Timeline({ cluster, live }) {
   const { from, to, lanes, series, verdict } = cluster;
   const [at, point] = useState(null);

@@ -1,5 +1,5 @@
-// Changing a key: write, review, save, by the member's own v2 and v3 APIs. Each change has a condition: what
-// somebody else wrote meanwhile is never lost, and shown beside one's own.
+// The key editor, which writes through the v2 and v3 APIs. Every write is conditional, so a
+// concurrent change is shown to the user instead of being overwritten.
 import { ApiError, authorization, credentials, toBase64 } from "./api.js";
 import { encodePath, format, query, topOf } from "./format.js";
 import { html, useState } from "./parts.js";
@@ -7,7 +7,7 @@ import { Diff } from "./value.js";
 
 const CONFLICT = "conflict";
 
-// Text as it is stored, with each lone byte in its place.
+// Encode text as stored bytes, restoring invalid UTF-8 from lone surrogates.
 const bytesOf = (text) =>
   Uint8Array.from(encodePath(text).match(/%..|./gs) ?? [], (part) =>
     part.length > 1 ? parseInt(part.slice(1), 16) : part.charCodeAt(0),
@@ -34,7 +34,7 @@ const v2 = (method, path, params, body) =>
     body,
   });
 
-// Users of v3 prove their names by a token. There is none while only v2 has users, or nobody has.
+// v3 requests authenticate with a token. There is none while v3 authentication is disabled.
 async function v3(name, message) {
   const post = (to, body, headers) => send(`../v3/${to}`, { method: "POST", headers, body: JSON.stringify(body) });
   const { user, password } = credentials.get() ?? {};
@@ -54,8 +54,8 @@ const formed = (bytes) =>
     return /[\w.~-]/.test(character) ? character : "%" + byte.toString(16).padStart(2, "0");
   }).join("");
 
-// Write a value over the one of index `prevIndex`; without that, create the key. `ttl` in seconds, 0 for
-// none; `keepLease` leaves a key of v3 its lease.
+// Overwrite the value that has index `prevIndex`, or create the key if that is missing. `ttl` is in
+// seconds, 0 for none. `keepLease` keeps a v3 key's lease.
 async function save({ root, path, bytes, prevIndex, ttl, keepLease }) {
   if (root === "v2") {
     const condition = prevIndex ? { prevIndex } : { prevExist: "false" };
@@ -67,8 +67,8 @@ async function save({ root, path, bytes, prevIndex, ttl, keepLease }) {
   return transact({ key, target: "MOD", result: "EQUAL", mod_revision: String(prevIndex ?? 0) }, { request_put: put });
 }
 
-// Delete what was seen: a key of index `modified`, or a directory. Below a directory of v3 nothing may
-// have changed since revision `index`; v2 has no such condition for directories.
+// Delete a directory, or a key if it still has index `modified`. A v3 directory must be unchanged
+// since revision `index`; v2 has no such condition.
 async function remove({ root, path, dir, count, modified, index }) {
   if (root === "v2") return v2("DELETE", path, dir ? { recursive: count > 0, dir: true } : { prevIndex: modified });
   const key = toBase64(bytesOf(path));
@@ -81,7 +81,7 @@ const NOT_ALLOWED = "Editing is disabled again. Enable it in the top bar to cont
 
 const Button = ({ children, ...rest }) => html`<button type="button" class="button" ...${rest}>${children}</button>`;
 
-// A text field turns each line end into one character.
+// A textarea normalizes CRLF to LF.
 const isDos = (text) => text.includes("\r\n") && !/[^\r]\n|\r(?!\n)/.test(text);
 
 function Meanwhile({ base, now, text, goOn, take }) {
@@ -96,10 +96,10 @@ function Meanwhile({ base, now, text, goOn, take }) {
   </div>`;
 }
 
-// What was written and not saved, by the key's address: who looks elsewhere finds it again.
+// Unsaved edits by key URL, so that they survive navigation.
 export const drafts = new Map();
 
-// `entry` is the key as it is now (live), or null to create one below `path`.
+// `entry` is the key's live state, or null to create a key below `path`.
 export function Editor({ root, path, entry, allowed, reload, done: leave }) {
   const address = root + path;
   const [base, setBase] = useState(drafts.get(address)?.base ?? entry);

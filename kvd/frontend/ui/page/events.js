@@ -1,4 +1,4 @@
-// The Events screen: what the member remembers of changes, and then what happens.
+// The Events screen: recorded key changes, followed by live ones.
 import {
   api, Diff, format, go, html, Icon, link, memberTime, registerScreen, stream, topOf,
   useEffect, useKeys, useLayoutEffect, useMemo, useNow, useRef, useState, useWindow,
@@ -9,7 +9,7 @@ import { compareLines, linesOf } from "./value.js";
 const PAGE = 200;
 const ROWS_MAX = 2000;
 
-// What has happened to keys, whatever the actions are called.
+// The kinds of change, by effect rather than action name.
 const KINDS = ["set", "created", "deleted", "expired"];
 
 const NOTHING = { rows: [], waiting: [], cut: false, more: false, busiest: [], back: [], ready: false, problem: null };
@@ -21,8 +21,8 @@ const keyOf = (row) => `${row.folded ? "many" : (row.note ?? "one")} ${oldestInd
 const isOf = (kinds) => (row) =>
   !kinds.length || kinds.some((kind) => (row.folded ? row.actions[kind] : row.kind === kind));
 
-// Newer rows before older ones: [rows, whether some fell off the end]. A folded row that has grown takes
-// the place of itself.
+// Prepend newer rows: [rows, whether old rows were dropped]. An updated folded row replaces its
+// earlier version.
 function joined(newer, older) {
   const folded = newer.filter((row) => row.folded);
   const grown = (row) => row.folded && folded.some(({ path, from }) => path === row.path && from === row.from);
@@ -30,7 +30,7 @@ function joined(newer, older) {
   return [rows.slice(0, ROWS_MAX), rows.length > ROWS_MAX];
 }
 
-// A message of the stream as rows, newest first. What was missed is a row, too.
+// Convert a stream message to rows, newest first. Missed changes get a row too.
 function rowsOf({ index, changes, missed }, kinds) {
   const rows = changes.filter(isOf(kinds)).sort((a, b) => newestIndex(b) - newestIndex(a));
   if (!missed) return rows;
@@ -48,16 +48,16 @@ function add(log, newer, held) {
   return { ...log, rows, more: log.more || cut };
 }
 
-// What waited comes to the list. If it was too much to keep, the list goes on from there: what is older
-// is asked for again when one scrolls to it.
+// Move pending rows into the list. If they overflowed, the list restarts there, and older rows are
+// fetched on scrolling.
 function release(log) {
   if (!log.waiting.length) return log;
   const [rows, cut] = joined(log.waiting, log.cut ? [] : log.rows);
   return { ...log, rows, waiting: [], cut: false, more: log.more || log.cut || cut };
 }
 
-// Follow the changes at and below a path. `at` is an index to show: the log then ends soon after it, and
-// stands still. While `held`, new changes wait. `count` is called with the exact number of new changes.
+// Follow the changes at and below a path. If `at` is an index, show a frozen log around it. While
+// `held`, new changes are buffered. `count` is called with the number of new changes.
 function useChangeLog({ root, below, kinds, at }, held, count) {
   const [log, setLog] = useState(NOTHING);
   const now = useRef({});
@@ -79,7 +79,7 @@ function useChangeLog({ root, below, kinds, at }, held, count) {
         now.current.count(message.count);
         setLog((log) => add(log, rowsOf(message, kinds), now.current.held));
       };
-      // Asks for what is beside the list, and for rows where there is no stream.
+      // Fetch the sidebar data, and rows too if there is no stream.
       const look = async (limit) => {
         if (document.hidden) return;
         const question = { ...asked, limit, kinds: limit > 1 && chosen };
@@ -112,12 +112,12 @@ function useChangeLog({ root, below, kinds, at }, held, count) {
     asking.current = true;
     const last = log.rows.at(-1);
     try {
-      // Rows of one second overlap: the last one need not begin first.
+      // Rows of one second overlap, so the last row may not have the lowest index.
       const before = Math.min(...log.rows.map(oldestIndex));
       const { changes, more } = await api("events", { ...asked, before });
       setLog((log) => (log.rows.at(-1) === last ? { ...log, rows: [...log.rows, ...changes], more } : log));
     } catch {
-      // Asked again by the next scrolling.
+      // The next scroll retries.
     } finally {
       asking.current = false;
     }
@@ -125,7 +125,7 @@ function useChangeLog({ root, below, kinds, at }, held, count) {
   return { ...log, older };
 }
 
-// The single changes of a folded row, newest first.
+// Fetch the individual changes of a folded row, newest first.
 async function unfold({ root, path, from, to, count }) {
   const { changes } = await api("events", { root, below: path, from, to, limit: PAGE });
   const inner = changes.map((change) => ({ ...change, inner: true }));
@@ -142,7 +142,7 @@ const short = (text) => (text.length > LETTERS ? `${text.slice(0, LETTERS)}…` 
 
 const wordsOf = (line) => line.map(([, word]) => word).join("");
 
-// What a value became, in one line: the first lines that differ, without a long beginning that does not.
+// Summarize a change in one line: the first differing lines, without a long common prefix.
 function difference({ old, new: now }) {
   if (old == null || now == null || old === now || old.length + now.length > 20_000) return [null, short(now ?? old ?? "")];
   const lines = compareLines(...[old, now].map((text) => linesOf(text).map(wordsOf)));
@@ -187,7 +187,7 @@ const cells = {
   note: ({ note }) => cell("note", note),
 };
 
-// Whether there is a value of which only the size was told.
+// Whether the change has a value for which only the size was sent.
 const isUnseen = ({ old, new: now, old_size: before, new_size: size }) =>
   (old == null && before != null) || (now == null && size != null);
 
@@ -219,8 +219,8 @@ function Details({ row, slots, measure }) {
 
 const namesOf = (root) => ["Time", root === "v3" ? "Revision" : "Index", "Change", "Key", "Value", "TTL"];
 
-// Draws the rows in sight. Below the row `open` are its details, which take the place of some rows; below
-// the row `unfolded` are its single changes, as rows. `turn(row)` opens or closes one.
+// Render the visible rows. Row `open` is followed by its details, and row `unfolded` by its
+// individual changes. `turn(row)` expands or collapses a row.
 function ChangeList({ root, rows, open, unfolded, turn, more, older, ...on }) {
   const [height, measure] = useState(4);
   const [current, setCurrent] = useState(null);
@@ -402,7 +402,7 @@ function Aside({ params, busiest, back, index }) {
   </aside>`;
 }
 
-const BARS = 150; // of two seconds each
+const BARS = 150; // two seconds per bar
 
 class Rate {
   counts = new Map();
@@ -412,7 +412,7 @@ class Rate {
     this.counts.set(second, (this.counts.get(second) ?? 0) + count);
   }
 
-  // The bars of five minutes, and changes a second during the last five whole seconds.
+  // The bars for five minutes, and the change rate over the last five full seconds.
   look() {
     const now = Math.floor(memberTime() / 1000);
     const bars = new Array(BARS).fill(0);
@@ -445,7 +445,7 @@ function Pulse({ rate }) {
   </div>`;
 }
 
-// Whether a pointer has just moved: rows should not go away under it.
+// Whether the pointer moved recently, in which case rows should not shift under it.
 function usePointed() {
   const [pointed, setPointed] = useState(false);
   const timer = useRef(null);
@@ -469,7 +469,7 @@ function Events({ route, me, figures }) {
   const [paused, setPaused] = useState(false);
   const [away, setAway] = useState(false);
   const [open, setOpen] = useState(null);
-  const [unfolded, setUnfolded] = useState(null); // [row, its single changes]
+  const [unfolded, setUnfolded] = useState(null); // [row, its individual changes]
   const [pointed, point] = usePointed();
   const scroller = () => document.querySelector(".log");
   const rate = useMemo(() => new Rate(), question);
@@ -484,7 +484,7 @@ function Events({ route, me, figures }) {
     setUnfolded(null);
   };
   useEffect(close, question);
-  // Open the event that the address names; it may be one of many in a folded row.
+  // Open the event from the URL, which may be inside a folded row.
   useEffect(() => {
     const isIt = ({ index }) => index === at;
     const show = (row, place) => {
@@ -508,10 +508,10 @@ function Events({ route, me, figures }) {
   const turn = async (row) => {
     if (row.folded) return setUnfolded(row === unfolded?.[0] ? null : [row, await unfold(row)]);
     const next = row === open ? null : row;
-    // In a hurry the member leaves out values.
+    // Under load, the member omits values.
     if (next && isUnseen(row)) await complete(row).catch(() => {});
     setOpen(next);
-    // Who copies the address now shares this event.
+    // Update the URL, so that it links to this event.
     history.replaceState(null, "", address({ ...params, at: next?.index }));
   };
   const toggle = () => {

@@ -1,4 +1,4 @@
-// The field in the bar that goes to a key: a path is opened as it is, all else is searched for.
+// The search field in the header. It opens a path directly, and searches for other text.
 import { readEvents } from "./api.js";
 import { format, link } from "./format.js";
 import { Icon, go, html, useEffect, useRef, useState } from "./parts.js";
@@ -6,7 +6,7 @@ import { Icon, go, html, useEffect, useRef, useState } from "./parts.js";
 const WAIT_MS = 250;
 const HITS_SHOWN = 12;
 
-// Hits of a search, as the member finds them: {hits, searched, of, done}.
+// Stream the results of a search: {hits, searched, of, done}.
 function useSearch(root, text) {
   const [found, setFound] = useState(null);
   useEffect(() => {

@@ -1,4 +1,4 @@
-// Names, links and figures as text.
+// Formatting of names, links and numbers.
 
 const whole = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 3 });
@@ -30,7 +30,7 @@ export const format = {
     return `${short.format(value / 1000 ** power)} ${["", "kB", "MB", "GB", "TB"][power]}`;
   },
 
-  // Of seconds: "24 s", "1 min 51 s", "30 min", "9 hours", "12 days".
+  // Format seconds: "24 s", "1 min 51 s", "30 min", "9 hours", "12 days".
   duration(seconds) {
     if (seconds == null) return "";
     if (seconds < 1 && seconds > 0) return `${short.format(seconds * 1000)} ms`;
@@ -42,16 +42,16 @@ export const format = {
     return minutes < 48 * 60 ? many(Math.round(minutes / 60), "hour") : many(Math.round(minutes / 1440), "day");
   },
 
-  // Of milliseconds since 1970, in the browser's zone: "20:21:07".
+  // Format a timestamp in the browser's time zone: "20:21:07".
   clock: (ms) => (ms == null ? "" : time.format(ms)),
 
-  // The clock for today, and the day before it otherwise: "11 December, 20:21:07".
+  // The time, with the date unless it is today: "11 December, 20:21:07".
   moment(ms) {
     if (ms == null) return "";
     return isToday(ms) ? time.format(ms) : `${day.format(ms)}, ${time.format(ms)}`;
   },
 
-  // As short as can be: the clock for today, and "19 Dec 20:21" otherwise.
+  // The time for today, and "19 Dec 20:21" otherwise.
   when(ms) {
     if (ms == null) return "";
     return isToday(ms) ? time.format(ms) : date.format(ms).replace(/ \d{4},/, "");
@@ -66,8 +66,8 @@ export const format = {
   },
 };
 
-// A byte that is not part of UTF-8 is a lone surrogate in our texts, U+DC80 to U+DCFF, as Python
-// writes it ("surrogateescape"). In addresses it is that byte again.
+// Invalid UTF-8 bytes are lone surrogates in strings (U+DC80 to U+DCFF, as in Python's
+// "surrogateescape"), and the original bytes in URLs.
 export const encodeName = (name) =>
   name.replace(/[\udc80-\udcff]|[^\udc80-\udcff]+/gu, (part) =>
     /^[\udc80-\udcff]/u.test(part)
@@ -75,7 +75,7 @@ export const encodeName = (name) =>
       : encodeURIComponent(part.toWellFormed?.() ?? part),
   );
 
-// Percent-encode each name of a path by itself.
+// Percent-encode each path segment separately.
 export const encodePath = (path) => path.split("/").map(encodeName).join("/");
 
 function decodeBytes(run) {
@@ -87,7 +87,7 @@ function decodeBytes(run) {
         text += decodeURIComponent(run.slice(at, at + size));
         break;
       } catch {
-        // Shorter, or a byte alone.
+        // Try a shorter sequence, or a single byte.
       }
     }
     if (!size) text += String.fromCharCode(0xdc00 + parseInt(run.slice(at + 1, at + 3), 16));
@@ -113,7 +113,7 @@ export const query = (params) =>
 
 const withQuery = (path, params) => `${path}?${query(params)}`.replace(/\?$/, "");
 
-// Links behind the page's "#". Paths of v2 begin with a slash; those of v3 are the keys themselves.
+// Links within the UI. v2 paths start with a slash; v3 paths are the keys themselves.
 export const link = {
   keys: (root, path) =>
     root === "v3" ? `#/v3/${encodePath(path)}` : `#/keys${encodePath(path)}`,
@@ -121,7 +121,7 @@ export const link = {
   events: (params = {}) => withQuery("#/events", params),
 };
 
-// A directory of v3 ends in a slash, one of v2 does not; v3's topmost is "".
+// A v3 directory ends in a slash, unlike a v2 directory. The v3 root is "".
 export const topOf = (root) => (root === "v3" ? "" : "/");
 export const parentOf = (root, path) =>
   root === "v3" ? path.replace(/[^/]*\/?$/, "") : path.replace(/\/[^/]*$/, "") || "/";

@@ -1,4 +1,4 @@
-// The Keys screen: the tree, the open key or directory, and what is known of it.
+// The Keys screen: the tree, and the details of the open key or directory.
 import {
   api, Copy, copy, Diff, download, encodeName, format, go, html, Icon, link, parentOf, registerScreen, stream, topOf,
   useCallback, useEffect, useKeys, useLayoutEffect, useNow, useRef, useState, useWindow, Value,
@@ -13,7 +13,7 @@ const DIRECTORY_MS = 3000;
 
 const textsOf = (value) => linesOf(value).map((line) => line.map(([, text]) => text).join(""));
 
-// Lines that a live change made, to be marked for a moment.
+// The lines that a live update changed, which are highlighted briefly.
 function freshLines(old, now) {
   if (old?.value == null || now.value == null || old.modified === now.modified) return null;
   const marked = new Set();
@@ -25,13 +25,13 @@ function freshLines(old, now) {
   return marked;
 }
 
-// The open key or directory, loaded anew when it changes: [{entry, problem, fresh}, reload].
+// Load a key or directory, and reload it when it changes: [{entry, problem, fresh}, reload].
 function useEntry(root, path) {
   const [state, setState] = useState({});
   const place = useRef(null);
   const load = useCallback(
     async (more) => {
-      // A majority that was asked once is asked at each change.
+      // After one quorum read, reloads use quorum reads too.
       const here = (place.current = { ...place.current, ...more });
       try {
         const entry = { ...(await api("key", { root, path, ...here })), root, at: Date.now() };
@@ -39,7 +39,7 @@ function useEntry(root, path) {
         setState((old) => ({ root, path, entry, fresh: old.path === path && old.entry ? freshLines(old.entry, entry) : null }));
       } catch (problem) {
         if (place.current !== here) return;
-        // What was seen stays while the member, or a majority, does not answer.
+        // Keep the last data while the member or the quorum is unavailable.
         setState((old) => ((!problem.status || problem.status >= 500) && old.entry && old.path === path ? old : { root, path, problem }));
       }
     },
@@ -95,7 +95,7 @@ function Change({ change, restore }) {
   </li>`;
 }
 
-// `restore` takes the value of an older change; `modified` is the index of the present one.
+// `restore` is called with an older value. `modified` is the current value's index.
 function Changes({ changes, since, modified, restore }) {
   const told = since ? ` since ${format.moment(since)}` : "";
   return html`<div class="sheet-head">
@@ -168,11 +168,11 @@ function Entries({ tree, directory }) {
   </div>`;
 }
 
-// What is in a directory: v3 tells of all keys below it.
+// Describe a directory's size. In v3, this counts all nested keys.
 const inside = ({ root, count }) =>
   count == null ? "" : root === "v3" ? format.count(count, "key") : format.count(count, "entry", "entries");
 
-// What the one who asked may read instead; `to` makes a link of a path.
+// List the paths that the user may read. `to` turns a path into a link.
 export function Outside({ user, read = [], to }) {
   const parts = read.map((pattern) => html` <a class="mono" href=${to(pattern.replace(/\/?\*.*$/, "") || "/")}>${pattern}</a>`);
   return html`<p>${user || "The guest user"} ${parts.length ? ["can only read", parts] : "cannot read any keys here"}.</p>`;
@@ -182,7 +182,7 @@ export const Waiting = () => html`<div class="waiting" aria-hidden="true"><i /><
 
 const base = new URL("..", location.href).href;
 
-// The last argument of a command. Where control characters are pasted, they may begin another.
+// Quote a shell argument. Pasted control characters could start another command.
 export function quoted(text) {
   const escaped = text.replace(/[\\']/g, "\\$&").replace(/\p{C}/gu, (part) => encodeName(part).replaceAll("%", "\\x"));
   const word = /^[\w@%+=:,./-]+$/.test(text) ? text : `${escaped === text ? "" : "$"}'${escaped}'`;
@@ -346,7 +346,7 @@ function Keys({ route, me, figures, allowed }) {
     for (const top of tree.tops) if (!top.children) tree.load(top);
     tree.reveal(root, path);
   }, [tree, root, path]);
-  // A directory in sight is read again, now and then, while anything is written.
+  // Reload the open directory periodically while the store changes.
   const newest = figures?.[root === "v3" ? "revision" : "index"];
   useEffect(() => {
     if (newest <= directory.index || directory.problem?.status || Date.now() - directory.at < DIRECTORY_MS) return;

@@ -1,4 +1,4 @@
-// Preact with htm, and the small parts that all screens use.
+// Preact with htm, and small components and hooks that all screens share.
 import { h, render } from "./vendor/preact.js";
 import { useCallback, useEffect, useLayoutEffect, useMemo, useRef, useState } from "./vendor/preact-hooks.js";
 import htm from "./vendor/htm.js";
@@ -10,13 +10,13 @@ export const html = htm.bind(h);
 export const Icon = ({ name, class: more = "" }) =>
   html`<svg class=${`icon ${more}`} aria-hidden="true"><use href=${`#i-${name}`} /></svg>`;
 
-// Go to a link of the page; without a step back to where one is if `replace`.
+// Navigate within the UI. `replace` avoids a new history entry.
 export function go(hash, { replace = false } = {}) {
   if (replace) location.replace(hash);
   else location.hash = hash;
 }
 
-// Copy a text. The clipboard's own interface needs https, so a selected field stands in for it.
+// Copy text by selecting a field, because the Clipboard API requires HTTPS.
 export async function copy(text) {
   try {
     await navigator.clipboard.writeText(text);
@@ -50,8 +50,8 @@ export function useNow(every = 1000) {
   return now;
 }
 
-// Which rows of a long list are in sight: [ref, first, last]. The ref is for the list, which stands
-// anywhere in an element of class "scroll"; rows before and behind are its padding.
+// Find the visible rows of a long list: [ref, first, last]. Attach the ref to the list, inside an
+// element of class "scroll". Padding stands in for the other rows.
 export function useWindow(count, height, max = 60) {
   const list = useRef(null);
   const [[first, shown], setSeen] = useState([0, Math.min(max, 40)]);
@@ -80,7 +80,7 @@ export function useWindow(count, height, max = 60) {
   return [list, from, Math.min(count, from + shown)];
 }
 
-// Keys of the keyboard. The part that came last is asked first.
+// Keyboard shortcut handlers. The most recently mounted takes precedence.
 const listeners = [];
 export const keyboard = {
   get on() {
@@ -91,8 +91,8 @@ export const keyboard = {
   },
 };
 
-// While the component is there, call `actions[key]` for a key that is pressed outside of fields.
-// Two keys in a row are one name: "g k".
+// While mounted, call `actions[key]` for keys pressed outside input fields. A two-key sequence is
+// written "g k".
 export function useKeys(actions) {
   const newest = useRef(actions);
   newest.current = actions;

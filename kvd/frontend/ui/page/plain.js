@@ -1,12 +1,12 @@
-// The page before a cluster without its API, as an etcd behind our proxy is: what plain v2 tells. There
-// are no pages of directories, no times and no figures.
+// A fallback that uses only the v2 API, for an etcd behind kvd's proxy. It has no pagination,
+// timestamps or metrics.
 import { ApiError, ask, replaceApi } from "./api.js";
 import { encodePath, query } from "./format.js";
 
 const LARGE_BYTES = 4_000_000;
 const NONE = "This information is not available from an etcd cluster.";
 
-// Read an answer as a whole, unless it is long and the reader thinks better of it.
+// Read a whole response, unless it is large and the user cancels.
 async function textOf(reply, path) {
   const reader = reply.body.pipeThrough(new TextDecoderStream()).getReader();
   let text = "";
@@ -55,7 +55,7 @@ const answers = {
     const children = (node.nodes ?? []).map(about).filter(({ name }) => name.includes(match));
     return { path: of, count: children.length, index, more: false, children };
   },
-  // Nothing is remembered: events begin with the page.
+  // There is no history, so events start when the page loads.
   events: async () => ({ changes: [], more: false, busiest: [], back: [] }),
   async key({ path, quorum }, options) {
     const { index, node } = await read(path, { quorum }, options);
@@ -69,7 +69,7 @@ function kindOf(action, before) {
   return before ? "set" : "created";
 }
 
-// A watch in the place of the stream.
+// Emulate the stream with a v2 watch.
 async function follow(name, { below, key }, on, signal) {
   if (name !== "stream") throw new ApiError(404, "not-found", "Search is not available with etcd. Enter a full path.");
   let { index } = await read("/", {}, { signal });

@@ -1,4 +1,4 @@
-// What screens are built from. A screen is a module that calls `registerScreen`.
+// The registry of screens. Each screen is a module that calls `registerScreen`.
 export * from "./parts.js";
 export * from "./format.js";
 export { api, download, stream } from "./api.js";
@@ -6,6 +6,7 @@ export { Diff, Value } from "./value.js";
 
 export const screens = [];
 
-// name: the word behind "#/". title: in the bar. hotkey: behind "g". component: gets `route`, `me`,
-// `figures` (newest of the stream, or null), `allowed` (whether changes are). keys: [[key, what it does]].
+// name: the route after "#/". title: shown in the header. hotkey: pressed after "g". component:
+// gets `route`, `me`, `figures` (latest metrics, or null) and `allowed` (whether editing is
+// enabled). keys: [[key, description]].
 export const registerScreen = (screen) => screens.push(screen);

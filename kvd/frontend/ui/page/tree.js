@@ -1,16 +1,16 @@
-// The tree of keys: what is known of the directories, in pages, and its rows.
+// The key tree: a cache of paginated directory listings, and its rows.
 import { api } from "./api.js";
 import { childOf, format, go, html, Icon, link, parentOf, topOf, useEffect, useKeys, useLayoutEffect, useNow, useState, useWindow } from "./shell.js";
 
-export const DEEP = 100; // A key may have half a million names.
+export const DEEP = 100; // A key may have half a million levels.
 const PAGE = 200;
 const ROW_PX = 25;
 
-// By what entries are sorted: in v3 a directory's name has its slash.
+// The sort key of an entry. In v3, a directory's name includes its slash.
 const sorted = ({ root, name, dir }) => (root === "v3" && dir ? name + "/" : name);
 
-// Entries are the API's children with `root` and `path`. A directory that was opened has `children`, and
-// `total` says how many there are; `count` is what its own entry says: in v3 all keys below it.
+// Entries are the API's children plus `root` and `path`. An opened directory has `children` and
+// their `total`. `count` comes from its own entry, and in v3 includes all nested keys.
 export class KeyTree {
   constructor(roots) {
     this.directories = new Map();
@@ -49,7 +49,7 @@ export class KeyTree {
     for (const listener of [...this.listeners]) listener();
   }
 
-  // Load the page of children that begins behind `from` others.
+  // Load the page of children that starts at offset `from`.
   async load(directory, from = 0) {
     if (directory.loading) return directory.loading;
     const { root, path, match } = directory;
@@ -107,14 +107,14 @@ export class KeyTree {
     }
   }
 
-  // What lived only for a while is looked at again when its time is over.
+  // Reload entries whose TTL has expired.
   refresh({ entry, at }) {
     const directory = this.directory(entry.root, parentOf(entry.root, entry.path));
     if (Date.now() - directory.at > 2000) this.load(directory, at - (at % PAGE));
   }
 }
 
-// Render anew when the tree changes.
+// Re-render when the tree changes.
 export function useTree(tree) {
   const [, render] = useState(0);
   useEffect(() => tree.subscribe(() => render((count) => count + 1)), [tree]);
@@ -124,7 +124,7 @@ const remaining = ({ ttl, at }, now) => ttl - (now - at) / 1000;
 export const lifetime = (entry, now) =>
   entry.ttl == null ? "" : format.duration(Math.max(0, Math.round(remaining(entry, now))));
 
-// Load what comes into sight, and what has expired there.
+// Load the rows that become visible, and reload expired ones.
 export function useLoading(tree, rows, now) {
   useEffect(() => {
     for (const row of rows) {
@@ -191,7 +191,7 @@ export function Tree({ tree, route }) {
     see(next);
     list.current.focus({ preventScroll: true });
   };
-  // The open key is where one goes on from.
+  // Keyboard navigation starts at the open key.
   useLayoutEffect(() => {
     const index = rows.findIndex(isHere);
     if (index < 0) return;

@@ -1,17 +1,17 @@
-// Values and their differences, as lines of text.
+// Renders values and diffs as lines of text.
 import { h, html, useState, useMemo, useWindow } from "./parts.js";
 import { format } from "./format.js";
 
 const TOKEN = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 
-// The lines of JSON, or null for what is none; those of the text that was asked for last are kept.
+// Pretty-print JSON as lines, or return null if it is invalid. The last result is cached.
 let newest = {};
 function jsonLines(text) {
   if (newest.text !== text) newest = { text, lines: readJson(text) };
   return newest.lines;
 }
 
-// Works on the words, since JSON.parse would round long numbers and lose doubled names.
+// Works on tokens, because JSON.parse would round long numbers and drop duplicate names.
 function readJson(text) {
   if (!/^\s*[{[]/.test(text)) return null;
   try {
@@ -56,7 +56,7 @@ const textLines = (text) => linesOf(text).map(joined);
 
 const STEPS_MAX = 2_000_000;
 
-// The least changed lines between two lists: [kind, line] with kind "-", "+" or " ".
+// A minimal diff of two lists of lines: [kind, line] with kind "-", "+" or " ".
 export function compareLines(old, now) {
   let head = 0;
   while (head < old.length && head < now.length && old[head] === now[head]) head += 1;
@@ -98,7 +98,7 @@ export function compareLines(old, now) {
   return [...same(old.slice(0, head)), ...middle, ...same(now.slice(now.length - tail))];
 }
 
-// Old and new value as changed lines; `around` more lines on either side. Absent values are null.
+// Show a diff with `around` lines of context. A missing value is null.
 export function Diff({ old, now, around = 0, max = 60 }) {
   const [whole, setWhole] = useState(false);
   const lines = useMemo(() => {
@@ -128,7 +128,7 @@ export function Diff({ old, now, around = 0, max = 60 }) {
 
 const LINE_PX = 20;
 
-// Numbered lines, of which only those in sight are in the document. `fresh` holds lines to mark.
+// Numbered lines, of which only the visible ones are rendered. `fresh` holds lines to highlight.
 function Lines({ lines, fresh, look }) {
   const wrap = look === "wrap";
   const [list, ...seen] = useWindow(lines.length, LINE_PX, 200);
@@ -160,7 +160,7 @@ function hexLines(bytes) {
   return lines;
 }
 
-// A value in one of the ways of VIEWS. `head` has the first bytes, as hex, of a value that is no text.
+// Show a value in one of the VIEWS. `head` has a binary value's first bytes in hex.
 export function Value({ text, head, view = "Formatted", fresh }) {
   const lines = useMemo(() => {
     if (head != null) return hexLines(Uint8Array.from(head.match(/../g) ?? [], (pair) => parseInt(pair, 16)));
@@ -176,7 +176,7 @@ export function Value({ text, head, view = "Formatted", fresh }) {
 
 export const VIEWS = ["Formatted", "Raw", "Hex"];
 
-// What a value is, in a few words: "JSON, 209 bytes, stored on one line".
+// Describe a value briefly: "JSON, 209 bytes, stored on one line".
 export function describeValue(text, size) {
   const kind = isJson(text) ? "JSON, " : "";
   const lines = text.split("\n").length;
