@@ -264,8 +264,8 @@ class InboundConnection(MessageConnection):
         if problem is None and self.purpose is ConnectionPurpose.FOUNDING:
             state = self._listener.bootstrap_state()
             ids = encode_initial_members(state.initial_members.directory_ids)
-            # Older releases take any response with ``initial_members`` to mean that bootstrap
-            # is done.
+            # Older releases take any response with ``initial_members`` to mean that
+            # bootstrap is done.
             bootstrap_fields = (
                 {"founders": ids} if state.has_started else {"known": ids}
             )

@@ -94,7 +94,9 @@ def files(machine):
 
 
 def check_all_or_nothing(machine, expected, what):
-    """Return whether the member starts. ``CorruptionError`` is reported with the remedy."""
+    """
+    Return whether the member starts. ``CorruptionError`` is reported with the remedy.
+    """
     with contextlib.suppress(CorruptionError):
         assert backed_up(machine) == expected[0], what
     try:
