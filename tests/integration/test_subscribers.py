@@ -110,7 +110,7 @@ class CheckedRun:
             folder / "notes",
             seed=SEED,
             root=root,
-            roles=[f"{HERE}.following:{each}" for each in ROLES],
+            roles=[f"{HERE}.subscriber_roles:{each}" for each in ROLES],
             workers=WORKERS,
             seconds=SECONDS / 2,  # or until every kind of fault has occurred
         )
