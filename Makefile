@@ -15,18 +15,19 @@ BIN := $(VENV)/bin
 SERVER := $(VENV)/server.stamp
 TESTS := $(VENV)/tests.stamp
 PYTEST := $(BIN)/python -m pytest
-# Processes that run tests; more of them where servers mostly wait, for elections and time-outs.
+# The number of test processes. Suites that mostly wait for elections and timeouts use
+# more.
 WORKERS ?= 2
 WAITING_WORKERS ?= 4
 # Tests of one file share members.
 BY_FILE := --dist loadfile --no-loadscope-reorder
-# The rooms of which every branch is tested, each by its own tests; the slow ones would take
-# twice their time where branches are counted, and none is theirs alone.
+# The packages whose own tests must reach 100 % branch coverage. Slow tests run without
+# coverage, which would double their time and add no branches.
 COMPLETE := raft replica/apply store/v2 store/mvcc replica/storage
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PIP_ROOT_USER_ACTION := ignore
-# Tests start members by the hundred, and each would compile all sources anew.
+# Tests start hundreds of members, which would each recompile all sources.
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run compiled native quick test tools format lint types imports unit simulation conformance \
@@ -36,8 +37,8 @@ unexport PYTHONDONTWRITEBYTECODE
 help: ## show this list of targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
-# An environment that was never finished, was moved with its folder, or has another
-# interpreter than it was made with or than is asked for, is made anew.
+# Recreate the environment if it is incomplete, has been moved, or has a different
+# interpreter than it was created with or than PYTHON requests.
 INTERPRETER := $(if $(PYTHON),$(shell command -v $(PYTHON)),$(BIN)/python)
 ifneq ($(shell cat $(VENV)/made 2> /dev/null),$(realpath $(VENV)) $(realpath $(INTERPRETER)))
 .PHONY: $(SERVER) $(TESTS)
@@ -53,7 +54,8 @@ $(TESTS): $(ENVIRONMENT_INPUTS)
 	@$(ENVIRONMENT) --tests
 	@touch $@ $(SERVER)
 
-# Native code of the busiest rooms (docs/design/compiled.rst), while no source is newer.
+# The native build of the hot paths (docs/design/compiled.rst), used unless a source is
+# newer.
 NATIVE := build/compiled
 CURRENT = $(shell [ -e $(NATIVE)/stamp ] && \
 	[ -z "$$(find setup.py kvd \( -name '*.py' -o -name '*.binpb' \) -newer $(NATIVE)/stamp)" ] && \
@@ -66,7 +68,7 @@ run: $(SERVER) ## start a single member with default options on http://127.0.0.1
 
 compiled: $(if $(CURRENT),,native) ## compile the hot paths to native code, which make run then uses
 
-# In CI it is made for tests alone, and the compiler takes half of the time.
+# CI builds without optimization, which halves the compile time.
 native: $(TESTS)
 	@rm -rf $(NATIVE)
 	@mkdir -p $(NATIVE)
@@ -84,15 +86,16 @@ QUICK := raft replica/apply store/v2 store/mvcc store/membership replica/storage
 quick: lint imports ## lint and run the fast unit tests, in under a minute
 	@$(PYTEST) -n $(WORKERS) -m "not slow" $(QUICK:%=tests/%)
 
-# Three stages at a time: integration waits for most of its time, so it begins, and others compute
-# beside it. Stages that start servers take turns, for these choose ports by the number of a worker.
-# The comparison with etcd is a part of on-native.
+# Run three stages at a time. Integration tests mostly wait, so they start first, next
+# to the CPU-bound stages. Stages that start servers run one after another, because they
+# derive ports from the worker number. The comparison with etcd is part of on-native.
 test: ## run everything that CI runs
 	@$(MAKE) --no-print-directory --jobs=2 tools $(TESTS)
 	@$(MAKE) --no-print-directory --jobs=3 ONCE=yes \
 		integration lint types imports docs compiled simulation unit browser on-native
 
-# With ONCE the tools are there: a stage that waits for them again begins behind all others.
+# With ONCE, the tools are already installed. A stage that depended on them again would
+# be scheduled last.
 ifdef ONCE
 browser: integration
 on-native: browser
@@ -100,7 +103,7 @@ else
 integration browser on-native: tools
 endif
 
-# Debian's etcd, etcdctl, curl, wrk, iproute2, chromium: the oracle and the clients.
+# Install Debian's etcd, etcdctl, curl, wrk, iproute2 and chromium, which the tests use.
 tools:
 	@bash tests/tools.sh
 
@@ -145,19 +148,21 @@ integration: $(TESTS) ## test real processes with real clients, including kill -
 browser: $(TESTS) ## test the web UI in Debian's Chromium
 	@$(PYTEST) -n $(WAITING_WORKERS) $(BY_FILE) tests/browser
 
-# What native code could get wrong: each request and each answer, whole members, a process, a disk.
-# Planted bugs stay with the source, for what is compiled cannot be patched. All of integration
-# is for a release.
+# The tests that cover what compilation could break: requests, responses, whole members,
+# the process and the disk. Planted bugs run on the source, because compiled code cannot
+# be patched. Run all integration tests natively before a release.
 ON_NATIVE = tests/simulation/test_seeds.py tests/conformance tests/integration/test_process.py \
 	tests/replica/storage/test_disk.py
-# make test runs them on native code alone; what they find there they would find in the source.
+# make test runs those tests only on the native build, which also finds bugs in the
+# source.
 ELSEWHERE = $(if $(ONCE),$(ON_NATIVE:%=--ignore=%))
 
 on-native: compiled ## test the native build; choose tests with ON_NATIVE="tests/integration"
 	@PYTHONPATH=$(CURDIR)/$(NATIVE) KVD_TESTED=compiled $(PYTEST) \
 		-o pythonpath="$(NATIVE) ." -n $(WAITING_WORKERS) $(BY_FILE) $(ON_NATIVE)
 
-# As root. Not a part of test: it takes minutes, the usual ports and the network.
+# Run as root. Not part of make test, because it needs minutes, the default ports and
+# the network.
 fresh: $(TESTS) ## follow the installation and recovery guides on a clean Debian 12 and 13
 	@$(PYTEST) -x tests/fresh
 
@@ -166,8 +171,8 @@ docs: $(TESTS) ## build the manual in docs/_build/html
 	@$(BIN)/sphinx-build -q -n -E -W docs docs/_build/html
 	@echo "documentation: docs/_build/html/index.html"
 
-# Takes four minutes, and looks as it should where fonts-inter and fonts-jetbrains-mono are.
-# The members' data is in memory, so that a slow disk is no part of the picture.
+# Takes four minutes, and needs fonts-inter and fonts-jetbrains-mono to look right. The
+# members' data is in memory, so that a slow disk does not show in the screenshot.
 picture: $(TESTS) tools ## retake the web UI screenshot for the README and the manual
 	@KVD_REWRITE=1 $(PYTEST) --basetemp=/dev/shm/kvd-picture tests/browser/test_picture.py
 	@rm -rf /dev/shm/kvd-picture
@@ -175,11 +180,11 @@ picture: $(TESTS) tools ## retake the web UI screenshot for the README and the m
 deb: compiled ## build a Debian package for this machine's Debian release
 	@bash tools/debian.sh $(BIN)/python $(NATIVE)/wheel/*.whl
 
-# As root; takes debootstrap, the network, and half an hour on two cores.
+# Run as root. Needs debootstrap, the network, and half an hour on two cores.
 release: $(SERVER) ## build the source archive, wheels and Debian packages in dist
 	@bash tools/release.sh $(BIN)/python $(VERSIONS)
 
-# To be run after an option was added or changed in kvd/server/options.
+# Run this after adding or changing an option in kvd/server/options.
 tables: $(TESTS) ## regenerate the option and metric tables in docs and conf
 	@KVD_REWRITE=1 $(PYTEST) -q tests/test_documents.py
 
@@ -189,14 +194,15 @@ proto: $(TESTS) ## compile proto/ into the descriptor set and type stubs in kvd/
 news: $(TESTS) ## preview the release notes of the next release
 	@$(BIN)/towncrier build --draft --version next
 
-# ETCD="/usr/bin /opt/etcd-3.5": beside these releases. LARGE=yes: with a million keys.
+# ETCD="/usr/bin /opt/etcd-3.5" compares with these releases. LARGE=yes uses a million
+# keys.
 bench: $(TESTS) tools ## benchmark kvd against etcd; options: LARGE=yes, ETCD=DIRECTORIES
 	@$(BIN)/python bench/run.py --build '$(CURRENT)' $(ETCD:%=--etcd %) $(LARGE:%=--large)
 
 bench-check: $(TESTS) ## compare instructions per request with the baseline; needs valgrind
 	@$(BIN)/python bench/instructions.py --build '$(CURRENT)'
 
-# MINUTES=5 make soak: a short one, with a fault of each kind.
+# MINUTES=5 make soak is a short run with one fault of each kind.
 soak: $(TESTS) tools ## run three members under load and faults, alongside etcd; MINUTES=60
 	@$(BIN)/python bench/soak.py --build '$(CURRENT)' --minutes $(or $(MINUTES),60)
 

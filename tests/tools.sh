@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# The programs that tests drive kvd with. As root on Debian, missing ones are installed;
-# elsewhere their tests are skipped and named. With CI=true nothing may be missing.
+# Checks for the external programs that the tests need. As root on Debian, it installs
+# missing ones. Elsewhere it lists them, and their tests are skipped. With CI=true, a
+# missing program is an error.
 set -euo pipefail
 
 declare -A package=(
@@ -21,7 +22,8 @@ declare -A used_by=(
     [haproxy]="tests behind proxies" [nginx]="tests behind proxies"
 )
 
-# Tests compare kvd with etcd 3.4; Debian 13 has a later one, which answers differently.
+# Tests compare kvd with etcd 3.4. Debian 13 has a later version, whose responses
+# differ.
 other_version() {
     local said
     case $1 in
@@ -45,7 +47,7 @@ tools=$(missing)
 if [ -n "$tools" ] && [ "$(id -u)" = 0 ] && command -v apt-get > /dev/null; then
     packages=$(for tool in $tools; do echo "${package[$tool]}"; done)
     echo "installing" $packages "..."
-    # Debian starts a server that it installs; this one must not take port 2379.
+    # Debian starts servers on installation, but etcd must not take port 2379.
     guard=
     if [ ! -e /usr/sbin/policy-rc.d ]; then
         guard=/usr/sbin/policy-rc.d
@@ -67,8 +69,8 @@ if [ -n "$tools" ] && [ "$(id -u)" = 0 ] && command -v apt-get > /dev/null; then
     rm -f "$log"
 fi
 
-# kvctl move is tested with etcd 3.5, too. Debian 13 has it, and its programs run on Debian 12; apt
-# checks and downloads them with lists of its own, so that nothing is installed.
+# kvctl move is also tested with etcd 3.5 from Debian 13, whose binaries run on Debian
+# 12. apt verifies and downloads them using separate package lists, without installing.
 newer=build/etcd-3.5
 download_newer() (
     server=$(apt-get indextargets --no-release-info --format '$(REPO_URI) $(RELEASE)' |

@@ -1,10 +1,11 @@
 #!/bin/bash
-# Makes dist/kvd_VERSION~RELEASE_ARCHITECTURE.deb out of a wheel, for the Debian that this runs on.
+# Builds dist/kvd_VERSION~RELEASE_ARCHITECTURE.deb from a wheel, for the running Debian
+# release.
 #
 #     tools/debian.sh PYTHON WHEEL
 #
-# PYTHON is that of the environment whose versions of other packages go along. They all live in
-# /opt/kvd with the wheel, so that an older package brings back what ran before.
+# The package bundles the dependency versions of PYTHON's environment in /opt/kvd, so
+# that a downgrade restores exactly what ran before.
 set -euo pipefail
 python=$1 wheel=$2
 interpreter=$(realpath "$python")
@@ -53,7 +54,7 @@ cp deploy/debian/logrotate "$root/etc/logrotate.d/kvd"
 cp deploy/debian/{postinst,prerm} "$root/DEBIAN/"
 printf '%s\n' /etc/kvd/kvd.yml /etc/logrotate.d/kvd > "$root/DEBIAN/conffiles"
 
-# A newer Debian has another Python, so its package is a newer one.
+# Each Debian release has its own Python, so a newer release gets a higher version.
 version=$(basename "$wheel" | cut -d- -f2)~$(. /etc/os-release && echo "$ID${VERSION_ID-}")
 architecture=$(dpkg --print-architecture)
 cat > "$root/DEBIAN/control" << END
@@ -71,7 +72,7 @@ Description: ${about[kvd]}
  Twisted.
 END
 chmod -R go-w,a+rX "$root"
-# So that "dpkg --verify kvd" finds what is not as it was made.
+# Checksums let "dpkg --verify kvd" detect modified files.
 (cd "$root" && find opt usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
 mkdir -p dist
 dpkg-deb --root-owner-group -Zxz --build "$root" "dist/kvd_${version}_$architecture.deb" > /dev/null

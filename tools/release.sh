@@ -1,13 +1,13 @@
 #!/bin/bash
-# Makes a release of the newest commit in dist/VERSION: the source, wheels with and without native code,
-# packages for Debian 12 and 13, and SHA256SUMS.
+# Builds a release of the latest commit in dist/VERSION: the source archive, pure and
+# native wheels, packages for Debian 12 and 13, and SHA256SUMS.
 #
 #     tools/release.sh PYTHON [VERSIONS]
 #
-# All of it is made in Debian's own systems, so it takes root, debootstrap and the network; PYTHON, which
-# has setuptools, tells the version. Files do not depend on where and when they are made, but on the
-# versions of other packages. These come from constraints.txt, or from VERSIONS if it is given, and
-# are recorded in versions.txt.
+# Everything is built in clean Debian systems, which needs root, debootstrap and the
+# network. PYTHON needs setuptools and computes the version. The output is reproducible
+# for the same dependency versions. These come from constraints.txt, or from VERSIONS if
+# it is given, and are recorded in versions.txt.
 set -euo pipefail
 version=$("$1" setup.py --version) versions=${2:-}
 name=txkvd-$version
@@ -15,20 +15,20 @@ made=$PWD/dist/$version
 work=$PWD/build/release
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 mkdir -p "$work"
-# Before the folder is removed in which they may lie.
+# Copy the file now, because it may be in the directory that is removed next.
 [ -z "$versions" ] || cp "$versions" "$work/versions.txt"
 rm -rf "$made" "$work/source"
 mkdir -p "$made" "$work/source"
 
 git archive --prefix="$name/" HEAD | tar -x -C "$work/source"
-# What is made of it knows no git.
+# The source archive has no Git metadata, so write the version into it.
 sed -i "s/^__version__ = .*/__version__ = \"$version\"/" "$work/source/$name/kvd/__init__.py"
 tar -c -C "$work/source" --sort=name --owner=0 --group=0 --numeric-owner --mode=go-w,a+rX \
 	--mtime="@$SOURCE_DATE_EPOCH" "$name" | gzip -9n > "$made/$name.tar.gz"
 
-# How this machine reaches package servers goes along.
+# Pass this machine's proxy and package index settings on to the builds.
 mapfile -t passed < <(env | grep -E '^(PIP_CERT|PIP_INDEX_URL|SSL_CERT_FILE|https?_proxy|HTTPS?_PROXY)=')
-# The files for one release of Debian; a compiler takes one processor.
+# Build the files for one Debian release. Each compiler uses one core.
 build() {
 	local debian=$1 root=$work/$1
 	if [ ! -e "$root/ready" ]; then
@@ -57,7 +57,7 @@ build() {
 	cp "$root"/source/{dist/*.deb,dist/*.whl,build/compiled/wheel/*.whl} "$made/"
 }
 
-# Each build is a process group, which ends with this script.
+# Run each build in its own process group, which is killed when this script exits.
 set -m
 trap 'kill -- $(jobs -p | sed s/^/-/) 2> /dev/null || true' EXIT
 builds=()
