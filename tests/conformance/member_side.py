@@ -29,8 +29,8 @@ class MemberSide(ComparedServer):
     A server under comparison whose members change.
 
     :ivar added: the member IDs that this server assigned, in order.
-    :ivar forgets: whether it may drop a change that comes while another is not yet
-        applied everywhere, as etcd does, and must be asked again.
+    :ivar forgets: True if the server may drop a change while an earlier one is still
+        being applied, as etcd does. The request is then retried.
     """
 
     def __init__(self, port: int, names: dict[str, str] | None = None) -> None:

@@ -192,7 +192,8 @@ FORWARDED = [
         f"GET {LOCAL}/",
     ),
     row(
-        "a body of chunks", RawStep((
+        "a body of chunks",
+        RawStep(
             b"PUT $/a HTTP/1.1\r\nHost: "
             b"s\r\n"
         ) + FORM + CHUNKED + b"7\r\nvalue=1\r\n0\r\n\r\n"),
@@ -214,20 +215,22 @@ FORWARDED = [
         "an unwanted body", RawStep((
             b"GET $/a HTTP/1.1\r\nHost: s\r\nContent-Length: 3\r\n\r\n"
             b"abc"
-        )),
+        ),
     ),
     row("HTTP/1.0", RawStep(b"GET $/a HTTP/1.0\r\n\r\n")),
     row(
-        "HTTP/1.0 that would stay", RawStep((
+        "HTTP/1.0 that would stay",
+        RawStep(
             b"GET $/a HTTP/1.0\r\nConnection: keep-alive\r\n"
             b"\r\n"
-        )),
+        ),
     ),
     row(
-        "the last request", RawStep((
+        "the last request",
+        RawStep(
             b"GET $/a HTTP/1.1\r\nHost: s\r\nConnection: close\r\n"
             b"\r\n"
-        )),
+        ),
     ),
     row(
         "a pipeline",
@@ -238,10 +241,12 @@ FORWARDED = [
         ),
     ),
     row(
-        "everything", RawStep((
+        "everything",
+        RawStep(
             b"OPTIONS * HTTP/1.1\r\nHost: s\r\n"
             b"\r\n"
-        )), RawStep(b"GET * HTTP/1.1\r\nHost: s\r\n\r\n"),
+        ),
+        RawStep(b"GET * HTTP/1.1\r\nHost: s\r\n\r\n"),
     ),
     row("no tunnel", RawStep(b"CONNECT a:1 HTTP/1.1\r\nHost: a:1\r\n\r\n")),
     row("no host", RawStep(b"GET /a HTTP/1.1\r\n\r\n")),
