@@ -67,7 +67,7 @@ class Endpoints:
                 f"more than {self._max} endpoints; raise Limits.endpoints_max"
             )
         self._order = list(self._configured)
-        self._secure = all(each.startswith("https:") for each in self._configured)
+        self._secure = all(url.startswith("https:") for url in self._configured)
 
     @property
     def in_order(self) -> tuple[str, ...]:
@@ -94,10 +94,10 @@ class Endpoints:
         a member could make the client send credentials in clear text.
         """
         found = [
-            each
-            for each in normalize_endpoints(urls)
-            if each.startswith("https:") or not self._secure
+            url
+            for url in normalize_endpoints(urls)
+            if url.startswith("https:") or not self._secure
         ]
-        kept = [each for each in self._order if each in (*found, *self._configured)]
-        new = [each for each in found if each not in kept]
+        kept = [url for url in self._order if url in (*found, *self._configured)]
+        new = [url for url in found if url not in kept]
         self._order = (kept + new)[: self._max]

@@ -275,7 +275,7 @@ class EventIndexCleared(KeysError):
     CODE = 401
 
 
-_BY_CODE = {each.CODE: each for each in KeysError.__subclasses__()}
+_BY_CODE = {subclass.CODE: subclass for subclass in KeysError.__subclasses__()}
 
 
 def keys_error(code: int, message: str, cause: str, index: int) -> KeysError:

@@ -22,10 +22,12 @@ def key_target(key: Text) -> str:
         as a relative path.
     """
     path = key.encode() if isinstance(key, str) else key
-    parts = [each for each in path.split(b"/") if each]
+    parts = [component for component in path.split(b"/") if component]
     if b"." in parts or b".." in parts:
         raise ValueError("a key must not contain . or .. as a path component")
-    return "/v2/keys/" + "/".join(quote_from_bytes(each, safe="") for each in parts)
+    return "/v2/keys/" + "/".join(
+        quote_from_bytes(component, safe="") for component in parts
+    )
 
 
 def get_request(key: Text, **fields: Field) -> Request:
@@ -68,19 +70,19 @@ def is_visible_to_watch(watched: Text, key: str) -> bool:
     key.
     """
     above, path = _path_components(watched), _path_components(key)
-    if any("\ufffd" in each for each in (*path, *above)):
+    if any("\ufffd" in component for component in (*path, *above)):
         return True  # the response hides the original non-UTF-8 bytes
     if above[: len(path)] == path:
         return True
     below = path[len(above) :]
     return path[: len(above)] == above and not any(
-        each.startswith("_") for each in below
+        component.startswith("_") for component in below
     )
 
 
 def _path_components(key: Text) -> tuple[str, ...]:
     text = key if isinstance(key, str) else key.decode(errors="replace")
-    return tuple(each for each in text.split("/") if each)
+    return tuple(component for component in text.split("/") if component)
 
 
 def _target_with_query(key: Text, **fields: Field) -> str:

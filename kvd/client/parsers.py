@@ -146,8 +146,8 @@ def _user_from_json(document: _Document) -> User:
     return User(
         _require_str(document["user"]),
         tuple(
-            each if isinstance(each, str) else _require_str(each["role"])
-            for each in document.get("roles") or ()
+            role if isinstance(role, str) else _require_str(role["role"])
+            for role in document.get("roles") or ()
         ),
     )
 

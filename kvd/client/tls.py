@@ -55,7 +55,7 @@ class TLS:
         :raises OSError: a file cannot be read.
         """
         paths = (ca_file, cert_file, key_file)
-        return cls(*(Path(each).read_bytes() if each else b"" for each in paths))
+        return cls(*(Path(path).read_bytes() if path else b"" for path in paths))
 
 
 @implementer(IPolicyForHTTPS)
@@ -110,5 +110,5 @@ def _trust_root(ca_certificates: bytes) -> Any:  # noqa: ANN401 -- a private typ
     if len(found) < ca_certificates.count(b"-----BEGIN CERTIFICATE"):
         raise ValueError("one of the CA certificates is truncated")
     return trustRootFromCertificates(
-        [Certificate(X509.from_cryptography(each)) for each in found]
+        [Certificate(X509.from_cryptography(certificate)) for certificate in found]
     )

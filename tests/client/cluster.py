@@ -135,7 +135,7 @@ class FakeCluster:
     @property
     def endpoints(self):
         """The endpoint of each recorded request, in order."""
-        return [each.endpoint for each in self.requests]
+        return [request.endpoint for request in self.requests]
 
 
 def event(action="set", key="/k", value="v", index=5, **more):

@@ -173,8 +173,8 @@ def test_existing_user_cannot_be_created_but_can_change_password(
     cluster.last.reply_with(status, found)
     cluster.last.reply_with(200, {"user": "ann", "roles": None})
     assert result(changed) == User("ann")
-    assert [each.method for each in cluster.requests] == ["GET", "GET", "PUT"]
-    assert {each.target for each in cluster.requests} == {"/v2/auth/users/ann"}
+    assert [request.method for request in cluster.requests] == ["GET", "GET", "PUT"]
+    assert {request.target for request in cluster.requests} == {"/v2/auth/users/ann"}
     assert json.loads(cluster.last.body) == {"user": "ann", "password": "pw"}
 
 
@@ -188,7 +188,7 @@ def test_missing_user_can_be_created_but_cannot_change_password(cluster):
     cluster.last.reply_with(404, NO_ANN)
     cluster.last.reply_with(201, {"user": "ann", "roles": None})
     assert result(created) == User("ann")
-    assert [each.method for each in cluster.requests] == ["GET", "GET", "PUT"]
+    assert [request.method for request in cluster.requests] == ["GET", "GET", "PUT"]
     assert json.loads(cluster.last.body) == {"user": "ann", "password": "pw"}
 
 
@@ -199,7 +199,7 @@ def test_user_is_not_written_when_its_lookup_is_denied(cluster):
         cluster.last.reply_with(401, {"message": "Insufficient credentials"})
         with pytest.raises(RequestRejected, match="401: Insufficient credentials"):
             result(outcome)
-    assert [each.method for each in cluster.requests] == ["GET", "GET"]
+    assert [request.method for request in cluster.requests] == ["GET", "GET"]
 
 
 def test_rejection_includes_the_servers_message(cluster):

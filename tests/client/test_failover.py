@@ -51,7 +51,7 @@ def test_write_with_lost_response_is_not_resent(cluster, write):
     with pytest.raises(OutcomeUnknown) as caught:
         result(written)
     assert cluster.endpoints == [A]
-    assert [each.endpoint for each in caught.value.attempts] == [A]
+    assert [attempt.endpoint for attempt in caught.value.attempts] == [A]
 
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
@@ -81,8 +81,8 @@ def test_a_read_is_tried_once_at_each_endpoint(cluster):
     assert cluster.endpoints == [A, B, C]
     with pytest.raises(NoResponse) as caught:
         result(read)
-    assert [each.endpoint for each in caught.value.attempts] == [A, B, C]
-    assert [each.problem for each in caught.value.attempts][2] == "status 500: no"
+    assert [attempt.endpoint for attempt in caught.value.attempts] == [A, B, C]
+    assert [attempt.problem for attempt in caught.value.attempts][2] == "status 500: no"
 
 
 def test_endpoint_that_responded_last_is_tried_first(cluster):
@@ -205,9 +205,9 @@ def test_a_closed_client_sends_nothing(cluster):
     read = client.get("/k")
     result(client.close())
     cluster.last.refuse()
-    for each in (read, client.set("/k", "v"), client.members.list()):
+    for member in (read, client.set("/k", "v"), client.members.list()):
         with pytest.raises(Closed):
-            result(each)
+            result(member)
     assert cluster.endpoints == [A]
 
 
@@ -226,5 +226,5 @@ def test_observe_callback_sees_each_attempt(cluster):
 def test_all_client_error_classes_are_exported():
     found = [ClientError]
     for kind in found:
-        found += [each for each in kind.__subclasses__() if each.__module__ == ERRORS]
-    assert {each.__name__ for each in found} <= set(kvd.client.__all__)
+        found += [item for item in kind.__subclasses__() if item.__module__ == ERRORS]
+    assert {item.__name__ for item in found} <= set(kvd.client.__all__)

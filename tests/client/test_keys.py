@@ -160,14 +160,14 @@ def test_ls_lists_each_directory_before_its_contents(cluster):
         200, {"action": "get", "node": {"dir": True, "nodes": nodes}}
     )
     found = result(listed)
-    assert [(each.key, each.name, each.dir) for each in found] == [
+    assert [(item.key, item.name, item.dir) for item in found] == [
         ("/d", "d", True),
         ("/d/f", "f", False),
         ("/e", "e", False),
     ]
     listed = cluster.client().ls("/f")
     cluster.last.reply_with(200, event("get", "/f"))
-    assert [each.key for each in result(listed)] == ["/f"]
+    assert [item.key for item in result(listed)] == ["/f"]
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ def log_events():
 
 
 def lines(log_events):
-    return [formatEvent(each) for each in log_events]
+    return [formatEvent(event) for event in log_events]
 
 
 def test_a_wrong_url_is_logged_at_once_and_every_ten_minutes(log_events):
@@ -35,8 +35,8 @@ def test_a_wrong_url_is_logged_at_once_and_every_ten_minutes(log_events):
     assert len(log_events) == 3
     (line,) = set(lines(log_events))
     assert line.startswith(f"the cluster is not responding, retrying: {A}: ")
-    for each in waits:
-        each.addErrback(lambda _: None).cancel()
+    for item in waits:
+        item.addErrback(lambda _: None).cancel()
 
 
 def test_recovery_is_logged_when_the_cluster_responds_again(log_events):
@@ -50,7 +50,7 @@ def test_recovery_is_logged_when_the_cluster_responds_again(log_events):
     cluster.last.refuse()
     cluster.clock.advance(0.05)
     config.close()
-    assert [each.partition(",")[0] for each in lines(log_events)] == [
+    assert [event.partition(",")[0] for event in lines(log_events)] == [
         "the cluster is not responding",
         "the cluster is responding again",
         "the cluster is not responding",

@@ -20,7 +20,7 @@ from tests.client.cluster import A, B, error_body, event, is_pending, result
 
 
 def polls(cluster):
-    return [each.target for each in cluster.requests]
+    return [request.target for request in cluster.requests]
 
 
 def test_watch_polls_from_the_index_after_the_last_event(cluster):
@@ -114,7 +114,7 @@ def test_watch_delivers_relisted_after_history_is_lost(cluster):
     assert isinstance(relisted, Relisted)
     assert relisted.index == 1901
     assert relisted.unwatched_seconds is None
-    assert [each.value for each in relisted.node.walk()] == ["1"]
+    assert [node.value for node in relisted.node.walk()] == ["1"]
     watch.next()
     assert "waitIndex=1902" in cluster.last.target
 
@@ -416,7 +416,7 @@ def test_each_awaits_the_callback_for_every_change(cluster):
     assert len(cluster.requests) == 2
     busy.callback(None)
     assert len(cluster.requests) == 3
-    assert all(isinstance(each, Event) for each in received)
+    assert all(isinstance(item, Event) for item in received)
     watch.close()
     assert result(finished) is None
 

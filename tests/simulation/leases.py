@@ -120,7 +120,7 @@ class LeaseWorld(World):
                 self.promises.end(request.lease_revoke.ID)
 
     def _applier(self, machines, cluster):
-        (self._store,) = [each for each in machines if each.name == "v3"]
+        (self._store,) = [machine for machine in machines if machine.name == "v3"]
         return Applier(machines, cluster)
 
     def _node(self, context, **options):

@@ -32,7 +32,7 @@ def test_simulator_finds_joined_member_that_revalidates_its_options(monkeypatch)
 
     async def compare(self, facts):
         begun, self._stored_identity = self._stored_identity, None
-        unpublished = [attrs.evolve(each, client_urls=()) for each in facts.members]
+        unpublished = [attrs.evolve(member, client_urls=()) for member in facts.members]
         try:
             return await find_own(self, attrs.evolve(facts, members=tuple(unpublished)))
         finally:

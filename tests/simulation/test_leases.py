@@ -58,9 +58,9 @@ def test_deposed_leader_does_not_report_a_new_lease_as_missing(world):
     assert world.renew(old, world.grant(old, 60)) == 60
     old.process.after(0, old.node.transfer_leadership, new.member_id)
     world.until(lambda: new.node.term > old.node.term)
-    for each in (new, other):
+    for item in (new, other):
         # the old leader misses the election
-        world.network.cut(each.member_id, old.member_id)
+        world.network.cut(item.member_id, old.member_id)
     world.until(lambda: new.node.is_leader)
     results = world.keep_alive(old, world.grant(new, 60))
     assert old.node.is_leader
@@ -134,9 +134,11 @@ def test_t05_leases_restored_from_a_snapshot_expire():
     world.lead()
     world.level()
     assert all(run.restored_index for run in world.cluster.serving())
-    assert [world.members_with_lease(each) for each in lease_ids] == [[1, 2, 3]] * 12
+    assert [world.members_with_lease(lease_id) for lease_id in lease_ids] == [
+        [1, 2, 3]
+    ] * 12
     world.run(3 + 2 * 0.5 + 1)
-    assert [world.members_with_lease(each) for each in lease_ids] == [[]] * 12
+    assert [world.members_with_lease(lease_id) for lease_id in lease_ids] == [[]] * 12
     world.check()
 
 

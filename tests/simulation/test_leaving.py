@@ -153,9 +153,9 @@ def strike(random, cluster, machine):
     elif way == "power":
         cluster.power_cut(machine)
     elif way == "all":
-        for each in cluster.machines.values():
-            if each.up:
-                cluster.power_cut(each)
+        for item in cluster.machines.values():
+            if item.up:
+                cluster.power_cut(item)
     elif way == "stop":
         run.process.after(0, cluster.stop, run)
     else:

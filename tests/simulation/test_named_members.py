@@ -313,7 +313,7 @@ def test_unpublished_new_member_can_rejoin_after_losing_its_disk():
     add_learner(world, 4)
     world.run(3.0)
     (progress,) = [
-        each for each in leader.raft.status().progress if each.member_id == 4
+        item for item in leader.raft.status().progress if item.member_id == 4
     ]
     assert progress.match > 50
     assert not leader.cluster.member(4).client_urls
@@ -352,7 +352,10 @@ def test_forced_cluster_never_follows_a_leader_of_the_old_cluster():
         leaders.add(run.raft.leader)
     assert leaders == {0}
     assert old.cluster.leader() is stranger, "its higher term is not heard there"
-    counted = {each.member_id: each.match for each in stranger.raft.status().progress}
+    counted = {
+        progress.member_id: progress.match
+        for progress in stranger.raft.status().progress
+    }
     assert counted[forced] == 0
 
 

@@ -50,7 +50,7 @@ def test_instance_list_fails_over_from_a_partitioned_member(cluster):
     cluster.advance(1)
     assert (instances.now, instances.age_seconds > 3) == ((), True)
     cluster.advance(10)
-    assert [each.id for each in instances.now] == ["w1"]
+    assert [instance.id for instance in instances.now] == ["w1"]
     cluster.advance(60)
     assert (
         instances.age_seconds < 2 * LIMITS.watch_idle_seconds + LIMITS.request_seconds
@@ -69,14 +69,14 @@ def test_instance_list_ages_during_outage_and_recovers_afterward(cluster):
     for member in cluster.members:
         member.kill()
     cluster.advance(100)
-    assert [each.id for each in instances.now] == ["w1"]
+    assert [instance.id for instance in instances.now] == ["w1"]
     assert instances.age_seconds > 90
     assert not registration.is_registered
     for member in cluster.members:
         member.start()
     cluster.result_of(registration.when_registered())
     cluster.advance(10)
-    assert [each.id for each in instances.now] == ["w1"]
+    assert [instance.id for instance in instances.now] == ["w1"]
     assert instances.age_seconds < 15
     cluster.result_of(registration.stop())
     instances.close()
@@ -174,7 +174,7 @@ class Listener:
             yield f"heard {received}"
         for offset in self.publisher.at:
             told = offset in received or any(
-                each.after < offset < each.before for each in self.missed
+                item.after < offset < item.before for item in self.missed
             )
             if self.after < offset <= reached and not told:
                 yield f"{offset} was skipped"
@@ -212,7 +212,9 @@ def run(cluster, seed, **retention):
     publishing = Deferred.fromCoroutine(publisher.publish_until_stopped())
     awake = Listener(publisher, publisher.topics[0].subscribe(), 0)
     dozing = [Listener(publisher, topic.subscribe(), 150) for topic in publisher.topics]
-    listening = [Deferred.fromCoroutine(each.listen()) for each in (awake, *dozing)]
+    listening = [
+        Deferred.fromCoroutine(listener.listen()) for listener in (awake, *dozing)
+    ]
     lost = 0
     while cluster.seconds < SECONDS:
         lost += inject_random_fault(cluster, rng)
@@ -222,10 +224,10 @@ def run(cluster, seed, **retention):
     for _ in range(1 + lost):
         cluster.result_of(publisher.publish())
     cluster.advance(200)
-    for each in (awake, *dozing):
-        each.subscription.close()
-    for each in listening:
-        cluster.result_of(each, seconds=200)
+    for listener in (awake, *dozing):
+        listener.subscription.close()
+    for listener in listening:
+        cluster.result_of(listener, seconds=200)
     assert len(publisher.at) > 20, "hardly anything was said"
     return publisher, awake, dozing
 
@@ -234,12 +236,12 @@ def run(cluster, seed, **retention):
 def test_messages_that_expire_undelivered_are_reported_as_missed(seed):
     with InMemoryCluster(3, seed=seed) as cluster:
         publisher, awake, dozing = run(cluster, seed, retain_seconds=RETAIN_SECONDS)
-    for each in (awake, *dozing):
-        assert list(each.problems()) == []
+    for listener in (awake, *dozing):
+        assert list(listener.problems()) == []
     # A subscriber that never stalled misses nothing and gets no false alarm.
     assert awake.missed == []
     assert max(publisher.at) in awake.received
-    assert any(each.missed for each in dozing), "this seed proves nothing"
+    assert any(listener.missed for listener in dozing), "this seed proves nothing"
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -248,18 +250,18 @@ def test_messages_trimmed_by_retain_max_are_reported_as_missed(seed):
         publisher, awake, dozing = run(cluster, seed, retain_seconds=None, retain_max=8)
         client = cluster.client()
         retained = cluster.result_of(client.get("/topic", quorum=True)).node.nodes
-    for each in (awake, *dozing):
-        assert list(each.problems()) == []
+    for item in (awake, *dozing):
+        assert list(item.problems()) == []
     assert 8 <= len(retained) <= 10
-    kept = sorted(each.created_index for each in retained)
+    kept = sorted(item.created_index for item in retained)
     # The retained messages may include a late write that was never acknowledged.
-    assert set(kept) >= {each for each in publisher.at if each >= kept[-8]}
+    assert set(kept) >= {item for item in publisher.at if item >= kept[-8]}
 
 
 def test_rejoining_member_does_not_hide_expired_messages(cluster):
     """The first events that the member delivers are old, although it just got them."""
     cluster.wait_for_leader()
-    near, far = sorted(cluster.members, key=lambda each: not each.is_leader)[:2]
+    near, far = sorted(cluster.members, key=lambda item: not item.is_leader)[:2]
     client = cluster.client(near)
     published = Topic(client, "/topic", retain_seconds=RETAIN_SECONDS)
     listening = Topic(
@@ -283,7 +285,7 @@ def test_rejoining_member_does_not_hide_expired_messages(cluster):
     items = [cluster.result_of(received)]
     while items[-1] != Message(last, "last"):
         items.append(cluster.result_of(listening.next()))
-    assert any(isinstance(each, Missed) for each in items), items
+    assert any(isinstance(item, Missed) for item in items), items
     listening.close()
 
 
@@ -292,5 +294,7 @@ def test_checker_finds_topic_that_never_reports_missed_messages(monkeypatch):
     with InMemoryCluster(3, seed=0) as cluster:
         _, _, dozing = run(cluster, 0, retain_seconds=RETAIN_SECONDS)
     assert any(
-        "skipped" in publisher for each in dozing for publisher in each.problems()
+        "skipped" in publisher
+        for listener in dozing
+        for publisher in listener.problems()
     )

@@ -95,7 +95,7 @@ def test_t28_a_read_sees_what_was_acknowledged_before_it_began():
             if isinstance(answer, RequestRejected):
                 assert answer.refusal.status is Status.UNAVAILABLE
             else:
-                assert [each.value for each in answer.kvs] == [b"%d" % steps]
+                assert [record.value for record in answer.kvs] == [b"%d" % steps]
                 answered += 1
     assert answered > 60
 
@@ -117,4 +117,4 @@ def test_t39_write_is_applied_at_most_once():
     world.settle()
     found = world.result(world.lead(), "Range", key=b"k", range_end=b"l").kvs
     assert len(found) > 40
-    assert {each.version for each in found} == {1}
+    assert {item.version for item in found} == {1}

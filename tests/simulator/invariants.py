@@ -246,7 +246,7 @@ class Invariants:
         if log.pending is not None:
             raise Violated(f"{member_id} saves twice at one time")
         if not self._lost and not any(
-            each.last or each.pending for each in self.logs.values()
+            item.last or item.pending for item in self.logs.values()
         ):
             # An initial member sends nothing until its first entries are saved. If that
             # save reached no disk, the members may bootstrap with different entries.

@@ -365,7 +365,7 @@ class CheckedRun(Run):
     @property
     def receives_snapshot(self) -> bool:
         streams = self._network_samples._streams.items()
-        return any(to == self.member_id and not each.ended for (_, to), each in streams)
+        return any(to == self.member_id and not item.ended for (_, to), item in streams)
 
     def after_iteration(self) -> None:
         if self.ready:

@@ -245,7 +245,7 @@ class Run:
         if found.identity is None:
             await persistence.initialize(identity)
         hard_state, entries = bootstrap_log(
-            [attrs.evolve(each, feature_level=NEWEST) for each in members]
+            [attrs.evolve(member, feature_level=NEWEST) for member in members]
         )
         saved: Deferred[Failure | None] = Deferred()
         persistence.save_with_callback(saved.callback, hard_state, entries, None)

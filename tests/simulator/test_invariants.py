@@ -222,8 +222,8 @@ class TestRecovery:
 
 
 def applied(invariants, member_id, *entries):
-    for place, each in enumerate(entries):
-        invariants.check_apply(member_id, each, each.index - 1, place)
+    for place, item in enumerate(entries):
+        invariants.check_apply(member_id, item, item.index - 1, place)
 
 
 def test_forced_cluster_must_keep_the_survivors_committed_entries(invariants):

@@ -92,16 +92,16 @@ class Trial:
         )
         self._v3_clients = [
             V3Client(
-                each,
+                item,
                 cluster,
-                Random(f"{self._seed} v3 client {each}"),
+                Random(f"{self._seed} v3 client {item}"),
                 as_root=self._plan.v3_grants,
             )
-            for each in range(V3_CLIENTS)
+            for item in range(V3_CLIENTS)
         ]
         self._v3_watchers = [
-            V3WatchingClient(each, cluster, Random(f"{self._seed} v3 watcher {each}"))
-            for each in range(V3_CLIENTS)
+            V3WatchingClient(item, cluster, Random(f"{self._seed} v3 watcher {item}"))
+            for item in range(V3_CLIENTS)
         ]
         self._watchers = [
             WatchingClient(number, cluster, Random(f"{self._seed} watcher {number}"))
@@ -298,7 +298,7 @@ class Trial:
             raise Violated("members differ in their v3 stores")
         accounts = [run.v3.accounts for run in members]
         if (
-            len({(each.revision, each.enabled, each.checksum) for each in accounts})
+            len({(item.revision, item.enabled, item.checksum) for item in accounts})
             != 1
         ):
             raise Violated("members differ in their users of v3")

@@ -49,9 +49,11 @@ class Upgrades:
     def _next(self) -> None:
         if self.stopped:
             return
-        machines = [each for each in self._cluster.machines.values() if each.up]
+        machines = [
+            machine for machine in self._cluster.machines.values() if machine.up
+        ]
         level = OLD if self._random.random() < BACK_SHARE else NEW
-        others = [each for each in machines if each.feature_level_max != level]
+        others = [machine for machine in machines if machine.feature_level_max != level]
         if others:
             self._install(self._random.choice(others), level)
         self._wait()

@@ -109,7 +109,7 @@ class V3AuthClient(RandomClient):
             issued = Deferred.fromCoroutine(issuing).addCallback(self._issued)
             issued.addErrback(self._ignore_unavailable)
         elif age > TOKEN_SECONDS and run.tokens.find(self._token) is not None:
-            clocks_are_right = not any(cluster.counts[each] for each in _CLOCK_FAULTS)
+            clocks_are_right = not any(cluster.counts[item] for item in _CLOCK_FAULTS)
             if clocks_are_right:
                 cluster.report_problem(Violated("a token that has ended is known"))
 

@@ -160,7 +160,7 @@ class V3Client(RandomClient):
         key, value = self._random.choice(KEYS), self._value()
         seen = self._seen.get(key, 0)
         look = RequestOp(request_range=RangeRequest(key=key))
-        other = self._random.choice([each for each in KEYS if each != key])
+        other = self._random.choice([item for item in KEYS if item != key])
         # Without the reads, this is a Kubernetes-style write, which has a fast path.
         looks = [look] if key < other else []
         request = TxnRequest(
@@ -176,7 +176,7 @@ class V3Client(RandomClient):
 
         def agrees(response: Response, before: State, state: State) -> bool:
             ranges = [
-                [each.SerializeToString() for each in one.response_range.kvs]
+                [item.SerializeToString() for item in one.response_range.kvs]
                 for one in response.responses
                 if one.HasField("response_range")
             ]
@@ -211,7 +211,7 @@ class V3Client(RandomClient):
         range_end = request.range_end
 
         def agrees(response: Response, before: State, state: State) -> bool:
-            gone = [each.SerializeToString() for each in response.prev_kvs]
+            gone = [record.SerializeToString() for record in response.prev_kvs]
             if not gone:
                 before = state
             there = _between(before, request.key, range_end)
@@ -225,7 +225,7 @@ class V3Client(RandomClient):
         request = RangeRequest(key=key, serializable=stale)
 
         def agrees(response: Response, _before: State, state: State) -> bool:
-            found = [each.SerializeToString() for each in response.kvs]
+            found = [record.SerializeToString() for record in response.kvs]
             return found == _records(state, key)
 
         self._call(run, "Range", request, agrees, linearizable=not stale)
@@ -236,7 +236,7 @@ class V3Client(RandomClient):
 
         def agrees(response: Response, _before: State, state: State) -> bool:
             there = _between(state, PREFIX, PREFIX_END)
-            found = [each.SerializeToString() for each in response.kvs]
+            found = [record.SerializeToString() for record in response.kvs]
             count: int = response.count
             return found == there[: limit or len(there)] and count == len(there)
 
@@ -250,7 +250,7 @@ class V3Client(RandomClient):
         )
 
         def agrees(response: Response, _before: State, _state: State) -> bool:
-            found = [each.SerializeToString() for each in response.kvs]
+            found = [record.SerializeToString() for record in response.kvs]
             count: int = response.count
             then = self._cluster.v3_history.state_at(revision)
             return then is None or (
@@ -305,7 +305,11 @@ def _records(state: State, key: bytes) -> list[bytes]:
 def _between(state: State, key: bytes, range_end: bytes) -> list[bytes]:
     if not range_end:
         return _records(state, key)
-    return [state[each] for each in sorted(state) if key <= each < range_end]
+    return [
+        state[candidate_key]
+        for candidate_key in sorted(state)
+        if key <= candidate_key < range_end
+    ]
 
 
 def _same(response: Response, field: str, before: State, key: bytes) -> bool:

@@ -138,8 +138,8 @@ class ServiceAgent:
     def close(self) -> None:
         """Stop tracking all services. A later request starts tracking again."""
         services, self._services = self._services, {}
-        for each in services.values():
-            each.instances.close()
+        for service in services.values():
+            service.instances.close()
 
     def _on_request_finished(self, result: T) -> T:
         self._pending -= 1
@@ -337,6 +337,9 @@ def _with_absolute_location(headers: Headers, url: bytes) -> Headers:
     base = url.decode("latin-1")
     copy.setRawHeaders(
         b"location",
-        [urljoin(base, each.decode("latin-1")).encode("latin-1") for each in found],
+        [
+            urljoin(base, location.decode("latin-1")).encode("latin-1")
+            for location in found
+        ],
     )
     return copy

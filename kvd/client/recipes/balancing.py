@@ -124,7 +124,7 @@ class RoundRobin:
         self._last = ""
 
     def pick(self, loads: Sequence[Load]) -> Load:
-        later = (each for each in loads if each.instance.id > self._last)
+        later = (load for load in loads if load.instance.id > self._last)
         picked = next(later, loads[0])
         self._last = picked.instance.id
         return picked
@@ -143,9 +143,9 @@ class LeastRequests:
         self._tie_breaker = RoundRobin()
 
     def pick(self, loads: Sequence[Load]) -> Load:
-        fewest = min(each.in_flight for each in loads)
+        fewest = min(load.in_flight for load in loads)
         return self._tie_breaker.pick(
-            [each for each in loads if each.in_flight == fewest]
+            [load for load in loads if load.in_flight == fewest]
         )
 
 
@@ -170,8 +170,8 @@ class Balancer:
         If all candidates are ejected, the choice is among all of them, since one may
         have recovered.
         """
-        loads = [each for each in self._current_loads() if each not in tried]
-        healthy = [each for each in loads if not each.is_ejected]
+        loads = [load for load in self._current_loads() if load not in tried]
+        healthy = [load for load in loads if not load.is_ejected]
         return self._picker.pick(healthy or loads) if loads else None
 
     def _current_loads(self) -> list[Load]:
@@ -181,7 +181,7 @@ class Balancer:
         The load of an unregistered instance is dropped once its requests have
         completed.
         """
-        listed = {(each.id, each.address): each for each in self._instances()}
+        listed = {(item.id, item.address): item for item in self._instances()}
         self._loads = {
             key: load
             for key, load in self._loads.items()

@@ -170,7 +170,7 @@ class DirectoryView:
     def _load_listing(self, directory: Node | None) -> None:
         found = directory.walk() if directory is not None else ()
         self.nodes = {
-            each.key: each for each in found if not each.dir and self._is_tracked(each)
+            node.key: node for node in found if not node.dir and self._is_tracked(node)
         }
         self._check_size()
 

@@ -159,8 +159,8 @@ def _cancel_work(_: str, working: Deferred[Any]) -> None:
 
 
 def _oldest_candidate(tree: Tree, nodes: Iterable[Node]) -> Leader | None:
-    candidates = [each for each in nodes if not each.dir]
+    candidates = [node for node in nodes if not node.dir]
     if not candidates:
         return None
-    first = min(candidates, key=lambda each: each.created_index)
+    first = min(candidates, key=lambda node: node.created_index)
     return Leader(decode_owned_value(tree, first.value or ""), first.created_index)

@@ -44,7 +44,7 @@ def normalize_directory(tree: Tree, path: str) -> str:
     """
     if tree.lease_name:
         return path
-    return "/" + "/".join(each for each in path.split("/") if each)
+    return "/" + "/".join(component for component in path.split("/") if component)
 
 
 def encode_owned_value(tree: Tree, mark: str, text: str) -> str:
@@ -93,8 +93,8 @@ async def list_keys(
         found = await tree.get(f"{directory}/", recursive=recursive, quorum=True)
     except KeyNotFound:
         return ()
-    keys = [each for each in found.node.walk() if not each.dir]
-    return tuple(sorted(keys, key=lambda each: each.created_index))
+    keys = [node for node in found.node.walk() if not node.dir]
+    return tuple(sorted(keys, key=lambda node: node.created_index))
 
 
 async def wait_for_change(watch: TreeWatch, wanted: Callable[[Change], bool]) -> None:

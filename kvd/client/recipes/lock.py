@@ -93,13 +93,13 @@ class Ticket(RenewedKey):
                 listed = await read_linearizable(self.tree, f"{self._directory}/")
             except KeyNotFound:
                 raise KeyLost("the lock's directory was deleted") from None
-            nodes = [each for each in listed.node.nodes if not each.dir]
+            nodes = [node for node in listed.node.nodes if not node.dir]
             if not any(map(self._is_own, nodes)):
                 raise KeyLost("this client's lock key expired or was deleted")
-            before = [each for each in nodes if each.created_index < self.token]
+            before = [node for node in nodes if node.created_index < self.token]
             if not before:
                 return
-            last = max(before, key=lambda each: each.created_index)
+            last = max(before, key=lambda node: node.created_index)
             # Wait until the key just before ours is removed, or replaced.
             await wait_for_change(
                 self.tree.watch(last.key, after_index=listed.etcd_index),

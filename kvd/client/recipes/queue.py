@@ -381,7 +381,7 @@ class Queue(RenewedDirectory):
     async def _size(self) -> int:
         directories = (self._subdirectory("items"), self._subdirectory("failed"))
         nodes = await list_keys(self._client, self._path, recursive=True)
-        return sum(each.key.rpartition("/")[0] in directories for each in nodes)
+        return sum(node.key.rpartition("/")[0] in directories for node in nodes)
 
     async def _find_by_mark(self, mark: str) -> str | None:
         """Return the name of the item with this unique mark, or None if not found."""
@@ -446,7 +446,7 @@ class Queue(RenewedDirectory):
     async def _items(self, where: str) -> tuple[Item, ...]:
         nodes = await list_keys(self._client, self._subdirectory(where))
         return tuple(
-            ItemRecord.read(each.value or "").item(each.name) for each in nodes
+            ItemRecord.read(node.value or "").item(node.name) for node in nodes
         )
 
     def _subdirectory(self, name: str) -> str:

@@ -30,7 +30,7 @@ from kvd.client.watch import Change
 
 def _validate_metadata(found: Mapping[str, str]) -> dict[str, str]:
     made = dict(found)
-    if not all(isinstance(each, str) for pair in made.items() for each in pair):
+    if not all(isinstance(text, str) for pair in made.items() for text in pair):
         raise ValueError("metadata keys and values must be strings")
     return made
 
@@ -140,9 +140,11 @@ class Instances(LiveDirectory):
             for key, node in view.nodes.items()
         }
         self.index = view.index
-        known = [each for _, each in self._by_key.values() if each is not None]
+        known = [
+            instance for _, instance in self._by_key.values() if instance is not None
+        ]
         before_now = self.now
-        self.now = tuple(sorted(known, key=lambda each: each.id))
+        self.now = tuple(sorted(known, key=lambda instance: instance.id))
         if self._changed is not None and self.now != before_now:
             call_listener(self._changed, self.now)
 

@@ -86,7 +86,7 @@ class Retention:
     count: int | None
 
     def __attrs_post_init__(self) -> None:
-        given = [each for each in (self.seconds, self.count) if each is not None]
+        given = [item for item in (self.seconds, self.count) if item is not None]
         if not given or min(given) < 1:
             raise ValueError(
                 "a topic needs retain_seconds or retain_max, and each must be at "
@@ -105,7 +105,7 @@ class Retention:
             to date, or None if unknown.
         """
         retained = _message_nodes(directory)
-        seen = [each for each in retained if each.created_index <= position]
+        seen = [node for node in retained if node.created_index <= position]
         if self.count is not None and not seen and len(retained) >= self.count:
             # The oldest messages are removed first, and none up to the position is
             # left.
@@ -117,7 +117,7 @@ class Retention:
             and unseen_seconds < self.seconds * SAFE_TTL_FRACTION
         ):
             return False
-        return not any(_is_far_from_expiry(each, self.seconds) for each in seen)
+        return not any(_is_far_from_expiry(node, self.seconds) for node in seen)
 
 
 def encode_message(text: str, unique: str) -> str:
@@ -135,7 +135,7 @@ def decode_message(node: Node) -> Message:
 def decode_messages(directory: Node | None) -> list[Message]:
     """All messages in a directory, the oldest first."""
     return sorted(
-        map(decode_message, _message_nodes(directory)), key=lambda each: each.offset
+        map(decode_message, _message_nodes(directory)), key=lambda item: item.offset
     )
 
 
@@ -164,7 +164,7 @@ def _is_far_from_expiry(node: Node, seconds: int) -> bool:
 
 def _message_nodes(directory: Node | None) -> list[Node]:
     nodes = () if directory is None else directory.nodes
-    return [each for each in nodes if not each.dir]
+    return [node for node in nodes if not node.dir]
 
 
 async def read_node_and_index(client: Client, path: str) -> tuple[Node | None, int]:
@@ -317,7 +317,7 @@ class Subscription(Stream[Delivery]):
             self._ready.append(Missed(0, relisted.index + 1))
             return
         retained = decode_messages(relisted.node)
-        new = [each for each in retained if each.offset > self._seen]
+        new = [message for message in retained if message.offset > self._seen]
         unseen_seconds = relisted.unwatched_seconds
         if unseen_seconds is None and self._start_seconds is not None:
             unseen_seconds = self._client.clock.seconds() - self._start_seconds

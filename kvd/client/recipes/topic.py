@@ -167,7 +167,7 @@ class Topic:
             # A failed read does not prove that the message was not published.
             return None
         nodes = () if directory is None else directory.nodes
-        return next((each.created_index for each in nodes if each.value == value), None)
+        return next((node.created_index for node in nodes if node.value == value), None)
 
     async def _trim_if_due(self) -> None:
         """
@@ -192,7 +192,7 @@ class Topic:
 
     async def _trim(self, count: int) -> None:
         messages = await list_keys(self._client, self._path)
-        for each in messages[:-count]:
+        for message in messages[:-count]:
             # Oldest first and one at a time, so that the remaining messages have no
             # gap.
-            await delete_if_exists(self._client, each.key)
+            await delete_if_exists(self._client, message.key)

@@ -190,7 +190,7 @@ class Client(ClusterClient):
             retry it on another endpoint if the response is lost.
         """
         txn = Txn(when=when, then=then, otherwise=otherwise)
-        reads = all(isinstance(each, Get) for each in (*then, *otherwise))
+        reads = all(isinstance(operation, Get) for operation in (*then, *otherwise))
         return self._call_gateway(
             "kv/txn",
             self._keyspace.encode_txn(txn),
@@ -334,11 +334,11 @@ def _parse_members(response: Message) -> tuple[Member, ...]:
     """Parse a member list. IDs are formatted in hexadecimal, as in the v2 API."""
     return tuple(
         Member(
-            f"{int(each['ID']):x}",
-            each.get("name", ""),
-            tuple(each.get("peerURLs", ())),
-            tuple(each.get("clientURLs", ())),
-            is_learner=bool(each.get("isLearner")),
+            f"{int(member['ID']):x}",
+            member.get("name", ""),
+            tuple(member.get("peerURLs", ())),
+            tuple(member.get("clientURLs", ())),
+            is_learner=bool(member.get("isLearner")),
         )
-        for each in response["members"]
+        for member in response["members"]
     )

@@ -324,9 +324,9 @@ class Keyspace:
     def encode_txn(self, txn: Txn) -> Message:
         """Build a ``TxnRequest`` message."""
         return {
-            "compare": [self._encode_compare(each) for each in txn.when],
-            "success": [self._encode_operation(each) for each in txn.then],
-            "failure": [self._encode_operation(each) for each in txn.otherwise],
+            "compare": [self._encode_compare(item) for item in txn.when],
+            "success": [self._encode_operation(item) for item in txn.then],
+            "failure": [self._encode_operation(item) for item in txn.otherwise],
         }
 
     def parse_listing(self, message: Message, revision: int = 0) -> Listing:
@@ -334,7 +334,7 @@ class Keyspace:
         Parse a ``RangeResponse``. If ``revision`` is 0, use the header's revision.
         """
         return Listing(
-            tuple(self.parse_key_value(each) for each in message.get("kvs", ())),
+            tuple(self.parse_key_value(record) for record in message.get("kvs", ())),
             revision or int(message["header"]["revision"]),
             int(message.get("count", 0)),
             bool(message.get("more")),

@@ -169,12 +169,14 @@ class Streams:
 
     def _probe_all(self) -> None:
         self._probe_later()
-        for endpoint in {each.endpoint for each in self._open}:
+        for endpoint in {stream.endpoint for stream in self._open}:
             probing = Deferred.fromCoroutine(self._probe(endpoint))
             probing.addErrback(lambda failure: failure.trap(ClientError))
 
     async def _probe(self, endpoint: str) -> None:
-        streams = [each for each in self._open.items() if each[0].endpoint == endpoint]
+        streams = [
+            stream for stream in self._open.items() if stream[0].endpoint == endpoint
+        ]
         probe = QuorumProbe(self._failover, self._clock)
         problems = await probe.probe(endpoint)
         known_seconds = probe.last_success_seconds(endpoint)

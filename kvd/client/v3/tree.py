@@ -142,7 +142,7 @@ class Tree:
         del prev_value, prev_index  # the lease identifies the owner
         is_alive = await keep_alive(self._gateway, self._lease_id, ttl)
         listing = await self._client.range(key)
-        if not is_alive or [each.lease for each in listing.kvs] != [self._lease_id]:
+        if not is_alive or [record.lease for record in listing.kvs] != [self._lease_id]:
             raise _keys_error(KeyNotFound, key, listing.revision)
         return _to_response(_to_node(listing.kvs[0]), listing.revision)
 
@@ -256,8 +256,8 @@ class TreeWatch:
             node = _to_node_or_directory(self._key, change.kvs)
             return TreeRelisted(node, change.revision, change.unwatched_seconds)
         *earlier, last = (
-            Event("delete" if each.removed else "update", _to_node(each.kv))
-            for each in change.events
+            Event("delete" if event.removed else "update", _to_node(event.kv))
+            for event in change.events
         )
         if not earlier:
             return last

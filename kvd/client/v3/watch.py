@@ -303,7 +303,7 @@ class Watch(Stream[Change]):
         ]
         changes = [
             Changes(tuple(group), revision)
-            for revision, group in groupby(events, lambda each: each.kv.mod_revision)
+            for revision, group in groupby(events, lambda item: item.kv.mod_revision)
         ]
         self._partial_events = (
             list(changes.pop().events) if message.get("fragment") else []

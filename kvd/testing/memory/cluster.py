@@ -63,7 +63,7 @@ class InMemory:
             host.start()
         world.wait(
             "the members to start serving",
-            lambda: all(each.is_serving for each in self.members),
+            lambda: all(member.is_serving for member in self.members),
             SERVING_SECONDS,
         )
         world.run_while(world.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
@@ -83,7 +83,7 @@ class InMemory:
     @property
     def endpoints(self) -> tuple[str, ...]:
         """The members' client URLs."""
-        return tuple(each.url for each in self.members)
+        return tuple(member.url for member in self.members)
 
     # Client's options have many types.
     def client(self, *members: Member, **options: Any) -> Client:  # noqa: ANN401
@@ -194,7 +194,7 @@ class InMemory:
         world = self._world
         try:
             world.run_while(world.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
-            watches = [str(each) for each in world.pending_requests() if each.is_watch]
+            watches = [str(item) for item in world.pending_requests() if item.is_watch]
             # Close twice, because a request that completes meanwhile leaves an idle
             # connection.
             for _ in range(2):
@@ -202,16 +202,16 @@ class InMemory:
                     client.close()
                 world.run_while(world.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
             connections = [
-                f"to {each.getPeer().host}:{each.getPeer().port}"
-                for each in world.reactor.pipes
+                f"to {item.getPeer().host}:{item.getPeer().port}"
+                for item in world.reactor.pipes
             ]
-            ports = [str(each.getHost().port) for each in world.reactor.ports]
+            ports = [str(item.getHost().port) for item in world.reactor.ports]
             timers = describe_delayed_calls(world.reactor)
         finally:
             self._closed = True
             for host in world.hosts:
                 host.kill()
-        unmet = [str(each) for each in world.plan.planned if not each.triggered]
+        unmet = [str(item) for item in world.plan.planned if not item.triggered]
         _warn_leftovers("injected faults that matched no request", unmet)
         _warn_leftovers("watches that were not closed", watches)
         _warn_leftovers("client connections that were not closed", connections)
@@ -232,7 +232,7 @@ class InMemory:
             raise RuntimeError(
                 f"an in-memory cluster supports at most {CLIENTS_MAX} clients"
             )
-        endpoints = [each.url for each in members or self.members]
+        endpoints = [member.url for member in members or self.members]
         client = kind(self._world.reactor, endpoints, **options)
         self._clients.append(client)
         return client
@@ -310,7 +310,7 @@ class InMemoryCluster(InMemory, Faults):
 
     def split(self, *members: Member) -> None:
         """Partition the given members from the others until :meth:`heal` is called."""
-        names = {each.name for each in members}
+        names = {member.name for member in members}
         for host in self._world.hosts:
             for other, line in self._world.peer_lines(host).items():
                 if (host.name in names) is not (other.name in names):

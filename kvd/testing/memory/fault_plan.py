@@ -48,7 +48,7 @@ class PlannedFault:
         )
 
     def __str__(self) -> str:
-        what = " ".join(each for each in (self.method, self.path) if each)
+        what = " ".join(part for part in (self.method, self.path) if part)
         where = f" to {self.member}" if self.member else ""
         return f"{self.kind.value} {self.count} x {what or 'any request'}{where}"
 

@@ -155,7 +155,7 @@ class Host:
             listen_peer_urls=(self.peer_url,),
             initial_advertise_peer_urls=(self.peer_url,),
             initial_cluster=tuple(
-                (each.name, (each.peer_url,)) for each in world.hosts
+                (host.name, (host.peer_url,)) for host in world.hosts
             ),
             heartbeat_interval=_HEARTBEAT_MS,
             segment_bytes=1 << 20,

@@ -55,7 +55,7 @@ class World:
             for host in self.hosts
             if (parts := host.parts) is not None and parts.node.is_leader
         ]
-        return max(leading, key=lambda each: each[0], default=(0, None))[1]
+        return max(leading, key=lambda item: item[0], default=(0, None))[1]
 
     def clients_line(self, host: Host) -> OrderedLink:
         """Return the link between a member and its clients."""
@@ -124,9 +124,9 @@ class World:
         parts = [host.parts for host in self.hosts if host.parts is not None]
         return sorted(
             request
-            for each in parts
-            if isinstance(each.site, MemorySite)
-            for request in each.site.pending()
+            for member_parts in parts
+            if isinstance(member_parts.site, MemorySite)
+            for request in member_parts.site.pending()
         )
 
     # -- Diagnostics -------------------------------------------------------------------
@@ -140,13 +140,13 @@ class World:
             _format_list(
                 "requests in flight",
                 [
-                    f"{each}, for {now - each.start_seconds:.3g} s"
-                    for each in self.pending_requests()
+                    f"{item}, for {now - item.start_seconds:.3g} s"
+                    for item in self.pending_requests()
                 ],
             ),
             _format_list("undelivered", self._describe_undelivered()),
             _format_list("pending timers", describe_delayed_calls(self.reactor)),
-            _format_list("injected faults", [str(each) for each in self.plan.planned]),
+            _format_list("injected faults", [str(item) for item in self.plan.planned]),
         ]
         leader = self.leader()
         leads = leader.name if leader is not None else "none"
@@ -156,7 +156,7 @@ class World:
             if (state := self._describe_host(host))
         ]
         lines.append(", ".join([f"leader: {leads}", *states]))
-        return "; ".join(each for each in lines if each)
+        return "; ".join(item for item in lines if item)
 
     def _describe_undelivered(self) -> list[str]:
         return [

@@ -82,7 +82,7 @@ class FakeAgent:
 
     @property
     def hosts(self):
-        return [each.url.split("/")[2].partition(":")[0] for each in self.sent]
+        return [request.url.split("/")[2].partition(":")[0] for request in self.sent]
 
 
 @pytest.fixture
@@ -123,7 +123,7 @@ def test_first_request_waits_for_the_instance_list(cluster, agent, network):
     assert network.last.headers == headers
     network.last.send_headers(201)
     assert result(pending).code == 201
-    assert [each.id for each in agent.instances("web")] == ["w1"]
+    assert [item.id for item in agent.instances("web")] == ["w1"]
     assert agent.instances("other") == ()
     verifyObject(IAgent, agent)
 
@@ -196,7 +196,7 @@ def test_error_of_last_instance_is_raised_when_all_fail(cluster, agent, network)
 def test_attempts_max_limits_the_instances_tried(cluster, registry, network):
     agent = ServiceAgent(registry, network, attempts_max=2)
     pending = request_with_instances(
-        cluster, agent, *(node(f"w{each}", 7) for each in range(5))
+        cluster, agent, *(node(f"w{number}", 7) for number in range(5))
     )
     network.last.refuse()
     network.last.refuse()
@@ -206,7 +206,9 @@ def test_attempts_max_limits_the_instances_tried(cluster, registry, network):
 
 
 def test_request_body_is_retried_only_if_it_was_not_read_yet(cluster, agent, network):
-    request_with_instances(cluster, agent, *(node(f"w{each}", 7) for each in range(4)))
+    request_with_instances(
+        cluster, agent, *(node(f"w{number}", 7) for number in range(4))
+    )
 
     def body():
         return FileBodyProducer(io.BytesIO(b"x" * 10), cooperator=IdleCooperator())
@@ -315,7 +317,7 @@ def test_discarded_response_no_longer_counts_as_in_flight(cluster, registry, net
     network.sent.clear()
     gc.collect()
     loads = agent._services["web"].balancer._current_loads()
-    assert [each.in_flight for each in loads] == [0, 0]
+    assert [load.in_flight for load in loads] == [0, 0]
 
 
 def test_response_without_a_body_completes_immediately(cluster, registry, network):
@@ -430,4 +432,6 @@ def test_synchronous_response_leaves_no_timeout_pending(cluster, registry):
 
     agent = ServiceAgent(registry, Quick(), response_seconds=1)
     assert result(request_with_instances(cluster, agent, node("w1", 7))).code == 200
-    assert not [each for each in cluster.clock.getDelayedCalls() if each.getTime() < 10]
+    assert not [
+        timer for timer in cluster.clock.getDelayedCalls() if timer.getTime() < 10
+    ]

@@ -18,7 +18,7 @@ class Service:
     """A balancer over a list of instances that the test can change."""
 
     def __init__(self, clock, picker, *ids, **outliers):
-        self.now = [Instance(each, f"{each}:80") for each in ids]
+        self.now = [Instance(item, f"{item}:80") for item in ids]
         self.balancer = Balancer(lambda: self.now, picker, Outliers(**outliers), clock)
 
     def pick(self, tried=()):
@@ -30,7 +30,7 @@ class Service:
 
     def load(self, name):
         return next(
-            each for each in self.balancer._current_loads() if each.instance.id == name
+            load for load in self.balancer._current_loads() if load.instance.id == name
         )
 
     def start_request(self, name):

@@ -165,7 +165,7 @@ def test_invalid_value_is_reported_and_last_valid_value_is_kept(cluster, client)
     send_event(cluster, "delete", node("a", None, 54), 54)
     assert dict(config) == {"b": 1}
     assert list(config.rejected) == ["b"]
-    assert [each[0] for each in listener.changes_seen] == [50, 52, 54]
+    assert [change[0] for change in listener.changes_seen] == [50, 52, 54]
 
 
 def test_invalid_value_is_logged_when_there_is_no_callback(

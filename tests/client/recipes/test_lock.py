@@ -191,7 +191,7 @@ def test_holder_is_notified_before_its_key_can_expire(cluster, lock):
     assert not held.is_held
     assert result(lost) == "the TTL could not be renewed in time"
     assert result(held.when_lost()) == "the TTL could not be renewed in time"
-    assert not [each for each in cluster.clock.getDelayedCalls() if each.active()]
+    assert not [timer for timer in cluster.clock.getDelayedCalls() if timer.active()]
 
 
 @pytest.mark.parametrize("look", [lambda held: held.is_held, lambda held: None])
@@ -421,7 +421,7 @@ def test_canceled_when_lost_deferreds_are_not_retained(cluster, lock):
         asked.append(weakref.ref(heard))
     del heard
     gc.collect()
-    assert [each() for each in asked] == [None] * 3
+    assert [item() for item in asked] == [None] * 3
     held.release()
     assert second.called
 

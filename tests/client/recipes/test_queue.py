@@ -229,7 +229,7 @@ def test_the_oldest_item_is_claimed_and_the_attempt_counted(cluster, queue):
 
 def test_items_claimed_by_others_are_skipped(cluster, queue):
     queue = queue.take()
-    items = [file(f"items/0{each}", "0 0 p sweep", each) for each in (7, 8)]
+    items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
     respond_with_listing(cluster, items=items, claims=[file("claims/07", "other", 20)])
     accept_claim(cluster, "08", 51)
     accept_attempt(cluster, "08", "1 51 p sweep", 8, 52)
@@ -238,7 +238,7 @@ def test_items_claimed_by_others_are_skipped(cluster, queue):
 
 def test_worker_rereads_the_queue_after_losing_a_claim_race(cluster, queue):
     queue = queue.take()
-    items = [file(f"items/0{each}", "0 0 p sweep", each) for each in (7, 8)]
+    items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
     respond_with_listing(cluster, items=items)
     claims(cluster, "07")
     cluster.last.reply_with(412, error_body(105))
@@ -249,7 +249,7 @@ def test_worker_rereads_the_queue_after_losing_a_claim_race(cluster, queue):
 
 def test_item_completed_during_the_claim_is_skipped(cluster, queue):
     queue = queue.take()
-    items = [file(f"items/0{each}", "0 0 p sweep", each) for each in (7, 8)]
+    items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
     respond_with_listing(cluster, items=items)
     accept_claim(cluster, "07", 51)
     cluster.last.reply_with(404, error_body(100))
@@ -317,7 +317,7 @@ def test_claim_is_recognized_after_a_lost_response(cluster, queue):
 
 def test_claim_with_lost_response_may_belong_to_another_worker(cluster, queue):
     queue = queue.take()
-    items = [file(f"items/0{each}", "0 0 p sweep", each) for each in (7, 8)]
+    items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
     respond_with_listing(cluster, items=items)
     claims(cluster, "07")
     cluster.last.drop_connection()
@@ -330,7 +330,7 @@ def test_claim_with_lost_response_may_belong_to_another_worker(cluster, queue):
 
 def test_newer_item_is_not_taken_while_a_claim_outcome_is_unknown(cluster, queue):
     queue = queue.take()
-    items = [file(f"items/0{each}", "0 0 p sweep", each) for each in (7, 8)]
+    items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
     respond_with_listing(cluster, items=items)
     cluster.last.drop_connection()
     cluster.last.reply_with(404, error_body(100))
@@ -578,7 +578,7 @@ def test_a_worker_that_cannot_set_an_item_aside_leaves_it_to_the_next(
             cluster.clock.rightNow += 27
             cluster.clock.advance(0)
             removing = next(
-                each for each in cluster.requests if each.method == "DELETE"
+                request for request in cluster.requests if request.method == "DELETE"
             )
             removing.drop_connection()
     accept_withdrawal(cluster)

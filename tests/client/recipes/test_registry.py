@@ -156,7 +156,7 @@ def test_canceled_listener_deferreds_are_not_retained(cluster, registry):
     cluster.last.reply_with(404, error_body(100))
     listen(registration.when_registered())
     gc.collect()
-    assert [each() for each in asked] == [None, None]
+    assert [item() for item in asked] == [None, None]
 
 
 def test_registration_retries_through_failures(cluster, registry):
@@ -374,7 +374,7 @@ def test_relisting_after_lost_history_calls_back_only_on_a_change(cluster, regis
         directory = {"key": "/services/web", "dir": True, "nodes": nodes}
         reply = {"action": "get", "node": directory}
         cluster.last.reply_with(200, reply, Etcd_Index=index)
-    assert [[each.id for each in now] for now in lists] == [["w1"], ["w3"]]
+    assert [[instance.id for instance in now] for now in lists] == [["w1"], ["w3"]]
     assert instances.index == 4000
 
 
@@ -398,7 +398,7 @@ def test_instance_list_reports_its_age(cluster):
         cluster.clock.advance(5)
         if not cluster.last.outcome.called:
             cluster.last.refuse()
-    assert [each.id for each in instances.now] == ["w1"]
+    assert [instance.id for instance in instances.now] == ["w1"]
     assert instances.age_seconds == 170
     cluster.clock.advance(5)
     assert "waitIndex=51" in cluster.last.target
@@ -408,7 +408,7 @@ def test_instance_list_reports_its_age(cluster):
     cluster.clock.advance(20)
     cluster.last.reply_with(200, {"health": "true"})
     assert instances.age_seconds == 0
-    assert [each.id for each in instances.now] == ["w1", "w2"]
+    assert [instance.id for instance in instances.now] == ["w1", "w2"]
 
 
 def test_malformed_registrations_are_listed_as_unreadable(cluster, registry):
@@ -417,8 +417,8 @@ def test_malformed_registrations_are_listed_as_unreadable(cluster, registry):
     odd = ["", "[]", "{}", '{"address": 3}', '{"address": "a", "metadata": {"b": 1}}']
     nodes = [node(f"x{number}", 3, text=text) for number, text in enumerate(odd)]
     respond_with_listing(cluster, *nodes, node("w1", 7))
-    assert [each.id for each in instances.now] == ["w1"]
-    assert instances.unreadable == tuple(f"/services/web/x{each}" for each in range(5))
+    assert [item.id for item in instances.now] == ["w1"]
+    assert instances.unreadable == tuple(f"/services/web/x{item}" for item in range(5))
 
 
 def test_denied_instance_list_can_be_started_again(cluster, registry):
@@ -444,12 +444,12 @@ def test_instance_list_reports_a_denied_watch_and_recovers(
     assert isinstance(instances.problem, Unauthorized)
     cluster.clock.advance(5)
     cluster.last.reply_with(401, error_body(110))
-    assert [each.id for each in instances.now] == ["w1"]
+    assert [instance.id for instance in instances.now] == ["w1"]
     assert instances.age_seconds == 5
     cluster.clock.advance(5)
     respond_with_listing(cluster, node("w2", 9))
     assert instances.problem is None
-    assert [each.id for each in instances.now] == ["w2"]
+    assert [instance.id for instance in instances.now] == ["w2"]
     assert instances.age_seconds == 0
     assert len(logged_warnings) == 1
 
@@ -458,11 +458,11 @@ def test_instances_max_limits_the_instance_list(cluster):
     registry = ServiceRegistry(cluster.client(A), instances_max=2)
     instances = registry.instances("web")
     started = instances.start()
-    respond_with_listing(cluster, *(node(f"w{each}", 7) for each in range(3)))
+    respond_with_listing(cluster, *(node(f"w{number}", 7) for number in range(3)))
     with pytest.raises(LimitExceeded):
         result(started)
     started = instances.start()
-    respond_with_listing(cluster, *(node(f"w{each}", 7) for each in range(2)))
+    respond_with_listing(cluster, *(node(f"w{number}", 7) for number in range(2)))
     send_event(cluster, "create", node("w9", 51), 51)
     assert isinstance(instances.problem, LimitExceeded)
     assert len(instances.now) == 2
@@ -479,7 +479,7 @@ def test_exception_in_callback_is_logged_and_tracking_continues(
     respond_with_listing(cluster, node("w1", 7))
     send_event(cluster, "create", node("w2", 51), 51)
     assert len(instances.now) == 2
-    assert [each.type for each in logged_failures] == [LookupError, LookupError]
+    assert [item.type for item in logged_failures] == [LookupError, LookupError]
     logged_failures.clear()
 
 
@@ -494,7 +494,7 @@ def test_closed_instance_list_keeps_its_contents_and_stops_watching(cluster, reg
     respond_with_listing(cluster, node("w1", 7))
     instances.close()
     assert cluster.last.cancelled
-    assert [each.id for each in instances.now] == ["w1"]
+    assert [instance.id for instance in instances.now] == ["w1"]
     assert not cluster.clock.getDelayedCalls()
 
 

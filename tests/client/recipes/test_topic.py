@@ -46,7 +46,7 @@ def node(index, text="", **more):
 
 
 def messages(*offsets):
-    return [Message(each, f"m{each}") for each in offsets]
+    return [Message(offset, f"m{offset}") for offset in offsets]
 
 
 def accept_creation(cluster, index, text):
@@ -58,7 +58,7 @@ def accept_creation(cluster, index, text):
 
 def respond_with_listing(cluster, *offsets, index=50, target=f"{PATH}?quorum=true"):
     assert cluster.last.target == target
-    top = {"key": "/topic", "dir": True, "nodes": [node(each) for each in offsets]}
+    top = {"key": "/topic", "dir": True, "nodes": [node(offset) for offset in offsets]}
     cluster.last.reply_with(200, {"action": "get", "node": top}, Etcd_Index=index)
 
 
@@ -76,8 +76,8 @@ def send_event(cluster, action, changed):
 
 
 def published(cluster, *offsets):
-    for each in offsets:
-        send_event(cluster, "create", node(each))
+    for offset in offsets:
+        send_event(cluster, "create", node(offset))
 
 
 def subscribed(cluster, topic, index=40):
@@ -269,7 +269,7 @@ def test_retained_messages_arrive_once_and_in_order_after_lost_history(cluster, 
     items.append(subscription.next())
     assert "waitIndex=2001" in cluster.last.target
     published(cluster, 2005)
-    assert [result(each) for each in items] == messages(45, 77, 99, 2005)
+    assert [result(item) for item in items] == messages(45, 77, 99, 2005)
 
 
 def test_possibly_expired_messages_are_reported_as_missed(cluster, topic):
@@ -464,7 +464,7 @@ def position(cluster, text):
 def respond_to_save(cluster, status=200, document=None, **fields):
     assert (cluster.last.method, cluster.last.target) == ("PUT", POSITION)
     form = {
-        name: each[0] for name, each in parse_qs(cluster.last.body.decode()).items()
+        name: item[0] for name, item in parse_qs(cluster.last.body.decode()).items()
     }
     assert form == fields
     cluster.last.reply_with(status, document or event())

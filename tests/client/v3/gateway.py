@@ -23,7 +23,7 @@ class FakeGateway(FakeCluster):
     @property
     def methods(self):
         """The methods that were called, in that order."""
-        return [each.target.removeprefix("/v3/") for each in self.requests]
+        return [request.target.removeprefix("/v3/") for request in self.requests]
 
     def respond(self, revision=9, **fields):
         """Send a successful response to the last request."""

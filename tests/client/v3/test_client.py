@@ -75,7 +75,7 @@ def test_namespace_is_added_to_requests_and_stripped_from_responses(
     assert gateway.message["key"] == b64(first)
     assert gateway.message.get("range_end") == (b64(end) if end else None)
     gateway.respond(kvs=[kv("/shop/a")])
-    assert [each.name for each in result(listed).kvs] == ["/a"]
+    assert [record.name for record in result(listed).kvs] == ["/a"]
 
 
 def test_empty_key_is_rejected(gateway):
@@ -87,7 +87,7 @@ def test_empty_key_is_rejected(gateway):
 def test_scan_reads_all_pages_at_one_revision(gateway):
     async def scan():
         found = gateway.client().scan(prefix("/"), page=2)
-        return [each.name async for each in found]
+        return [item.name async for item in found]
 
     pending = Deferred.fromCoroutine(scan())
     assert (gateway.message["limit"], gateway.message["revision"]) == (2, 0)
@@ -208,16 +208,16 @@ def test_only_idempotent_requests_are_resent(gateway, trouble):
         client.call("maintenance/status", {}, reads=True),
         client.txn(then=[Put("/a", "1")], idempotent=True),
     ]
-    for each in pending:
-        assert is_pending(each)
-    for each, request in zip(pending, gateway.requests[1:], strict=True):
+    for item in pending:
+        assert is_pending(item)
+    for item, request in zip(pending, gateway.requests[1:], strict=True):
         before = len(gateway.requests)
         request.drop_connection()
         assert len(gateway.requests) == before + 1
         gateway.last.refuse()
         gateway.last.refuse()
-        with pytest.raises(NoResponse if each is not pending[-1] else OutcomeUnknown):
-            result(each)
+        with pytest.raises(NoResponse if item is not pending[-1] else OutcomeUnknown):
+            result(item)
 
 
 def test_rejection_after_a_lost_response_gives_unknown_outcome(gateway):
@@ -235,7 +235,7 @@ def test_listing_has_the_requested_revision(gateway):
     assert result(read).revision == 5
     done = gateway.client().txn(then=[Get("/k", revision=5), Get("/k")])
     gateway.respond_to_txn({"response_range": {}}, {"response_range": {}}, revision=70)
-    assert [each.revision for each in result(done).results] == [5, 70]
+    assert [item.revision for item in result(done).results] == [5, 70]
 
 
 @pytest.mark.parametrize(
@@ -311,7 +311,7 @@ def test_endpoint_sync_skips_learners(gateway):
     assert client.endpoints == (A, B)
     listed = client.members()
     gateway.respond(members=[member(1), member(30, isLearner=True)])
-    assert [(each.id, each.is_learner) for each in result(listed)] == [
+    assert [(item.id, item.is_learner) for item in result(listed)] == [
         ("1", False),
         ("1e", True),
     ]

@@ -82,7 +82,7 @@ def test_unrenewable_lease_is_reported_lost_before_it_expires(gateway):
         for _ in range(3):
             gateway.last.refuse()
         gateway.clock.advance(0.2)
-    assert [result(each) for each in lost] == [
+    assert [result(item) for item in lost] == [
         "the TTL could not be renewed in time"
     ] * 2
     assert gateway.clock.seconds() == pytest.approx(27, abs=0.21)

@@ -11,7 +11,7 @@ USER = "ann", "secret"
 
 
 def tokens(gateway):
-    return [each.headers.get("Authorization") for each in gateway.requests]
+    return [request.headers.get("Authorization") for request in gateway.requests]
 
 
 def test_token_is_fetched_before_the_first_request(gateway):

@@ -31,7 +31,7 @@ def summarize(change):
     """Return the revision of a delivered change, followed by its keys."""
     found = result(change)
     assert isinstance(found, Changes)
-    return found.revision, *(each.kv.name for each in found.events)
+    return found.revision, *(event.kv.name for event in found.events)
 
 
 def created(gateway):
@@ -55,7 +55,7 @@ def test_watch_starts_after_given_revision_and_delivers_whole_revisions(gateway)
     assert is_pending(change)
     response.send_chunk(line(7, put("/d/a", 5), removal("/d/b", 5), put("/d/a", 7)))
     first = result(change)
-    assert [(each.kv.name, each.removed) for each in first.events] == [
+    assert [(event.kv.name, event.removed) for event in first.events] == [
         ("/d/a", False),
         ("/d/b", True),
     ]
@@ -99,9 +99,9 @@ def test_response_lines_may_be_split_across_chunks(gateway):
     lines = line(5, put("/d/a", 5)) + line(6, put("/d/b", 6)) + line(7, put("/d/c", 7))
     response.send_chunk(lines[:50])
     response.send_chunk(lines[50:-20])
-    assert [each.called for each in changes] == [True, True, False]
+    assert [change.called for change in changes] == [True, True, False]
     response.send_chunk(lines[-20:])
-    assert [summarize(each)[0] for each in changes] == [5, 6, 7]
+    assert [summarize(change)[0] for change in changes] == [5, 6, 7]
 
 
 def test_watch_resumes_at_the_revision_of_a_truncated_line(gateway):
@@ -195,7 +195,7 @@ def test_watch_delivers_relisted_after_a_compaction(gateway):
     gateway.respond(2025, kvs=[kv("/d/b")])
     relisted = result(change)
     assert isinstance(relisted, Relisted)
-    assert [each.name for each in relisted.kvs] == ["/d/a", "/d/b"]
+    assert [record.name for record in relisted.kvs] == ["/d/a", "/d/b"]
     assert (relisted.revision, relisted.unwatched_seconds) == (2020, None)
     watch.next()
     gateway.clock.advance(0.05)
@@ -272,7 +272,7 @@ def test_error_is_raised_once_after_the_buffered_changes(gateway):
     response.send_chunk(line(7, *(put("/d/a", revision) for revision in (5, 6, 7))))
     text = "etcdserver: permission denied"
     response.send_chunk(line(7, canceled=True, cancel_reason=text))
-    assert [summarize(each) for each in (change, watch.next(), watch.next())] == [
+    assert [summarize(item) for item in (change, watch.next(), watch.next())] == [
         (revision, "/d/a") for revision in (5, 6, 7)
     ]
     assert len(gateway.requests) == 1
@@ -321,10 +321,10 @@ def test_idle_watches_fail_over_from_an_unhealthy_member(gateway):
     for request in gateway.requests:
         request.send_headers()
     gateway.clock.advance(30)
-    assert [each.target for each in gateway.requests[3:]] == ["/health?exclude=NOSPACE"]
+    assert [item.target for item in gateway.requests[3:]] == ["/health?exclude=NOSPACE"]
     gateway.last.reply_with(200, {"health": "true"})
     gateway.clock.advance(30)
-    assert [each.target for each in gateway.requests[4:]] == ["/health?exclude=NOSPACE"]
+    assert [item.target for item in gateway.requests[4:]] == ["/health?exclude=NOSPACE"]
     gateway.last.reply_with(503, {"health": "false"})
     gateway.clock.advance(0.05)
     assert gateway.endpoints[5:] == [B] * 3
@@ -434,7 +434,7 @@ def test_closing_the_client_closes_its_watches(gateway):
     assert is_pending(listening)
     client.close()
     assert result(listening) is None
-    assert [each.revision for each in received] == [5]
+    assert [item.revision for item in received] == [5]
     assert response.dropped
     assert not gateway.clock.getDelayedCalls()
 

@@ -96,7 +96,7 @@ def test_healing_one_member_leaves_another_isolated(cluster):
 def test_split_cluster_stays_available_on_the_majority_side():
     with InMemoryCluster(5) as cluster:
         leader = cluster.leader
-        others = [each for each in cluster.members if each is not leader]
+        others = [member for member in cluster.members if member is not leader]
         fewer, more = [leader, others[0]], others[1:]
 
         cluster.split(*fewer)

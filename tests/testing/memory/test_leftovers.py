@@ -16,9 +16,9 @@ def leftovers(member):
     with warnings.catch_warnings(record=True) as reported:
         warnings.simplefilter("always")
         member.close()
-    assert {each.category for each in reported} <= {LeftoverWarning}
-    assert all(each.filename == __file__ for each in reported)
-    return [str(each.message) for each in reported]
+    assert {warning.category for warning in reported} <= {LeftoverWarning}
+    assert all(warning.filename == __file__ for warning in reported)
+    return [str(warning.message) for warning in reported]
 
 
 def test_a_program_that_closes_everything_leaves_no_warning():

@@ -99,8 +99,8 @@ class RecordingFactory(ClientFactory):
 def ends(member):
     ends = ConnectionPair(member)
     yield ends
-    for each in (ends.client, ends.server):
-        each.transport.loseConnection()
+    for item in (ends.client, ends.server):
+        item.transport.loseConnection()
     ends.port.stopListening()
 
 
@@ -162,7 +162,7 @@ def test_paused_port_queues_connections_until_resumed(member):
     port.startReading()
     member.settle()
 
-    assert [each.received for each in servers] == [b"early", b""]
+    assert [item.received for item in servers] == [b"early", b""]
     assert clients[0].ended is error.ConnectionAborted
     clients[1].transport.loseConnection()
     port.stopListening()

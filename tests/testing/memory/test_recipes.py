@@ -107,7 +107,7 @@ def test_v3_lock_has_one_holder_under_random_faults(cluster):
         client = cluster.v3_client(limits=Limits(request_seconds=1.5))
         while True:
             held[name] = mine = await Lock(client, "/lock", ttl=6).acquire()
-            holders = [other for other, each in held.items() if each.is_held]
+            holders = [other for other, item in held.items() if item.is_held]
             assert holders == [name], seed
             assert mine.token > tokens[-1], seed
             tokens.append(mine.token)
@@ -127,11 +127,11 @@ def test_v3_lock_has_one_holder_under_random_faults(cluster):
         member.heal()
         cluster.advance(chance.uniform(0.5, 3))
     cluster.advance(10)
-    for each in contending:
-        assert not each.called, each
-        each.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    for item in contending:
+        assert not item.called, item
+        item.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
     assert turns == {0, 1, 2}, seed
-    cluster.result_of(gatherResults([each.release() for each in held.values()]))
+    cluster.result_of(gatherResults([item.release() for item in held.values()]))
     cluster.settle()
 
 
@@ -205,8 +205,8 @@ def test_counter_barriers_and_queue_work_with_both_apis(member, connect):
     first, second = connect(member), connect(member)
 
     async def work():
-        counters = [Counter(each, "/counters/n") for each in (first, second)]
-        assert sorted(await gatherResults([each.add() for each in counters])) == [1, 2]
+        counters = [Counter(item, "/counters/n") for item in (first, second)]
+        assert sorted(await gatherResults([item.add() for item in counters])) == [1, 2]
         # A counter ignores the keys under its own key.
         if first.tree.lease_name:
             assert await Counter(first, "/counters").add() == 1
@@ -217,12 +217,12 @@ def test_counter_barriers_and_queue_work_with_both_apis(member, connect):
         await barrier.release()
         await passing
 
-        meeting = [DoubleBarrier(each, "/meet", 2) for each in (first, second)]
-        inside = await gatherResults([each.enter() for each in meeting])
+        meeting = [DoubleBarrier(item, "/meet", 2) for item in (first, second)]
+        inside = await gatherResults([item.enter() for item in meeting])
         assert inside[0].round == inside[1].round
-        await gatherResults([each.leave() for each in inside])
+        await gatherResults([item.leave() for item in inside])
 
-        queue, other = (Queue(each, "/queue", size_max=2) for each in (first, second))
+        queue, other = (Queue(item, "/queue", size_max=2) for item in (first, second))
         taking = other.take()
         await queue.put("a")
         await queue.put("b")
@@ -234,7 +234,7 @@ def test_counter_barriers_and_queue_work_with_both_apis(member, connect):
         claim = await queue.take()
         assert (claim.item.text, claim.item.attempts) == ("a", 2)
         await claim.done()
-        assert [each.text for each in await other.items()] == ["b"]
+        assert [item.text for item in await other.items()] == ["b"]
 
     member.result_of(work())
 
@@ -304,7 +304,7 @@ def test_service_discovery_and_balancing_work_in_memory(cluster, connect):
 
 
 def test_config_watcher_converges_after_history_is_lost(cluster):
-    cut, *others = sorted(cluster.members, key=lambda each: each.is_leader)
+    cut, *others = sorted(cluster.members, key=lambda item: item.is_leader)
     writer = cluster.client(*others)
     cluster.result_of(writer.set("/config/size", "1"))
     config = ConfigWatcher(cluster.client(cut), "/config", decode=int)

@@ -17,7 +17,7 @@ def test_members_are_serving_as_soon_as_they_are_created():
         assert member.is_serving
         assert member.is_leader
     with InMemoryCluster(members=5) as cluster:
-        assert all(each.is_serving for each in cluster.members)
+        assert all(item.is_serving for item in cluster.members)
         assert cluster.leader in cluster.members
 
 
@@ -59,7 +59,7 @@ def test_settle_completes_in_flight_requests_within_milliseconds(cluster):
     cluster.settle()
 
     assert pending.result.node.value == "1"
-    assert len({each.etcd_index for each in cluster.members}) == 1
+    assert len({member.etcd_index for member in cluster.members}) == 1
     assert cluster.seconds - before < 0.1
 
 
@@ -172,7 +172,7 @@ def test_wait_timeout_lists_the_active_faults(cluster):
     with pytest.raises(NoResponse):
         cluster.result_of(cluster.client(cluster.members[0]).get("/k"))
     leader = cluster.drop_leader()
-    others = [each for each in cluster.members if each is not leader]
+    others = [member for member in cluster.members if member is not leader]
     others[0].pause()
     others[1].isolate(clients=True)
     pending = cluster.client(others[1]).get("/")
@@ -186,7 +186,7 @@ def test_wait_timeout_lists_the_active_faults(cluster):
     assert "leader: none" in text
     assert f"{leader.name} is down" in text
     assert f"{others[0].name} is paused" in text
-    away = [each.name for each in cluster.members if each is not others[1]]
+    away = [member.name for member in cluster.members if member is not others[1]]
     cut = (
         f"{others[1].name} is partitioned from {' and '.join(away)} and is unreachable"
     )

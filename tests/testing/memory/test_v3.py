@@ -61,7 +61,7 @@ def test_a_lease_and_a_watch_outlive_the_leader(cluster):
     assert cluster.result_of(client.get("/boss")).text == "me"
     cluster.result_of(lease.release())
 
-    assert [each.removed for each in cluster.result_of(change).events] == [True]
+    assert [event.removed for event in cluster.result_of(change).events] == [True]
     watch.close()
 
 
