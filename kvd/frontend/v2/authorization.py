@@ -166,7 +166,7 @@ class Authorization:
             request.user = principal.user
         if principal is None or not self._auth.is_root(principal):
             return DENIED if self._auth.enabled else _DENIED_BY_V3
-        # A Deferred[Response] is a Deferred[Answer], but mypy does not know that.
+        # The cast is needed because mypy treats Deferred as invariant.
         return cast(AnyResponse | Deferred[AnyResponse], handle(principal))
 
     def _count_get(self, found: bool) -> None:

@@ -138,7 +138,7 @@ class Watch:
 
         event --> sent immediately, if it is small and the backlog is empty
           |                                   ^
-          `-----> backlog --------------------+--> written in time slices, if it is large
+          `-----> backlog --------------------+--> sent in time slices if large
     """
 
     watched: WatchResult

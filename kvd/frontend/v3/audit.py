@@ -189,7 +189,10 @@ def _change_lines(fields: str, changes: ChangeMap, revision: int) -> Iterator[st
     size = 0
     for key, record in changes.items():
         if size >= NAMES_BYTES_MAX:
-            yield f'{fields}{_format_key_lists(put, deleted)},"more":true,"revision":{revision}'
+            yield (
+                f"{fields}{_format_key_lists(put, deleted)}"
+                f',"more":true,"revision":{revision}'
+            )
             put, deleted, size = [], [], 0
         name = json_string(key)
         (deleted if is_deletion(record) else put).append(name)

@@ -55,7 +55,7 @@ class GatewayStream:
     earlier error gets its own HTTP status. ::
 
         service --send--> queue --> rendered, in time slices if large --> outlet
-                                `--> end of the body, with an error line if the call failed
+                                `--> end of the body, or a final error line
 
     :ivar http_response: fires with the HTTP response once there is something to send.
     """
@@ -312,10 +312,10 @@ class GatewayStream:
         if deadline is not None:
             deadline.cancel()
 
-    def _on_cancelled(self, answer: Deferred[AnyResponse]) -> None:
+    def _on_cancelled(self, response: Deferred[AnyResponse]) -> None:
         """
         End a call that was canceled, by a disconnect or shutdown, before it sent
         anything.
         """
         self.stop()
-        answer.callback(stream_error_response(CANCELED))
+        response.callback(stream_error_response(CANCELED))

@@ -84,7 +84,7 @@ class LeaseClock:
 
     ::
 
-        not leader -- elected --> computing deadlines, one batch per tick --> all computed
+        not leader -- elected --> computing deadlines, one batch per tick --> all set
             ^                                  |                                  |
             +---- deposed, or a new term ------+----------------------------------+
 
@@ -333,7 +333,8 @@ class LeaseClock:
         inheriting.update(lease_ids)
         left: dict[int, float] = {}
         try:
-            # Only the term right before ours: any other leader may have renewed leases.
+            # Only the term just before this one: any other leader may have renewed
+            # leases.
             left = await fetch_seconds_left(
                 self._member,
                 lease_ids,

@@ -26,7 +26,7 @@ class Migration:
         """
         Store keys with their revisions, and discard the store's history.
 
-        :raises Refused: the request is invalid or exceeds the quota.
+        :raises RequestRejected: the request is invalid or exceeds the quota.
         """
         kvs = request.kvs[: KEYS_MAX + 1]
         rejection = check_import(kvs)

@@ -347,10 +347,10 @@ class WatchCall:
         within = interval(request.key or b"\0", request.range_end)
         reason = self._rejection_reason(request, within)
         if reason:
-            refused = WatchResponse(
+            response = WatchResponse(
                 watch_id=NO_WATCHER, created=True, canceled=True, cancel_reason=reason
             )
-            self.send(refused)
+            self.send(response)
             return
         watch_id = request.watch_id
         if not watch_id:

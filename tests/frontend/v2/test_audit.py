@@ -83,7 +83,10 @@ def test_write_is_audited_as_unknown_when_client_disconnects(port, lines, has_us
     if has_users:
         enable_auth(port)
         request_as(port, "GET", "/v2/keys/a", "ann")  # caches the password
-    request = f"PUT /v2/keys/a/x?value=1 HTTP/1.1\r\nHost: k\r\n{basic_auth_header('ann')}\r\n\r\n"
+    request = (
+        "PUT /v2/keys/a/x?value=1 HTTP/1.1\r\nHost: k\r\n"
+        f"{basic_auth_header('ann')}\r\n\r\n"
+    )
     port.connect("10.0.0.7").send(request).lose()
     port.settle()
     user = "ann" if has_users else ""

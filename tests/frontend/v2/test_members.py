@@ -53,7 +53,10 @@ def warnings():
 
 def request_head(method: str, target: str, kind: str | None, length: int) -> str:
     kind = f"Content-Type: {kind}\r\n" if kind is not None else ""
-    return f"{method} {target} HTTP/1.1\r\nHost: k\r\n{kind}Content-Length: {length}\r\n\r\n"
+    return (
+        f"{method} {target} HTTP/1.1\r\nHost: k\r\n"
+        f"{kind}Content-Length: {length}\r\n\r\n"
+    )
 
 
 @pytest.fixture
@@ -290,8 +293,8 @@ def test_the_log_names_the_client_of_a_change(port, warnings):
             "nothing was changed"
         ),
         (
-            "request from root at 10.0.0.8 to remove member a1 failed: no leader; nothing "
-            "was changed"
+            "request from root at 10.0.0.8 to remove member a1 failed: no leader; "
+            "nothing was changed"
         ),
     ]
 

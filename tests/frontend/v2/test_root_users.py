@@ -83,7 +83,8 @@ def test_v3_root_can_authenticate_by_certificate(v3_auth_port):
 def test_in_flight_write_by_v3_root_is_denied_once_v2_auth_is_enabled(v3_auth_port):
     """The write is applied as a guest's, because v3 root has no v2 permissions."""
     client = v3_auth_port.connect().send(
-        f"PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: k\r\n{basic_auth_header('root')}\r\n\r\n"
+        "PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: k\r\n"
+        f"{basic_auth_header('root')}\r\n\r\n"
     )
     v3_auth_port.threads.turn()
     assert v3_auth_port.member.proposals

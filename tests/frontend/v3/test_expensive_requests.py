@@ -177,7 +177,8 @@ class Member(Port):
         client = self.connect()
         self.clock.longest = 0
         client.send(
-            f"POST /v3/{path} HTTP/1.1\r\nHost: k\r\nContent-Length: {len(body)}\r\n\r\n"
+            f"POST /v3/{path} HTTP/1.1\r\nHost: k\r\n"
+            f"Content-Length: {len(body)}\r\n\r\n"
         )
         for at in range(0, len(body), 65536):
             client.send(body[at : at + 65536])
