@@ -83,7 +83,7 @@ class ClientTlsPolicy:
     def creatorForNetloc(
         self,
         hostname: bytes,
-        port: int,  # noqa: ARG002 -- Twisted's
+        port: int,  # noqa: ARG002 -- required by the interface
     ) -> IOpenSSLClientConnectionCreator:
         host = hostname.decode("ascii")
         options = optionsForClientTLS(
@@ -103,7 +103,7 @@ def _client_certificate_options(tls: TLS) -> dict[str, Any]:
     return {"certificate": first, "privateKey": key, "extraCertChain": others}
 
 
-def _trust_root(ca_certificates: bytes) -> Any:  # noqa: ANN401 -- a private type of Twisted's
+def _trust_root(ca_certificates: bytes) -> Any:  # noqa: ANN401 -- the type is private in Twisted
     if not ca_certificates:
         return platformTrust()
     found = load_pem_x509_certificates(ca_certificates)

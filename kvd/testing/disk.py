@@ -163,7 +163,7 @@ class SimulatedDisk:
         ]
         return sorted(files + inner)
 
-    def make_directory(self, path: str, mode: int = 0o700) -> None:  # noqa: ARG002 -- no users here
+    def make_directory(self, path: str, mode: int = 0o700) -> None:  # noqa: ARG002 -- permissions are not simulated
         self._start_mutation()
         parts = path.strip("/").split("/")
         for depth in range(1, len(parts) + 1):

@@ -48,7 +48,7 @@ class SimulatedWorker:
         self, told: Callable[[Any], None], job: Callable[[], object]
     ) -> None:
         if self._stopped is not None:
-            failure = Failure(StorageError("the storage is closed"))  # type: ignore[no-untyped-call]  # as below
+            failure = Failure(StorageError("the storage is closed"))  # type: ignore[no-untyped-call]  # Failure is untyped
             told(failure)
             return
         self._jobs.append((job, told))
@@ -78,8 +78,8 @@ class SimulatedWorker:
             result: object = job()
         except SimulatedCrash:
             raise
-        except BaseException:  # noqa: BLE001 -- it goes where the caller listens
-            result = Failure()  # type: ignore[no-untyped-call]  # as Twisted has it
+        except BaseException:  # noqa: BLE001 -- reported to the caller
+            result = Failure()  # type: ignore[no-untyped-call]  # Failure is untyped
         syncs = self._disk.syncs - syncs
         seconds = self._disk.sync_seconds * max(0.0, syncs - 0.5)
         self._process.after(

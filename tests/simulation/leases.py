@@ -55,7 +55,8 @@ class LeaseChecker:
         """Record that a client was told that its lease does not exist."""
         if lease_id in self.until and lease_id not in self.ended:
             self.broken.append(
-                f"lease {lease_id} is alive, and was said to be gone, asked at {asked:.3f}"
+                f"lease {lease_id} is alive, and was said to be gone, "
+                f"asked at {asked:.3f}"
             )
 
     def alive(self, lease_id, *, asked):

@@ -160,8 +160,8 @@ class UnconfirmedLeaderClock(LeaseClock):
 class IgnoresOldLeasesClock(LeaseClock):
     """A buggy lease clock that never expires leases from before its election."""
 
-    def _place_some(self):
-        self._unplaced = None
+    def _schedule_batch(self):
+        self._unscheduled = None
 
 
 class EarlyDeadlineClock(LeaseClock):
@@ -174,8 +174,12 @@ class EarlyDeadlineClock(LeaseClock):
 class StaleTransferClock(LeaseClock):
     """A buggy lease clock that sends outdated deadlines in a leadership transfer."""
 
-    def _hand_over(self, body):
-        return super()._hand_over(body).addCallback(lambda left: bytes(len(left)))
+    def _serve_final_deadlines(self, body):
+        return (
+            super()
+            ._serve_final_deadlines(body)
+            .addCallback(lambda left: bytes(len(left)))
+        )
 
 
 @pytest.mark.parametrize(

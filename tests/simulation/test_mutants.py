@@ -421,7 +421,7 @@ def test_r05_finds_leader_that_counts_its_own_unsynced_entries(monkeypatch):
     def append_own(state, kind, datas):
         original(state, kind, datas)
         progress = state.progress[state.me]
-        if progress.accepted(state.log.last, state.log.last):
+        if progress.record_ack(state.log.last, state.log.last):
             replication.maybe_commit(state)
 
     monkeypatch.setattr(replication, "append_as_leader", append_own)
@@ -449,7 +449,7 @@ def test_r06_finds_decreasing_commit_index(monkeypatch):
 
 
 def test_r07_finds_decreasing_match_index(monkeypatch):
-    def accepted(self, index, last):
+    def record_ack(self, index, last):
         self.inflight.clear()
         self.inflight_bytes = 0
         if index == self.match:
@@ -459,7 +459,7 @@ def test_r07_finds_decreasing_match_index(monkeypatch):
         self.next = max(self.next, index + 1)
         return True
 
-    monkeypatch.setattr(Progress, "accepted", accepted)
+    monkeypatch.setattr(Progress, "record_ack", record_ack)
     expect("match index of", faults=("reorder", "repeat", "delay"))
 
 
@@ -642,7 +642,7 @@ def test_finds_bootstrap_that_treats_unresponsive_peers_as_consenting(monkeypatc
 
     monkeypatch.setattr(BootstrapAgreement, "_query_all_peers", deaf)
     monkeypatch.setattr(DirectoryIds, "may_bootstrap", may_begin)
-    monkeypatch.setattr(DirectoryIds, "of", lambda self, member_id: UNKNOWN)
+    monkeypatch.setattr(DirectoryIds, "id_of", lambda self, member_id: UNKNOWN)
     monkeypatch.setattr(PeerListener, "_is_recognized", lambda self, hello: True)
     expect(
         "leader completeness|others committed|have been lost|liveness",
@@ -844,8 +844,8 @@ def test_finds_old_member_that_runs_at_unsupported_feature_level():
 
 def test_finds_new_member_that_ignores_the_cluster_feature_level():
     class Hasty(Applier):
-        def _follow_feature_level(self):
-            super()._follow_feature_level()
+        def _sync_feature_level(self):
+            super()._sync_feature_level()
             self._machines = self._all_machines
 
     expect(
@@ -1038,7 +1038,7 @@ def test_r24_finds_read_that_does_not_wait_for_apply(monkeypatch):
         original(self, context, index)
         self.release(1 << 62, has_time=lambda: True)
 
-    monkeypatch.setattr(LinearizableReads, "confirm_reads", confirm)
+    monkeypatch.setattr(LinearizableReads, "confirm", confirm)
     expect(
         "stale read|had been answered|linearizable",
         faults=("delay", "slow_disk", "reorder"),
@@ -1163,6 +1163,6 @@ def test_t03_finds_swallowed_exception_in_the_raft_core(monkeypatch):
         with contextlib.suppress(RuntimeError):
             work()
 
-    monkeypatch.setattr(driver.Driver, "guarded", guarded)
+    monkeypatch.setattr(driver.Driver, "run_guarded", guarded)
     with pytest.raises(AssertionError):
         core_breaks()

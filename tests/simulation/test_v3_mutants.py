@@ -39,11 +39,11 @@ def test_finds_compaction_that_checks_only_first_undelivered_revision():
     """
 
     class Hasty(V3):
-        def _unheard(self):
-            unheard = super()._unheard()
-            if self._store.log.first >= unheard.untold:
-                return unheard
-            return WatcherBacklog(NEVER, unheard.untaken, unheard.untaken_bytes_max)
+        def _watcher_backlog(self):
+            backlog = super()._watcher_backlog()
+            if self._store.log.first >= backlog.:
+                return backlog
+            return WatcherBacklog(NEVER, backlog., backlog.)
 
     expect(
         "changed size during iteration|told that it is behind",
@@ -55,9 +55,9 @@ def test_finds_compaction_that_checks_only_first_undelivered_revision():
 
 def test_finds_compaction_that_cancels_briefly_stalled_watchers():
     class Impatient(V3):
-        def _unheard(self):
-            unheard = super()._unheard()
-            return WatcherBacklog(unheard.untold, NEVER, unheard.untaken_bytes_max)
+        def _watcher_backlog(self):
+            backlog = super()._watcher_backlog()
+            return WatcherBacklog(backlog., NEVER, backlog.)
 
     # A single member loses no messages, so its watchers receive many events.
     expect(
@@ -105,7 +105,8 @@ def test_finds_compaction_that_mishandles_tombstones(monkeypatch):
 
     monkeypatch.setattr(Store, "_discard_change", keep)
     expect(
-        "never was true: RecordedResponse\\(what='Range|KeyError|the requested revision is not "
+        "never was true: RecordedResponse\\(what='Range|KeyError"
+        "|the requested revision is not "
         "in the retained history|differ",
         faults=("kill",),
         v3=True,

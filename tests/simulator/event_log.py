@@ -97,7 +97,8 @@ class EventLog:
         position = bisect_left(self.indexes, since)
         if position < len(self.indexes) and self.indexes[position] <= until:
             raise Violated(
-                f"{who} watched from {since} and was not told of {self.indexes[position]}"
+                f"{who} watched from {since} and was not told of "
+                f"{self.indexes[position]}"
             )
 
     def check_local_read(self, read_locally: LocalRead) -> None:

@@ -334,7 +334,7 @@ class CheckedRun(Run):
             expected=member_id,
             purpose=ConnectionPurpose.MESSAGES,
             directory_id=own.directory_id,
-            expected_directory_id=self._directories.of(member_id),
+            expected_directory_id=self._directories.id_of(member_id),
         )
 
     def admits(self, hello: HelloFields) -> bool:

@@ -220,7 +220,8 @@ class V3History:
             heard = sum(mod_revision_of(change) <= revision for change in due)
             if count < heard:
                 raise Violated(
-                    f"v3: {session.name} has heard {count} changes, and was promised all "
+                    f"v3: {session.name} has heard {count} changes, "
+                    "and was promised all "
                     f"{heard} up to revision {revision}"
                 )
         for change, before in events:

@@ -171,7 +171,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
             value = self._decode(node.value or "")
             if self._validate is not None:
                 self._validate(name, value)
-        except Exception as problem:  # noqa: BLE001 -- whatever they mean by it: no
+        except Exception as problem:  # noqa: BLE001 -- any error rejects the value
             self._rejected[name] = f"{type(problem).__name__}: {problem}"
         else:
             self._valid[name] = value

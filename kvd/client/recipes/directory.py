@@ -188,7 +188,7 @@ def call_listener(listener: Callable[..., object], *arguments: object) -> None:
     """Call a listener, and log any exception instead of propagating it."""
     try:
         listener(*arguments)
-    except Exception:  # noqa: BLE001 -- it is the listener's, whatever it is
+    except Exception:  # noqa: BLE001 -- a listener must not stop the watch
         _log.failure("a directory change callback raised an exception")
 
 

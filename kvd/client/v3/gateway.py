@@ -93,7 +93,7 @@ class Gateway:
         method: str,
         message: Message,
         read: Callable[[Message], T],
-        **options: Any,  # noqa: ANN401 -- of several types
+        **options: Any,  # noqa: ANN401 -- the option types vary
     ) -> T:
         """
         Call a unary method, and return the response as parsed by ``read``.
@@ -188,7 +188,7 @@ class Gateway:
         return _parse_response(http_response, lambda document: str(document["token"]))
 
 
-def _build_request(method: str, message: Message, **options: Any) -> Request:  # noqa: ANN401 -- of several types
+def _build_request(method: str, message: Message, **options: Any) -> Request:  # noqa: ANN401 -- the option types vary
     body = json.dumps(
         message, default=lambda data: b64encode(data).decode(), separators=(",", ":")
     )

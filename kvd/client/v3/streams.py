@@ -152,7 +152,7 @@ class Streams:
         if self._probing is None:
             self._probe_later()
 
-        def finished(result: Any) -> Any:  # noqa: ANN401 -- it is passed on
+        def finished(result: Any) -> Any:  # noqa: ANN401 -- passed through unchanged
             del self._open[responses]
             if not self._open and self._probing is not None:
                 self._probing.cancel()

@@ -192,5 +192,5 @@ class Member(Faults):
         Watches from an older index then fail. A restart restores the events that are
         still in the member's WAL.
         """
-        store = self._require_running(self._host.parts).v2._store  # noqa: SLF001 -- nothing else needs a way to it
+        store = self._require_running(self._host.parts).v2._store  # noqa: SLF001 -- only tests need this access
         store.history = EventHistory(store.history.events_max)

@@ -341,7 +341,7 @@ class MemoryReactor(SimulatedProcess):
         port: int,
         factory: Any,  # noqa: ANN401 -- a ClientFactory of any protocol
         timeout: float = 30,
-        bindAddress: tuple[str, int] | None = None,  # noqa: ARG002 -- Twisted's
+        bindAddress: tuple[str, int] | None = None,  # noqa: ARG002 -- required by the interface
     ) -> Connector:
         address = self._net.hosts.get(host.lower(), host)
         connector = Connector(self, self._net, address, port, factory, timeout)
@@ -352,8 +352,8 @@ class MemoryReactor(SimulatedProcess):
         self,
         port: int,
         factory: IProtocolFactory,
-        backlog: int = 50,  # noqa: ARG002 -- Twisted's
-        interface: str = "",  # noqa: ARG002 -- a host has one only
+        backlog: int = 50,  # noqa: ARG002 -- required by the interface
+        interface: str = "",  # noqa: ARG002 -- each host has one interface
     ) -> ListeningPort:
         listening = ListeningPort(self, self._net, factory, port)
         listening.startListening()

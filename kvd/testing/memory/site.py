@@ -71,12 +71,12 @@ class MemorySite(ClientPort):
     :param options: the arguments of :class:`ClientPort`.
     """
 
-    def __init__(self, plan: FaultPlan, **options: Any) -> None:  # noqa: ANN401 -- of many types
+    def __init__(self, plan: FaultPlan, **options: Any) -> None:  # noqa: ANN401 -- the option types vary
         super().__init__(**options)
         self._name = self.member.config.name
         self._plan = plan
 
-    def identify(self, client: Client, transport: Any) -> Client:  # noqa: ANN401 -- a Pipe, as the channel knows
+    def identify(self, client: Client, transport: Any) -> Client:  # noqa: ANN401 -- always a Pipe
         return _PipeClient(super().identify(client, transport), transport)
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:

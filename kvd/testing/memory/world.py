@@ -116,7 +116,8 @@ class World:
         """
         if not self.run_while(lambda: not condition(), seconds):
             raise WaitTimeout(
-                f"waited {seconds:g} s of virtual time for {for_what}; {self.describe_state()}"
+                f"waited {seconds:g} s of virtual time for {for_what}; "
+                f"{self.describe_state()}"
             )
 
     def pending_requests(self) -> list[PendingRequest]:
