@@ -1159,7 +1159,7 @@ def test_s19_finds_fsync_that_blocks_the_reactor():
 
 
 def test_t03_finds_swallowed_exception_in_the_raft_core(monkeypatch):
-    def guarded(self, work):
+    def run_guarded(self, work):
         with contextlib.suppress(RuntimeError):
             work()
 

@@ -206,7 +206,7 @@ class CheckedRun(Run):
         self.invariants.logs[self.member_id].recovered(
             found.hard_state, found.snapshot, found.entries
         )
-        self._read_folder = opened.persistence.folder
+        self._read_folder = opened.persistence.directory_identity
         opened = super().opened(opened)
         return attrs.evolve(
             opened, persistence=ObservedPersistence(opened.persistence, self)

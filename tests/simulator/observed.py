@@ -27,7 +27,7 @@ class ObservedApplier:
         self._run = run
         self.index = start
         self.due = inner.due
-        self.takes = inner.takes
+        self.is_supported = inner.is_supported
         self.checksums = inner.checksums
 
     def apply(self, entry: Entry) -> ApplyResult:

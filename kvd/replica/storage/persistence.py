@@ -151,11 +151,11 @@ class Storage:
         """
         return self.run(self._reset_directory_identity)
 
-    def save_initial_members(self, founders: InitialMembers) -> Deferred[None]:
+    def save_initial_members(self, initial_members: InitialMembers) -> Deferred[None]:
         """
         Durably record the cluster's initial members, before peers rely on this one.
         """
-        return self.run(self._save_initial_members, founders)
+        return self.run(self._save_initial_members, initial_members)
 
     def register(self, location: str) -> Deferred[None]:
         """Record that a new member is about to register with a discovery service."""
@@ -292,9 +292,9 @@ class Storage:
         self._data.write_directory_identity(directory_identity)
         return directory_identity
 
-    def _save_initial_members(self, founders: InitialMembers) -> None:
+    def _save_initial_members(self, initial_members: InitialMembers) -> None:
         self._data.write_directory_identity(
-            DirectoryIdentity(self._directory_identity().directory_id, founders)
+            DirectoryIdentity(self._directory_identity().directory_id, initial_members)
         )
 
     def _save(

@@ -389,7 +389,8 @@ class SegmentReader:
         )
         if next_record >= 0:
             raise corruption_error(
-                f"corrupt WAL record, followed by another record at offset {next_record}",
+                "corrupt WAL record, followed by another record at offset "
+                f"{next_record}",
                 offset,
             )
         if not _is_torn_header(self.window, offset, salt=self.salt, chain=self.chain):

@@ -53,14 +53,14 @@ class BootstrapTransport:
         clock: IReactorTime,
         identity: PeerIdentity,
         urls: Mapping[int, tuple[str, ...]],
-        founders: InitialMembers,
+        initial_members: InitialMembers,
         persistence: Persistence,
     ) -> None:
         self._connect = connect
         self._clock = clock
         self._urls = urls
         self._directory_ids = DirectoryIds(
-            initial_members=founders,
+            initial_members=initial_members,
             has_started=False,
             own_id=identity.member_id,
             cluster=ClusterMachine(),
@@ -87,12 +87,12 @@ class BootstrapTransport:
         )
         self.factory = self._listener.factory
 
-    def announce(self, founders: InitialMembers) -> None:
+    def announce(self, initial_members: InitialMembers) -> None:
         """Set the initial members and directory IDs that are reported to peers."""
         identity = self._listener.identity
-        directory_id = founders.directory_ids[identity.member_id]
+        directory_id = initial_members.directory_ids[identity.member_id]
         self._listener.identity = attrs.evolve(identity, directory_id=directory_id)
-        self._directory_ids.initial_members = founders
+        self._directory_ids.initial_members = initial_members
 
     def start(self) -> None:
         """Start accepting peer connections."""
@@ -121,9 +121,9 @@ class BootstrapTransport:
                     url, expected=member_id, purpose=ConnectionPurpose.FOUNDING
                 )
             except HelloRejected as rejected:
-                if rejected.refusal in _DATA_LOST_ADVICE:
+                if rejected.rejection_code in _DATA_LOST_ADVICE:
                     raise DataLost(
-                        f"{rejected}{_DATA_LOST_ADVICE[rejected.refusal]}"
+                        f"{rejected}{_DATA_LOST_ADVICE[rejected.rejection_code]}"
                     ) from None
                 problems.append(str(rejected))
             except PeerError as problem:

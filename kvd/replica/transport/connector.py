@@ -46,7 +46,7 @@ def dial(
 
     :param outcome: returns a Deferred whose cancellation closes the connection.
     """
-    cancelled = False
+    canceled = False
 
     def connected(protocol: IProtocol) -> Deferred[_Outcome]:
         return outcome(cast(_Connection, protocol))
@@ -54,7 +54,7 @@ def dial(
     def failed(failure: Failure) -> Failure:
         problem = failure.value
         # An endpoint reports a cancellation with an error of its own.
-        if cancelled:
+        if canceled:
             return Failure(CancelledError())
         if isinstance(problem, PeerError):
             return failure
@@ -63,8 +63,8 @@ def dial(
         return Failure(PeerError(_reason(failure)))
 
     def cancel(_: object) -> None:
-        nonlocal cancelled
-        cancelled = True
+        nonlocal canceled
+        canceled = True
         attempt.cancel()
 
     try:

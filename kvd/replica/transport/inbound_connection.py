@@ -79,7 +79,7 @@ class HelloFields:
 class HelloRejection:
     """The rejection code for a Hello, and a reason that both sides log."""
 
-    refusal: RejectionCode
+    rejection_code: RejectionCode
     reason: str
 
 
@@ -99,7 +99,7 @@ class InboundConnection(MessageConnection):
         decoded before then.
     :ivar directory_id: the data directory ID in the peer's Hello.
     :ivar process_id: the random ID of the peer's process, or 0 if it sent none.
-    :ivar refusal: the code with which the Hello was rejected, or None.
+    :ivar rejection_code: the code with which the Hello was rejected, or None.
     :ivar member_list: the encoded member list as of the peer's first request for it, or
         empty.
     """
@@ -118,7 +118,7 @@ class InboundConnection(MessageConnection):
         self._hello_call: IDelayedCall | None = None
         self.member_id = 0
         self.directory_id = self.process_id = 0
-        self.refusal: RejectionCode | None = None
+        self.rejection_code: RejectionCode | None = None
         self.member_list = b""
 
     @property
@@ -249,7 +249,7 @@ class InboundConnection(MessageConnection):
         return self._hello_response(self.version)
 
     def _reject_hello(self, problem: HelloRejection) -> AmpValues:
-        self.refusal = problem.refusal
+        self.rejection_code = problem.rejection_code
         self.after_dispatch(partial(self.finish, problem.reason))
         return self._hello_response(PROTOCOL_VERSION, problem)
 
@@ -274,7 +274,7 @@ class InboundConnection(MessageConnection):
             "version": version,
             "cluster": self._identity.cluster_id,
             "member": self._identity.member_id,
-            "refusal": problem.refusal.value if problem is not None else b"",
+            "refusal": problem.rejection_code.value if problem is not None else b"",
             "reason": problem.reason if problem is not None else "",
             "folder": self._identity.directory_id if problem is None else None,
             **bootstrap_fields,

@@ -74,7 +74,7 @@ class PeerListener:
     :param may_lead: returns whether an unknown member could be this member's leader.
     :param facts: returns the member list, which any process may request.
     :param deliver: receives each Raft message from an admitted peer.
-    :param answer: serves RPCs from peers. With None, they are declined.
+    :param handle_rpc: serves RPCs from peers. With None, they are declined.
     :param bootstrapped: called if this member knows no peers, and a dialer expects it
         to have a different data directory ID. With None, this is not checked.
     """
@@ -92,7 +92,7 @@ class PeerListener:
     _may_lead: Callable[[int], bool]
     _facts: Callable[[], ClusterInfo]
     _deliver: Callable[[Message], None]
-    _answer: Callable[[bytes, bytes], Deferred[bytes]] | None = None
+    _handle_rpc: Callable[[bytes, bytes], Deferred[bytes]] | None = None
     _bootstrapped: Callable[[str], None] | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -349,9 +349,9 @@ class PeerListener:
         self, connection: InboundConnection, kind: bytes, body: bytes
     ) -> Deferred[bytes]:
         """Serve an RPC, provided its sender is a known member."""
-        if self._answer is None or connection.member_id not in self._peers:
+        if self._handle_rpc is None or connection.member_id not in self._peers:
             return fail(PeerError("the sender is not a known member"))
-        return self._answer(kind, body)
+        return self._handle_rpc(kind, body)
 
     def snapshot_offered(
         self, connection: InboundConnection, message: InstallSnapshot, size: int
@@ -398,7 +398,7 @@ class PeerListener:
         """
         now = self._clock.seconds()
         is_new = why not in self._rejections_logged and (
-            connection.refusal is RejectionCode.STRANGER
+            connection.rejection_code is RejectionCode.STRANGER
         )
         if (
             now - self._rejections_logged.get(why, -REJECTION_LOG_SECONDS)

@@ -48,13 +48,15 @@ class HelloRejected(PeerError):
     """
     The peer rejected the Hello handshake, or its response was unacceptable.
 
-    :ivar refusal: the rejection code, if it came from the expected member of this
+    :ivar rejection_code: the rejection code, if it came from the expected member of this
         cluster. Otherwise None.
     """
 
-    def __init__(self, reason: str, refusal: RejectionCode | None = None) -> None:
+    def __init__(
+        self, reason: str, rejection_code: RejectionCode | None = None
+    ) -> None:
         super().__init__(reason)
-        self.refusal = refusal
+        self.rejection_code = rejection_code
 
 
 class OutboundConnection(MessageConnection):
@@ -130,12 +132,12 @@ class OutboundConnection(MessageConnection):
         is_same_cluster = values["cluster"] == self._identity.cluster_id
         is_expected_member = values["member"] == self._expected
         if values["refusal"]:
-            refusal = (
+            rejection_code = (
                 _parse_rejection_code(values)
                 if is_same_cluster and is_expected_member
                 else None
             )
-            return HelloRejected(printable(values["reason"]), refusal)
+            return HelloRejected(printable(values["reason"]), rejection_code)
         if not is_same_cluster:
             return HelloRejected(
                 f"the peer belongs to a different cluster, {values['cluster']:x}"
@@ -158,11 +160,11 @@ class OutboundConnection(MessageConnection):
         except PeerError as problem:
             return problem
         # An older release that is still bootstrapping sends only its own directory ID.
-        founders = InitialMembers(
+        initial_members = InitialMembers(
             ids or {self._expected: values["folder"] or 0}, values["level"] or FIRST
         )
         self.bootstrap_state = BootstrapState(
-            founders, has_started=bool(values["founders"])
+            initial_members, has_started=bool(values["founders"])
         )
         return None
 

@@ -50,7 +50,7 @@ class Peer:
 
     :ivar connection: the outbound connection, or None.
     :param deliver: receives the Raft messages that the peer sends on this connection.
-    :param answer: serves the RPCs that the peer sends on this connection.
+    :param handle_rpc: serves the RPCs that the peer sends on this connection.
     :param removed: called with the peer's ID and reason if it reports that this member
         was removed.
     :param bootstrapped: called with the reason if the peer reports that this member
@@ -67,7 +67,7 @@ class Peer:
     _random: Callable[[], float]
     _settings: PeerSettings
     _deliver: Callable[[Message], None]
-    _answer: Callable[[bytes, bytes], Deferred[bytes]]
+    _handle_rpc: Callable[[bytes, bytes], Deferred[bytes]]
     _unreachable: Callable[[int], None]
     _removed: Callable[[int, str], None]
     _bootstrapped: Callable[[str], None]
@@ -184,7 +184,7 @@ class Peer:
             counts=self.counts,
         )
         connection.on_message = self._deliver
-        connection.on_rpc = self._answer
+        connection.on_rpc = self._handle_rpc
         connection.on_round_trip = self.counts.round_trip_seconds.observe
         connection.on_closed = self._on_connection_lost
         self._log.info(
@@ -203,9 +203,12 @@ class Peer:
         self._failures += 1
         self._log_failure(failure.getErrorMessage())
         rejected = failure.value if isinstance(failure.value, HelloRejected) else None
-        if rejected is not None and rejected.refusal is RejectionCode.REMOVED:
+        if rejected is not None and rejected.rejection_code is RejectionCode.REMOVED:
             self._removed(self.member_id, failure.getErrorMessage())
-        elif rejected is not None and rejected.refusal is RejectionCode.BOOTSTRAPPED:
+        elif (
+            rejected is not None
+            and rejected.rejection_code is RejectionCode.BOOTSTRAPPED
+        ):
             self._bootstrapped(failure.getErrorMessage())
         if self.urls and self._failures % len(self.urls):
             self._retry_call = self._clock.callLater(0, self._dial)

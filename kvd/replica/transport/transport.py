@@ -109,7 +109,7 @@ class AmpTransport:
             may_lead=may_lead,
             facts=facts,
             deliver=self._deliver,
-            answer=self._handle_rpc,
+            handle_rpc=self._handle_rpc,
             bootstrapped=self._report_bootstrapped,
         )
         self.factory = self._listener.factory
@@ -208,7 +208,7 @@ class AmpTransport:
                 random=self._random,
                 settings=self._settings,
                 deliver=self._deliver,
-                answer=self._handle_rpc,
+                handle_rpc=self._handle_rpc,
                 unreachable=self._report_unreachable,
                 removed=self._report_removed,
                 bootstrapped=self._report_bootstrapped,

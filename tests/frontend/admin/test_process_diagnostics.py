@@ -31,7 +31,7 @@ def test_a_disk_is_stuck_when_one_job_takes_too_long():
             now[0] = moment
             said.append(told.disk_problem())
 
-    busyness.during(job)
+    busyness.run_timed(job)
     assert said == ["", "a disk operation has been running for 7 s"]
     assert told.disk_problem() == ""
 

@@ -293,8 +293,8 @@ def test_leader_stats_show_follower_latencies(port):
         b'{"leader":"d15cd804f6de6aaf","followers":{}}'
     )
     latency = LatencyStats()
-    latency.succeeded(2.0)
-    latency.succeeded(4.0)
+    latency.record_success(2.0)
+    latency.record_success(4.0)
     latency.fail = 3
     port.traffic.followers[0x1F] = latency
     assert json.loads(port.request("GET", "/v2/stats/leader").body)["followers"] == {

@@ -153,7 +153,7 @@ def apply_is_atomic(make_machines, make) -> None:
             before.deliver(entry, change)
         chunks = list(before.applier.snapshot())
         after = make_machines(make)
-        run_to_completion(after.applier.restoring(chunks))()
+        run_to_completion(after.applier.prepare_restore(chunks))()
         assert after.applier.applied_index == crash
         for entry, change in log[:crash]:  # Duplicate entries are rejected.
             with pytest.raises(InvariantViolated):
@@ -172,8 +172,8 @@ class ApplierWithoutIndexCheck(Applier):
 
 
 class ForgetsAppliedIndex(Applier):
-    def restoring(self, chunks):
-        replace = yield from super().restoring(chunks)
+    def prepare_restore(self, chunks):
+        replace = yield from super().prepare_restore(chunks)
 
         def forget():
             replace()
@@ -328,7 +328,7 @@ def test_snapshot_without_auth_section_restores_with_auth_disabled(machines):
     again = Machines()
     again.authorise(PutUser("root", "hash"))
     again.authorise(SetAuthEnabled(True))
-    run_to_completion(again.applier.restoring(list(before.snapshot())))()
+    run_to_completion(again.applier.prepare_restore(list(before.snapshot())))()
     assert again.digest() == machines.digest()
     assert again.auth.user("root") is None
     assert not again.auth.enabled
@@ -453,7 +453,7 @@ def test_snapshot_excludes_writes_made_after_its_capture(machines):
         kept.append(chunk)
         machines.set("/k/1", f"{len(kept)}")
     again = Machines()
-    run_to_completion(again.applier.restoring(kept))()
+    run_to_completion(again.applier.prepare_restore(kept))()
     assert again.digest() == digest
 
 
@@ -466,12 +466,12 @@ def test_snapshot_restore_replaces_all_state_machines_atomically(machines):
     digest = again.digest()
     data = b"".join(chunks)
     with pytest.raises(StorageError):
-        run_to_completion(again.applier.restoring([data[:-1]]))()
-    restoring = again.applier.restoring(chunks)
+        run_to_completion(again.applier.prepare_restore([data[:-1]]))()
+    restoring = again.applier.prepare_restore(chunks)
     for _ in restoring:
         assert again.digest() == digest
     assert again.digest() == digest  # The returned install function was never called.
-    run_to_completion(again.applier.restoring(chunks))()
+    run_to_completion(again.applier.prepare_restore(chunks))()
     assert again.digest() == machines.digest()
 
 
@@ -481,10 +481,10 @@ def test_snapshot_with_unknown_or_missing_sections_is_rejected(machines):
 
     more = Applier([V2(), Other()], ClusterMachine())
     with pytest.raises(StorageError, match="unknown"):
-        run_to_completion(machines.applier.restoring(list(more.snapshot())))()
+        run_to_completion(machines.applier.prepare_restore(list(more.snapshot())))()
     with pytest.raises(StorageError, match="is missing section"):
         run_to_completion(
-            more.restoring(list(Applier([V2()], ClusterMachine()).snapshot()))
+            more.prepare_restore(list(Applier([V2()], ClusterMachine()).snapshot()))
         )()
 
 

@@ -232,7 +232,7 @@ def test_restoring_a_snapshot_discards_the_current_check():
     sums = machines.applier.checksums
     sums.mismatch_seen = True
     run_to_completion(
-        machines.applier.restoring(list(machines_with_keys().applier.snapshot()))
+        machines.applier.prepare_restore(list(machines_with_keys().applier.snapshot()))
     )()
     assert (sums.request_index, sums.checking, sums.mismatch_seen) == (0, None, False)
 

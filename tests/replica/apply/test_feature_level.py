@@ -51,7 +51,7 @@ class NewerMachine:
         data = json.dumps([self.lines, self.writes]).encode()
         return Section(self.name, self.level, iter([data]))
 
-    def restoring(self, *, version, chunks):
+    def prepare_restore(self, *, version, chunks):
         yield
         state = json.loads(b"".join(chunks) or b"[[], 0]")
 
@@ -74,7 +74,9 @@ class ReleaseMachines(Machines):
 
     def restarted(self, known=0):
         other = ReleaseMachines(known or self.known)
-        run_to_completion(other.applier.restoring(list(self.applier.snapshot())))()
+        run_to_completion(
+            other.applier.prepare_restore(list(self.applier.snapshot()))
+        )()
         return other
 
     def everything(self):
@@ -196,11 +198,11 @@ def test_snapshot_of_a_lower_feature_level_is_readable_by_both_releases(old, new
     new.bootstrap(2)
     new.set("/k", "1")
     chunks = list(new.applier.snapshot())
-    run_to_completion(old.applier.restoring(chunks))()
+    run_to_completion(old.applier.prepare_restore(chunks))()
     assert old.digest() == new.digest()
     level(new, 3, 3)
     new.request("later", b"1")
-    run_to_completion(new.applier.restoring(list(old.applier.snapshot())))()
+    run_to_completion(new.applier.prepare_restore(list(old.applier.snapshot())))()
     assert new.everything() == old.everything()
     assert not new.applier.is_supported("later", b"1")
 
@@ -211,7 +213,7 @@ def test_snapshot_of_a_higher_feature_level_requires_an_upgrade(old, new):
     level(new, 2, 2)
     before = old.digest()
     with pytest.raises(UpgradeRequired):
-        run_to_completion(old.applier.restoring(list(new.applier.snapshot())))()
+        run_to_completion(old.applier.prepare_restore(list(new.applier.snapshot())))()
     assert old.digest() == before
 
 
@@ -223,4 +225,4 @@ def test_unknown_section_at_a_supported_level_is_a_storage_error(new):
     other.bootstrap(1)
     level(other, 2, 2)
     with pytest.raises(StorageError, match="unknown"):
-        run_to_completion(new.applier.restoring(list(other.applier.snapshot())))()
+        run_to_completion(new.applier.prepare_restore(list(other.applier.snapshot())))()

@@ -73,8 +73,8 @@ def test_corrupt_member_stops_after_a_second_checksum_mismatch(role, log_lines):
     assert corrupt.disk.quarantined == f"{error} (docs/recovery.rst, Inconsistent data)"
     reported = "\n".join(errors(log_lines))
     assert (
-        "is corrupt: 2 of 3 voting members agree on a different checksum; repeating the "
-        "corruption check to confirm"
+        "is corrupt: 2 of 3 voting members agree on a different checksum; repeating "
+        "the corruption check to confirm"
     ) in reported
     others = [one for one in world.all() if one is not corrupt]
     for one in others:

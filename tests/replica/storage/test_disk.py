@@ -425,7 +425,10 @@ def test_a_lock_names_its_holder_and_keeps_others_out(disk, path):
     with pytest.raises(BlockingIOError) as caught:
         RealDisk().lock(path)
     assert caught.value.filename == path
-    code = "import sys; from kvd.replica.storage.disk import RealDisk; RealDisk().lock(sys.argv[1])"
+    code = (
+        "import sys; from kvd.replica.storage.disk import RealDisk; "
+        "RealDisk().lock(sys.argv[1])"
+    )
     command = [sys.executable, "-c", code, path]
     done = subprocess.run(command, check=False, capture_output=True, timeout=20)
     assert done.returncode != 0
