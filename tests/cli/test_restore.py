@@ -298,7 +298,7 @@ def test_unsorted_keys_are_rejected_as_corrupt():
         list(BoltReader(bytes(data)).items(b"key"))
 
 
-# -- the command ------------------------------------------------------------------------------
+# -- the command -----------------------------------------------------------------------
 
 
 class RestoreRunner:

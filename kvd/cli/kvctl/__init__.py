@@ -8,8 +8,8 @@ every command loads use named tuples instead of attrs.
 
 ``table`` and ``v3.table`` declare the commands. A command runs with a
 :class:`kvd.cli.kvctl.command.Context`, sends requests through a
-:class:`kvd.cli.kvctl.cluster.Cluster`, and raises :class:`kvd.cli.kvctl.errors.CommandError`
-to exit with an error message and status.
+:class:`kvd.cli.kvctl.cluster.Cluster`, and raises
+:class:`kvd.cli.kvctl.errors.CommandError` to exit with an error message and status.
 
 This package may import the layers below ``cli``, and siblings that do not import it.
 """

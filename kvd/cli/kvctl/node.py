@@ -119,8 +119,8 @@ def walk(node: Node) -> Iterator[Node]:
         stack.extend(reversed(child.nodes or ()))
 
 
-# Characters that Go escapes and Python does not; they occur only within strings. A lone surrogate
-# becomes U+FFFD.
+# Characters that Go escapes and Python does not; they occur only within strings. A lone
+# surrogate becomes U+FFFD.
 _ESCAPES: Final = str.maketrans(
     {
         **{char: f"\\u{ord(char):04x}" for char in "<>&\u2028\u2029"},

@@ -283,7 +283,7 @@ class WhenLeader(MultiService):
             self._log.failure("error while stopping {name}", name=name)
         self._log.info("{name} has stopped", name=name)
 
-    # -- waiting ------------------------------------------------------------------------
+    # -- waiting -----------------------------------------------------------------------
 
     async def _wait(self, deferred: Deferred[Any]) -> Any:  # noqa: ANN401 -- its result
         """
