@@ -346,12 +346,12 @@ class CheckedRun(Run):
         if hello.expected_directory_id not in {UNKNOWN, self._identity.directory_id}:
             return False
         problem = self._listener.check_hello(hello)
-        return problem is None or problem.refusal is RejectionCode.REMOVED
+        return problem is None or problem.rejection_code is RejectionCode.REMOVED
 
     def replaced_disk_reason(self, hello: HelloFields) -> str:
         """Return why a member with a replaced data directory is rejected, or ``""``."""
         problem = self._listener.check_hello(hello)
-        if problem is None or problem.refusal is not RejectionCode.BOOTSTRAPPED:
+        if problem is None or problem.rejection_code is not RejectionCode.BOOTSTRAPPED:
             return ""
         return problem.reason
 

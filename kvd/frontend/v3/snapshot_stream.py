@@ -48,7 +48,7 @@ class SnapshotStream(StepStream):
         """See ``StepStream``."""
         file = self._database()
         self._time_limit = self._clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)
-        self._track(self._finished).addErrback(self._on_write_failed)
+        self._track(self._finished).addErrback(self._failed)
         measured = run_in_slices(self._slices, file.measure())
         return measured.addCallback(lambda _: self._send_file(file))
 

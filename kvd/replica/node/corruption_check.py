@@ -118,8 +118,8 @@ class CorruptionCheck:
             self._submit(
                 NAME, encode_checksum_report(self._request_index, self._own_checksum)
             )
-        except Exception:  # noqa: BLE001 -- a state that cannot be walked through is none
-            self._on_failure(Failure())  # type: ignore[no-untyped-call]  # Twisted's
+        except Exception:  # noqa: BLE001 -- the state is unusable
+            self._on_failure(Failure())  # type: ignore[no-untyped-call]  # untyped in Twisted
         else:
             self._schedule_step(checking)
 

@@ -175,7 +175,7 @@ class Driver:
             return
         try:
             work()
-        except Exception as error:  # noqa: BLE001 -- whatever it is, state is in doubt
+        except Exception as error:  # noqa: BLE001 -- the state may be inconsistent
             self.fail(error)
 
     def fail(self, error: BaseException) -> None:
@@ -191,7 +191,7 @@ class Driver:
             else:
                 _log.failure(
                     "fatal error: {error}",
-                    failure=Failure(error),  # type: ignore[no-untyped-call]  # Twisted's
+                    failure=Failure(error),  # type: ignore[no-untyped-call]  # untyped in Twisted
                     error=error,
                 )
             self._callbacks.fatal(error)

@@ -123,7 +123,7 @@ class Housekeeping:
             )
 
     def _on_raise_failed(self, failure: Failure) -> None:
-        failure.trap(Unavailable)  # type: ignore[no-untyped-call]  # Twisted's
+        failure.trap(Unavailable)  # type: ignore[no-untyped-call]  # untyped in Twisted
         self._raising = False
 
     def _propose_expirations(self) -> None:
@@ -147,7 +147,7 @@ class Housekeeping:
             )
 
     def _publish_failed(self, failure: Failure) -> None:
-        failure.trap(Unavailable)  # type: ignore[no-untyped-call]  # Twisted's
+        failure.trap(Unavailable)  # type: ignore[no-untyped-call]  # untyped in Twisted
         if self._running:
             self._clock.callLater(PUBLISH_RETRY_SECONDS, self._publish_member_record)
 

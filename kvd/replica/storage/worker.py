@@ -141,7 +141,7 @@ class ThreadWorker:
         self, callback: Callable[[Any], None], job: Callable[[], object]
     ) -> None:
         if self._stopping:
-            failure = Failure(StorageError("storage has been shut down"))  # type: ignore[no-untyped-call]  # Twisted's
+            failure = Failure(StorageError("storage has been shut down"))  # type: ignore[no-untyped-call]  # untyped in Twisted
             self._reactor.callFromThread(callback, failure)
             return
         if self._worker_thread is None:
@@ -174,8 +174,8 @@ class ThreadWorker:
             job, callback = item
             try:
                 result = job()
-            except BaseException:  # noqa: BLE001 -- it goes where the caller listens
-                result = Failure()  # type: ignore[no-untyped-call]  # as Twisted has it
+            except BaseException:  # noqa: BLE001 -- passed to the callback
+                result = Failure()  # type: ignore[no-untyped-call]  # untyped in Twisted
             put((callback, result))
             if waker is not None:
                 waker.wake()

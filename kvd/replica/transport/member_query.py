@@ -116,7 +116,7 @@ class _MembersConnection(BoxConnection):
             self.facts.callback(outcome)
         self.drop("the request completed")
 
-    def command_received(self, name: bytes, box: amp.AmpBox) -> None:  # noqa: ARG002 -- the other sides use it
+    def command_received(self, name: bytes, box: amp.AmpBox) -> None:  # noqa: ARG002 -- required by the base class
         raise PeerError(
             "the peer sent an unexpected command during a member list request"
         )

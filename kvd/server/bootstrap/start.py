@@ -354,7 +354,7 @@ class Bootstrap:
             clock=self._reactor,
             identity=PeerIdentity(own, identity.cluster_id, advertised_id),
             urls={record.member_id: record.peer_urls for record in members},
-            founders=own_list,
+            initial_members=own_list,
             persistence=persistence,
         )
         port.start()

@@ -42,7 +42,7 @@ def bootstrapping_member(
             member_id, cluster_id, directory_id or directory_id_of(member_id)
         ),
         urls={1: (url_of(1),), 2: urls or (url_of(2),)},
-        founders=state_without_peers(member_id).initial_members,
+        initial_members=state_without_peers(member_id).initial_members,
         persistence=None,  # Only needed for receiving snapshots.
     )
     new_connection.start()

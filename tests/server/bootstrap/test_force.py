@@ -211,7 +211,7 @@ def test_bootstrap_query_is_rejected_if_no_directory_id_is_on_record(harness):
     harness.run()
     judge = service._components.transport._listener.check_hello
     hello = HelloFields(IDENTITY.cluster_id, 2, ME, ConnectionPurpose.FOUNDING, 0xF2)
-    assert judge(hello).refusal is RejectionCode.BOOTSTRAPPED
+    assert judge(hello).rejection_code is RejectionCode.BOOTSTRAPPED
     assert judge(attrs.evolve(hello, purpose=ConnectionPurpose.MESSAGES)) is None
     harness.stop()
 
