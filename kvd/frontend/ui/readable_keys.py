@@ -48,7 +48,7 @@ class ReadableKeys:
         """Count the readable keys in a range."""
         return sum(self._store.count(part) for part in self._ranges.parts_of(within))
 
-    def some(self, within: Interval, most: int) -> tuple[list[bytes], list[bytes]]:
+    def scan(self, within: Interval, most: int) -> tuple[list[bytes], list[bytes]]:
         """Return the first ``most`` readable keys in a range, and their records."""
         keys: list[bytes] = []
         records: list[bytes] = []

@@ -183,8 +183,8 @@ def test_status_summary_polls_peers_only_every_five_seconds():
     leader = pages.world.leader
     one = pages.world.followers[0].member_id
     asked = []
-    ask = pages.world[one].link.ask
-    pages.world[one].link.ask = lambda *each: asked.append(each) or ask(*each)
+    ask = pages.world[one].link.call_member
+    pages.world[one].link.call_member = lambda *each: asked.append(each) or ask(*each)
     page = pages.pages[one]
     for _ in range(12):
         brief = page.status_summary()

@@ -24,7 +24,7 @@ export function authorization() {
   return who ? { Authorization: "Basic " + toBase64(new TextEncoder().encode(`${who.user}:${who.password}`)) } : {};
 }
 
-async function refusal(reply) {
+async function errorFromResponse(reply) {
   const data = await reply.json().catch(() => ({}));
   const code = data.code ?? (reply.status === 401 ? "sign-in" : "unavailable");
   if (code === "sign-in") dispatchEvent(new CustomEvent("kvd-sign-in", { detail: data.error }));
@@ -40,7 +40,7 @@ export async function ask(address, { signal } = {}) {
     if (error.name === "AbortError") throw error;
     throw new ApiError(0, "no-answer", "The member is not responding.");
   }
-  if (!reply.ok) throw await refusal(reply);
+  if (!reply.ok) throw await errorFromResponse(reply);
   return reply;
 }
 
@@ -90,14 +90,14 @@ export async function readEvents(name, params, on, signal) {
 
 // Each tab uses one stream, because browsers allow only six connections per host. Subscriptions are
 // merged. When they change, the stream reconnects after its last event ID.
-const wishes = new Set();
+const subscriptions = new Set();
 const SILENCE_MS = 20_000;
 let current = { wanted: null, controller: null };
 let last = {};
 let reconsidering = false;
 
-function tell(kind, ...details) {
-  for (const { on } of [...wishes]) on[kind]?.(...details);
+function notify(kind, ...details) {
+  for (const { on } of [...subscriptions]) on[kind]?.(...details);
 }
 
 async function follow(params, signal) {
@@ -114,9 +114,9 @@ async function follow(params, signal) {
     living();
     const pass = (kind) => (data, id) => {
       if (id) last = { question, id };
-      if (!signal.aborted) tell(kind, data, id);
+      if (!signal.aborted) notify(kind, data, id);
     };
-    const on = { any: living, open: () => tell("open") };
+    const on = { any: living, open: () => notify("open") };
     for (const kind of ["changes", "key", "figures", "notice"]) on[kind] = pass(kind);
     const after = last.question === question ? last.id : params.after;
     let problem = new ApiError(0, "no-answer", "The member is not responding.");
@@ -130,37 +130,37 @@ async function follow(params, signal) {
     signal.removeEventListener("abort", stop);
     if (signal.aborted) return;
     // The member closes the stream when permissions change.
-    tell(problem ? "broken" : "ended", problem);
+    notify(problem ? "broken" : "ended", problem);
     // If the member has too many streams, poll every 5 s.
     await new Promise((resolve) => setTimeout(resolve, problem?.status ? 5000 : 1000));
   }
 }
 
-function reconsider() {
+function updateStream() {
   reconsidering = false;
-  const params = Object.assign({}, ...[...wishes].map((wish) => wish.params));
-  const wanted = document.hidden || !wishes.size ? null : JSON.stringify(params);
+  const params = Object.assign({}, ...[...subscriptions].map((subscription) => subscription.params));
+  const wanted = document.hidden || !subscriptions.size ? null : JSON.stringify(params);
   if (wanted === current.wanted) return;
   current.controller?.abort();
   current = { wanted, controller: wanted && new AbortController() };
   if (wanted) follow(params, current.controller.signal);
 }
 
-function reconsiderSoon() {
-  if (!reconsidering) setTimeout(reconsider, 50);
+function scheduleStreamUpdate() {
+  if (!reconsidering) setTimeout(updateStream, 50);
   reconsidering = true;
 }
 
-document.addEventListener("visibilitychange", reconsiderSoon);
+document.addEventListener("visibilitychange", scheduleStreamUpdate);
 
 // Subscribe to live updates. `on` has the handlers `changes`, `key`, `figures` and `notice`, plus
 // `broken`, `ended` and `open` for the connection. Returns a function that unsubscribes.
 export function stream(params, on) {
-  const wish = { params, on };
-  wishes.add(wish);
-  reconsiderSoon();
+  const subscription = { params, on };
+  subscriptions.add(subscription);
+  scheduleStreamUpdate();
   return () => {
-    wishes.delete(wish);
-    reconsiderSoon();
+    subscriptions.delete(subscription);
+    scheduleStreamUpdate();
   };
 }

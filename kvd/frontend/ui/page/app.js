@@ -75,7 +75,7 @@ function Changes({ me, until, setUntil }) {
     </div>`;
 }
 
-function Who({ me, signOut, signIn }) {
+function UserMenu({ me, signOut, signIn }) {
   if (me.by === "certificate") return html`<span class="wide dim">${me.user} (client certificate)</span>`;
   if (me.user && credentials.get()) {
     return html`<button class="button plain wide" popovertarget="who">${me.user}</button>
@@ -139,7 +139,7 @@ function Help({ close }) {
 }
 
 // If the member is unreachable, keep the page and link to the other members.
-function Gone({ me, since, others }) {
+function UnreachableBanner({ me, since, others }) {
   const now = useNow();
   const name = me?.member ?? "This member";
   return html`<p class="gone-strip" role="status">
@@ -164,7 +164,7 @@ function useOthers(me) {
   return others;
 }
 
-function Foot({ me, figures, live }) {
+function Footer({ me, figures, live }) {
   const hint = ([key, does]) => html`<span>${key.split(" ").map((name) => html`<kbd>${name}</kbd> `)}${does}</span>`;
   return html`<footer class="foot">
     <span>Connected to <b>${me.member}</b>${me.through && ` through a proxy at ${me.through}`}</span>
@@ -245,7 +245,7 @@ function App() {
   // Navigating away dismisses the sign-in form.
   useEffect(() => setSigning((reason) => (me ? null : reason)), [route]);
 
-  if (!me && signing === null) return gone && html`<${Gone} since=${gone} others=${others} />`;
+  if (!me && signing === null) return gone && html`<${UnreachableBanner} since=${gone} others=${others} />`;
   const signedIn = (who) => {
     setMe(who);
     setSigning(null);
@@ -267,15 +267,15 @@ function App() {
         html`<${Find} root=${route.root} roots=${me.roots} />`,
         html`<${Health} figures=${gone ? null : figures} />`,
         html`<${Changes} me=${me} until=${until} setUntil=${setUntil} />`,
-        html`<${Who} me=${me} signOut=${signOut} signIn=${setSigning} />`,
+        html`<${UserMenu} me=${me} signOut=${signOut} signIn=${setSigning} />`,
       ]}
       <${Theme} />
     </header>
     ${signing === null
       ? html`<${screen.component} key=${`${screen.name} ${me.user}`} route=${route} me=${me} figures=${figures} allowed=${until > 0} />`
       : html`<${SignIn} reason=${signing} done=${signedIn} />`}
-    ${me ? html`<${Foot} me=${me} figures=${figures} live=${live} />` : html`<footer class="foot" />`}
-    ${gone && html`<${Gone} me=${me} since=${gone} others=${others} />`}
+    ${me ? html`<${Footer} me=${me} figures=${figures} live=${live} />` : html`<footer class="foot" />`}
+    ${gone && html`<${UnreachableBanner} me=${me} since=${gone} others=${others} />`}
     ${help && html`<${Help} close=${() => setHelp(false)} />`}
   `;
 }

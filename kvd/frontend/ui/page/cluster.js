@@ -12,7 +12,7 @@ const LENGTHS = [
   ["6h", "6 hours", 6 * HOUR],
   ["1d", "1 day", 24 * HOUR],
 ];
-const USUAL = "1h";
+const DEFAULT_RANGE = "1h";
 
 const WIDTH = 1000;
 const HEIGHT = 60;
@@ -88,7 +88,7 @@ function readTime(text, now) {
 function readRange({ last, from, to }, now = memberTime()) {
   const begin = readTime(from, now);
   if (begin) return { from: begin, to: Math.max(begin + 10_000, readTime(to, now) ?? now) };
-  return { last: LENGTHS.some(([name]) => name === last) ? last : USUAL };
+  return { last: LENGTHS.some(([name]) => name === last) ? last : DEFAULT_RANGE };
 }
 
 // Poll the cluster endpoint for a time range: {cluster, problem}.
@@ -138,7 +138,7 @@ const milliseconds = (value) => (value < 1000 ? [two.format(value), "ms"] : [two
 
 // One entry per chart. `calm` is the minimum scale, so that small values look small. Heights are
 // square roots, so that other values stay visible next to a peak.
-const FIGURES = [
+const CHARTS = [
   {
     name: "writes",
     title: "Writes",
@@ -174,7 +174,7 @@ function stretch(from, to) {
 const WORDS = { follows: "follower", silent: "unreachable", unknown: "unknown" };
 
 // Describe a timeline: "leader in term 6 from 19:25 to 19:41, follower from 19:41 to 20:25".
-const told = (spans) =>
+const describeTimeline = (spans) =>
   spans
     .slice(-6)
     .map(({ from, to, what, term }) => {
@@ -183,11 +183,11 @@ const told = (spans) =>
     })
     .join(", ");
 
-function Lane({ name, spans, part }) {
+function MemberTimeline({ name, spans, part }) {
   const look = { leads: "lead", silent: "gone", unknown: "unknown" };
   return html`<div class="plot">
     <span><b>${name}</b></span>
-    <div class="lane" role="img" aria-label=${`${name} ${told(spans)}`}>
+    <div class="lane" role="img" aria-label=${`${name} ${describeTimeline(spans)}`}>
       ${spans.map(({ from, to, what, term }) => {
         const place = { left: percent(part(from)), width: percent(part(to) - Math.max(0, part(from))) };
         const wide = part(to) - Math.max(0, part(from)) > 0.05;
@@ -202,7 +202,7 @@ function Lane({ name, spans, part }) {
 }
 
 // The times of leader changes and outages, which are drawn as lines through all charts.
-function turns(lanes, from, to) {
+function transitionTimes(lanes, from, to) {
   const starts = lanes
     .flatMap(({ spans }) => spans.filter(({ what }) => what === "leads" || what === "silent"))
     .map((span) => span.from)
@@ -214,7 +214,7 @@ function turns(lanes, from, to) {
 // The latest known value; the newest samples may be missing.
 const last = (values) => values.slice(-3).findLast((value) => value != null);
 
-function described({ title, of, text }, values, peak) {
+function describeChart({ title, of, text }, values, peak) {
   const now = last(values);
   const end = now == null ? "unknown" : text(now).join(" ");
   const highest = Math.max(...values.map((value) => value ?? 0));
@@ -239,7 +239,7 @@ function Chart({ figure, series, part, broken, at, ...line }) {
   const stopped = broken && at == null && value === 0 && series.times[values.findLastIndex((other) => other > 0) + 1];
   return html`<div class="plot">
     <span>${figure.title}<small>${figure.of}</small></span>
-    <figure class="chart" role="img" aria-label=${described(figure, values, series.peaks[figure.name])}>
+    <figure class="chart" role="img" aria-label=${describeChart(figure, values, series.peaks[figure.name])}>
       <${Line} times=${series.times} values=${heights} top=${height(figure.calm)} at=${at} ...${line} />
       <${Peak} figure=${figure} peak=${series.peaks[figure.name]} part=${part} />
     </figure>
@@ -291,10 +291,10 @@ function Numbers({ series }) {
     return text(linear ? known.reduce((sum, value) => sum + value, 0) / known.length : Math.max(...known)).join(" ");
   };
   const rows = series.times.flatMap((time, at) =>
-    at % size ? [] : [[minute(time), ...FIGURES.map((figure) => cell(figure, at))]],
+    at % size ? [] : [[minute(time), ...CHARTS.map((figure) => cell(figure, at))]],
   );
   const known = rows.filter(([, ...figures]) => figures.some(Boolean));
-  const names = ["From", ...FIGURES.map(({ title, of }) => [title, html`<small>${of}</small>`])];
+  const names = ["From", ...CHARTS.map(({ title, of }) => [title, html`<small>${of}</small>`])];
   return html`<details class="numbers">
     <summary>Show chart data as a table</summary>
     <${Table} label="Metrics over time" words=${1} names=${names} rows=${known} />
@@ -311,17 +311,17 @@ function Timeline({ cluster, live }) {
   const cursor = at == null ? null : series.times[at];
   const known = ({ name }) => series[name].some((value) => value != null);
   return html`<div class="plots">
-      ${lanes.map((lane) => html`<${Lane} key=${lane.id} ...${lane} part=${part} />`)}
-      ${FIGURES.filter(known).map((figure) => html`<${Chart} key=${figure.name} figure=${figure} ...${shared} />`)}
+      ${lanes.map((lane) => html`<${MemberTimeline} key=${lane.id} ...${lane} part=${part} />`)}
+      ${CHARTS.filter(known).map((figure) => html`<${Chart} key=${figure.name} figure=${figure} ...${shared} />`)}
       <${Axis} from=${from} to=${to} live=${live} part=${part} />
       <div class="cross" aria-hidden="true">
-        ${turns(lanes, from, to).map((time) => html`<i style=${{ left: percent(part(time)) }} />`)}
+        ${transitionTimes(lanes, from, to).map((time) => html`<i style=${{ left: percent(part(time)) }} />`)}
         ${cursor && html`<i class="at" style=${{ left: percent(part(cursor)) }}><span>${format.clock(cursor)}</span></i>`}
       </div>
     </div>`;
 }
 
-function Verdict({ cluster: { verdict, leader }, params }) {
+function HealthSummary({ cluster: { verdict, leader }, params }) {
   const { last } = readRange(params);
   const lead = leader?.since && `${leader.name} has been the leader since ${minute(leader.since)} (term ${leader.term}).`;
   return html`<header class="verdict">
@@ -337,7 +337,7 @@ function Verdict({ cluster: { verdict, leader }, params }) {
   </header>`;
 }
 
-const lengthLink = (name) => link.cluster(name === USUAL ? {} : { last: name });
+const lengthLink = (name) => link.cluster(name === DEFAULT_RANGE ? {} : { last: name });
 
 const STATES = {
   silent: ["unreachable", "gone"],
@@ -378,7 +378,7 @@ function Members({ members, leader }) {
   return html`<${Table} label="Members" words=${2} names=${names} rows=${rows} />`;
 }
 
-const Happened = ({ time, text }) => html`<li>
+const ClusterEvent = ({ time, text }) => html`<li>
   <a href=${stretch(time - 5 * MINUTE, time + 5 * MINUTE)} title="Zoom to this time"><time>${format.when(time)}</time></a>
   <span>${text}</span>
 </li>`;
@@ -403,7 +403,7 @@ function Aside({ cluster: { verdict, findings, happened, cluster } }) {
     <section>
       <h2>Cluster events</h2>
       ${happened.length > 0
-        ? html`<ol class="story">${happened.map((notice) => html`<${Happened} ...${notice} />`)}</ol>`
+        ? html`<ol class="story">${happened.map((notice) => html`<${ClusterEvent} ...${notice} />`)}</ol>`
         : html`<p class="dim">No events in this time range.</p>`}
     </section>
     <section>
@@ -419,7 +419,7 @@ function Cluster({ route, figures }) {
   return html`<main class="screen" id="cluster" aria-label="Cluster">
     <div class="now scroll">
       ${cluster && [
-        html`<${Verdict} cluster=${cluster} params=${route.params} />`,
+        html`<${HealthSummary} cluster=${cluster} params=${route.params} />`,
         html`<${Timeline} cluster=${cluster} live=${live} />`,
         html`<${Members} ...${cluster} />`,
         html`<${Numbers} series=${cluster.series} />`,

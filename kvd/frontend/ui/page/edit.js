@@ -47,7 +47,7 @@ async function transact(compare, success) {
   if (!succeeded) throw new ApiError(412, CONFLICT, "Another client modified this key.");
 }
 
-const formed = (bytes) =>
+const formEncode = (bytes) =>
   "value=" +
   Array.from(bytes, (byte) => {
     const character = String.fromCharCode(byte);
@@ -59,7 +59,7 @@ const formed = (bytes) =>
 async function save({ root, path, bytes, prevIndex, ttl, keepLease }) {
   if (root === "v2") {
     const condition = prevIndex ? { prevIndex } : { prevExist: "false" };
-    return v2("PUT", path, { ...condition, ttl: ttl || null }, formed(bytes));
+    return v2("PUT", path, { ...condition, ttl: ttl || null }, formEncode(bytes));
   }
   const key = toBase64(bytesOf(path));
   const lease = ttl && !keepLease ? { lease: (await v3("lease/grant", { TTL: String(ttl) })).ID } : {};
@@ -84,7 +84,7 @@ const Button = ({ children, ...rest }) => html`<button type="button" class="butt
 // A textarea normalizes CRLF to LF.
 const isDos = (text) => text.includes("\r\n") && !/[^\r]\n|\r(?!\n)/.test(text);
 
-function Meanwhile({ base, now, text, goOn, take }) {
+function EditConflict({ base, now, text, goOn, take }) {
   const told = now
     ? `Another client modified this key at index ${format.number(now.modified)}. Your changes have not been saved.`
     : "This key was deleted while you were editing it. Your changes have not been saved.";
@@ -117,7 +117,7 @@ export function Editor({ root, path, entry, allowed, reload, done: leave }) {
   if (entry?.modified !== base?.modified) {
     const goOn = () => setBase(entry);
     const take = () => (setBase(entry), setText(entry.value ?? ""));
-    return html`<${Meanwhile} base=${base} now=${entry} text=${asFile ? null : text} goOn=${goOn} take=${take} />`;
+    return html`<${EditConflict} base=${base} now=${entry} text=${asFile ? null : text} goOn=${goOn} take=${take} />`;
   }
   const left = base?.ttl == null ? null : Math.max(1, Math.ceil(base.ttl - (Date.now() - base.at) / 1000));
   const ends = left !== null || Boolean(base?.lease);

@@ -3,7 +3,7 @@ import {
   api, Diff, format, go, html, Icon, link, memberTime, registerScreen, stream, topOf,
   useEffect, useKeys, useLayoutEffect, useMemo, useNow, useRef, useState, useWindow,
 } from "./shell.js";
-import { Command, Outside, quoted } from "./keys.js";
+import { Command, ReadablePaths, quoted } from "./keys.js";
 import { compareLines, linesOf } from "./value.js";
 
 const PAGE = 200;
@@ -18,12 +18,12 @@ const newestIndex = (row) => row.to ?? row.index;
 const oldestIndex = (row) => row.from ?? row.index;
 const keyOf = (row) => `${row.folded ? "many" : (row.note ?? "one")} ${oldestIndex(row)} ${row.path}`;
 
-const isOf = (kinds) => (row) =>
+const matchesKinds = (kinds) => (row) =>
   !kinds.length || kinds.some((kind) => (row.folded ? row.actions[kind] : row.kind === kind));
 
 // Prepend newer rows: [rows, whether old rows were dropped]. An updated folded row replaces its
 // earlier version.
-function joined(newer, older) {
+function prependRows(newer, older) {
   const folded = newer.filter((row) => row.folded);
   const grown = (row) => row.folded && folded.some(({ path, from }) => path === row.path && from === row.from);
   const rows = [...newer, ...older.filter((row) => !grown(row))];
@@ -32,7 +32,7 @@ function joined(newer, older) {
 
 // Convert a stream message to rows, newest first. Missed changes get a row too.
 function rowsOf({ index, changes, missed }, kinds) {
-  const rows = changes.filter(isOf(kinds)).sort((a, b) => newestIndex(b) - newestIndex(a));
+  const rows = changes.filter(matchesKinds(kinds)).sort((a, b) => newestIndex(b) - newestIndex(a));
   if (!missed) return rows;
   const note = `${format.count(missed, "change")} ${missed === 1 ? "was" : "were"} missed here`;
   return [...rows, { note, index: rows.length ? oldestIndex(rows.at(-1)) : index }];
@@ -41,10 +41,10 @@ function rowsOf({ index, changes, missed }, kinds) {
 function add(log, newer, held) {
   if (!newer.length) return log;
   if (held) {
-    const [waiting, cut] = joined(newer, log.waiting);
+    const [waiting, cut] = prependRows(newer, log.waiting);
     return { ...log, waiting, cut: log.cut || cut };
   }
-  const [rows, cut] = joined(newer, log.rows);
+  const [rows, cut] = prependRows(newer, log.rows);
   return { ...log, rows, more: log.more || cut };
 }
 
@@ -52,7 +52,7 @@ function add(log, newer, held) {
 // fetched on scrolling.
 function release(log) {
   if (!log.waiting.length) return log;
-  const [rows, cut] = joined(log.waiting, log.cut ? [] : log.rows);
+  const [rows, cut] = prependRows(log.waiting, log.cut ? [] : log.rows);
   return { ...log, rows, waiting: [], cut: false, more: log.more || log.cut || cut };
 }
 
@@ -188,7 +188,7 @@ const cells = {
 };
 
 // Whether the change has a value for which only the size was sent.
-const isUnseen = ({ old, new: now, old_size: before, new_size: size }) =>
+const hasOmittedValue = ({ old, new: now, old_size: before, new_size: size }) =>
   (old == null && before != null) || (now == null && size != null);
 
 async function complete(row) {
@@ -209,7 +209,7 @@ function Details({ row, slots, measure }) {
   const sizes = [before != null && `${format.bytes(before)} before`, size != null && `${format.bytes(size)} after`];
   return html`<div role="row" style=${{ height: `${slots * ROW}px` }}>
     <div class="more" role="gridcell" ref=${place}>
-      ${isUnseen(row)
+      ${hasOmittedValue(row)
         ? html`<p class="dim">Not shown: ${sizes.filter(Boolean).join(", ")}.</p>`
         : !dir && html`<${Diff} old=${old} now=${now} />`}
       <p class="on"><a href=${link.keys(root, path)}>Go to this key</a></p>
@@ -316,7 +316,7 @@ const address = ({ root, below, kinds, at }) =>
 
 const capital = (word) => word[0].toUpperCase() + word.slice(1);
 
-function Sieve({ params, roots, held, waiting, turn }) {
+function EventFilters({ params, roots, held, waiting, turn }) {
   const [text, setText] = useState(params.below);
   const timer = useRef(null);
   useEffect(() => setText(params.below), [params.below]);
@@ -427,7 +427,7 @@ class Rate {
   }
 }
 
-function Pulse({ rate }) {
+function RateChart({ rate }) {
   useNow();
   const [bars, mean] = rate.look();
   const highest = Math.max(...bars);
@@ -446,7 +446,7 @@ function Pulse({ rate }) {
 }
 
 // Whether the pointer moved recently, in which case rows should not shift under it.
-function usePointed() {
+function usePointerMoved() {
   const [pointed, setPointed] = useState(false);
   const timer = useRef(null);
   const point = () => {
@@ -459,7 +459,7 @@ function usePointed() {
 
 function Problem({ code, message, data }) {
   const to = (below) => address({ root: "v2", below, kinds: [] });
-  return html`<div class="apart" role="alert">${code === "forbidden" ? html`<${Outside} ...${data} to=${to} />` : message}</div>`;
+  return html`<div class="apart" role="alert">${code === "forbidden" ? html`<${ReadablePaths} ...${data} to=${to} />` : message}</div>`;
 }
 
 function Events({ route, me, figures }) {
@@ -470,7 +470,7 @@ function Events({ route, me, figures }) {
   const [away, setAway] = useState(false);
   const [open, setOpen] = useState(null);
   const [unfolded, setUnfolded] = useState(null); // [row, its individual changes]
-  const [pointed, point] = usePointed();
+  const [pointed, point] = usePointerMoved();
   const scroller = () => document.querySelector(".log");
   const rate = useMemo(() => new Rate(), question);
   const held = Boolean(paused || away || open || unfolded || at);
@@ -509,7 +509,7 @@ function Events({ route, me, figures }) {
     if (row.folded) return setUnfolded(row === unfolded?.[0] ? null : [row, await unfold(row)]);
     const next = row === open ? null : row;
     // Under load, the member omits values.
-    if (next && isUnseen(row)) await complete(row).catch(() => {});
+    if (next && hasOmittedValue(row)) await complete(row).catch(() => {});
     setOpen(next);
     // Update the URL, so that it links to this event.
     history.replaceState(null, "", address({ ...params, at: next?.index }));
@@ -543,8 +543,8 @@ function Events({ route, me, figures }) {
   return html`<main class="screen" id="events" aria-label="Events">
     <div class="stream">
       <h1 class="hidden-label">Events</h1>
-      <${Sieve} params=${params} roots=${me.roots} held=${held} waiting=${log.waiting.length} turn=${toggle} />
-      <${Pulse} rate=${rate} />
+      <${EventFilters} params=${params} roots=${me.roots} held=${held} waiting=${log.waiting.length} turn=${toggle} />
+      <${RateChart} rate=${rate} />
       <${ChangeList} ...${list} />
       ${log.problem && Problem(log.problem)}
       ${log.ready && !rows.length && html`<p class="apart dim">${me.member} has no recorded changes here. New changes appear as they happen.</p>`}

@@ -173,7 +173,7 @@ const inside = ({ root, count }) =>
   count == null ? "" : root === "v3" ? format.count(count, "key") : format.count(count, "entry", "entries");
 
 // List the paths that the user may read. `to` turns a path into a link.
-export function Outside({ user, read = [], to }) {
+export function ReadablePaths({ user, read = [], to }) {
   const parts = read.map((pattern) => html` <a class="mono" href=${to(pattern.replace(/\/?\*.*$/, "") || "/")}>${pattern}</a>`);
   return html`<p>${user || "The guest user"} ${parts.length ? ["can only read", parts] : "cannot read any keys here"}.</p>`;
 }
@@ -236,7 +236,7 @@ function About({ root, path, entry, me, figures, reload }) {
 function Missing({ root, path, problem, restore }) {
   const { code, message, data } = problem;
   if (code === "forbidden") {
-    return html`<div class="empty"><h2>Permission denied</h2><${Outside} ...${data} to=${(path) => link.keys("v2", path)} /></div>`;
+    return html`<div class="empty"><h2>Permission denied</h2><${ReadablePaths} ...${data} to=${(path) => link.keys("v2", path)} /></div>`;
   }
   if (code !== "not-found") return html`<div class="empty"><h2>${message}</h2></div>`;
   const nearest = data.nearest ?? parentOf(root, path);
@@ -247,7 +247,7 @@ function Missing({ root, path, problem, restore }) {
     ${data.changes?.length > 0 && html`<${Changes} changes=${data.changes} restore=${restore} />`}`;
 }
 
-function lifeSentence({ changed = {}, modified, ttl, lease }) {
+function describeLifetime({ changed = {}, modified, ttl, lease }) {
   const { time, before, action } = changed;
   const when = time ? format.ago(time) : before ? `before ${format.moment(before)}` : `at index ${format.number(modified)}`;
   const end = ttl == null && !lease ? "Does not expire." : `Expires with its ${lease ? "lease" : "TTL"} unless renewed.`;
@@ -283,7 +283,7 @@ function Node({ tree, root, path, state, reload, me, allowed }) {
   else if (mode === "create") content = html`<${Editor} ...${shared} path=${entry?.dir && !path.endsWith("/") ? path + "/" : path} entry=${null} />`;
   else if (problem) content = html`<${Missing} root=${root} path=${path} problem=${problem} restore=${restore} />`;
   else if (mode === "remove" && entry) content = html`<${Remove} ...${shared} entry=${entry} />`;
-  else if (entry?.dir && isTop && !entry.count && root === "v2") content = html`<${First} />`;
+  else if (entry?.dir && isTop && !entry.count && root === "v2") content = html`<${EmptyStore} />`;
   else if (entry?.dir) content = html`<${Entries} tree=${tree} directory=${tree.directory(root, path)} />`;
   else if (entry) content = [html`<${Content} root=${root} entry=${entry} fresh=${fresh} />`, entry.changes && html`<${Changes} changes=${entry.changes} since=${entry.changes_since} modified=${entry.modified} restore=${restore} />`];
   return html`<article class="node scroll">
@@ -296,7 +296,7 @@ function Node({ tree, root, path, state, reload, me, allowed }) {
         ${entry?.value != null && html`<${Copy} text=${entry.value}>Copy value</${Copy}>`}
       </div>
     </header>
-    ${entry && html`<p class="note">${entry.dir ? inside(entry) + "." : lifeSentence(entry)}</p>`}
+    ${entry && html`<p class="note">${entry.dir ? inside(entry) + "." : describeLifetime(entry)}</p>`}
     ${isTop && me.hidden && html`<p class="note">${me.hidden}</p>`}
     ${isTop && me.roots.length > 1 && html`<nav class="choice roots" aria-label="API version">
       ${me.roots.map((name) => html`<a href=${link.keys(name, topOf(name))} aria-current=${name === root ? "true" : null}>${name}</a>`)}
@@ -306,13 +306,13 @@ function Node({ tree, root, path, state, reload, me, allowed }) {
   </article>`;
 }
 
-const First = () => html`<div class="empty">
+const EmptyStore = () => html`<div class="empty">
   <h2>No keys yet</h2>
   <p>Create one with this command:</p>
   <${Command} text=${`curl -X PUT ${base}v2/keys/hello -d value=world`} />
 </div>`;
 
-function Sieve({ tree, directory }) {
+function NameFilter({ tree, directory }) {
   const [text, setText] = useState(directory.match);
   useEffect(() => {
     setText("");
@@ -355,7 +355,7 @@ function Keys({ route, me, figures, allowed }) {
   }, [figures]);
   return html`<main class="screen" id="keys" aria-label="Keys">
     <div class="tree">
-      <${Sieve} key=${root + directory.path} tree=${tree} directory=${directory} />
+      <${NameFilter} key=${root + directory.path} tree=${tree} directory=${directory} />
       <${Tree} tree=${tree} route=${route} />
     </div>
     <${Node} key=${root + path} tree=${tree} root=${root} path=${path} state=${state} reload=${reload} me=${me} allowed=${allowed} />

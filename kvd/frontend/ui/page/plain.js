@@ -45,7 +45,7 @@ const about = ({ key, dir = false, value, ttl, createdIndex, modifiedIndex, node
   ...(dir ? { count: nodes.length || null } : { value, text: true, size: new TextEncoder().encode(value).length }),
 });
 
-const answers = {
+const endpoints = {
   async me() {
     const [version, self] = await Promise.all(["../version", "../v2/stats/self"].map(async (path) => (await ask(path)).json()));
     return { member: self.name, member_id: self.id, title: "", ui: "view", index: null, etcd_version: version.etcdserver, roots: ["v2"] };
@@ -89,8 +89,8 @@ async function follow(name, { below, key }, on, signal) {
 
 replaceApi({
   api(name, params, options) {
-    if (!answers[name]) throw new ApiError(404, "not-found", NONE);
-    return answers[name](params, options);
+    if (!endpoints[name]) throw new ApiError(404, "not-found", NONE);
+    return endpoints[name](params, options);
   },
   readEvents: follow,
 });
