@@ -174,7 +174,7 @@ docs: $(TESTS) ## build the manual in docs/_build/html
 # Takes four minutes, and needs fonts-inter and fonts-jetbrains-mono to look right. The
 # members' data is in memory, so that a slow disk does not show in the screenshot.
 picture: $(TESTS) tools ## retake the web UI screenshot for the README and the manual
-	@KVD_REWRITE=1 $(PYTEST) --basetemp=/dev/shm/kvd-picture tests/browser/test_picture.py
+	@KVD_REWRITE=1 $(PYTEST) --basetemp=/dev/shm/kvd-picture tests/browser/test_screenshot.py
 	@rm -rf /dev/shm/kvd-picture
 
 deb: compiled ## build a Debian package for this machine's Debian release
