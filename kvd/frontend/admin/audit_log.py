@@ -183,7 +183,8 @@ class AuditLog:
         self._user = self._address = self._result = self._end = ""
         self._client = ("", "")
         self.lost = 0
-        # Bytes of the batch that were written before an error; a stream gets the rest later.
+        # Bytes of the batch that were written before an error; a stream gets the rest
+        # later.
         self._taken_bytes = 0
         # User and address by revision, in two generations; the older is dropped whole.
         self._clients: dict[int, tuple[str, str]] = {}

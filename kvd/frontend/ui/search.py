@@ -105,7 +105,7 @@ def encode_search_events(found: SearchSteps, total: int | None) -> Iterator[byte
     yield b"".join((*chunks, encode_sse_event("end", end)))
 
 
-# -- v2 -------------------------------------------------------------------------------------
+# -- v2 --------------------------------------------------------------------------------
 
 _Level: TypeAlias = tuple[str, Iterator[tuple[str, Directory | None]]]
 """A scanned directory's path, and its subdirectories that remain to be scanned."""
@@ -183,7 +183,7 @@ def _directories_in(
         yield "", None
 
 
-# -- v3 -------------------------------------------------------------------------------------
+# -- v3 --------------------------------------------------------------------------------
 
 
 def search_v3(store: ReadableKeys, wanted: bytes, prefix: bytes) -> SearchSteps:
