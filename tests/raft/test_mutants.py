@@ -125,7 +125,7 @@ def match_follows_every_answer(patch):
         progress.next = index + 1
         return True
 
-    patch.setattr(Progress, "accepted", naive)
+    patch.setattr(Progress, "record_ack", naive)
 
 
 def every_append_truncates(patch):

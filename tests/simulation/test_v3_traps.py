@@ -93,7 +93,7 @@ def test_t28_a_read_sees_what_was_acknowledged_before_it_began():
         world.until(lambda reads=reads: all(reads))
         for (answer,) in reads:
             if isinstance(answer, RequestRejected):
-                assert answer.refusal.status is Status.UNAVAILABLE
+                assert answer.rejection.status is Status.UNAVAILABLE
             else:
                 assert [record.value for record in answer.kvs] == [b"%d" % steps]
                 answered += 1

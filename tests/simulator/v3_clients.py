@@ -135,7 +135,7 @@ class V3Client(RandomClient):
             self.waiting -= 1
             error = failure.value
             expected = isinstance(error, RequestRejected) and (
-                error.refusal.status in _UNKNOWN or name in {"Range", "Compact"}
+                error.rejection.status in _UNKNOWN or name in {"Range", "Compact"}
             )
             if not expected:
                 self._cluster.report_problem(error)

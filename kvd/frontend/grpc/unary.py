@@ -95,7 +95,7 @@ class UnaryMethod(StreamReceiver):
             self.counts.received_bytes += len(body)
             response = self._handler(cast(Caller, stream.head.context), request)
         except RequestRejected as rejected:
-            self.reject(stream, rejected.refusal)
+            self.reject(stream, rejected.rejection)
             return
         except Exception:  # noqa: BLE001 -- a bug must not stop the member
             self.fail(stream, Failure())
@@ -158,7 +158,7 @@ class _MultiFrameRequest(StreamReceiver):
             if self._body is None:
                 self._body = reader.next()
         except RequestRejected as rejected:
-            self._method.reject(stream, rejected.refusal)
+            self._method.reject(stream, rejected.rejection)
             return
         if self._body is not None and reader.unread:
             self._method.reject(stream, TRUNCATED_MESSAGE)

@@ -68,7 +68,7 @@ class Auth:
                 token = await self._tokens.issue(principal)
             except RequestRejected as rejected:
                 if (
-                    rejected.refusal != rpc_errors.AUTH_OLD_REVISION
+                    rejected.rejection != rpc_errors.AUTH_OLD_REVISION
                     or attempt == _TOKEN_ATTEMPTS_MAX
                 ):
                     raise

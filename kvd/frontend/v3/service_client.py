@@ -62,7 +62,7 @@ class ServiceClient:
         try:
             events.begin(rpc.open(caller, events), request)
         except RequestRejected as rejected:
-            raise _with_unknown_status(rejected.refusal) from rejected
+            raise _with_unknown_status(rejected.rejection) from rejected
         return events
 
     async def _call(
@@ -72,7 +72,7 @@ class ServiceClient:
         try:
             response = await rpc.invoke(caller, request)
         except RequestRejected as rejected:
-            raise _with_unknown_status(rejected.refusal) from rejected
+            raise _with_unknown_status(rejected.rejection) from rejected
         return kind.FromString(join_chunks(response))
 
 

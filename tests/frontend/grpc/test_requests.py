@@ -46,7 +46,7 @@ def test_request_with_too_many_fields_is_rejected_before_parsing(method, body):
 def test_huge_transaction_fails_with_too_many_ops():
     with pytest.raises(RequestRejected) as refused:
         RequestParser(TXN).parse(b"\x12\0" * (FIELDS_MAX + 1))
-    assert refused.value.refusal is TOO_MANY_OPS
+    assert refused.value.rejection is TOO_MANY_OPS
 
 
 def test_large_requests_are_parsed():

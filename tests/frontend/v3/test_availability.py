@@ -111,7 +111,7 @@ def test_only_hasleader_calls_are_rejected_without_a_leader(availability):
     ):
         with pytest.raises(RequestRejected) as refused:
             call(REQUIRES_LEADER)
-        assert refused.value.refusal is NO_LEADER
+        assert refused.value.rejection is NO_LEADER
         call(INDIFFERENT)
         call(Caller())
 
@@ -198,7 +198,7 @@ def test_learner_serves_only_status_and_snapshot(availability, path):
         return
     with pytest.raises(RequestRejected) as refused:
         call(restricted)
-    assert refused.value.refusal == NOT_SUPPORTED_FOR_LEARNER
+    assert refused.value.rejection == NOT_SUPPORTED_FOR_LEARNER
 
 
 def test_learner_serves_serializable_ranges(availability):

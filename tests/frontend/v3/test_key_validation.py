@@ -25,7 +25,7 @@ def validation_error(check, request, **more):
     try:
         check(request, **more)
     except RequestRejected as refused:
-        return refused.refusal
+        return refused.rejection
     return None
 
 

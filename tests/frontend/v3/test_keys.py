@@ -255,7 +255,7 @@ def test_transaction_response_over_the_size_limit_is_rejected(harness, monkeypat
     monkeypatch.setattr(keys, "TXN_BYTES_MAX", size)
     assert len(read_all_keys_in_txn(harness, 5)) == size
     monkeypatch.setattr(keys, "TXN_BYTES_MAX", size - 1)
-    refusal = read_all_keys_in_txn(harness, 5).value.refusal
+    refusal = read_all_keys_in_txn(harness, 5).value.rejection
     assert refusal.status == rpc_errors.Status.RESOURCE_EXHAUSTED
 
 
@@ -459,7 +459,7 @@ def test_oversized_expensive_transaction_releases_its_permit(
     send_expensive_txn("b")
     harness.clock.advance(0)
     assert len(harness.member.proposals) == 1
-    assert failures[0].value.refusal == rpc_errors.REQUEST_TOO_LARGE
+    assert failures[0].value.rejection == rpc_errors.REQUEST_TOO_LARGE
 
 
 def test_failed_expensive_transaction_releases_its_permit(harness, send_expensive_txn):

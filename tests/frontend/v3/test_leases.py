@@ -94,7 +94,7 @@ class LeaseHarness:
             self.member.clock.advance(0)
         (response,) = got
         if isinstance(response, RequestRejected):
-            return response.refusal
+            return response.rejection
         if isinstance(response, ChunkedMessage):
             chunks = list(response.chunks)
             assert sum(map(len, chunks)) == response.size

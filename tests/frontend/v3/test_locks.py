@@ -74,7 +74,7 @@ class Outcome:
         self.result = result
 
     def failed(self, failure):
-        self.refusal = failure.value.refusal
+        self.refusal = failure.value.rejection
 
 
 class Observer:

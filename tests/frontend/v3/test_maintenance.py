@@ -174,7 +174,7 @@ def test_grpc_health_check_reports_serving():
     assert check(Caller(), pb.HealthCheckRequest()) == serving
     with pytest.raises(RequestRejected) as caught:
         check(Caller(), pb.HealthCheckRequest(service="x"))
-    assert caught.value.refusal.text == "unknown service"
+    assert caught.value.rejection.text == "unknown service"
 
 
 class Outlet:

@@ -30,7 +30,7 @@ def call_or_error(harness, method, request):
     try:
         return harness.call(method, request)
     except rpc_errors.RequestRejected as error:
-        return error.refusal
+        return error.rejection
 
 
 def test_nospace_alarm_is_proposed_as_an_internal_request():

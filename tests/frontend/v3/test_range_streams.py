@@ -109,7 +109,7 @@ def test_all_chunks_show_one_revision_despite_concurrent_writes(harness):
 def test_sorted_or_filtered_range_stream_is_rejected(harness, request_, refusal):
     with pytest.raises(RequestRejected) as refused:
         stream(harness, Outlet(), **request_)
-    assert refused.value.refusal == refusal
+    assert refused.value.rejection == refusal
 
 
 def test_future_revision_fails_the_range_stream(harness):

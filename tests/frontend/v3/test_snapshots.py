@@ -213,7 +213,7 @@ def test_concurrent_snapshots_are_limited(harness):
     calls = [start_snapshot(harness)[1] for _ in range(maintenance.SNAPSHOTS_MAX)]
     with pytest.raises(RequestRejected) as refused:
         start_snapshot(harness)
-    assert refused.value.refusal == rpc_errors.TOO_MANY_REQUESTS
+    assert refused.value.rejection == rpc_errors.TOO_MANY_REQUESTS
     calls[0].stop()
     calls[0].stop()
     finish_snapshot(harness, start_snapshot(harness)[0])

@@ -51,7 +51,7 @@ class GuardedMethods:
 
 def is_denied(response):
     return (
-        isinstance(response, RequestRejected) and response.refusal == V2_ROOT_REQUIRED
+        isinstance(response, RequestRejected) and response.rejection == V2_ROOT_REQUIRED
     )
 
 
@@ -114,4 +114,4 @@ def test_asynchronous_password_check_can_succeed_deny_or_fail():
     assert is_denied(GuardedMethods(prove=lambda *_: succeed(None)).ask(PUT))
     busy = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)
     response = GuardedMethods(prove=lambda *_: fail(busy)).ask(PUT)
-    assert response.refusal == translate_error(busy)
+    assert response.rejection == translate_error(busy)

@@ -19,20 +19,20 @@ from tests.store.membership.test_cluster import cluster, record, tell
 
 __all__ = ["cluster"]  # a fixture
 
-FOUNDERS = {1: 0xF1, 2: 0xF2}
+INITIAL_MEMBERS = {1: 0xF1, 2: 0xF2}
 
 
-def folders(machine, *, founders=FOUNDERS, begun=True, own_id=1):
+def directory_ids(machine, *, initial_members=INITIAL_MEMBERS, has_started=True, own_id=1):
     return DirectoryIds(
-        initial_members=InitialMembers(founders),
-        has_started=begun,
+        initial_members=InitialMembers(initial_members),
+        has_started=has_started,
         own_id=own_id,
         cluster=machine,
     )
 
 
 def test_a_folder_is_known_from_the_founding_and_from_what_the_member_says(cluster):
-    known = folders(cluster)
+    known = directory_ids(cluster)
     assert [known.id_of(each) for each in (1, 2, 3, 9)] == [
         0xF1,
         0xF2,
@@ -47,35 +47,35 @@ def test_a_folder_is_known_from_the_founding_and_from_what_the_member_says(clust
 def test_what_is_older_than_this_member_says_nothing_of_folders(cluster):
     """By force-new-cluster a member gets another folder, and its log has the old one."""
     tell(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
-    assert folders(cluster, founders={}, own_id=9).id_of(2) == UNKNOWN
-    assert folders(cluster, founders={}, own_id=3).id_of(2) == 0xF2
+    assert directory_ids(cluster, initial_members={}, own_id=9).id_of(2) == UNKNOWN
+    assert directory_ids(cluster, initial_members={}, own_id=3).id_of(2) == 0xF2
 
 
 def test_a_member_that_has_joined_and_is_removed_still_knows_the_folders(cluster):
     """If it leads, it must not count the answers of one that came back without its data."""
     tell(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
     cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
-    assert folders(cluster, founders={}, own_id=3).id_of(2) == 0xF2
+    assert directory_ids(cluster, initial_members={}, own_id=3).id_of(2) == 0xF2
 
 
 @pytest.mark.parametrize(
-    ("founders", "begun", "member_id", "folder_id", "may"),
+    ("initial_members", "has_started", "member_id", "directory_id", "may"),
     [
-        (FOUNDERS, True, 1, 0xF1, True),
-        (FOUNDERS, True, 1, 0xF9, False),  # it lost its disk
-        (FOUNDERS, True, 1, 0, False),
-        (FOUNDERS, True, 3, 0, False),  # it joined
+        (INITIAL_MEMBERS, True, 1, 0xF1, True),
+        (INITIAL_MEMBERS, True, 1, 0xF9, False),  # it lost its disk
+        (INITIAL_MEMBERS, True, 1, 0, False),
+        (INITIAL_MEMBERS, True, 3, 0, False),  # it joined
         ({}, True, 1, 0xF1, False),  # founded by an older release: who knows
-        ({}, False, 1, 0xF1, True),  # we have not begun either
+        ({}, False, 1, 0xF1, True),  # we have not has_started either
     ],
 )
-def test_founders_that_may_begin(cluster, founders, begun, member_id, folder_id, may):
-    known = folders(cluster, founders=founders, begun=begun)
-    assert known.may_bootstrap(member_id, folder_id) is may
+def test_founders_that_may_begin(cluster, initial_members, has_started, member_id, directory_id, may):
+    known = directory_ids(cluster, initial_members=initial_members, has_started=has_started)
+    assert known.may_bootstrap(member_id, directory_id) is may
 
 
 def test_a_member_that_has_published_itself_has_begun(cluster):
-    known = folders(cluster)
+    known = directory_ids(cluster)
     tell(cluster, encode_publish(1, "one", ("http://c1:2379",), 0xF1))
     assert not known.may_bootstrap(1, 0xF1)
 

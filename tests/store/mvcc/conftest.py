@@ -72,8 +72,8 @@ class Subject:
         """Records, count and more, by the long way; the short one must agree."""
         request = pb.RangeRequest(key=key, range_end=range_end, **more)
         found = finished(self.v3.find(request))
-        run_to_completion = self.v3.evaluate_short_range(request)
-        assert run_to_completion is None or run_to_completion == found
+        immediate = self.v3.evaluate_short_range(request)
+        assert immediate is None or immediate == found
         return [pb.KeyValue.FromString(each) for each in found.records], found
 
     def tidy(self):

@@ -292,7 +292,7 @@ def test_it_does_not_wait_long_for_them():
     ("limit", "heard"), [(1500, [3, 4, 5, 6]), (1000, ["compacted"])]
 )
 def test_it_leaves_them_a_limited_number_of_bytes(limit, heard):
-    assert Reader(untaken_bytes_max=limit).take_the_rest() == [2, *heard]
+    assert Reader(undelivered_bytes_max=limit).take_the_rest() == [2, *heard]
 
 
 def test_it_leaves_them_a_limited_number_of_revisions(monkeypatch):

@@ -80,7 +80,7 @@ def test_older_revisions_are_compacted(subject):
     import_keys(subject, kv(b"b"))
     with pytest.raises(rpc_errors.RequestRejected) as raised:
         everything(subject, revision=6)
-    assert raised.value.refusal == rpc_errors.COMPACTED
+    assert raised.value.rejection == rpc_errors.COMPACTED
     assert subject.v3.first_watched_revision == 8
 
 

@@ -44,16 +44,16 @@ def test_no_space_forbids_what_puts_and_nothing_else(subject):
     subject.put(b"a")
     assert raised(subject, NOSPACE) == [(5, NOSPACE)]
     put = pb.RequestOp(request_put=pb.PutRequest(key=b"a"))
-    encode_deletion = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"b"))
+    deletion = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"b"))
     inner = pb.RequestOp(request_txn=pb.TxnRequest(failure=[put]))
     for refused in (
         subject.put(b"a"),
         subject.grant(8),
-        subject.txn(failure=[encode_deletion, put]),
-        subject.txn(success=[encode_deletion, inner]),
+        subject.txn(failure=[deletion, put]),
+        subject.txn(success=[deletion, inner]),
     ):
         assert refused is rpc_errors.NO_SPACE
-    assert subject.txn(success=[encode_deletion]).revision == 2
+    assert subject.txn(success=[deletion]).revision == 2
     assert subject.delete(b"a").revision == 3
     assert subject.revoke(7).revision == 3
     assert subject.compact(2).revision == 3
@@ -224,7 +224,7 @@ def test_checksums_of_revisions_that_are_not_there_are_refused(subject):
     for revision, refusal in ((2, rpc_errors.COMPACTED), (6, rpc_errors.FUTURE_REV)):
         with pytest.raises(RequestRejected) as refused:
             subject.v3.hash_kv(revision)
-        assert refused.value.refusal is refusal
+        assert refused.value.rejection is refusal
 
 
 def test_long_checksums_take_several_steps():

@@ -143,7 +143,7 @@ def test_a_revision_must_be_there(subject):
     for revision, refusal in ((2, COMPACTED), (6, FUTURE_REV)):
         with pytest.raises(RequestRejected) as refused:
             subject.range(b"a", revision=revision)
-        assert refused.value.refusal is refusal
+        assert refused.value.rejection is refusal
     assert subject.range(b"a", revision=3)[0][0].version == 2
     assert subject.range(b"a", revision=-1)[0][0].version == 4
 

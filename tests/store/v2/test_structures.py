@@ -472,7 +472,7 @@ def test_only_a_chain_can_be_followed():
     d = directory()
     d.put("a", directory())
     with pytest.raises(InvariantViolated):
-        d.follow(["a", "b"])
+        d.split_chain(["a", "b"])
 
 
 def test_a_deep_path_needs_no_recursion():
