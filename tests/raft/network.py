@@ -1,8 +1,8 @@
 """
-Cores on a pretend network with pretend disks, in one thread and one order.
+A deterministic in-memory network of Raft cores with simulated disks.
 
-Nothing happens by itself: a test ticks, delivers, persists, crashes. Raft's four safety
-properties (raft paper figure 3) are checked by :meth:`Network.check`.
+Nothing happens unless a test ticks, delivers, persists or crashes.
+:meth:`Network.check` verifies the safety properties in figure 3 of the Raft paper.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def change_entry(index, term, kind, member_id):
 
 
 def bootstrap(voters: Iterable[int]) -> tuple[HardState, list[Entry]]:
-    """The state that a fresh member has saved before it starts."""
+    """Return the hard state and log entries that an initial member starts with."""
     entries = [
         change_entry(index, 1, ChangeKind.ADD_VOTER, member_id)
         for index, member_id in enumerate(sorted(voters), 1)
@@ -53,7 +53,7 @@ def bootstrap(voters: Iterable[int]) -> tuple[HardState, list[Entry]]:
 
 
 def log_of(terms: Sequence[int]) -> list[Entry]:
-    """Entries from index 1 with these terms, as the figures of the paper show them."""
+    """Return log entries with the given terms, starting at index 1."""
     return [normal(index, term) for index, term in enumerate(terms, 1)]
 
 
@@ -83,11 +83,11 @@ class Disk:
 
 class Member:
     """
-    A core and the least driver that obeys its contract.
+    A Raft core with a minimal driver.
 
-    :ivar applied: (index, term, data) of everything applied in this life and out of
-        snapshots.
-    :ivar saves_at_once: otherwise a Persist waits for :meth:`saved`.
+    :ivar applied: (index, term, data) of each entry applied or restored since the
+        start.
+    :ivar saves_at_once: if False, each disk write waits for a call to :meth:`saved`.
     """
 
     def __init__(self, network, member_id, disk, config, randbelow, make):
@@ -140,7 +140,7 @@ class Member:
         return self.state.log
 
     def turn(self):
-        """The Ready loop."""
+        """Process Ready batches until the core has no more work."""
         turns = 0
         while self.up and self.raft.has_ready():
             turns += 1
@@ -182,7 +182,7 @@ class Member:
         self.raft.persisted(persist)
 
     def saved(self):
-        """The disk has done what it was asked."""
+        """Complete the pending disk write."""
         if self.saving is not None:
             self._saved()
             self.turn()
@@ -218,7 +218,7 @@ class Member:
         return taken
 
     def snapshot(self, keep=0):
-        """Make a snapshot of what is applied, and compact up to ``keep`` before it."""
+        """Snapshot the applied state, and compact all but the last ``keep`` entries."""
         state = self.state
         meta = SnapshotMeta(
             state.applied_index,
@@ -238,9 +238,11 @@ class Member:
 
 class Network:
     """
-    :param voters: ids of a bootstrapped cluster; tests may give ``disks`` instead.
-    :ivar cut: directed (sender, receiver) pairs that lose everything.
-    :ivar lose: a predicate of a message, for tests that lose something in particular.
+    A cluster of Raft cores whose messages the test delivers or drops.
+
+    :param voters: the IDs of the initial members. Tests may pass ``disks`` instead.
+    :ivar cut: directed (sender, receiver) links that drop all messages.
+    :ivar lose: a predicate that selects further messages to drop.
     """
 
     def __init__(
@@ -299,7 +301,7 @@ class Network:
                 self.inflight.append(message)
 
     def isolate(self, *ids):
-        """Nothing in or out, but among themselves."""
+        """Partition the given members from all the others."""
         for one in self.members:
             for other in self.members:
                 if (one in ids) != (other in ids):
@@ -332,7 +334,7 @@ class Network:
             sender.turn()
 
     def settle(self, limit=20_000):
-        """Deliver in order until nothing is on its way."""
+        """Deliver messages in order until none are in flight."""
         while self.inflight:
             limit -= 1
             assert limit, "the network does not come to rest"
@@ -342,7 +344,9 @@ class Network:
     # -- time ---------------------------------------------------------------------------
 
     def tick(self, *ids, count=1):
-        """Tick these (all, if none is named) in turn, delivering in between."""
+        """
+        Tick the given members (all by default), delivering messages after each round.
+        """
         for _ in range(count):
             for member in list(self.members.values()):
                 if member.up and (not ids or member.id in ids):
@@ -350,7 +354,7 @@ class Network:
             self.settle()
 
     def elect(self, member_id):
-        """Let one time out until it leads."""
+        """Tick only one member until it is elected leader."""
         for _ in range(200):
             if self[member_id].raft.role is Role.LEADER:
                 self.settle()
@@ -365,7 +369,7 @@ class Network:
         raise AssertionError(f"{member_id} is not elected")
 
     def until_leader(self, ticks=400):
-        """Tick all members until one leads a settled majority."""
+        """Tick all members until one is elected leader."""
         for _ in range(ticks):
             self.tick()
             leader = self.leader()
@@ -383,10 +387,10 @@ class Network:
         member.start()
         return member
 
-    # -- what must hold ---------------------------------------------------------------
+    # -- Safety checks -----------------------------------------------------------------
 
     def note_applied(self, member_id, entry):
-        """State machine safety: one entry for one index, everywhere, for ever."""
+        """Check state machine safety: all members apply the same entry at an index."""
         known = self.committed.setdefault(entry.index, entry)
         assert known == entry, f"{member_id} applied {entry}, somebody {known}"
 
@@ -404,8 +408,8 @@ class Network:
         up = [m for m in self if m.up]
         for member in up:
             log = member.log
-            # Leader completeness: whoever leads has everything that is committed,
-            # unless a later term has begun elsewhere.
+            # Leader completeness: the leader of the highest term has every committed
+            # entry.
             if member.raft.role is Role.LEADER and member.raft.term == max(
                 m.raft.term for m in up
             ):
@@ -416,7 +420,8 @@ class Network:
             for index in range(log.offset + 1, member.raft.commit + 1):
                 known = self.committed.get(index)
                 assert known is None or known == log.slice(index, index)[0]
-        # Log matching: same index and term, same everything before.
+        # Log matching: logs that agree on an index and term agree on all earlier
+        # entries.
         for one in up:
             for other in up:
                 if one.id < other.id:
@@ -436,7 +441,7 @@ def check_log_matching(one: Log, other: Log) -> None:
             )
 
 
-# -- one core alone, with a test that plays all the others --------------------------------
+# -- Helpers for a single core, whose peers the test impersonates ----------------------
 
 
 def lone(
@@ -450,7 +455,7 @@ def lone(
     snapshot: SnapshotMeta | None = None,
     **config,
 ) -> Member:
-    """Member 1 with this log, freshly started; the others do not exist."""
+    """Start member 1 with the given log and no running peers."""
     if snapshot is None:
         snapshot = SnapshotMeta(0, 0, configuration(*voters, learners=learners))
     entries = [
@@ -464,9 +469,7 @@ def lone(
 
 
 def take(member: Member, kind: type | None = None) -> list:
-    """
-    Messages that have left the member since the last call, of one kind if it is given.
-    """
+    """Return and clear the messages that a member sent, optionally of one type."""
     sent = [message for message in member.network.sent if message.sender == member.id]
     member.network.sent.clear()
     member.network.inflight.clear()
@@ -474,13 +477,13 @@ def take(member: Member, kind: type | None = None) -> list:
 
 
 def time_out(member: Member) -> None:
-    """Let it campaign."""
+    """Tick a member until its election timeout expires."""
     campaigns = member.state.election_timeout
     member.tick(campaigns)
 
 
 def lead(member: Member) -> int:
-    """Member 1 wins the votes of all the others; its term."""
+    """Make member 1 win an election, and return its term."""
     state = member.state
     time_out(member)
     others = sorted(state.configuration.voters - {1})
@@ -496,7 +499,7 @@ def lead(member: Member) -> int:
 
 
 def ack(member: Member, *others: int, index: int | None = None) -> None:
-    """These members have stored everything, or up to ``index``."""
+    """Deliver append responses that acknowledge the whole log, or up to ``index``."""
     last = member.log.last if index is None else index
     for other in others:
         member.step(AppendResponse(1, other, member.raft.term, last, False, 0, 0))
@@ -508,6 +511,6 @@ def terms_of(member: Member) -> list[int]:
 
 
 def follow(member: Member, leader: int = 2, term: int | None = None) -> None:
-    """Hear from a leader."""
+    """Make member 1 a follower by delivering a leader's heartbeat."""
     member.step(Heartbeat(1, leader, term or max(member.raft.term, 1), 0, 1))
     take(member)

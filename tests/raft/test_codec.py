@@ -1,4 +1,4 @@
-"""Messages to bytes and back; any other bytes are refused, with no other error."""
+"""Raft message encoding: round trips, and rejection of malformed input."""
 
 import struct
 
@@ -108,24 +108,24 @@ messages = st.one_of(
 
 @modest
 @given(messages)
-def test_every_message_survives_the_wire(message):
+def test_every_message_round_trips(message):
     encoded = codec.encode_message(message)
     decoded = codec.decode_message(encoded)
     assert decoded == message
     assert type(decoded) is type(message)
-    # Of a view, as of a long message, nothing but bytes is kept.
+    # Decoding a memoryview yields plain bytes, with no references to the buffer.
     viewed = codec.decode_message(memoryview(bytearray(encoded)))
     assert repr(viewed) == repr(decoded)
 
 
-def test_a_number_that_no_log_reaches_is_refused():
+def test_out_of_range_term_or_index_is_rejected():
     for wrong in (Heartbeat(1, 2, 1 << 63, 0, 0), Heartbeat(1, 2, 3, 1 << 63, 0)):
         with pytest.raises(PeerError, match="out of range"):
             codec.decode_message(codec.encode_message(wrong))
 
 
-def test_a_snapshot_of_a_later_term_than_its_leaders_is_refused():
-    # Written down, it would keep the member from ever starting again.
+def test_snapshot_with_a_higher_term_than_the_leader_is_rejected():
+    # Persisting such a snapshot would prevent the member from restarting.
     meta = SnapshotMeta(9, 8, Configuration(frozenset((1, 2))))
     decoded_or_refused(codec.encode_message(InstallSnapshot(1, 2, 8, meta)))
     with pytest.raises(PeerError, match="higher than the leader's term"):
@@ -134,7 +134,7 @@ def test_a_snapshot_of_a_later_term_than_its_leaders_is_refused():
 
 @modest
 @given(messages, st.data())
-def test_a_message_cut_short_or_too_long_is_refused(message, data):
+def test_truncated_or_padded_message_is_rejected(message, data):
     encoded = codec.encode_message(message)
     cut = data.draw(st.integers(0, len(encoded) - 1))
     for wrong in (encoded[:cut], encoded + b"\0"):
@@ -144,7 +144,7 @@ def test_a_message_cut_short_or_too_long_is_refused(message, data):
 
 @settings(max_examples=150, deadline=None)
 @given(messages, st.data())
-def test_a_message_with_a_changed_byte_is_a_message_or_refused(message, data):
+def test_message_with_a_corrupt_byte_decodes_or_raises_peer_error(message, data):
     encoded = bytearray(codec.encode_message(message))
     at = data.draw(st.integers(0, len(encoded) - 1))
     encoded[at] = data.draw(st.integers(0, 255))
@@ -153,7 +153,7 @@ def test_a_message_with_a_changed_byte_is_a_message_or_refused(message, data):
 
 @settings(max_examples=150, deadline=None)
 @given(st.binary(max_size=80), st.integers(0, 14))
-def test_random_bytes_are_refused_and_nothing_worse(noise, number):
+def test_random_bytes_decode_or_raise_peer_error(noise, number):
     decoded_or_refused(noise)
     decoded_or_refused(struct.pack(">BBQQQ", 1, number, 1, 2, 3) + noise)
 
@@ -168,7 +168,7 @@ def decoded_or_refused(data):
 
 @modest
 @given(st.binary(max_size=60))
-def test_random_bytes_are_no_values_either(noise):
+def test_value_decoders_raise_only_peer_error_on_random_bytes(noise):
     for decode, encode in (
         (codec.decode_change, codec.encode_change),
         (codec.decode_snapshot_meta, codec.encode_snapshot_meta),
@@ -184,15 +184,17 @@ def test_random_bytes_are_no_values_either(noise):
 
 @modest
 @given(changes, configurations(), metas)
-def test_values_come_back(change, configuration, meta):
+def test_changes_configurations_and_snapshot_metadata_round_trip(
+    change, configuration, meta
+):
     assert codec.decode_change(codec.encode_change(change)) == change
     encoded = codec.encode_configuration(configuration)
     assert codec.decode_configuration(encoded) == configuration
     assert codec.decode_snapshot_meta(codec.encode_snapshot_meta(meta)) == meta
 
 
-def test_the_kinds_of_decoded_entries_are_the_very_ones():
-    # The log tells kinds apart by identity.
+def test_decoded_entry_kinds_are_enum_members():
+    # The log compares entry kinds by identity.
     for kind in EntryKind:
         entry = Entry(1, 1, kind, b"")
         message = AppendEntries(1, 2, 3, 0, 0, (entry,), 0)
@@ -204,7 +206,7 @@ def encoded_append(entries, *, prev_term=1, term=3):
     return codec.encode_message(AppendEntries(1, 2, term, 0, prev_term, entries, 0))
 
 
-def test_impossible_terms_are_the_senders_fault():
+def test_append_with_out_of_order_terms_is_rejected():
     normal = EntryKind.NORMAL
     for wrong in (
         encoded_append((Entry(1, 3, normal, b""), Entry(2, 2, normal, b""))),
@@ -220,7 +222,7 @@ def test_impossible_terms_are_the_senders_fault():
 
 @pytest.mark.parametrize("count", [1, 2])
 @pytest.mark.parametrize("view", [bytes, memoryview])
-def test_an_entry_that_is_alone_has_the_layout_and_the_checks_of_several(count, view):
+def test_single_entry_fast_path_matches_the_general_layout_and_checks(count, view):
     entries = tuple(Entry(1 + n, 2, EntryKind.CHANGE, b"abc") for n in range(count))
     head = struct.pack(">BBQQQQQQI", 1, 3, 1, 2, 3, 0, 1, 0, count)
     head += struct.pack(">Q", 2) * count + struct.pack(">I", 3) * count
@@ -235,7 +237,7 @@ def test_an_entry_that_is_alone_has_the_layout_and_the_checks_of_several(count, 
         codec.decode_message(view(whole[:-1]))
 
 
-def test_a_count_beyond_the_bytes_costs_nothing():
+def test_entry_count_larger_than_the_message_is_rejected():
     head = struct.pack(">BBQQQ", 1, 3, 1, 2, 3) + struct.pack(
         ">QQQI", 0, 0, 0, 0xFFFFFFFF
     )
@@ -248,21 +250,21 @@ def test_a_count_beyond_the_bytes_costs_nothing():
         codec.decode_message(head + b"\0" * 100)
 
 
-def test_an_empty_entry_of_a_leader_is_not_forwarded():
+def test_forwarded_noop_or_malformed_change_is_rejected():
     for proposal in ((EntryKind.NOOP, b""), (EntryKind.CHANGE, b"garbage")):
         message = Propose(1, 2, 0, (proposal,))
         with pytest.raises(PeerError):
             codec.decode_message(codec.encode_message(message))
 
 
-def test_a_later_version_is_refused():
+def test_unknown_message_version_is_rejected():
     encoded = bytearray(codec.encode_message(TimeoutNow(1, 2, 3)))
     encoded[0] = 2
     with pytest.raises(PeerError, match="version"):
         codec.decode_message(bytes(encoded))
 
 
-def test_a_configuration_names_each_member_once():
+def test_configuration_with_duplicate_zero_or_unsorted_ids_is_rejected():
     twice = struct.pack(">BHH2Q", 1, 1, 1, 7, 7)
     nobody = struct.pack(">BHH1Q", 1, 1, 0, 0)
     disorder = struct.pack(">BHH2Q", 1, 2, 0, 8, 7)

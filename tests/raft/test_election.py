@@ -38,7 +38,7 @@ from .network import (
 
 
 def request(term, last=(0, 0), *, sender=2, pre=False, transfer=False):
-    """RequestVote to member 1; ``last`` is (term, index), in the order they compare."""
+    """Build a RequestVote for member 1, where ``last`` is (term, index)."""
     return RequestVote(1, sender, term, last[1], last[0], pre, transfer)
 
 
@@ -58,7 +58,7 @@ def test_term_and_vote_fsynced_before_vote_reply():  # R02
     assert member.saving.hard_state == HardState(2, 2, 0)
     member.crash()
     member.start()
-    # The vote was never given; it may go to somebody else, once.
+    # The lost vote was never sent, so the member may still vote once in this term.
     member.saves_at_once = True
     member.step(request(2, sender=3))
     assert the_answer(member).granted
@@ -82,8 +82,9 @@ def test_term_and_vote_survive_restart_of_all():  # R03
     network.check()
 
 
-def test_a_candidate_asks_for_votes_only_when_its_own_is_durable():
-    # Raft paper figure 2: respond, and here also ask, after updating stable storage.
+def test_candidate_requests_votes_only_after_its_own_vote_is_durable():
+    # Raft paper figure 2: persist before responding. kvd also persists before
+    # requesting.
     member = lone(pre_vote=False)
     member.saves_at_once = False
     time_out(member)
@@ -112,7 +113,7 @@ def test_a_candidate_waits_for_a_slow_disk_instead_of_campaigning_again():
     assert member.raft.term > 1
 
 
-def test_the_only_voter_elects_itself_at_the_first_tick():
+def test_sole_voter_elects_itself_on_the_first_tick():
     member = lone(voters=(1,), term=3)
     member.tick()
     assert (member.raft.role, member.raft.term) == (Role.LEADER, 4)
@@ -120,7 +121,7 @@ def test_the_only_voter_elects_itself_at_the_first_tick():
     assert take(member) == []
 
 
-def test_a_vote_of_the_only_voter_waits_for_its_disk():
+def test_sole_voter_becomes_leader_only_after_its_vote_is_durable():
     member = lone(voters=(1,))
     member.saves_at_once = False
     member.tick(30)
@@ -153,7 +154,7 @@ def test_votes_counted_once_and_only_for_this_term():  # R11
     assert member.raft.role is Role.LEADER
 
 
-def test_a_majority_of_refusals_ends_the_election():
+def test_candidate_steps_down_when_a_majority_denies_its_vote():
     member = lone(pre_vote=False)
     time_out(member)
     for other in (2, 3):
@@ -163,7 +164,7 @@ def test_a_majority_of_refusals_ends_the_election():
     assert member.raft.role is Role.FOLLOWER
 
 
-def test_a_lost_pre_vote_leaves_the_term_alone():
+def test_lost_pre_vote_does_not_change_the_term():
     member = lone(term=4)
     time_out(member)
     assert member.raft.role is Role.PRE_CANDIDATE
@@ -172,7 +173,7 @@ def test_a_lost_pre_vote_leaves_the_term_alone():
     assert (member.raft.role, member.raft.term) == (Role.FOLLOWER, 4)
 
 
-def test_a_refused_pre_vote_of_a_later_term_is_believed():
+def test_pre_vote_rejection_with_a_higher_term_is_adopted():
     member = lone(term=4)
     time_out(member)
     member.step(VoteResponse(1, 2, 9, False, True))
@@ -193,7 +194,7 @@ def test_up_to_date_check_is_term_then_index():  # R12, raft paper 5.4.1
             assert the_answer(member).granted is granted, (last, pre)
 
 
-def test_one_vote_in_a_term_and_the_same_one_again():  # raft paper 5.2
+def test_member_votes_for_one_candidate_per_term_and_may_repeat_it():  # raft paper 5.2
     member = lone()
     for sender, granted in ((2, True), (3, False), (2, True)):
         member.step(request(1, sender=sender))
@@ -234,7 +235,7 @@ def test_checkquorum_leader_steps_down():  # R14, thesis 6.2
     assert leader.has_notice("stepped_down")
 
 
-def test_a_leader_that_hears_a_majority_leads_on():
+def test_leader_in_contact_with_a_quorum_stays_leader():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.isolate(3)
@@ -242,7 +243,7 @@ def test_a_leader_that_hears_a_majority_leads_on():
     assert leader.raft.role is Role.LEADER
 
 
-def test_without_check_quorum_a_leader_alone_stays():
+def test_isolated_leader_stays_leader_without_check_quorum():
     network = Network([1, 2, 3], check_quorum=False)
     leader = network.elect(1)
     network.isolate(1)
@@ -250,7 +251,7 @@ def test_without_check_quorum_a_leader_alone_stays():
     assert leader.raft.role is Role.LEADER
 
 
-def test_recent_leader_refuses_votes():  # R15, thesis 4.2.3
+def test_follower_with_an_active_leader_ignores_vote_requests():  # R15, thesis 4.2.3
     for pre in (False, True):
         member = lone(term=1)
         follow(member, 2, term=1)
@@ -267,7 +268,7 @@ def test_recent_leader_refuses_votes():  # R15, thesis 4.2.3
     assert the_answer(member).granted, "an election timeout without a leader"
 
 
-def test_a_leader_refuses_votes_while_it_hears_a_majority():
+def test_leader_with_a_quorum_ignores_vote_requests():
     member = lone()
     term = lead(member)
     member.step(request(term + 5, (9, 9), sender=3))
@@ -277,10 +278,10 @@ def test_a_leader_refuses_votes_while_it_hears_a_majority():
 @pytest.mark.parametrize(
     "cuts",
     [
-        [(1, 3), (3, 1)],  # a bridge: 2 sees both
-        [(1, 3)],  # one way
+        [(1, 3), (3, 1)],  # Member 2 reaches both others.
+        [(1, 3)],  # A one-way cut.
         [(3, 1)],
-        [(1, 2), (1, 3)],  # deaf to one
+        [(1, 2), (1, 3)],  # Member 1 cannot send.
         [(2, 1), (3, 1)],
     ],
 )
@@ -344,14 +345,14 @@ def test_split_vote_resolves_randomized_timeout():  # R18, raft paper 5.2
         drawn.append(member.state.election_timeout)
         time_out(member)
     assert set(drawn) == set(range(10, 20)), "not the whole of [n, 2n) is used"
-    # Everybody times out at once; the next timeouts differ, and somebody wins.
+    # All members time out together. Their next timeouts differ, so one of them wins.
     network = Network([1, 2, 3])
     for member in network:
         member.state.election_timeout = 10
     network.until_leader(ticks=200)
 
 
-def test_a_new_timeout_is_drawn_for_each_attempt():
+def test_election_timeout_is_randomized_for_each_campaign():
     draws = iter([1, 3, 5, 7, 2, 4])
     member = lone(pre_vote=False)
     member.state.randbelow = lambda n: next(draws)
@@ -373,7 +374,7 @@ def test_noop_on_election_commits_previous_terms():  # R19, raft paper 5.4.2 and
 # -- terms --------------------------------------------------------------------------------
 
 
-def test_stale_term_messages_ignored_and_answered():  # R31
+def test_stale_term_requests_get_the_current_term_and_change_nothing():  # R31
     member = lone((1, 2), term=5)
     for message in (
         AppendEntries(1, 2, 4, 2, 2, (Entry(3, 4, EntryKind.NORMAL, b""),), 3),
@@ -396,11 +397,11 @@ def test_stale_term_messages_ignored_and_answered():  # R31
     assert (member.raft.commit, member.log.last) == (0, 2)
 
 
-def test_a_stuck_candidate_of_a_later_term_is_freed():  # R31
+def test_isolated_candidate_with_a_higher_term_can_rejoin():  # R31
     network = Network([1, 2, 3], pre_vote=False)
     network.elect(1)
     network.isolate(3)
-    network.tick(3, count=60)  # its term runs away
+    network.tick(3, count=60)  # Its term keeps increasing.
     ahead = network[3].raft.term
     network.heal()
     network.tick(count=60)
@@ -410,7 +411,7 @@ def test_a_stuck_candidate_of_a_later_term_is_freed():  # R31
     network.check()
 
 
-def test_a_later_term_makes_a_follower_of_any_member():  # raft paper 5.1
+def test_leader_steps_down_on_seeing_a_higher_term():  # raft paper 5.1
     member = lone()
     term = lead(member)
     member.step(AppendResponse(1, 2, term + 3, 0, True, 0, 0))
@@ -418,7 +419,7 @@ def test_a_later_term_makes_a_follower_of_any_member():  # raft paper 5.1
     assert member.raft.leader == 0
 
 
-def test_a_leader_of_the_same_term_ends_a_candidacy():  # raft paper 5.2
+def test_candidate_follows_a_leader_of_the_same_term():  # raft paper 5.2
     member = lone(pre_vote=False)
     time_out(member)
     member.step(Heartbeat(1, 2, member.raft.term, 0, 1))
@@ -436,7 +437,7 @@ def test_two_leaders_in_one_term_stop_the_member():
         member.raft.step(Heartbeat(1, 3, 3, 0, 1))
 
 
-def test_misdirected_messages_do_nothing():
+def test_misaddressed_messages_are_ignored():
     member = lone()
     member.step(Heartbeat(2, 3, 7, 0, 1))
     member.step(Heartbeat(1, 1, 7, 0, 1))
@@ -444,7 +445,7 @@ def test_misdirected_messages_do_nothing():
     assert member.has_notice("misaddressed_message")
 
 
-def test_answers_of_an_earlier_term_do_not_leave_after_a_term_change():
+def test_unsent_responses_are_dropped_when_the_term_changes():
     member = lone(term=1)
     member.saves_at_once = False
     member.step(request(2, sender=2))
@@ -458,7 +459,7 @@ def test_answers_of_an_earlier_term_do_not_leave_after_a_term_change():
 # -- who may campaign ---------------------------------------------------------------------
 
 
-def test_a_member_that_is_no_voter_never_campaigns():
+def test_non_voter_never_campaigns():
     for how in ({"voters": (2, 3)}, {"voters": (2, 3), "learners": (1,)}):
         member = lone(**how)
         follow(member, 2, term=1)
@@ -488,18 +489,18 @@ def test_no_campaign_with_unapplied_change():  # M04
     assert member.raft.role is Role.PRE_CANDIDATE
 
 
-def test_recovered_state_that_contradicts_itself_is_refused():
+def test_inconsistent_recovered_state_violates_an_invariant():
     for disk in (
         Disk(HardState(1, 0, 5), None, log_of([1, 1])),  # commit beyond the log
         Disk(HardState(1, 0, 0), None, log_of([1, 2])),  # an entry of a later term
         Disk(HardState(3, 0, 0), None, log_of([1, 2])[1:]),  # a gap
-        Disk(HardState(3, 0, 0), None, log_of([2, 1])),  # a term that falls
+        Disk(HardState(3, 0, 0), None, log_of([2, 1])),  # a decreasing term
     ):
         with pytest.raises(InvariantViolated):
             Network(disks={1: disk})
 
 
-def test_an_older_write_does_not_make_our_vote_durable():
+def test_earlier_disk_write_does_not_count_as_the_durable_vote():
     member = lone(pre_vote=False)
     member.saves_at_once = False
     entry = Entry(1, 1, EntryKind.NORMAL, b"")
@@ -512,7 +513,7 @@ def test_an_older_write_does_not_make_our_vote_durable():
     assert member.raft.role is Role.LEADER
 
 
-# -- what is kept for ever ----------------------------------------------------------------
+# -- Implausibly high terms ------------------------------------------------------------
 
 FAR = 1 + TERM_STEP_MAX + 1
 
@@ -532,8 +533,8 @@ FAR = 1 + TERM_STEP_MAX + 1
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_a_term_that_jumps_is_not_taken_over(message):
-    # It is on the disk for ever, and terms end: nobody could lead after the last one.
+def test_implausibly_high_term_is_not_adopted(message):
+    # Terms are persistent and finite, so no election could follow the maximum term.
     member = lone(term=1)
     for _ in range(3):
         member.step(message)
@@ -545,7 +546,7 @@ def test_a_term_that_jumps_is_not_taken_over(message):
     assert member.raft.term in {FAR - 1, FAR}, "as far as that it may well go"
 
 
-def test_a_member_that_knows_no_term_takes_any_that_leaves_room_for_others():
+def test_member_at_term_zero_accepts_terms_up_to_the_initial_limit():
     for term, taken in ((TERM_FIRST_MAX, TERM_FIRST_MAX), (TERM_FIRST_MAX + 1, 0)):
         member = lone()
         member.step(Heartbeat(1, 2, term, 0, 1))
@@ -555,7 +556,7 @@ def test_a_member_that_knows_no_term_takes_any_that_leaves_room_for_others():
 @pytest.mark.parametrize(
     ("term", "sender", "taken"), [(2, 3, True), (3, 3, False), (2, 9, False)]
 )
-def test_past_a_live_leader_only_a_voter_is_voted_for_and_in_the_next_term(
+def test_transfer_vote_overrides_a_leader_only_for_a_voter_in_the_next_term(
     term, sender, taken
 ):
     member = lone(term=1)

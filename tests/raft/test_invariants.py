@@ -1,4 +1,4 @@
-"""Each thing that must never happen stops the member, and says what it was."""
+"""Each Raft invariant check raises an error that describes the violation."""
 
 import pytest
 
@@ -14,16 +14,16 @@ def state():
     return lone((1, 1, 2), vote=2, commit=2).state
 
 
-def test_the_commit_index_neither_goes_back_nor_beyond_the_log(state):
+def test_commit_index_cannot_decrease_or_exceed_the_log(state):
     for index, why in ((1, "decreased"), (4, "lost")):
         with pytest.raises(InvariantViolated, match=why):
             invariants.check_commit_advance(state, index)
-    with pytest.raises(EntriesLost):  # its disk, not a mistake of the program's
+    with pytest.raises(EntriesLost):  # This indicates a disk failure rather than a bug.
         invariants.check_commit_advance(state, 4)
     invariants.check_commit_advance(state, 3)
 
 
-def test_terms_and_votes_are_not_taken_back(state):
+def test_term_cannot_decrease_and_vote_cannot_change(state):
     with pytest.raises(InvariantViolated, match="decreased"):
         invariants.check_term_advance(state, 1)
     with pytest.raises(InvariantViolated, match="vote twice"):
@@ -31,7 +31,7 @@ def test_terms_and_votes_are_not_taken_back(state):
     invariants.check_single_vote(state, 2)
 
 
-def test_a_match_index_neither_goes_back_nor_beyond_the_log():
+def test_match_index_cannot_decrease_or_exceed_the_log():
     progress = Progress(2, match=3, next_index=4)
     for index in (2, 9):
         with pytest.raises(InvariantViolated, match="match index"):
@@ -39,7 +39,7 @@ def test_a_match_index_neither_goes_back_nor_beyond_the_log():
     invariants.check_match_advance(progress, 3, 5)
 
 
-def test_indexes_out_of_order_are_noticed_at_the_next_ready():
+def test_ready_detects_out_of_order_indexes():
     member = lone((1, 1, 2), commit=2)
     member.state.applied_index = 3
     with pytest.raises(InvariantViolated, match="out of order"):
@@ -50,7 +50,7 @@ def test_indexes_out_of_order_are_noticed_at_the_next_ready():
         member.raft.ready()
 
 
-def test_a_log_has_neither_gaps_nor_falling_terms(state):
+def test_log_cannot_have_gaps_or_decreasing_terms(state):
     for wrong in (normal(5, 2), normal(4, 1)):
         with pytest.raises(InvariantViolated):
             invariants.check_append_is_contiguous(state.log, wrong)

@@ -1,4 +1,4 @@
-"""The log in memory against a plain list."""
+"""The in-memory Raft log, compared with a plain list."""
 
 import pytest
 from hypothesis import given, settings
@@ -17,7 +17,7 @@ def filled(terms, offset=0):
     return log
 
 
-def test_entries_of_one_kind_are_made_in_one_go():
+def test_make_entries_builds_consecutive_entries():
     made = make_entries(5, 2, EntryKind.NORMAL, [b"a", b"b"])
     assert made == [
         Entry(5, 2, EntryKind.NORMAL, b"a"),
@@ -26,7 +26,7 @@ def test_entries_of_one_kind_are_made_in_one_go():
     assert all(type(entry) is Entry for entry in made)
 
 
-def test_terms_are_known_from_the_offset_to_the_end():
+def test_term_lookup_covers_the_offset_through_the_last_entry():
     log = filled([2, 2, 3], offset=4)
     assert [log.term(i) for i in range(3, 9)] == [
         UNKNOWN_TERM,
@@ -38,7 +38,7 @@ def test_terms_are_known_from_the_offset_to_the_end():
     ]
 
 
-def test_gaps_and_falling_terms_are_refused():
+def test_gaps_and_decreasing_terms_are_rejected():
     log = filled([1, 2])
     for wrong in (normal(4, 2), normal(2, 2), normal(3, 1)):
         with pytest.raises(InvariantViolated):
@@ -52,14 +52,14 @@ def test_gaps_and_falling_terms_are_refused():
         log.compact(2)
 
 
-def test_truncation_takes_back_what_was_durable():
+def test_truncation_lowers_the_durable_index():
     log = filled([1, 1, 2, 2])
     log.submitted = log.stable = 4
     log.truncate(3)
     assert (log.last, log.submitted, log.stable) == (2, 2, 2)
 
 
-def test_changes_are_found_by_position():
+def test_log_tracks_the_indexes_of_membership_changes():
     log = filled([1])
     log.append([change_entry(2, 1, ChangeKind.REMOVE, 9), normal(3, 1)])
     log.append([change_entry(4, 1, ChangeKind.REMOVE, 9)])
@@ -80,7 +80,7 @@ def test_changes_are_found_by_position():
     st.integers(0, 14),
     st.integers(0, 5),
 )
-def test_the_last_entry_at_or_before_a_term(terms, compacted, index, term):
+def test_last_at_or_before_matches_a_linear_search(terms, compacted, index, term):
     log = filled(terms)
     log.stable = log.last
     log.compact(min(compacted, log.last))
@@ -101,7 +101,7 @@ def test_the_last_entry_at_or_before_a_term(terms, compacted, index, term):
     st.integers(0, 300),
     st.data(),
 )
-def test_a_slice_fits_the_bytes_it_may_have(datas, limit, data):
+def test_slice_is_the_longest_that_fits_the_byte_limit(datas, limit, data):
     log = Log(0, 0)
     log.append(make_entries(1, 1, EntryKind.NORMAL, datas))
     sizes = [len(d) + ENTRY_OVERHEAD_BYTES for d in datas]
@@ -125,7 +125,7 @@ def test_a_slice_fits_the_bytes_it_may_have(datas, limit, data):
     st.integers(0, 300),
     st.data(),
 )
-def test_a_tail_is_as_long_as_its_bytes_allow(datas, limit, data):
+def test_tail_is_the_longest_that_fits_the_byte_limit(datas, limit, data):
     log = Log(0, 0)
     log.append(make_entries(1, 1, EntryKind.NORMAL, datas))
     log.stable = log.last
@@ -137,7 +137,7 @@ def test_a_tail_is_as_long_as_its_bytes_allow(datas, limit, data):
     assert start == log.offset or log.bytes_between(start - 1, last) > limit
 
 
-def test_saved_entries_are_durable():
+def test_entries_loaded_from_disk_count_as_durable():
     log = Log(0, 0)
     log.load_durable(log_of([1, 1, 2]))
     assert (log.stable, log.submitted, log.last, log.last_term) == (3, 3, 3, 2)

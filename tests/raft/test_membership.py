@@ -1,4 +1,4 @@
-"""Changes of one member at a time: thesis chapter 4, and how etcd got them wrong."""
+"""Single-member configuration changes (Raft thesis 4), including known etcd bugs."""
 
 import pytest
 
@@ -44,7 +44,7 @@ from .network import (
 
 
 def leading(**how):
-    """A leader that has committed in its term and hears from all members."""
+    """Return a leader that has committed in its term and can reach all members."""
     member = lone(**how)
     lead(member)
     ack(member, *sorted(member.state.configuration.voters - {1}))
@@ -71,9 +71,9 @@ def test_single_step_change_needs_commit_in_term():  # M01, Ongaro 2015
     assert member.change(ChangeKind.ADD_VOTER, 4) is None
 
 
-def test_two_disjoint_majorities_never_rule():  # M01, the scenario of Ongaro 2015
-    # 1 leads {1,2,3,4} and adds 5; the change stays with it. 2 leads without it,
-    # removes 1 by a majority of its own; then 1 comes back.
+def test_competing_changes_never_create_two_disjoint_majorities():  # M01, the scenario of Ongaro 2015
+    # Member 1 leads {1,2,3,4} and appends the addition of 5 while partitioned. Member 2
+    # is elected and removes 1. Then the partition heals.
     network = Network([1, 2, 3, 4], strict_reconfig=False)
     network.elect(1)
     network.add(5)
@@ -116,7 +116,7 @@ def test_one_config_change_in_flight():  # M02, thesis 4.1
     assert member.log.last == last + 1, "one of two in the same message"
 
 
-def test_a_follower_refuses_what_it_knows_to_be_pending():  # M02
+def test_follower_rejects_a_change_while_another_is_pending():  # M02
     member = lone(term=1)
     assert member.change(ChangeKind.REMOVE, 3) is ChangeRejection.NO_LEADER
     follow(member, 2, term=1)
@@ -129,7 +129,7 @@ def test_a_follower_refuses_what_it_knows_to_be_pending():  # M02
 
 
 def test_new_leader_rederives_pending_change():  # M03
-    # etcd/raft: TestNewLeaderPendingConfig. The change is of an earlier leader.
+    # etcd/raft: TestNewLeaderPendingConfig. An earlier leader proposed the change.
     everyone = SnapshotMeta(0, 0, configuration(1, 2, 3))
     pending = change_entry(2, 1, ChangeKind.ADD_VOTER, 4)
     disk = Disk(HardState(1), everyone, [normal(1, 1), pending])
@@ -177,7 +177,7 @@ def test_remove_leader_commits_then_steps_down():  # M05, thesis 4.2.2
     assert member.state.configuration == configuration(2, 3, 4)
     assert member.raft.role is Role.LEADER, "gone before anybody knew"
     assert member.change(ChangeKind.REMOVE, 2) is ChangeRejection.TRANSFERRING
-    # The disks of a majority of 2, 3, 4 must know; 1 itself does not count.
+    # A majority of 2, 3 and 4 must persist the commit. Member 1 does not count.
     for other in (2, 3, 4):
         member.step(HeartbeatResponse(1, other, term, member.state.round, last - 1))
     assert member.raft.role is Role.LEADER, "a power cut would have made them forget"
@@ -191,8 +191,9 @@ def test_remove_leader_commits_then_steps_down():  # M05, thesis 4.2.2
     assert member.raft.role is Role.FOLLOWER
 
 
-def test_a_committed_change_is_written_down_without_waiting_for_an_entry():
-    # Who removed one of two would wait for its vote after a restart, and it is gone.
+def test_commit_of_a_change_is_persisted_immediately():
+    # Otherwise the survivor of two would need the removed member's vote after a
+    # restart.
     network = Network((1, 2))
     network.elect(1)
     network.settle()
@@ -213,9 +214,8 @@ def test_a_removed_member_stays_until_its_removal_is_established():
 
 
 def removal_of_one_of_two():
-    # The leader of two removes the other, and loses power before its disk knows that
-    # the removal is committed. Were the other one gone by then, its vote would be
-    # missed for ever.
+    # The leader of two removes the other member, and loses power before persisting the
+    # commit. If the other member had already left, no leader could ever be elected.
     network = Network((1, 2))
     leader = network.elect(1)
     network.settle()
@@ -240,7 +240,7 @@ def removal_of_one_of_two():
     network.check()
 
 
-def test_a_change_is_told_as_soon_as_it_is_known_for_good():
+def test_change_is_announced_once_its_commit_is_durable():
     network = Network((1, 2, 3))
     leader = network.elect(1)
     network.settle()
@@ -249,20 +249,20 @@ def test_a_change_is_told_as_soon_as_it_is_known_for_good():
     network.settle()
     assert leader.raft.commit == leader.log.last
     assert network[2].raft.commit == leader.log.last - 1
-    leader.saved()  # the entry
-    leader.saved()  # and that it is committed
+    leader.saved()  # Persists the entry.
+    leader.saved()  # Persists the commit index.
     network.settle()
     for member in network:
         assert member.state.configuration == configuration(1, 2)
 
 
-def test_a_leader_without_a_vote_does_not_count_itself_for_commit():  # M05
+def test_removed_leader_does_not_count_itself_for_commits():  # M05
     member = leading(voters=(1, 2, 3))
     member.change(ChangeKind.REMOVE, 1)
     ack(member, 2)
     state = member.state
     assert not state.is_voter
-    # An entry of its term on itself and one other of {2, 3} is on no majority.
+    # An entry on the leader and one of {2, 3} is not on a majority.
     replication.append_as_leader(state, EntryKind.NOOP, (b"",))
     member.turn()
     at = member.raft.commit
@@ -272,8 +272,8 @@ def test_a_leader_without_a_vote_does_not_count_itself_for_commit():  # M05
     assert member.raft.commit == at + 1
 
 
-def test_a_leader_that_loses_its_vote_transfers_to_no_other_member():
-    # It would be deposed by who does not know yet that the old configuration is over.
+def test_leader_being_removed_rejects_leadership_transfers():
+    # A member that still uses the old configuration could otherwise depose it.
     member = leading(voters=(1, 2, 3))
     assert member.change(ChangeKind.REMOVE, 1) is None
     assert member.raft.is_leaving
@@ -288,23 +288,23 @@ def test_a_leader_that_loses_its_vote_transfers_to_no_other_member():
 
 
 @pytest.mark.parametrize("roomy", [2, 3])
-def test_a_removed_leader_has_a_complete_member_with_room_campaign(roomy):
+def test_removed_leader_transfers_to_an_up_to_date_voter_with_disk_space(roomy):
     member = leading(voters=(1, 2, 3, 4))
     assert member.change(ChangeKind.REMOVE, 1) is None
     ack(member, 2, 3)
     term, last = member.raft.term, member.log.last
     for other in (2, 3):
         member.step(HeartbeatResponse(1, other, term, 0, last, other == roomy))
-    # 4 has room, too, but lacks entries that the others have: they do not vote for it.
+    # Member 4 also has disk space, but its log is too short to win an election.
     assert [m.to for m in take(member, TimeoutNow)] == [roomy]
 
 
-def test_a_heartbeat_is_answered_at_once_and_says_what_the_disk_knows():
+def test_heartbeat_response_is_immediate_and_reports_the_settled_index():
     slow_disk_answers()
 
 
 def slow_disk_answers():
-    # Check-quorum and reads must not wait for a disk; leaving must.
+    # Check-quorum and reads must not wait for the disk, but a removal must.
     member = lone((1,), term=1)
     removal = change_entry(2, 1, ChangeKind.REMOVE, 3)
     member.step(AppendEntries(1, 2, 1, 1, 1, (removal,), 1))
@@ -319,7 +319,7 @@ def slow_disk_answers():
     assert member.state.configuration == configuration(1, 2)
 
 
-def test_what_a_snapshot_says_of_members_is_known_once_it_is_durable():
+def test_snapshot_index_is_settled_only_once_the_snapshot_is_durable():
     member = lone((1,), term=1)
     take(member)
     member.saves_at_once = False
@@ -334,7 +334,7 @@ def test_what_a_snapshot_says_of_members_is_known_once_it_is_durable():
     assert take(member, HeartbeatResponse) == [HeartbeatResponse(2, 1, 1, 2, 9)]
 
 
-def test_all_hear_that_a_change_is_established():
+def test_all_members_learn_that_a_change_is_established():
     network = Network((1, 2, 3, 4))
     leader = network.elect(1)
     network.tick(count=2)
@@ -353,19 +353,19 @@ def test_all_hear_that_a_change_is_established():
     assert network[2].raft.is_established
 
 
-def test_a_vote_carries_the_news_of_a_removal():
+def test_vote_messages_propagate_the_commit_of_a_removal():
     longer_log_without_the_news()
 
 
 def longer_log_without_the_news():
-    # 4 is removed. Of those who stay 1 and 2 know it for good, a majority. But 3 has a
-    # longer log than 2, whom it refuses, and counts on the vote of 4 itself.
+    # Member 4 is removed, and a majority (1 and 2) has persisted the commit. Member 3
+    # has not. It denies its vote to 2, whose log is shorter, and needs the vote of 4.
     network = Network((1, 2, 3, 4))
     leader = network.elect(1)
     network.tick(count=2)
 
     def lost(message):
-        """Of what 1 says 3 gets only entries, and nobody else the last one."""
+        """Drop the commit index sent to 3, and the last entry sent to the others."""
         entries = isinstance(message, AppendEntries) and message.entries
         if message.to == 3:
             return isinstance(message, AppendEntries | Heartbeat) and not entries
@@ -393,8 +393,8 @@ def longer_log_without_the_news():
     network.check()
 
 
-def test_a_new_voter_hears_from_a_candidate_that_it_is_one():
-    # Its log is longer than those of the others, who count its vote in vain.
+def test_learner_discovers_its_promotion_from_a_vote_request():
+    # Its log is the longest, so the other members cannot win its vote.
     promotion = change_entry(5, 1, ChangeKind.ADD_VOTER, 1)
     member = lone((1,) * 4, voters=(2, 3, 4), learners=(1,), commit=4)
     member.step(AppendEntries(1, 2, 1, 4, 1, (promotion, normal(6, 1)), 4))
@@ -408,7 +408,7 @@ def test_a_new_voter_hears_from_a_candidate_that_it_is_one():
     assert {m.to for m in take(member, RequestVote)} == {2, 3, 4}
 
 
-def test_knowledge_that_comes_with_votes_is_of_the_same_entry():
+def test_commit_index_in_a_vote_request_needs_a_matching_entry():
     member = lone((1, 1, 2), commit=1)
     take(member)
     for commit, term in ((3, 1), (4, 2), (1, 1)):
@@ -418,19 +418,19 @@ def test_knowledge_that_comes_with_votes_is_of_the_same_entry():
     assert member.raft.commit == 2
     (*_, answer) = take(member, VoteResponse)
     assert (answer.commit, answer.commit_term) == (2, 1)
-    # A leader finds out by itself.
+    # A leader ignores the commit index in vote messages.
     lead(member)
     member.step(RequestVote(1, 3, 2, 0, 0, True, False, 3, 2))
     assert member.raft.commit == 2
 
 
-def test_a_candidate_that_hears_of_a_change_stands_again_by_the_new_configuration():
+def test_candidate_restarts_its_campaign_after_learning_of_a_change():
     member = lone((1,), commit=1, voters=(1, 2, 3, 4))
     removal = change_entry(2, 1, ChangeKind.REMOVE, 4)
     member.step(AppendEntries(1, 2, 1, 1, 1, (removal,), 1))
     time_out(member)
     assert member.raft.role is Role.PRE_CANDIDATE
-    # One that was removed, and knows it, still answers.
+    # A member that knows of its own removal still responds.
     member.step(VoteResponse(1, 4, 2, True, True, 2, 1))
     assert member.raft.role is Role.FOLLOWER
     assert member.state.configuration == configuration(1, 2, 3)
@@ -439,9 +439,9 @@ def test_a_candidate_that_hears_of_a_change_stands_again_by_the_new_configuratio
     assert [m.to for m in take(member, RequestVote)] == [2, 3]
 
 
-def test_a_removed_member_votes_on_after_a_restart():
-    # The leader of two removes itself, its disk knows, and the power goes before anybody
-    # was told: without its vote the other one could never lead.
+def test_removed_member_still_votes_after_a_restart():
+    # The leader of two removes itself and persists the commit, but loses power before
+    # announcing it. The other member still needs its vote.
     network = Network((1, 2))
     leader = network.elect(1)
     network.settle()
@@ -461,7 +461,7 @@ def test_a_removed_member_votes_on_after_a_restart():
 
 
 @pytest.mark.parametrize("size", [2, 3, 4])
-def test_a_removed_leader_leaves_a_cluster_that_works(size):  # M05, M07
+def test_cluster_keeps_working_after_its_leader_is_removed(size):  # M05, M07
     network = Network(range(1, size + 1))
     leader = network.elect(1)
     network.tick(count=2)
@@ -479,9 +479,9 @@ def test_a_removed_leader_leaves_a_cluster_that_works(size):  # M05, M07
     network.check()
 
 
-def test_the_last_voter_and_a_longer_log_of_a_removed_leader():  # M05
-    # Of two, one is removed and goes before the other knows: it has nothing beyond the
-    # removal, so that the other can still win its vote.
+def test_last_voter_can_win_the_vote_of_a_removed_leader():  # M05
+    # The removed leader restarts before the other member learns of the commit. It has
+    # no entries after its removal, so the other member can still win its vote.
     network = Network([1, 2])
     leader = network.elect(1)
     network.tick(count=2)
@@ -499,13 +499,13 @@ def test_the_last_voter_and_a_longer_log_of_a_removed_leader():  # M05
     assert network[2].state.configuration == configuration(2)
 
 
-def test_a_new_leader_knows_that_it_is_being_removed():
+def test_new_leader_detects_its_own_pending_removal():
     everyone = SnapshotMeta(0, 0, configuration(1, 2, 3))
     pending = change_entry(1, 1, ChangeKind.REMOVE, 1)
     member = Network(disks={1: Disk(HardState(1), everyone, [pending])})[1]
     lead(member)
     assert not member.propose(b"x")
-    # The cluster machine decides against it: the leader stays.
+    # The state machine rejects the removal, so the leader stays.
     member.apply = lambda entry: (
         entry.kind is EntryKind.CHANGE and (member.raft.skip_change())
     )
@@ -523,14 +523,14 @@ def test_removed_member_cannot_disrupt_or_rejoin():  # M06, etcd #1488
     assert leader.change(ChangeKind.REMOVE, 4) is None
     network.settle()
     term = leader.raft.term
-    # It never learnt that it was removed, and comes back with a term run ahead.
+    # Member 4 never learned of its removal, and campaigns while partitioned.
     network[4].tick(100)
     network.heal()
     network.inflight.clear()
     network.tick(count=100)
     assert leader.raft.role is Role.LEADER
     assert leader.raft.term == term
-    # Nor do answers of a later term, which nobody asked for, disturb anybody.
+    # Unsolicited responses with a higher term do not disrupt the cluster either.
     for member_id in (1, 2):
         member = network[member_id]
         member.step(VoteResponse(member_id, 4, term + 9, False, False))
@@ -555,7 +555,7 @@ def test_removed_member_learns_of_removal():  # M07
     assert network[3].raft.role is Role.FOLLOWER
 
 
-def test_a_refused_change_is_refused_at_its_asker():  # M02
+def test_rejection_of_a_forwarded_change_is_sent_to_its_proposer():  # M02
     network = Network((1, 2, 3))
     leader = network.elect(1)
     network.tick(count=2)
@@ -565,18 +565,18 @@ def test_a_refused_change_is_refused_at_its_asker():  # M02
     leader.step(Propose(1, 3, 0, proposal))
     refused = [m for m in network.sent if isinstance(m, ChangeRejected)]
     assert refused == [ChangeRejected(3, 1, 0, ChangeRejection.PENDING, change)]
-    # Somebody who does not lead (any more) says so; nobody passes it on.
+    # A member that is not the leader rejects the change instead of forwarding it.
     network[2].step(Propose(2, 3, 0, proposal))
     assert network.sent[-1] == ChangeRejected(
         3, 2, 0, ChangeRejection.NO_LEADER, change
     )
-    # To the core of the asker it means nothing.
+    # The proposer's Raft core ignores the rejection, which is meant for the driver.
     network[3].step(refused[0])
     network.settle()
     assert leader.state.configuration == configuration(1, 2, 3)
 
 
-def test_add_refused_when_it_would_lose_quorum():  # M08, etcd strict-reconfig-check
+def test_change_is_rejected_if_it_would_lose_quorum():  # M08, etcd strict-reconfig-check
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network[3].crash()
@@ -587,7 +587,7 @@ def test_add_refused_when_it_would_lose_quorum():  # M08, etcd strict-reconfig-c
     network.settle()
     assert leader.change(ChangeKind.UPDATE, 2) is None
     network.settle()
-    # Of five, one is away: etcd adds no voter while any member is.
+    # One of five members is down. Like etcd, kvd then adds no voter.
     network = Network(range(1, 6))
     leader = network.elect(1)
     assert leader.change(ChangeKind.UPDATE, 2) is None
@@ -637,7 +637,7 @@ def test_snapshot_carries_membership():  # M10, etcd #18055
         assert member.raft.status().configuration == configuration(
             1, 2, 3, learners=[4]
         )
-        # And after a restart out of that snapshot.
+        # The configuration also survives a restart from that snapshot.
         network.restart(member_id)
         assert member.raft.status().configuration == configuration(
             1, 2, 3, learners=[4]
@@ -676,7 +676,7 @@ def test_config_changes_replayed_at_restart():  # M12, PySyncObj #133
         assert network[restarted].state.configuration == expected
 
 
-def test_a_change_in_the_log_proves_the_one_before_committed():
+def test_change_in_the_log_proves_that_the_previous_change_is_committed():
     # A torn write keeps an entry and loses the commit index that came with it.
     hard_state, entries = bootstrap([1, 2, 3])
     entries += [
@@ -689,7 +689,7 @@ def test_a_change_in_the_log_proves_the_one_before_committed():
     assert member.state.configuration == configuration(1, 2, 3, 4)
 
 
-def test_learner_counts_for_nothing_but_votes_when_asked():  # M14
+def test_learner_is_excluded_from_quorums_but_grants_votes():  # M14
     # etcd/raft testdata: campaign_learner_must_vote.txt
     member = leading(voters=(1, 2, 3), learners=(4, 5))
     at = member.raft.commit
@@ -727,7 +727,7 @@ def test_learner_promotion_requires_caught_up():  # M15
     assert member.state.configuration == configuration(1, 2, 3, 4)
 
 
-def test_a_learner_is_promotable_once_it_would_delay_no_commit():  # M15
+def test_learner_is_promotable_once_its_lag_is_small():  # M15
     lag = membership.LAG_MAX
     member = leading(voters=(1, 2), learners=(3,))
     assert member.raft.promotable({3: 0}) == 0, "nothing was heard of it"
@@ -752,7 +752,7 @@ def test_a_learner_is_promotable_once_it_would_delay_no_commit():  # M15
     assert member.raft.promotable({3: 0}) == 0
 
 
-def test_a_member_that_may_lag_may_be_led_by_an_unknown_one():
+def test_leader_outside_a_stale_configuration_is_considered_plausible():
     newcomer = Network(disks={1: Disk()})[1]
     assert newcomer.raft.may_be_led_by(9)
     follow(newcomer, leader=9)
@@ -781,7 +781,7 @@ def test_a_leader_that_becomes_a_learner_steps_down():
     assert leader.state.configuration == configuration(2, 3, learners=[1])
 
 
-def test_a_new_member_gets_everything():
+def test_new_member_receives_the_whole_log():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.tick(count=1)
@@ -795,7 +795,7 @@ def test_a_new_member_gets_everything():
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-def test_a_learner_that_comes_back_without_its_log_gets_it_again(compacted):
+def test_learner_that_lost_its_log_is_replicated_to_again(compacted):
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.tick(count=1)
@@ -807,7 +807,7 @@ def test_a_learner_that_comes_back_without_its_log_gets_it_again(compacted):
         leader.snapshot()
     network[4].crash()
     network[4].disk = Disk()
-    for _ in range(2):  # for each message that is lost
+    for _ in range(2):  # Once per lost message.
         leader.raft.report_unreachable(4)
     assert leader.raft.promotable({4: 0}) == 0, "it may have nothing"
     network[4].start()
@@ -818,10 +818,10 @@ def test_a_learner_that_comes_back_without_its_log_gets_it_again(compacted):
 
 @pytest.mark.parametrize("compacted", [False, True])
 @pytest.mark.parametrize("is_reported", [False, True])
-def test_a_learner_without_its_log_is_not_told_a_commit_index_by_an_old_answer(
+def test_stale_ack_does_not_send_a_commit_index_to_a_wiped_learner(
     compacted, is_reported
 ):
-    """Its last answer came behind the report of its end, or there was no report."""
+    """The learner's last ack arrives after the unreachable report, or without one."""
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.add(4)
@@ -840,7 +840,7 @@ def test_a_learner_without_its_log_is_not_told_a_commit_index_by_an_old_answer(
     assert network[4].applied == leader.applied
 
 
-def test_a_learner_is_not_promoted_for_what_it_had_before_it_lost_its_disk():
+def test_learner_is_not_promoted_on_acks_from_before_it_lost_its_disk():
     member = leading(voters=(1, 2), learners=(3,))
     ack(member, 2, 3)
     member.propose(b"the learner, with an empty disk now, publishes itself")
@@ -851,7 +851,7 @@ def test_a_learner_is_not_promoted_for_what_it_had_before_it_lost_its_disk():
     assert member.raft.promotable(published) == 3
 
 
-def test_a_learner_whose_commit_index_was_lost_is_told_it_again():
+def test_lost_commit_index_is_resent_to_a_learner():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.add(4)
@@ -870,7 +870,7 @@ def test_a_learner_whose_commit_index_was_lost_is_told_it_again():
     assert network[4].applied == leader.applied
 
 
-def test_a_former_voter_with_all_entries_that_was_unreachable_is_told_the_commit_index():
+def test_demoted_voter_gets_the_commit_index_after_being_unreachable():
     member = leading()
     member.change(ChangeKind.ADD_LEARNER, 3)
     member.raft.step(
@@ -886,7 +886,7 @@ def test_a_former_voter_with_all_entries_that_was_unreachable_is_told_the_commit
     assert (append.to, append.commit) == (3, member.log.last)
 
 
-def test_too_much_uncommitted_refuses_a_change():
+def test_change_is_rejected_when_too_much_is_uncommitted():
     member = leading(uncommitted_bytes_max=100)
     member.propose(b"x" * 90)
     assert (
@@ -894,7 +894,7 @@ def test_too_much_uncommitted_refuses_a_change():
     )
 
 
-def test_a_change_that_was_refused_at_apply_changes_nothing():
+def test_change_skipped_at_apply_leaves_the_configuration_unchanged():
     member = leading()
     member.apply = lambda entry: member.raft.skip_change()
     member.change(ChangeKind.REMOVE, 3)
@@ -903,14 +903,15 @@ def test_a_change_that_was_refused_at_apply_changes_nothing():
     assert member.change(ChangeKind.REMOVE, 2) is None
 
 
-def test_a_driver_that_forgets_to_decide_about_a_change_is_stopped():
+def test_neither_applying_nor_skipping_a_change_violates_an_invariant():
     member = leading()
     member.change(ChangeKind.REMOVE, 3)
     member.raft.step(
         AppendResponse(1, 2, member.raft.term, member.log.last, False, 0, 0)
     )
     ready = member.raft.ready()
-    assert ready.committed == ()  # not before the disk knows that it is committed
+    # The change is not delivered until its commit is durable.
+    assert ready.committed == ()
     member.raft.persisted(ready.persist)
     ready = member.raft.ready()
     with pytest.raises(InvariantViolated, match="neither applied nor skipped"):
@@ -938,7 +939,7 @@ def test_log_of_an_empty_follower_is_filled_from_the_first_entry():
         assert member.log.last == 4
 
 
-def test_a_learner_skips_a_refused_change_too():
+def test_learner_can_skip_a_rejected_change():
     member = lone(voters=(2, 3), learners=(1,))
     member.apply = lambda entry: member.raft.skip_change()
     refused = change_entry(1, 1, ChangeKind.REMOVE, 3)
@@ -947,8 +948,10 @@ def test_a_learner_skips_a_refused_change_too():
     assert member.state.configuration == configuration(2, 3, learners=[1])
 
 
-def test_a_follower_that_compacts_first_lets_the_removed_member_go():
-    """It no longer knows what was a change, and waits for an index behind all of them."""
+def test_removal_is_established_at_a_follower_that_compacted_its_log():
+    """
+    After compaction, the follower waits for an index beyond all compacted entries.
+    """
     network = Network((1, 2, 3))
     leader = network.elect(1)
     network.settle()
@@ -966,8 +969,8 @@ def test_a_follower_that_compacts_first_lets_the_removed_member_go():
 
 
 @pytest.mark.parametrize("kind", [ChangeKind.REMOVE, ChangeKind.ADD_LEARNER])
-def test_nothing_is_forwarded_to_a_leader_that_loses_its_vote(kind):
-    """It would be lost there; the follower keeps it for the next leader."""
+def test_proposals_are_not_forwarded_to_a_leader_being_removed(kind):
+    """That leader would drop them, so the follower keeps them for the next leader."""
     member = lone((1, 1), commit=2)
     follow(member, 2, term=2)
     assert member.raft.propose([b"x"])
@@ -976,7 +979,7 @@ def test_nothing_is_forwarded_to_a_leader_that_loses_its_vote(kind):
     assert not member.raft.propose([b"x"])
 
 
-def test_a_leader_says_what_it_leads():
+def test_core_exposes_its_id_configuration_and_transfer_state():
     member = leading()
     core = member.raft
     assert core.member_id == 1
@@ -986,7 +989,7 @@ def test_a_leader_says_what_it_leads():
     assert core.is_transferring
 
 
-def test_the_end_of_the_log_is_found_by_its_bytes():
+def test_applied_bytes_and_log_tail_agree():
     core = leading().raft
     last = core.applied_index
     assert core.applied_bytes(last) == 0

@@ -1,9 +1,8 @@
 """
-Bugs that others have had, planted here, and the check that catches each.
+Mutation tests: bugs from other Raft implementations, and the tests that catch them.
 
-A row is a number, a bug put in by patching one function, and the test of the rule, which
-must fail with it. Some are also let loose in the storm of ``test_random``, which knows
-nothing of them.
+Each row has a rule number, a function that injects the bug, and the test that must then
+fail. Some bugs must also be found by the randomized tests in ``test_random``.
 """
 
 import pytest
@@ -56,7 +55,7 @@ def vote_leaves_before_it_is_durable(patch):
 
 
 def saving_otherwise(patch, change):
-    """The core believes that it saves its hard state; something else is written."""
+    """Make the core persist a modified hard state without noticing."""
     original = ready._next_persist
 
     def naive(state):
@@ -508,13 +507,13 @@ PLANTED = [
         for row, plant, rule in PLANTED
     ],
 )
-def test_a_planted_bug_is_caught_by_the_test_of_its_rule(plant, rule, monkeypatch):
+def test_injected_bug_fails_the_test_for_its_rule(plant, rule, monkeypatch):
     plant(monkeypatch)
     with pytest.raises(CAUGHT):
         rule()
 
 
-def test_every_marked_row_has_a_planted_bug():
+def test_every_required_rule_has_an_injected_bug():
     rows = {row for row, _, _ in PLANTED}
     marked = {f"R{n:02}" for n in (*range(1, 16), 17, *range(19, 25), 26, 27)}
     marked |= {f"M{n:02}" for n in (1, 2, 3, 5, 6, 10, 11, 12)}
@@ -532,10 +531,10 @@ STORMY = [
 
 @pytest.mark.parametrize("plant", STORMY, ids=lambda plant: plant.__name__)
 @pytest.mark.slow
-def test_the_storm_finds_a_planted_bug_without_being_told(plant, monkeypatch):
+def test_randomized_test_finds_an_injected_bug(plant, monkeypatch):
     plant(monkeypatch)
     with pytest.raises(CAUGHT):
-        for seed in range(60, 200):  # where the rarest of them shows soon
+        for seed in range(60, 200):  # These seeds expose the rarest bug early.
             storm(seed)
 
 
@@ -548,7 +547,7 @@ def test_the_storm_finds_a_planted_bug_without_being_told(plant, monkeypatch):
     ids=lambda plant: plant.__name__,
 )
 @pytest.mark.slow
-def test_random_departures_show_a_member_that_left_too_early(plant, monkeypatch):
+def test_randomized_removals_detect_a_member_that_leaves_too_early(plant, monkeypatch):
     plant(monkeypatch)
     with pytest.raises(CAUGHT):
         for seed in range(100, 700):

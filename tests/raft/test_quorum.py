@@ -1,4 +1,4 @@
-"""Majorities against counting by hand."""
+"""Quorum calculations, compared with brute-force counting."""
 
 import pytest
 from hypothesis import given, settings
@@ -16,7 +16,7 @@ def test_a_majority_is_more_than_half(count, needed):
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.integers(0, 9), max_size=7))
-def test_what_a_majority_has_reached(values):
+def test_quorum_value_is_the_highest_value_that_a_majority_reached(values):
     wanted = max(
         (v for v in range(10) if sum(x >= v for x in values) >= majority(len(values))),
         default=0,
@@ -29,7 +29,7 @@ def test_what_a_majority_has_reached(values):
     st.sets(st.integers(1, 7), min_size=1),
     st.dictionaries(st.integers(1, 9), st.booleans()),
 )
-def test_an_election_is_decided_as_soon_as_it_can_be(voters, votes):
+def test_election_is_decided_as_soon_as_the_outcome_is_certain(voters, votes):
     yes = sum(votes.get(voter) is True for voter in voters)
     no = sum(votes.get(voter) is False for voter in voters)
     if yes > len(voters) / 2:

@@ -1,7 +1,7 @@
 """
-Cores under a storm, and the safety properties of raft paper figure 3 all along.
+Randomized fault injection that checks the safety properties of Raft paper figure 3.
 
-Seeded; a failure names its seed, and ``STORM_SEED=n`` runs that one alone.
+A failure reports its seed, and ``STORM_SEED=n`` runs only that seed.
 """
 
 import os
@@ -21,7 +21,9 @@ STEPS = 700
 
 
 class Storm:
-    """Random ticks, deliveries, losses, repeats, cuts, slow disks and crashes."""
+    """
+    Drives a cluster with random message faults, partitions, slow disks and crashes.
+    """
 
     def __init__(self, seed, size, **how):
         self.random = random.Random(seed)
@@ -29,7 +31,8 @@ class Storm:
         self.size = size
         self.context = 0
         self.value = 0
-        self.asked = {}  # context -> (member, highest commit anywhere when asked)
+        # context -> (member, highest committed index at the time of the read)
+        self.asked = {}
         for member in self.network:
             member.saves_at_once = self.random.random() < 0.5
         chance = self.random
@@ -66,7 +69,7 @@ class Storm:
         network, chance = self.network, self.random
         if not network.inflight:
             return
-        # mostly in order, as one connection does; sometimes not
+        # Messages usually arrive in order, as on a single connection.
         late = chance.random() < self.disorder
         first = chance.randrange(len(network.inflight)) if late else 0
         message = network.inflight.pop(first)
@@ -133,16 +136,16 @@ class Storm:
             member.change(kind, target)
 
     def check_reads(self):
-        """A confirmed read sees all that any member had applied when it was asked."""
+        """
+        Check that each confirmed read covers all entries applied before it started.
+        """
         for context, (member, known) in list(self.asked.items()):
             if context in member.reads:
                 assert member.reads[context] >= known, f"a stale read: {context}"
                 del self.asked[context]
 
     def calm(self):
-        """
-        All members up and connected: there is a leader, and all logs become equal.
-        """
+        """Heal all faults, and check that a leader is elected and all logs converge."""
         network = self.network
         network.heal()
         for member in network:
@@ -166,11 +169,11 @@ class Storm:
 
 class Departures(Storm):
     """
-    Members are removed all the time, and at the end whoever may go is gone for good.
+    Removes members at random, and then restarts only a bare majority of the rest.
 
-    So are all others but a majority of those who stay, and that must be able to go on.
+    That majority must still be able to elect a leader and commit.
 
-    :ivar established: the highest index up to which removals were answered for.
+    :ivar established: the highest index up to which removals were acknowledged.
     """
 
     def __init__(self, seed, size, **how):
@@ -181,7 +184,9 @@ class Departures(Storm):
         self.events, self.weights = list(often), list(often.values())
 
     def change(self, _):
-        """As a rule a vote is taken away; now and then a new member gets one."""
+        """
+        Propose a random change: usually a removal or demotion, sometimes an addition.
+        """
         leader = self.network.leader()
         if leader is not None:
             kind = self.random.choice((ChangeKind.REMOVE, ChangeKind.ADD_LEARNER))
@@ -190,7 +195,7 @@ class Departures(Storm):
             leader.change(kind, self.random.choice(list(self.network)).id)
 
     def until_a_vote_is_gone(self, steps):
-        """Stop in the moment in which a removal, or a demotion, would be answered."""
+        """Run until the moment at which a removal or demotion becomes established."""
         for _ in range(steps):
             self.one()
             for member in self.network:
@@ -207,7 +212,7 @@ class Departures(Storm):
                         return
 
     def configurations(self):
-        """All that may be in force yet, or come into force when the rest goes on."""
+        """Return every configuration that is active or could still become active."""
         current = configuration(*range(1, self.size + 1))
         found = [current]
         changes = {
@@ -220,7 +225,7 @@ class Departures(Storm):
                 current, decode_change(changes[index].data)
             )
             if index <= self.established:
-                found = []  # those before it are history
+                found = []  # Earlier configurations can no longer be active.
             found.append(current)
         last = max(changes, default=self.size)
         for member in self.network:
@@ -236,9 +241,9 @@ class Departures(Storm):
 
     def remnant(self):
         """
-        As few members as it goes with a majority wherever one may be needed.
+        Return a minimal set of members that is a majority of every such configuration.
 
-        First those whose disks know least.
+        Members with the lowest persisted commit index are chosen first.
         """
         members = list(self.network)
         self.random.shuffle(members)
@@ -302,12 +307,12 @@ def seeds():
 
 
 @pytest.mark.parametrize("seed", seeds())
-def test_nothing_that_was_promised_is_lost_in_a_storm(seed):
+def test_safety_properties_hold_under_random_faults(seed):
     storm(seed)
 
 
 @pytest.mark.parametrize("seed", seeds())
-def test_any_majority_of_the_remaining_members_goes_on(seed):
+def test_any_majority_of_the_remaining_members_can_make_progress(seed):
     departures(seed)
 
 

@@ -24,7 +24,7 @@ def leading(**config):
 
 
 def heard(member, *others, number=None):
-    """These answer a heartbeat round, the latest if none is given."""
+    """Deliver heartbeat responses for a round, by default the latest."""
     number = member.state.round if number is None else number
     for other in others:
         member.step(HeartbeatResponse(1, other, member.raft.term, number))
@@ -64,7 +64,7 @@ def test_reads_that_arrive_together_share_one_round():
         member.raft.read_index(context)
     member.turn()
     assert len(take(member, Heartbeat)) == 2
-    # More reads wait for the next round while this one is on its way.
+    # Further reads wait for the next round while this one is in flight.
     for context in range(50, 60):
         member.read(context)
     assert take(member, Heartbeat) == []
@@ -75,7 +75,7 @@ def test_reads_that_arrive_together_share_one_round():
     assert len(member.reads) == 60
 
 
-def test_a_round_that_was_lost_is_made_good_by_the_next_heartbeat():
+def test_next_heartbeat_confirms_reads_whose_round_was_lost():
     member = leading()
     member.read(7)
     take(member)
@@ -84,7 +84,7 @@ def test_a_round_that_was_lost_is_made_good_by_the_next_heartbeat():
     assert member.reads == {7: 1}
 
 
-def test_an_answer_to_an_older_round_takes_nothing_back():
+def test_stale_heartbeat_response_does_not_lower_the_acknowledged_round():
     member = leading()
     member.tick(3)
     heard(member, 2, number=3)
@@ -101,7 +101,7 @@ def test_read_index_retry_takes_new_index():  # R22
     heard(member, 2)
     heard(member, 2)
     assert member.reads == {1: 1, 2: 2}
-    # At a follower: the answer to the first attempt does not answer the second.
+    # At a follower, the response to the first attempt does not confirm the second.
     follower = lone(term=1)
     follow(follower, 2, term=1)
     follower.read(1)
@@ -135,7 +135,7 @@ def test_read_index_dropped_on_leader_change():  # R23
     assert take(member, ReadIndexResponse) == []
 
 
-def test_reads_are_dropped_when_a_leader_steps_down_by_itself():
+def test_reads_are_dropped_when_the_leader_loses_its_quorum():
     member = leading()
     member.read(1)
     member.tick(25)
@@ -162,7 +162,7 @@ def test_read_waits_for_apply():  # R24
     assert follower.raft.applied_index >= follower.reads[7]
 
 
-def test_a_followers_read_is_confirmed_by_a_round_of_the_leader():
+def test_follower_read_is_confirmed_by_a_leader_heartbeat_round():
     member = leading()
     member.step(ReadIndexRequest(1, 3, 0, 77))
     assert take(member, ReadIndexResponse) == []
@@ -170,14 +170,14 @@ def test_a_followers_read_is_confirmed_by_a_round_of_the_leader():
     assert take(member, ReadIndexResponse) == [ReadIndexResponse(3, 1, 0, 1, 77)]
 
 
-def test_reads_are_not_answered_without_a_leader():
+def test_reads_are_rejected_without_a_leader():
     member = lone()
     assert not member.read(1)
     member.step(ReadIndexRequest(1, 3, 0, 77))
     assert take(member) == []
 
 
-def test_the_only_voter_answers_at_once_but_not_before_its_first_commit():
+def test_sole_voter_confirms_reads_immediately_after_its_first_commit():
     member = lone(voters=(1,))
     member.saves_at_once = False
     member.tick()
@@ -202,7 +202,7 @@ def test_pending_reads_are_bounded():
     assert [follower.read(n) for n in range(3)] == [True, True, False]
 
 
-def test_a_forwarded_read_without_an_answer_is_given_back():
+def test_forwarded_read_is_dropped_after_a_timeout():
     member = lone()
     follow(member, 2, term=1)
     member.read(1)
@@ -215,7 +215,7 @@ def test_a_forwarded_read_without_an_answer_is_given_back():
     assert member.reads == {}
 
 
-def test_an_answer_just_in_time_still_counts():
+def test_read_response_within_the_timeout_is_accepted():
     member = lone()
     follow(member, 2, term=1)
     member.read(1)
@@ -227,7 +227,7 @@ def test_an_answer_just_in_time_still_counts():
     assert member.reads == {1: 5}
 
 
-def test_numbers_on_the_wire_differ_from_one_life_to_the_next():
+def test_read_sequence_numbers_differ_after_a_restart():
     network = Network([1, 2, 3])
     network.elect(1)
     network[3].read(1)
@@ -240,7 +240,7 @@ def test_numbers_on_the_wire_differ_from_one_life_to_the_next():
     assert one.context != other.context
 
 
-def test_a_leader_that_is_no_voter_does_not_count_itself_for_reads():
+def test_removed_leader_does_not_count_itself_for_reads():
     member = leading(voters=(1, 2, 3))
     member.change(ChangeKind.REMOVE, 1)
     ack(member, 2, 3)
@@ -256,10 +256,11 @@ def test_a_leader_that_is_no_voter_does_not_count_itself_for_reads():
 
 @pytest.mark.parametrize("reader", [1, 2])
 @pytest.mark.parametrize("steps", range(12))
-def test_pause_between_any_two_read_steps(reader, steps):  # R25
+def test_pause_at_any_step_of_a_read_never_yields_stale_data(reader, steps):  # R25
     """
-    A member may be paused (SIGSTOP, a collection) at any point of a read; by the time
-    it goes on another leader may have taken writes, and no answer may miss them.
+    A member may be paused (SIGSTOP, garbage collection) at any point in a read.
+
+    Another leader may accept writes in the meantime, and later reads must see them.
     """
     for paused in (1, 2):
         network = Network([1, 2, 3])
@@ -273,7 +274,7 @@ def test_pause_between_any_two_read_steps(reader, steps):  # R25
         network.inflight = [m for m in network.inflight if m not in held]
         answered_before = dict(network[reader].reads)
         pause(network, paused)
-        # Everything that was on its way arrives after all, and then time passes.
+        # The delayed messages finally arrive, and then time passes.
         network[reader].read(8)
         network.heal()
         for message in held:
@@ -288,7 +289,7 @@ def test_pause_between_any_two_read_steps(reader, steps):  # R25
 
 
 def pause(network, paused):
-    """The others elect a leader and take a write while one stands still."""
+    """Let the other members elect a leader and commit a write while one is paused."""
     network.isolate(paused)
     others = [m.id for m in network if m.id != paused]
     for _ in range(100):
@@ -310,8 +311,8 @@ def network_written(network):
     )
 
 
-def test_an_answer_to_a_round_that_has_not_begun_confirms_nothing():
-    # It would stand for the member's voice in every round up to that number.
+def test_response_for_a_future_heartbeat_round_confirms_no_reads():
+    # Accepting it would acknowledge every round up to that number.
     member = leading()
     heard(member, 2, 3, number=1 << 60)
     member.read(7)

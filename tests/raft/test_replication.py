@@ -40,7 +40,7 @@ from .network import (
 
 
 def append(prev, *entries, term=None, commit=0, sender=2):
-    """AppendEntries to member 1; ``prev`` is (index, term), entries are terms."""
+    """Build an AppendEntries for member 1 from (index, term) and the entries' terms."""
     new = tuple(normal(i, t, b"new") for i, t in enumerate(entries, prev[0] + 1))
     term = term or max([prev[1], *entries])
     return AppendEntries(1, sender, term, prev[0], prev[1], new, commit)
@@ -102,7 +102,7 @@ def test_leader_counts_itself_only_when_durable():  # R05, thesis 10.2.1
     assert member.applied[-1][0] == at + 2
 
 
-def test_leader_counts_itself_not_for_entries_of_an_earlier_leadership():  # R05
+def test_leader_does_not_count_replaced_entries_as_durable():  # R05
     # etcd/raft: TestLeaderMsgAppSelfAckAfterTermChange
     member = lone(pre_vote=False)
     lead(member)
@@ -111,11 +111,11 @@ def test_leader_counts_itself_not_for_entries_of_an_earlier_leadership():  # R05
     member.propose(b"x", b"y")
     old = member.saving
     assert [e.index for e in old.entries] == [2, 3]
-    # Another leader replaces 2 and 3 while they are on their way to the disk, ...
+    # Another leader replaces entries 2 and 3 while they are being written.
     term = member.raft.term + 1
     member.step(append((1, term - 1), term, term=term, commit=1))
     assert member.log.last == 2
-    # ... and then we are elected again.
+    # The earlier write completes, but does not cover the replacement.
     member.saved()
     assert member.log.stable == 1, "the new entry was taken for durable"
     member.saved()
@@ -129,7 +129,7 @@ def test_commit_index_never_decreases():  # R06
     member.step(Heartbeat(1, 2, 1, 1, 2))
     member.step(append((3, 1), commit=1))
     assert member.raft.commit == 3
-    # A new leader that knows less.
+    # A new leader with a lower commit index.
     member.step(Heartbeat(1, 3, 2, 0, 1))
     member.step(append((3, 1), 2, term=2, commit=0, sender=3))
     assert member.raft.commit == 3
@@ -150,7 +150,7 @@ def test_match_index_never_decreases():  # R07
     assert progress_of(member, 2).next == 5
 
 
-def test_an_answer_beyond_the_leaders_log_is_ignored():
+def test_ack_beyond_the_leaders_log_is_ignored():
     member = lone((1, 1))
     lead(member)
     ack(member, 2, index=50)
@@ -169,7 +169,7 @@ def test_old_append_does_not_truncate_matching_suffix():  # R08, raft paper 5.3
     assert member.log.entries == before
 
 
-def test_a_conflict_cuts_exactly_there():  # raft paper figure 2, rules 3 and 4
+def test_log_is_truncated_exactly_at_the_first_conflict():  # raft paper figure 2, rules 3 and 4
     member = lone((1, 1, 2, 2), commit=1)
     member.step(append((1, 1), 1, 3, term=3))
     assert terms_of(member) == [1, 1, 3]
@@ -199,7 +199,7 @@ def test_follower_commit_limited_to_verified_prefix():  # R10, raft paper figure
     assert member.raft.commit == 3
 
 
-def test_a_heartbeat_commits_only_what_the_follower_is_known_to_have():
+def test_heartbeat_commit_index_is_capped_at_the_match_index():
     member = lone((1, 1, 1))
     lead(member)
     ack(member, 2, index=4)
@@ -210,13 +210,13 @@ def test_a_heartbeat_commits_only_what_the_follower_is_known_to_have():
     assert told == {2: 4, 3: 1}
 
 
-def test_a_follower_that_lost_what_it_had_acknowledged_stops():
+def test_follower_that_lost_acknowledged_entries_stops():
     member = lone((1,))
     with pytest.raises(InvariantViolated, match="lost"):
         member.raft.step(Heartbeat(1, 2, 1, 5, 1))
 
 
-def test_the_commit_index_goes_to_the_disk_with_the_next_entry_only():
+def test_commit_index_is_persisted_only_with_the_next_entry():
     member = lone((1,))
     member.step(append((1, 1), 1))
     persists = member.persists
@@ -227,7 +227,7 @@ def test_the_commit_index_goes_to_the_disk_with_the_next_entry_only():
     assert member.disk.hard_state == HardState(1, 0, 2)
 
 
-def test_a_forgotten_commit_index_is_learnt_again():
+def test_commit_index_is_relearned_after_a_restart():
     network = Network([1, 2, 3])
     network.elect(1).propose(b"x")
     network.settle()
@@ -279,7 +279,7 @@ def test_fast_log_rejection_with_conflict_term(follower):  # R32, raft paper 5.3
 
 
 def test_a_long_conflict_is_skipped_in_a_few_round_trips():  # R32
-    # Both directions: the follower skips its own terms, the leader its own.
+    # Both the follower and the leader skip whole terms.
     ours = [1] * 10 + [3] * 200 + [6] * 200
     theirs = [1] * 10 + [2] * 300 + [4] * 200
     everyone = SnapshotMeta(0, 0, configuration(1, 2, 3))
@@ -301,7 +301,7 @@ def test_a_long_conflict_is_skipped_in_a_few_round_trips():  # R32
 
 
 def replicating(**config):
-    """A leader whose two followers have everything."""
+    """Return a leader whose two followers are fully caught up."""
     member = lone(**config)
     lead(member)
     ack(member, 2, 3)
@@ -315,7 +315,7 @@ def appends_to(member, other):
     return [m for m in take(member, AppendEntries) if m.to == other]
 
 
-def test_entries_are_pipelined_without_waiting_for_answers():  # thesis 10.2.1
+def test_entries_are_pipelined_without_waiting_for_responses():  # thesis 10.2.1
     member = replicating()
     prevs = []
     for _ in range(5):
@@ -324,7 +324,7 @@ def test_entries_are_pipelined_without_waiting_for_answers():  # thesis 10.2.1
     assert prevs == [(2, 1), (3, 1), (4, 1), (5, 1), (6, 1)]
 
 
-def test_what_is_proposed_between_two_readies_shares_one_message():
+def test_proposals_between_two_readies_share_one_append():
     member = replicating()
     for _ in range(5):
         member.raft.propose([b"x"])
@@ -333,7 +333,7 @@ def test_what_is_proposed_between_two_readies_shares_one_message():
     assert len(message.entries) == 5
 
 
-def test_followers_at_the_same_place_share_one_tuple():
+def test_followers_at_the_same_position_share_one_entry_tuple():
     member = replicating()
     member.raft.propose([b"x", b"y"])
     ready = member.raft.ready()
@@ -347,8 +347,8 @@ def test_flow_control_and_probe_recovery():  # R29
     for _ in range(10):
         member.propose(b"x")
     assert len(appends_to(member, 2)) == 3, "the window is not bounded"
-    # Everything is lost, without a word of the transport. The next heartbeat answer
-    # finds out, the follower refuses, and it is probed.
+    # All appends are lost without an unreachable report. The next heartbeat response
+    # triggers an empty append, which the follower rejects, and probing starts.
     last = member.log.last
     for tick in range(2):
         member.tick()
@@ -368,7 +368,7 @@ def test_flow_control_and_probe_recovery():  # R29
     assert [m.entries[-1].index for m in appends_to(member, 2)] == [last + 1]
 
 
-def test_the_window_is_bounded_in_bytes_too():
+def test_inflight_window_is_limited_in_bytes():
     member = replicating(inflight_bytes_max=250, append_bytes_max=100)
     for _ in range(10):
         member.propose(b"x" * 76)
@@ -377,21 +377,21 @@ def test_the_window_is_bounded_in_bytes_too():
     assert len(appends_to(member, 2)) == 1
 
 
-def test_a_message_carries_at_most_so_many_bytes_but_one_entry_always():
+def test_append_respects_the_byte_limit_but_carries_at_least_one_entry():
     member = replicating(append_bytes_max=2 * (10 + ENTRY_OVERHEAD_BYTES))
     member.raft.propose([b"x" * 10] * 5 + [b"x" * 500])
     member.turn()
     assert [len(m.entries) for m in appends_to(member, 2)] == [2, 2, 1, 1]
 
 
-def test_a_message_carries_no_more_entries_than_another_member_takes():
+def test_append_respects_the_entry_count_limit():
     member = replicating()
     member.raft.propose([b""] * (ENTRIES_MAX + 1))
     member.turn()
     assert [len(m.entries) for m in appends_to(member, 2)] == [ENTRIES_MAX, 1]
 
 
-def test_a_lost_probe_is_sent_again_after_a_heartbeat_answer():  # R29
+def test_lost_probe_is_resent_after_a_heartbeat_response():  # R29
     # etcd/raft testdata: heartbeat_resp_recovers_from_probing.txt
     member = lone((1, 1))
     lead(member)
@@ -402,7 +402,7 @@ def test_a_lost_probe_is_sent_again_after_a_heartbeat_answer():  # R29
     assert len(appends_to(member, 2)) == 1
 
 
-def test_an_unreachable_follower_is_probed_when_it_answers():  # R29
+def test_unreachable_follower_is_probed_when_it_responds():  # R29
     member = replicating()
     member.raft.report_unreachable(2)
     member.raft.report_unreachable(99)
@@ -415,7 +415,7 @@ def test_an_unreachable_follower_is_probed_when_it_answers():  # R29
     assert probe.prev_index == 2
 
 
-def test_many_read_rounds_do_not_make_it_ask_more_often():
+def test_read_heartbeats_do_not_cause_extra_probes():
     member = replicating()
     member.propose(b"x")
     member.tick(2)
@@ -425,7 +425,7 @@ def test_many_read_rounds_do_not_make_it_ask_more_often():
     assert len(appends_to(member, 2)) == 1
 
 
-def test_the_last_message_lost_is_noticed_without_new_proposals():  # R29
+def test_lost_final_append_is_resent_without_new_proposals():  # R29
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.lose = lambda m: isinstance(m, AppendEntries) and m.to == 3
@@ -436,7 +436,7 @@ def test_the_last_message_lost_is_noticed_without_new_proposals():  # R29
     assert network[3].applied == leader.applied
 
 
-def test_a_late_refusal_is_old_news():
+def test_stale_append_rejection_is_ignored():
     member = replicating()
     before = progress_of(member, 2).next
     member.step(AppendResponse(1, 2, member.raft.term, 1, True, 0, 0))
@@ -451,7 +451,7 @@ def test_a_late_refusal_is_old_news():
     assert probe.prev_index == 1
 
 
-def test_a_commit_is_told_at_once():
+def test_new_commit_index_is_sent_to_followers_immediately():
     member = replicating()
     member.propose(b"x")
     take(member)
@@ -462,7 +462,7 @@ def test_a_commit_is_told_at_once():
     ]
 
 
-def test_a_told_commit_index_is_not_answered():
+def test_commit_only_append_gets_no_response():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     answers = []
@@ -473,7 +473,7 @@ def test_a_told_commit_index_is_not_answered():
     assert sorted(answers) == [2, 3], "one for the entry"
 
 
-def test_an_answer_that_was_lost_is_given_behind_a_heartbeat():  # R29
+def test_lost_append_response_is_recovered_after_a_heartbeat():  # R29
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.lose = lambda m: isinstance(m, AppendResponse) and m.sender == 3
@@ -515,7 +515,7 @@ def test_uncommitted_log_bounded_while_partitioned():  # R28
     assert member.propose(b"x" * 2000), "one alone may be larger"
 
 
-# -- proposals that travel ----------------------------------------------------------------------
+# -- Forwarded proposals ---------------------------------------------------------------
 
 
 def test_forwarded_write_never_proposed_twice():  # R26
@@ -525,21 +525,21 @@ def test_forwarded_write_never_proposed_twice():  # R26
     assert member.propose(b"x", b"y")
     forwarded = Propose(2, 1, 0, ((EntryKind.NORMAL, b"x"), (EntryKind.NORMAL, b"y")))
     assert take(member) == [forwarded]
-    # The leader changes, is lost, comes back: it is not sent again.
+    # The proposal is not resent, however often the leader changes.
     follow(member, 3, term=2)
     member.tick(200)
     follow(member, 3, term=5)
     assert take(member, Propose) == []
-    # And a follower that is asked does not pass it on.
+    # A follower does not forward a proposal that it receives.
     member.step(Propose(1, 3, 0, ((EntryKind.NORMAL, b"z"),)))
     assert take(member, Propose) == []
     member.step(TransferRequest(1, 3, 0, 2))
     assert take(member) == []
 
 
-def test_lost_proposal_answers_unknown_not_failure():  # R27
-    # A proposal that was taken is never taken back: it was on its way, and nothing that
-    # happens later says that it failed. Here it is overtaken, and commits after all.
+def test_accepted_proposal_is_never_reported_as_failed():  # R27
+    # An accepted proposal may commit even after its leader steps down, so nothing may
+    # report it as failed. Here the next leader commits it.
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.cut.update({(1, 2), (2, 1), (3, 1)})
@@ -555,7 +555,7 @@ def test_lost_proposal_answers_unknown_not_failure():  # R27
     network.check()
 
 
-def test_an_empty_batch_is_nothing():
+def test_empty_proposal_batch_appends_nothing():
     member = replicating()
     assert member.propose()
     assert member.log.last == 2
@@ -577,7 +577,7 @@ def test_slow_follower_after_compaction_gets_snapshot():  # R30, raft paper 7
         network.settle()
     first = leader.snapshot()
     network.heal()
-    # The next compaction overtakes the snapshot while it is on its way.
+    # The leader compacts again while the snapshot is in flight.
     network.isolate()
     network.tick(count=1)
     held = []
@@ -607,14 +607,14 @@ def test_slow_follower_after_compaction_gets_snapshot():  # R30, raft paper 7
     network.check()
 
 
-def test_a_snapshot_is_sent_only_to_a_member_that_answers():
+def test_snapshot_is_sent_only_to_a_responsive_follower():
     member = lone((1, 1, 1), commit=3)
     lead(member)
     member.snapshot()
     member.step(AppendResponse(1, 2, member.raft.term, 3, True, 0, 0))
     assert [m.meta.index for m in take(member, InstallSnapshot)] == [3]
     assert progress_of(member, 2).state is ProgressState.SNAPSHOT
-    # It was never heard from 3: nothing is streamed into the void.
+    # Member 3 has never responded, so it is sent no snapshot.
     member.state.progress[3].next = 1
     member.state.progress[3].paused = False
     member.propose(b"x")
@@ -625,7 +625,7 @@ def test_a_snapshot_is_sent_only_to_a_member_that_answers():
 
 
 def sending():
-    """A leader that is sending its snapshot at 4 to member 2."""
+    """Return a leader that is sending its snapshot at index 4 to member 2."""
     member = lone((1, 1, 1), commit=3, snapshot_retry_ticks=30)
     lead(member)
     ack(member, 3)
@@ -643,7 +643,7 @@ def answers_heartbeats(member, *others):
     return sent + take(member)
 
 
-def test_nothing_else_is_sent_while_a_snapshot_is_on_its_way():
+def test_no_appends_are_sent_during_a_snapshot_transfer():
     member = sending()
     member.propose(b"x")
     assert [m for m in take(member, AppendEntries) if m.to == 2] == []
@@ -653,7 +653,7 @@ def test_nothing_else_is_sent_while_a_snapshot_is_on_its_way():
 
 
 @pytest.mark.parametrize("ok", [True, False])
-def test_the_end_of_a_snapshot_leads_back_to_probing(ok):
+def test_follower_is_probed_after_a_snapshot_transfer(ok):
     member = sending()
     member.raft.report_snapshot(2, ok)
     member.raft.report_snapshot(99, ok)
@@ -669,7 +669,7 @@ def test_the_end_of_a_snapshot_leads_back_to_probing(ok):
         assert [m.meta.index for m in sent if isinstance(m, InstallSnapshot)] == [4]
 
 
-def test_an_installed_snapshot_leads_to_replication():
+def test_replication_resumes_after_a_snapshot_is_acknowledged():
     member = sending()
     member.propose(b"x")
     member.step(AppendResponse(1, 2, member.raft.term, 4, False, 0, 0))
@@ -678,7 +678,7 @@ def test_an_installed_snapshot_leads_to_replication():
     assert (message.prev_index, len(message.entries)) == (4, 1)
 
 
-def test_a_snapshot_without_a_report_is_taken_for_lost():
+def test_unreported_snapshot_transfer_times_out_and_is_retried():
     member = sending()
     sent = []
     for _ in range(16):
@@ -694,7 +694,7 @@ def test_a_snapshot_behind_the_commit_index_is_not_installed():
     assert member.disk.snapshot.index == 0
 
 
-def test_a_snapshot_that_the_log_holds_only_moves_the_commit_index():
+def test_snapshot_matching_the_log_only_advances_the_commit_index():
     # Raft paper figure 13, rule 6: retain what follows.
     member = lone((1, 1, 1))
     member.step(InstallSnapshot(1, 2, 1, meta(2, 1)))
@@ -703,7 +703,7 @@ def test_a_snapshot_that_the_log_holds_only_moves_the_commit_index():
     assert member.disk.snapshot.index == 0
 
 
-def test_a_snapshot_replaces_a_log_that_differs():  # raft paper figure 13, rule 7
+def test_snapshot_replaces_a_conflicting_log():  # raft paper figure 13, rule 7
     member = lone((1, 1, 1))
     member.saves_at_once = False
     member.step(InstallSnapshot(1, 2, 5, meta(2, 4, 1, 2)))
@@ -767,7 +767,7 @@ def test_a_member_neither_applies_nor_campaigns_during_a_restore():
         raft.restored(meta(9, 1))
 
 
-def test_compaction_keeps_to_what_a_snapshot_has():
+def test_compaction_is_limited_to_the_snapshot_index():
     member = lone((1, 1, 1, 1), commit=3)
     member.raft.compact(2)
     assert member.log.offset == 0
@@ -790,7 +790,7 @@ def test_a_log_compacted_without_a_snapshot_stops_the_member():
 
 
 @pytest.mark.parametrize("window", [0, 64])
-def test_what_is_sent_out_of_the_compacted_part_becomes_a_snapshot(window):
+def test_append_from_a_compacted_index_becomes_a_snapshot(window):
     member = lone((1, 1, 1), commit=3)
     lead(member)
     ack(member, 2, index=1)
@@ -808,7 +808,7 @@ def test_what_is_sent_out_of_the_compacted_part_becomes_a_snapshot(window):
 # -- recovery and contract --------------------------------------------------------------------
 
 
-def test_committed_entries_come_out_again_after_a_restart():
+def test_committed_entries_are_redelivered_after_a_restart():
     network = Network([1])
     member = network[1]
     member.tick()
@@ -820,7 +820,7 @@ def test_committed_entries_come_out_again_after_a_restart():
 
 
 def with_six_committed(**settings: int) -> Raft:
-    """A member that starts again, with nothing applied."""
+    """Return a restarted core with six committed entries and none applied."""
     return Raft(
         lone((1,) * 6, commit=6, **settings).config,
         hard_state=HardState(1, 0, 6),
@@ -830,7 +830,7 @@ def with_six_committed(**settings: int) -> Raft:
     )
 
 
-def test_committed_entries_come_in_bounded_portions():
+def test_committed_entries_are_delivered_in_bounded_batches():
     raft = with_six_committed(committed_bytes_max=2 * ENTRY_OVERHEAD_BYTES)
     sizes = []
     while raft.has_ready():
@@ -840,7 +840,7 @@ def test_committed_entries_come_in_bounded_portions():
     assert sizes == [2, 2, 2]
 
 
-def test_what_the_driver_had_no_time_for_is_handed_out_again():
+def test_unapplied_committed_entries_are_delivered_again():
     raft = with_six_committed()
     handed = []
     while raft.has_ready():
@@ -851,7 +851,7 @@ def test_what_the_driver_had_no_time_for_is_handed_out_again():
     assert raft.applied_index == 6
 
 
-def test_the_driver_is_held_to_its_contract():
+def test_invalid_driver_reports_violate_invariants():
     member = lone((1, 1))
     with pytest.raises(InvariantViolated, match="not the one in progress"):
         member.raft.persisted(Persist(None, (), None, ()))
@@ -859,7 +859,7 @@ def test_the_driver_is_held_to_its_contract():
         member.raft.applied(2)
 
 
-def test_status_is_a_copy_of_what_it_knows():
+def test_status_reports_indexes_and_follower_progress():
     member = lone((1, 1))
     status = member.raft.status()
     assert (status.last_index, status.first_index, status.progress) == (2, 1, ())
@@ -874,7 +874,7 @@ def test_status_is_a_copy_of_what_it_knows():
     assert [p.recently_active for p in status.progress] == [True, False]
 
 
-def test_a_leader_hears_whose_disk_has_room():
+def test_leader_learns_which_followers_have_writable_disks():
     network = Network([1, 2, 3])
     leader = network.elect(1)
 
@@ -889,14 +889,14 @@ def test_a_leader_hears_whose_disk_has_room():
     assert writable() == {2: True, 3: True}
 
 
-def test_a_disk_of_which_nothing_was_said_has_no_room():
+def test_follower_disk_counts_as_unwritable_until_reported():
     member = lone()
     lead(member)
     ack(member, 2)
     assert [p.writable for p in member.raft.status().progress] == [False, False]
 
 
-def test_a_vote_request_with_entries_unsaved_still_waits():
+def test_vote_response_waits_for_unpersisted_entries():
     member = lone((1,))
     member.saves_at_once = False
     member.step(append((1, 1), 1))
@@ -911,7 +911,7 @@ def test_nothing_is_compacted_without_a_snapshot():
     assert member.log.offset == 0
 
 
-def test_heartbeats_may_be_rarer_than_ticks():
+def test_heartbeat_interval_can_span_several_ticks():
     member = lone(heartbeat_ticks=3)
     lead(member)
     sent = []

@@ -53,7 +53,7 @@ DATA = Path(__file__).parent / "data"
 
 
 def told(message):
-    """A message in words."""
+    """Format a Raft message as one line of script output."""
     words = [f"{message.sender}>{message.to} {type(message).__name__}"]
     if not isinstance(
         message, Propose | ReadIndexRequest | ReadIndexResponse | TransferRequest
@@ -164,7 +164,7 @@ class Script:
         self.network.add(int(member))
         self.fix_timers()
 
-    # -- what happens -------------------------------------------------------------------
+    # -- Commands that act -------------------------------------------------------------
 
     def campaign(self, member):
         state = self.network[int(member)].state
@@ -244,7 +244,7 @@ class Script:
         meta = self.network[int(member)].snapshot()
         self.say(f"index={meta.index}/{meta.term}")
 
-    # -- looking ------------------------------------------------------------------------
+    # -- Commands that print state -----------------------------------------------------
 
     def say(self, line):
         if not self.quiet:
@@ -298,14 +298,14 @@ class Script:
 
 
 def blocks(text):
-    """(comment and commands, expected output) of each block."""
+    """Yield (command lines, expected output lines) for each block of a script."""
     for block in text.strip().split("\n\n"):
         commands, _, expected = block.partition("\n----\n")
         yield commands.removesuffix("\n----").split("\n"), expected.strip().split("\n")
 
 
 @pytest.mark.parametrize("path", sorted(DATA.glob("*.txt")), ids=lambda p: p.stem)
-def test_the_exchange_is_as_written(path):
+def test_scripted_scenario_produces_the_expected_output(path):
     script = Script()
     written = []
     for commands, expected in blocks(path.read_text(encoding="utf-8")):
@@ -317,5 +317,5 @@ def test_the_exchange_is_as_written(path):
         path.write_text("\n\n".join(written) + "\n", encoding="utf-8")
 
 
-def test_there_are_scripts():
+def test_scenario_scripts_are_found():
     assert len(list(DATA.glob("*.txt"))) >= 7

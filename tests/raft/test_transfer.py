@@ -1,4 +1,6 @@
-"""Leadership transfer: thesis 3.10. M16 is the eight cases named test_leader_transfer_*."""
+"""
+Leadership transfer (Raft thesis 3.10). The test_leader_transfer_* cases cover M16.
+"""
 
 from kvd.raft.messages import (
     AppendEntries,
@@ -63,7 +65,7 @@ def test_leader_transfer_ends_after_an_election_timeout():  # M16
     assert member.propose(b"y")
 
 
-def test_leader_transfer_to_a_non_member_is_refused():  # M16
+def test_leader_transfer_to_a_non_voter_is_rejected():  # M16
     member = leading(learners=(4,))
     for target in (9, 4, 1):
         assert not member.transfer(target)
@@ -106,7 +108,7 @@ def test_leader_transfer_blocks_proposals_meanwhile():  # M16
     assert take(member, AppendEntries) == []
 
 
-def test_leader_transfer_ends_with_the_leadership():  # M16
+def test_leader_transfer_is_canceled_when_the_leader_steps_down():  # M16
     member = leading()
     member.transfer(2)
     take(member)
@@ -118,7 +120,7 @@ def test_leader_transfer_ends_with_the_leadership():  # M16
     assert member.propose(b"x")
 
 
-def test_a_lost_timeout_now_is_said_again():
+def test_lost_timeout_now_is_resent():
     member = leading()
     member.transfer(2)
     take(member)
@@ -128,7 +130,7 @@ def test_a_lost_timeout_now_is_said_again():
     assert take(member, TimeoutNow) == [TimeoutNow(2, 1, member.raft.term)]
 
 
-def test_a_follower_passes_a_transfer_to_the_leader():
+def test_follower_forwards_a_transfer_request_to_the_leader():
     member = lone()
     assert not member.transfer(2)
     follow(member, 2, term=1)
@@ -139,7 +141,7 @@ def test_a_follower_passes_a_transfer_to_the_leader():
     assert take(member, TimeoutNow) == [TimeoutNow(2, 1, member.raft.term)]
 
 
-def test_only_the_leader_can_make_us_campaign():
+def test_timeout_now_is_obeyed_only_from_the_leader():
     member = lone(term=1)
     follow(member, 2, term=1)
     member.step(TimeoutNow(1, 3, 1))
@@ -148,7 +150,7 @@ def test_only_the_leader_can_make_us_campaign():
     assert (member.raft.role, member.raft.term) == (Role.CANDIDATE, 5)
 
 
-def test_a_transfer_works_within_the_lease_of_the_others():
+def test_transfer_succeeds_although_voters_have_an_active_leader():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     for _ in range(5):

@@ -1,4 +1,4 @@
-"""Membership as a state machine: records, refusals, ids, bookkeeping."""
+"""The membership state machine: records, rejections, IDs and internal writes."""
 
 from __future__ import annotations
 
@@ -48,15 +48,15 @@ def writes(cluster) -> list[tuple[str, str]]:
     return [(write.action, write.key) for write in only_writes(cluster)]
 
 
-def test_every_change_is_checked_against_present_and_former_members(cluster):
-    """As etcd's does, which can be seen in the counters of its store."""
+def test_every_change_reads_the_member_and_removed_member_lists(cluster):
+    """etcd does these reads too, which shows in its store statistics."""
 
     def looks():
         writes = cluster.take_writes()
         return [(each.key, each.ok) for each in writes if each.action == "get"]
 
     here, gone = "/0/members", "/0/removed_members"
-    add(cluster, record(1))  # refused
+    add(cluster, record(1))  # rejected
     assert looks() == [(here, True), (gone, False)]
     cluster.change(ConfigChange(ChangeKind.REMOVE, 2))
     assert looks() == [(here, True), (gone, False)]
@@ -65,7 +65,7 @@ def test_every_change_is_checked_against_present_and_former_members(cluster):
 
 
 def only_writes(cluster):
-    """The writes alone, without reads of the lists of members."""
+    """Return the pending internal writes, excluding gets."""
     return [write for write in cluster.take_writes() if write.action != "get"]
 
 
@@ -78,8 +78,8 @@ def tell(cluster, body: bytes) -> object:
     return cluster.apply(index=1, time_ns=0, body=body)
 
 
-def test_ids_are_those_of_etcd():
-    """As etcd 3.4.23 prints them for its defaults, and for a cluster of three."""
+def test_member_and_cluster_ids_match_etcd():
+    """The expected IDs are those that etcd 3.4.23 prints with its default settings."""
     first = member_id_of(["http://localhost:2380"], "etcd-cluster")
     assert f"{first:x}" == "8e9e05c52164694d"
     assert f"{cluster_id_of([first]):x}" == "cdf818194e3a8c32"
@@ -106,7 +106,7 @@ def test_an_added_member_is_unstarted_until_it_publishes_itself(cluster):
     assert write.value == '{"name": "four", "clientURLs": ["http://h4:2379"]}'
 
 
-def test_an_id_or_a_peer_url_is_not_used_twice(cluster):
+def test_duplicate_member_id_or_peer_url_is_rejected(cluster):
     assert refused(add(cluster, record(1))) is RejectionReason.ID_EXISTS
     taken = record(4, peer_urls=("http://new:1", "http://h1:2380"))
     assert refused(add(cluster, taken)) is RejectionReason.PEER_URL_EXISTS
@@ -123,7 +123,7 @@ def test_the_last_removed_members_are_remembered(cluster):
     assert cluster.former[6] == record(6)
 
 
-def test_removal_is_for_ever(cluster):
+def test_removed_member_id_cannot_be_reused(cluster):
     assert cluster.change(ConfigChange(ChangeKind.REMOVE, 0xAB)) == RejectedChange(
         RejectionReason.NOT_FOUND, 0xAB
     )
@@ -141,7 +141,7 @@ def test_removal_is_for_ever(cluster):
     assert writes(cluster) == []
 
 
-def test_the_last_voter_stays(cluster):
+def test_last_voter_cannot_be_removed(cluster):
     cluster.change(ConfigChange(ChangeKind.REMOVE, 1))
     cluster.change(ConfigChange(ChangeKind.REMOVE, 2))
     add(cluster, record(4), ChangeKind.ADD_LEARNER)
@@ -150,7 +150,7 @@ def test_the_last_voter_stays(cluster):
     assert cluster.change(ConfigChange(ChangeKind.REMOVE, 4)).learner
 
 
-def test_new_peer_urls_replace_the_old_ones_and_nothing_else(cluster):
+def test_update_changes_only_the_peer_urls(cluster):
     tell(cluster, encode_publish(1, "one", ("http://c:1",)))
     cluster.take_writes()
     given = record(1, peer_urls=("http://new:1",), name="ignored")
@@ -162,7 +162,7 @@ def test_new_peer_urls_replace_the_old_ones_and_nothing_else(cluster):
     assert write[:2] == ("update", "/0/members/1/raftAttributes")
     assert write.value == '{"peerURLs": ["http://new:1"]}'
     own = add(cluster, given, ChangeKind.UPDATE)
-    assert own == updated  # its own present URL is fine, and costs an index
+    assert own == updated  # Keeping its own URL is allowed, and consumes an index.
     assert len(writes(cluster)) == 1
     missing = add(cluster, record(9), ChangeKind.UPDATE)
     assert refused(missing) is RejectionReason.NOT_FOUND
@@ -189,7 +189,7 @@ def staying(n: int) -> MemberRecord:
     return record(n, stays_learner=True)
 
 
-def test_one_member_may_stay_a_learner_until_it_is_promoted(cluster):
+def test_only_one_learner_may_be_excluded_from_automatic_promotion(cluster):
     learner = add(cluster, staying(4), ChangeKind.ADD_LEARNER)
     assert (learner.learner, learner.stays_learner) == (True, True)
     assert [id_ for id_ in range(1, 6) if cluster.stays_learner(id_)] == [4]
@@ -206,8 +206,8 @@ def test_one_member_may_stay_a_learner_until_it_is_promoted(cluster):
     assert add(cluster, staying(6), ChangeKind.ADD_LEARNER).stays_learner
 
 
-def test_a_learner_that_moves_stays_a_learner(cluster):
-    # etcd made a voter of it (T33).
+def test_learner_stays_a_learner_when_its_peer_urls_change(cluster):
+    # etcd had a bug that promoted such a learner (T33).
     learner = add(cluster, staying(4), ChangeKind.ADD_LEARNER)
     moved = add(cluster, record(4, peer_urls=("http://new:1",)), ChangeKind.UPDATE)
     assert moved == attrs.evolve(learner, peer_urls=("http://new:1",))
@@ -222,7 +222,7 @@ def test_a_learner_that_moves_stays_a_learner(cluster):
         b"[" * 100_000,
         b"9" * 5_000,
         b"\xff",
-        encode_record(record(5)),  # of another member
+        encode_record(record(5)),  # A different member's record.
         encode_record(record(4, peer_urls=())),
         encode_record(record(4)).replace(b'"4"', b'"zz"'),
         encode_record(record(4)).replace(b'"4"', b'"0"'),
@@ -231,7 +231,7 @@ def test_a_learner_that_moves_stays_a_learner(cluster):
         encode_record(record(4)).replace(b"false", b"0"),
     ],
 )
-def test_a_record_that_cannot_be_read_changes_nothing(cluster, context):
+def test_malformed_member_record_is_rejected(cluster, context):
     change = ConfigChange(ChangeKind.ADD_VOTER, 4, context)
     assert refused(cluster.change(change)) is RejectionReason.UNDECODABLE
     assert len(cluster.members()) == 3
@@ -240,17 +240,17 @@ def test_a_record_that_cannot_be_read_changes_nothing(cluster, context):
 @pytest.mark.parametrize(
     "body", [b"", b"null", b'{"publish": 1}', b'{"version": 3}', b'{"x": {}}']
 )
-def test_a_request_that_cannot_be_read_is_a_refusal(cluster, body):
+def test_malformed_request_returns_an_error(cluster, body):
     assert isinstance(tell(cluster, body), RequestError)
     assert writes(cluster) == []
 
 
-def test_a_stranger_cannot_publish_itself(cluster):
+def test_unknown_member_cannot_publish_attributes(cluster):
     told = tell(cluster, encode_publish(9, "nine", ()))
     assert refused(told) is RejectionReason.NOT_FOUND
 
 
-def test_the_version_only_rises_and_is_counted_when_it_does(cluster):
+def test_cluster_version_only_increases_and_each_increase_is_a_write(cluster):
     assert cluster.version == ""
     assert tell(cluster, encode_version("3.4.0")) == "3.4.0"
     assert writes(cluster) == [("set", "/0/version")]
@@ -278,7 +278,7 @@ urls = st.lists(st.text(max_size=10), max_size=3).map(tuple)
     )
 )
 @settings(max_examples=60, deadline=None)
-def test_a_record_is_decoded_to_what_was_encoded(made):
+def test_member_record_round_trips(made):
     assert decode_record(encode_record(made)) == made
 
 
@@ -310,25 +310,25 @@ def test_a_snapshot_carries_members_removed_ids_and_version(cluster):
         b'{"members":[],"removed":[1],"version":""}',
     ],
 )
-def test_a_snapshot_that_cannot_be_read_is_refused(cluster, data):
+def test_corrupt_snapshot_is_rejected(cluster, data):
     with pytest.raises(StorageError):
         run_to_completion(cluster.prepare_restore(version=1, chunks=[data]))()
     assert len(cluster.members()) == 3
 
 
-def test_a_snapshot_of_an_unknown_version_is_refused(cluster):
+def test_snapshot_with_an_unknown_version_is_rejected(cluster):
     with pytest.raises(StorageError):
         run_to_completion(
             cluster.prepare_restore(version=2, chunks=cluster.snapshot().chunks)
         )()
 
 
-def test_it_watches_and_expires_nothing(cluster):
+def test_cluster_machine_has_no_watchers_or_expirations(cluster):
     cluster.publish()
     cluster.internal_writes([])
     assert cluster.due(time_ns=2**62) == ()
 
 
-def test_what_is_not_json_is_a_refusal():
+def test_invalid_json_raises_request_error():
     with pytest.raises(RequestError):
         load(b"\x80")

@@ -1,4 +1,4 @@
-"""Known data folders of the other members, and the founders that may begin by them."""
+"""Tracking members' data directory IDs, and deciding who may bootstrap."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ __all__ = ["cluster"]  # a fixture
 INITIAL_MEMBERS = {1: 0xF1, 2: 0xF2}
 
 
-def directory_ids(machine, *, initial_members=INITIAL_MEMBERS, has_started=True, own_id=1):
+def directory_ids(
+    machine, *, initial_members=INITIAL_MEMBERS, has_started=True, own_id=1
+):
     return DirectoryIds(
         initial_members=InitialMembers(initial_members),
         has_started=has_started,
@@ -31,7 +33,7 @@ def directory_ids(machine, *, initial_members=INITIAL_MEMBERS, has_started=True,
     )
 
 
-def test_a_folder_is_known_from_the_founding_and_from_what_the_member_says(cluster):
+def test_directory_id_comes_from_bootstrap_or_from_publishing(cluster):
     known = directory_ids(cluster)
     assert [known.id_of(each) for each in (1, 2, 3, 9)] == [
         0xF1,
@@ -44,15 +46,17 @@ def test_a_folder_is_known_from_the_founding_and_from_what_the_member_says(clust
     assert known.id_of(3) == known.published(3) == 0xF3
 
 
-def test_what_is_older_than_this_member_says_nothing_of_folders(cluster):
-    """By force-new-cluster a member gets another folder, and its log has the old one."""
+def test_directory_ids_logged_before_the_local_member_joined_are_ignored(cluster):
+    """
+    force-new-cluster gives a member a new ID, while its log still has the old one.
+    """
     tell(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
     assert directory_ids(cluster, initial_members={}, own_id=9).id_of(2) == UNKNOWN
     assert directory_ids(cluster, initial_members={}, own_id=3).id_of(2) == 0xF2
 
 
-def test_a_member_that_has_joined_and_is_removed_still_knows_the_folders(cluster):
-    """If it leads, it must not count the answers of one that came back without its data."""
+def test_removed_member_still_knows_the_directory_ids(cluster):
+    """A removed leader must not count responses from a member that lost its data."""
     tell(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
     cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
     assert directory_ids(cluster, initial_members={}, own_id=3).id_of(2) == 0xF2
@@ -64,23 +68,28 @@ def test_a_member_that_has_joined_and_is_removed_still_knows_the_folders(cluster
         (INITIAL_MEMBERS, True, 1, 0xF1, True),
         (INITIAL_MEMBERS, True, 1, 0xF9, False),  # it lost its disk
         (INITIAL_MEMBERS, True, 1, 0, False),
-        (INITIAL_MEMBERS, True, 3, 0, False),  # it joined
-        ({}, True, 1, 0xF1, False),  # founded by an older release: who knows
-        ({}, False, 1, 0xF1, True),  # we have not has_started either
+        (INITIAL_MEMBERS, True, 3, 0, False),  # It joined later.
+        # An older release bootstrapped the cluster, so the IDs are unknown.
+        ({}, True, 1, 0xF1, False),
+        ({}, False, 1, 0xF1, True),  # The local member has not started either.
     ],
 )
-def test_founders_that_may_begin(cluster, initial_members, has_started, member_id, directory_id, may):
-    known = directory_ids(cluster, initial_members=initial_members, has_started=has_started)
+def test_only_initial_members_with_their_original_directory_may_bootstrap(
+    cluster, initial_members, has_started, member_id, directory_id, may
+):
+    known = directory_ids(
+        cluster, initial_members=initial_members, has_started=has_started
+    )
     assert known.may_bootstrap(member_id, directory_id) is may
 
 
-def test_a_member_that_has_published_itself_has_begun(cluster):
+def test_member_that_has_published_may_not_bootstrap_again(cluster):
     known = directory_ids(cluster)
     tell(cluster, encode_publish(1, "one", ("http://c1:2379",), 0xF1))
     assert not known.may_bootstrap(1, 0xF1)
 
 
-def test_a_snapshot_has_the_folders_and_strangers_are_not_told(cluster):
+def test_directory_ids_are_in_snapshots_but_not_in_cluster_info(cluster):
     tell(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
     section = cluster.snapshot()
     other = type(cluster)()
@@ -95,7 +104,7 @@ def test_a_snapshot_has_the_folders_and_strangers_are_not_told(cluster):
     )
 
 
-def test_a_record_of_an_older_release_has_no_folder(cluster):
+def test_record_from_an_older_release_has_no_directory_id(cluster):
     assert record(1) == MemberRecord(1, "", ("http://h1:2380",), (), False, UNKNOWN)
     tell(cluster, encode_publish(1, "one", ("http://c1:2379",)))
     assert cluster.member(1).directory_id == UNKNOWN

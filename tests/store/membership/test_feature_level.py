@@ -1,6 +1,4 @@
-"""
-The cluster's feature level: it rises with the last member, and stops older releases.
-"""
+"""The feature level rises once all members support it, and stops older releases."""
 
 import pytest
 
@@ -60,11 +58,11 @@ def restored(data, known=9):
     ("levels", "due"),
     [((), 1), ((0,), 1), ((3, 2, 4), 2), ((3, 0, 4), 1), ((1, 1), 1), ((5,), 5)],
 )
-def test_the_lowest_of_all_members_is_due(levels, due):
+def test_supported_level_is_the_minimum_over_all_members(levels, due):
     assert cluster_of(*levels).supported_feature_level == due
 
 
-def test_it_rises_as_far_as_all_can_and_never_falls():
+def test_feature_level_rises_only_as_far_as_all_support_and_never_falls():
     cluster = cluster_of(3, 2, 3)
     assert raised(cluster, 3) == 1
     assert raised(cluster, 2) == cluster.feature_level == 2
@@ -76,7 +74,7 @@ def test_it_rises_as_far_as_all_can_and_never_falls():
     assert raised(cluster, 3) == 3
 
 
-def test_a_learner_counts_and_so_does_one_that_has_not_started():
+def test_learners_and_unstarted_members_limit_the_feature_level():
     cluster = cluster_of(2, 2)
     add(cluster, 3, ChangeKind.ADD_LEARNER)
     assert raised(cluster, 2) == 1
@@ -84,19 +82,19 @@ def test_a_learner_counts_and_so_does_one_that_has_not_started():
     assert raised(cluster, 2) == 2
 
 
-def test_a_removed_member_holds_nothing_up():
+def test_removed_member_does_not_limit_the_feature_level():
     cluster = cluster_of(2, 1)
     cluster.change(ConfigChange(ChangeKind.REMOVE, 2))
     assert raised(cluster, 2) == 2
 
 
-def test_a_raise_costs_no_index():
+def test_raising_the_feature_level_consumes_no_etcd_index():
     cluster = cluster_of(2)
     raised(cluster, 2)
     assert cluster.take_writes() == []
 
 
-def test_a_member_that_cannot_apply_a_level_stops_before_it():
+def test_unsupported_feature_level_stops_the_member_without_changes():
     old = cluster_of(2, 2, known=1)
     before = content(old)
     with pytest.raises(UpgradeRequired, match=r"at feature level 2, .* install"):
@@ -104,11 +102,11 @@ def test_a_member_that_cannot_apply_a_level_stops_before_it():
     assert content(old) == before
 
 
-def test_an_old_member_refuses_a_raise_as_all_others_do():
+def test_old_member_ignores_a_raise_that_its_own_record_blocks():
     assert raised(cluster_of(2, 1, known=1), 2) == 1
 
 
-def test_a_snapshot_has_the_levels_and_is_refused_by_older_releases():
+def test_snapshot_keeps_feature_levels_and_older_releases_reject_it():
     cluster = cluster_of(3, 2)
     raised(cluster, 2)
     again = restored(content(cluster), known=2)
@@ -119,14 +117,14 @@ def test_a_snapshot_has_the_levels_and_is_refused_by_older_releases():
         restored(content(cluster), known=1)
 
 
-def test_its_level_is_found_in_a_snapshot_that_cannot_be_read_otherwise():
+def test_feature_level_is_checked_before_the_rest_of_a_snapshot():
     data = b'{"members":["?"],"removed":[],"version":"","level":7}'
     with pytest.raises(UpgradeRequired, match="level 7"):
         restored(data, known=6)
 
 
-def test_below_level_2_nothing_shows_that_there_are_levels():
-    """Logs, snapshots and checksums are those of before."""
+def test_level_1_encodings_omit_the_level_field():
+    """Logs, snapshots and checksums stay identical to those of earlier releases."""
     cluster = cluster_of(1, 0)
     assert b"level" not in content(cluster)
     assert b"level" not in encode_publish(1, "", ())
@@ -134,11 +132,11 @@ def test_below_level_2_nothing_shows_that_there_are_levels():
 
 
 @pytest.mark.parametrize("shown", [None, True, "2", 0, -1, 2.0, [2]])
-def test_what_is_no_level_is_the_first(shown):
+def test_invalid_level_field_defaults_to_level_1(shown):
     assert level_from_json(shown) == 1
 
 
-def test_a_clusters_facts_include_its_level():
+def test_cluster_info_includes_the_feature_level():
     for level in (1, 4):
         facts = ClusterInfo(1, "3.4.0", (), 7, level)
         assert decode_cluster_info(encode_cluster_info(facts)) == facts

@@ -1,4 +1,4 @@
-"""A v3 machine to talk to in a line, and a slow and obvious store to compare it with."""
+"""A convenience wrapper for the v3 state machine, and a simple reference model."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvd.store.state_machine import IncrementalApply, run_to_completion
 
 
 def finished(steps):
-    """Take all steps of a generator; returns its result."""
+    """Run a generator to completion, and return its result."""
     while True:
         try:
             next(steps)
@@ -25,9 +25,9 @@ def finished(steps):
 
 class Subject:
     """
-    A V3 machine whose requests are methods; ``bodies`` is what was applied.
+    Wraps a v3 state machine with a method for each kind of request.
 
-    ``matches_max`` is that of each new machine.
+    :ivar bodies: the encoded requests applied so far.
     """
 
     matches_max = MATCHES_MAX
@@ -69,7 +69,7 @@ class Subject:
         return self.ask(lease_revoke=pb.LeaseRevokeRequest(ID=lease))
 
     def range(self, key, range_end=b"", **more):
-        """Records, count and more, by the long way; the short one must agree."""
+        """Evaluate a range on the general path, checking that the fast path agrees."""
         request = pb.RangeRequest(key=key, range_end=range_end, **more)
         found = finished(self.v3.find(request))
         immediate = self.v3.evaluate_short_range(request)
@@ -77,14 +77,14 @@ class Subject:
         return [pb.KeyValue.FromString(each) for each in found.records], found
 
     def tidy(self):
-        """Free all garbage; clients of watchers have had the time that they get."""
+        """Collect all garbage, including the history retained for slow watchers."""
         for _ in range(2):
             self.v3.release_undelivered()
         while self.v3.has_garbage:
             self.v3.collect_garbage(7)
 
     def restored(self):
-        """Another machine with the snapshot of this one."""
+        """Return a new state machine restored from this one's snapshot."""
         other = Subject()
         section = self.v3.snapshot()
         chunks = list(section.chunks)
@@ -103,7 +103,7 @@ def subject():
 
 @dataclass(frozen=True)
 class Key:
-    """A key at one revision."""
+    """The state of a key at one revision of the reference model."""
 
     value: bytes
     created: int

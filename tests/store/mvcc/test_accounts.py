@@ -24,7 +24,7 @@ HASH = "$2a$10$hash"
 
 
 class Guarded(Subject):
-    """A machine whose requests come from a user, once there is one."""
+    """A v3 state machine whose requests are sent as the current user, if any."""
 
     def __init__(self):
         super().__init__()
@@ -57,7 +57,7 @@ class Guarded(Subject):
         return self.ask(role_grant_permission=request)
 
     def enable(self):
-        """Turn authentication on; requests are root's from then on."""
+        """Enable authentication, and send later requests as root."""
         self.add_user("root", "root")
         assert self.ask(auth_enable=pb.AuthEnableRequest()).revision
         self.become("root")
@@ -70,7 +70,7 @@ def subject():
 
 @pytest.fixture
 def guarded(subject):
-    """Ann writes below /w/, reads below /r/, and bob may do nothing."""
+    """A store where ann can read and write /w/ and read /r/, and bob has no access."""
     subject.add_role("web", (b"/w/", b"/w0", READWRITE), (b"/r/", b"/r0", READ))
     subject.add_user("ann", "web")
     subject.add_user("bob")
@@ -78,14 +78,14 @@ def guarded(subject):
     return subject
 
 
-# -- keys together ----------------------------------------------------------------------------
+# -- Unions of key ranges --------------------------------------------------------------
 
 keys = st.text("abc", max_size=3).map(str.encode)
 ends = st.one_of(st.none(), keys)
 
 
 def reach(given_, key):
-    """The end of the keys from one on that are in some interval; None: there is none."""
+    """Return where the intervals' contiguous coverage from ``key`` ends, or None."""
     for _ in given_:
         stops = [stop for start, stop in given_ if contains((start, stop), key)]
         if None in stops:
@@ -95,7 +95,7 @@ def reach(given_, key):
 
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends)
-def test_several_intervals_count_as_one_set_of_keys(given_, least, end):
+def test_key_ranges_contain_an_interval_covered_by_their_union(given_, least, end):
     end_of_all = reach(given_, least)
     assert KeyRanges(given_).contain((least, end)) == (
         end_of_all is None
@@ -111,13 +111,13 @@ def key_set(members):
 
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), st.lists(keys, max_size=20))
-def test_they_contain_a_set_of_keys_or_not(given_, asked):
+def test_key_ranges_contain_all_matches_a_per_key_check(given_, asked):
     found = KeyRanges(given_).contain_all(key_set(asked))
     assert found == all(any(contains(each, key) for each in given_) for key in asked)
 
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends, st.lists(keys))
-def test_they_cut_an_interval_into_the_parts_that_they_have(given_, least, end, asked):
+def test_key_ranges_split_an_interval_into_the_covered_parts(given_, least, end, asked):
     parts = list(KeyRanges(given_).parts_of((least, end)))
     assert parts == sorted(parts, key=lambda part: part[0])
     assert all(stop is None or start < stop for start, stop in parts)
@@ -128,8 +128,8 @@ def test_they_cut_an_interval_into_the_parts_that_they_have(given_, least, end, 
         assert sum(contains(part, key) for part in parts) == is_in
 
 
-def test_it_takes_no_longer_for_a_lease_with_more_keys(monkeypatch):
-    """Each put that attaches a key looks at all that are attached."""
+def test_lease_permission_check_cost_is_independent_of_the_key_count(monkeypatch):
+    """Every put that attaches a key checks all the keys of the lease."""
     attached = key_set(b"%06d" % number for number in range(50_000))
     looks = []
     bisect = permissions.bisect_right
@@ -144,10 +144,10 @@ def test_it_takes_no_longer_for_a_lease_with_more_keys(monkeypatch):
     assert len(looks) < 10
 
 
-# -- users and roles: a row of 9.2 each -------------------------------------------------------
+# -- Managing users and roles ----------------------------------------------------------
 
 
-def test_authentication_needs_root_with_the_role_root(subject):
+def test_enabling_auth_requires_a_root_user_with_the_root_role(subject):
     enable = {"auth_enable": pb.AuthEnableRequest()}
     assert subject.ask(**enable) is rpc_errors.ROOT_USER_NOT_EXIST
     subject.add_user("root")
@@ -160,7 +160,7 @@ def test_authentication_needs_root_with_the_role_root(subject):
     assert subject.v3.accounts.revision == revision
 
 
-def test_turning_it_off_ends_all_proofs(guarded):
+def test_disabling_auth_invalidates_existing_credentials(guarded):
     before = guarded.by
     disable = {"auth_disable": pb.AuthDisableRequest()}
     assert guarded.ask(**disable).revision
@@ -220,7 +220,7 @@ def test_roles_are_granted_and_revoked(guarded):
     assert accounts_.users["ann"].roles == ("web",)
 
 
-def test_a_role_goes_from_its_users(guarded, monkeypatch):
+def test_deleting_a_role_removes_it_from_its_users(guarded, monkeypatch):
     monkeypatch.setattr(accounts, "_STEP_ITEMS", 1)
     delete = pb.AuthRoleDeleteRequest
     assert guarded.ask(role_delete=delete(role="x")) is rpc_errors.ROLE_NOT_FOUND
@@ -265,7 +265,7 @@ def test_permissions_are_granted_and_revoked(guarded):
     assert (b"a", b"\0") not in roles["web"]
 
 
-def test_a_role_has_a_name_of_its_own(subject):
+def test_duplicate_or_empty_role_name_is_rejected(subject):
     subject.add_role("web")
     add = pb.AuthRoleAddRequest
     assert subject.ask(role_add=add(name="web")) is rpc_errors.ROLE_ALREADY_EXIST
@@ -287,23 +287,23 @@ def test_users_and_roles_have_a_limit_in_bytes(guarded, monkeypatch):
     assert guarded.grant_role("bob", "web").revision
 
 
-# -- who may do what: 9.3 ---------------------------------------------------------------------
+# -- Permission checks -----------------------------------------------------------------
 
 
-def test_who_is_nobody_may_do_nothing(guarded):
+def test_unauthenticated_requests_are_rejected(guarded):
     guarded.become(None)
     assert guarded.put(b"/w/1") is rpc_errors.USER_EMPTY
     assert guarded.compact(1) is rpc_errors.USER_EMPTY
 
 
-def test_while_it_is_off_everybody_may_do_everything(guarded):
+def test_all_requests_are_allowed_while_auth_is_disabled(guarded):
     guarded.ask(auth_disable=pb.AuthDisableRequest())
     assert guarded.v3.check_permission(None, pb.DefragmentRequest()) is None
     guarded.become(None)
     assert guarded.put(b"/x").revision
 
 
-def test_what_members_do_by_themselves_needs_no_user(guarded):
+def test_member_requests_need_no_user(guarded):
     guarded.put(b"a")
     request = pb.Request(compaction=pb.CompactionRequest(revision=1))
     value = guarded.v3.apply(index=99, time_ns=0, body=member_request(request))
@@ -376,8 +376,10 @@ INNER = pb.TxnRequest(failure=[operation(put(key=b"/x"))])
     ],
     ids=lambda value: " ".join(f"{type(value).__name__} {value}".split()),
 )
-def test_rights_of_a_user_and_of_root(guarded, request_, allowed):
-    """T29 and T30 are among the rows."""
+def test_request_permissions_for_an_ordinary_user_and_for_root(
+    guarded, request_, allowed
+):
+    """The cases include T29 and T30."""
     guarded.grant_permission("web", b"/v/", b"/v0", WRITE)
     for lease, key in ((7, b"/w/1"), (8, b"/w/1"), (8, b"/x")):
         if lease not in guarded.v3.leases:
@@ -390,8 +392,8 @@ def test_rights_of_a_user_and_of_root(guarded, request_, allowed):
     assert guarded.v3.check_permission(guarded.by, request_) is None
 
 
-def test_a_lease_is_looked_at_once_for_each_request(guarded, monkeypatch):
-    """A transaction may attach thousands of keys to it."""
+def test_lease_permissions_are_checked_once_per_request(guarded, monkeypatch):
+    """A transaction may attach thousands of keys to one lease."""
     guarded.grant(7)
     for number in range(50):
         guarded.grant_permission("web", b"/s/%d" % number, b"", WRITE)
@@ -410,7 +412,7 @@ def test_a_lease_is_looked_at_once_for_each_request(guarded, monkeypatch):
     assert len(looks) == 1
 
 
-def test_leases_with_keys_all_over_the_store_have_a_limit(guarded, monkeypatch):
+def test_lease_permission_checks_have_a_work_limit(guarded, monkeypatch):
     monkeypatch.setattr(permissions, "WALKS_MAX", 5)
     for lease in (7, 8):
         guarded.grant(lease)
@@ -427,8 +429,8 @@ def test_leases_with_keys_all_over_the_store_have_a_limit(guarded, monkeypatch):
     assert guarded.txn(success=puts) is rpc_errors.TOO_MANY_OPS
 
 
-def test_rights_count_where_a_request_is_applied(guarded):
-    """The moment at which it came does not matter (T31)."""
+def test_permissions_are_checked_at_apply_time(guarded):
+    """The permissions at the time of the request's arrival do not matter (T31)."""
     guarded.become("ann")
     assert guarded.put(b"/w/1").revision
     ann = guarded.by
@@ -439,7 +441,7 @@ def test_rights_count_where_a_request_is_applied(guarded):
     assert guarded.put(b"/w/1") is rpc_errors.PERMISSION_DENIED
 
 
-def test_a_new_password_or_a_new_user_ends_older_proofs(guarded):
+def test_password_change_or_user_recreation_invalidates_credentials(guarded):
     guarded.become("ann")
     ann = guarded.by
     guarded.become("root")
@@ -458,7 +460,7 @@ def test_a_new_password_or_a_new_user_ends_older_proofs(guarded):
     assert guarded.put(b"/w/1") is rpc_errors.AUTH_OLD_REVISION
 
 
-def test_rights_of_many_users_are_not_remembered_for_ever(guarded, monkeypatch):
+def test_permissions_stay_correct_when_the_cache_is_evicted(guarded, monkeypatch):
     monkeypatch.setattr(accounts, "_CACHED_PERMISSIONS_MAX", 1)
     for name in ("ann", "bob", "ann"):
         guarded.become(name)
@@ -466,7 +468,7 @@ def test_rights_of_many_users_are_not_remembered_for_ever(guarded, monkeypatch):
         assert (found is None) == (name == "ann")
 
 
-def test_the_keys_of_all_leases_are_looked_at_in_steps(guarded):
+def test_permissions_for_all_leases_are_checked_in_steps(guarded):
     guarded.grant_permission("web", b"/x")
     for lease in range(1, 600):
         guarded.grant(lease)
@@ -480,7 +482,7 @@ def test_the_keys_of_all_leases_are_looked_at_in_steps(guarded):
         finished(guarded.v3.check_leases(guarded.by))
 
 
-def test_tokens_are_told_to_who_keeps_them(guarded):
+def test_issued_tokens_are_passed_to_the_token_callback(guarded):
     kept = []
     issue = {"issue_token": pb.IssueTokenRequest(user="ann", secret="abc")}
     guarded.become("ann")
@@ -497,8 +499,8 @@ def test_tokens_are_told_to_who_keeps_them(guarded):
 # -- snapshots, other releases ----------------------------------------------------------------
 
 
-def test_a_snapshot_has_all_of_it(guarded):
-    """A member that gets it enforces the same rights (T04)."""
+def test_snapshot_preserves_users_roles_and_auth_state(guarded):
+    """A member restored from the snapshot enforces the same permissions (T04)."""
     guarded.add_role("empty")
     other, own = guarded.restored().v3, guarded.v3
     assert finished(other.compute_checksum()) == finished(own.checking())
@@ -506,13 +508,13 @@ def test_a_snapshot_has_all_of_it(guarded):
         assert getattr(other.accounts, name) == getattr(own.accounts, name), name
 
 
-def test_states_with_other_accounts_differ(guarded):
+def test_checksum_covers_users_and_roles(guarded):
     before = finished(guarded.v3.compute_checksum())
     guarded.grant_permission("web", b"a")
     assert finished(guarded.v3.compute_checksum()) != before
 
 
-def test_without_users_a_snapshot_is_that_of_an_older_release(subject):
+def test_snapshot_without_users_has_only_the_older_item_kinds(subject):
     subject.put(b"a")
     kinds = []
     data = b"".join(subject.v3.snapshot().chunks)
@@ -523,7 +525,7 @@ def test_without_users_a_snapshot_is_that_of_an_older_release(subject):
 
 
 @pytest.mark.parametrize("kind", [8, 9, 10])
-def test_damaged_accounts_are_refused(subject, kind):
+def test_corrupt_accounts_in_a_snapshot_are_rejected(subject, kind):
     head = subject.v3.snapshot()
     data = b"".join(head.chunks)
     end = data[-5:]
@@ -532,7 +534,7 @@ def test_damaged_accounts_are_refused(subject, kind):
         run_to_completion(subject.v3.prepare_restore(version=1, chunks=[damaged]))()
 
 
-def test_only_requests_for_users_need_the_newer_feature_level(subject):
+def test_only_auth_and_import_requests_need_a_higher_feature_level(subject):
     for kind in pb.Request.DESCRIPTOR.fields:
         if kind.name == "requester":
             continue
@@ -543,13 +545,13 @@ def test_only_requests_for_users_need_the_newer_feature_level(subject):
         assert level == (IMPORTS if kind.name == "import_keys" else expected), kind.name
 
 
-def test_a_raise_of_the_feature_level_changes_nothing(subject):
+def test_raising_the_feature_level_leaves_the_snapshot_unchanged(subject):
     before = b"".join(subject.v3.snapshot().chunks)
     subject.v3.set_feature_level(4)
     assert b"".join(subject.v3.snapshot().chunks) == before
 
 
-def test_a_name_may_be_that_of_another_user_by_now(guarded):
+def test_recreated_user_invalidates_the_old_principal(guarded):
     ann = Principal("ann", guarded.v3.accounts.revision)
     assert guarded.v3.accounts.is_current(ann)
     guarded.ask(user_delete=pb.AuthUserDeleteRequest(name="ann"))

@@ -1,4 +1,4 @@
-"""The changes of one revision, and the parts that many of them are kept in."""
+"""ChangeMap, which stores one revision's changes in dicts of bounded size."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from kvd.store.mvcc.change_log import ChangeMap
 
 @pytest.fixture
 def changes(monkeypatch):
-    """Seven changes in parts of three."""
+    """A map of seven changes, with at most three per dict."""
     monkeypatch.setattr(change_log, "_PART_MAX", 3)
     changes = ChangeMap()
     for number in range(7):
@@ -31,8 +31,8 @@ def test_many_changes_are_found_by_key_and_keep_their_order(changes):
         changes[b"7"]
 
 
-def test_they_are_freed_from_the_last_on(changes):
-    changes.free(2)  # of one part at most
+def test_change_map_is_freed_incrementally(changes):
+    changes.free(2)  # Frees from at most one dict.
     assert len(changes) == 6
     for _ in range(6):
         assert changes

@@ -1,4 +1,4 @@
-"""Revisions that are handed on to those who remember more than the store does."""
+"""Reporting v3 revisions and lease expirations to observers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def restore(into, subject):
 
 
 def told(past):
-    """Revision, number of changes, and of each the key with its values."""
+    """Summarize a revision as (revision, count, [(key, old value, new value)])."""
     changes = [
         (
             key,
@@ -30,7 +30,7 @@ def told(past):
     return past.revision, past.count, changes
 
 
-def test_each_revision_is_noted_with_what_was_there_before(subject):
+def test_observer_receives_each_revision_with_the_previous_records(subject):
     noted = []
     subject.put(b"a", b"1")
     subject.v3.observe_changes(noted.append)
@@ -45,7 +45,7 @@ def test_each_revision_is_noted_with_what_was_there_before(subject):
     ]
 
 
-def test_the_keys_of_a_revision_can_be_asked_for_until_it_is_compacted(subject):
+def test_changes_at_returns_the_keys_of_a_retained_revision(subject):
     for key in (b"a", b"b"):
         subject.put(key)
     subject.delete(b"a", range_end=b"c")
@@ -58,7 +58,7 @@ def test_the_keys_of_a_revision_can_be_asked_for_until_it_is_compacted(subject):
         assert not subject.v3.changes_at(revision)
 
 
-def test_leases_that_a_leader_ends_are_noted_by_themselves(subject):
+def test_only_leases_expired_by_the_leader_trigger_the_expiry_callback(subject):
     def expire(lease):
         request = pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=lease))
         subject.apply(member_request(request))
@@ -83,7 +83,9 @@ def test_a_revision_has_the_time_of_its_request():
     assert [past.time_ns for past in noted] == [123]
 
 
-def test_of_many_changes_the_first_are_noted(subject, monkeypatch):
+def test_observer_receives_only_the_first_changes_of_a_large_revision(
+    subject, monkeypatch
+):
     noted = []
     for key in (b"a", b"b", b"c"):
         subject.put(key)
@@ -94,7 +96,7 @@ def test_of_many_changes_the_first_are_noted(subject, monkeypatch):
     assert [key for key, _, _ in told(noted[0])[2]] == [b"a", b"b"]
 
 
-def test_a_snapshot_brings_its_last_changes_without_their_times(subject, monkeypatch):
+def test_restore_reports_the_last_revisions_without_timestamps(subject, monkeypatch):
     monkeypatch.setattr(machine, "OBSERVED_CHANGES_MAX", 3)
     behind, noted = V3(), []
     behind.observe_changes(noted.append)

@@ -1,4 +1,4 @@
-"""Compacted changes are forgotten one by one; nobody may see how far that has got."""
+"""Compacted history is freed incrementally, and the progress is never observable."""
 
 from __future__ import annotations
 
@@ -30,19 +30,19 @@ histories = st.lists(
 
 @pytest.fixture(autouse=True)
 def _no_haste(monkeypatch):
-    """Nothing is forgotten but by the test."""
+    """Disable automatic garbage collection, so that the test controls it."""
     monkeypatch.setattr(machine, "GC_STEP_CHANGES", 0)
 
 
 @pytest.fixture
 def _small_steps(monkeypatch):
-    """Each deletion of an interval takes several turns."""
+    """Make every range deletion take several steps."""
     monkeypatch.setattr(machine, "STEP_KEYS", 0)
     monkeypatch.setattr(transaction, "STEP_KEYS", 1)
 
 
 def write(subject, model, change):
-    """A list puts several keys, a tuple deletes what is between two."""
+    """Apply a list as a multi-key put, or a tuple as a range deletion."""
     if isinstance(change, tuple):
         least, last = change
         subject.delete(least, last + b"\0")
@@ -60,7 +60,7 @@ def write(subject, model, change):
 
 
 def seen(subject):
-    """Everything that clients and other members see of a store."""
+    """Return everything about a store that clients and peers can observe."""
     v3 = subject.v3
     revisions = range(max(1, v3.compacted_revision), v3.revision + 1)
     reads = [subject.range(b"\0", b"\0", revision=each)[0] for each in revisions]
@@ -76,7 +76,7 @@ def publish(subject):
 @settings(max_examples=60)
 @given(histories, histories, st.integers(1, 20))
 @pytest.mark.slow
-def test_no_step_of_forgetting_shows(before, after, point):
+def test_garbage_collection_steps_are_not_observable(before, after, point):
     subject, model = Subject(), Model()
     for change in before:
         write(subject, model, change)
@@ -90,7 +90,7 @@ def test_no_step_of_forgetting_shows(before, after, point):
             break
         subject.v3.collect_garbage(1)
         assert seen(subject) == expected
-        # What is half forgotten is overwritten, too.
+        # Also overwrite keys whose history is partly freed.
         change = next(later, None)
         if change is not None:
             write(subject, model, change)
@@ -100,7 +100,7 @@ def test_no_step_of_forgetting_shows(before, after, point):
     assert found == [now[key].message(key) for key in sorted(now)]
 
 
-def test_a_snapshot_amid_a_forgotten_deletion_can_be_restored(subject):
+def test_snapshot_of_a_partly_collected_deletion_can_be_restored(subject):
     for key in KEYS:
         subject.put(key)
     subject.delete(b"a", b"d")
@@ -116,7 +116,9 @@ def test_a_snapshot_amid_a_forgotten_deletion_can_be_restored(subject):
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(histories, st.integers(2, 20), st.integers(0, 20))
 @example([[(key, b"")] for key in KEYS], 5, 0)
-def test_changes_are_forgotten_while_others_are_made(before, point, at_first):
+def test_garbage_collection_can_interleave_with_a_multi_step_write(
+    before, point, at_first
+):
     subject, model = Subject(), Model()
     for change in before:
         write(subject, model, change)
@@ -136,7 +138,7 @@ def test_changes_are_forgotten_while_others_are_made(before, point, at_first):
         assert found == [state[key].message(key) for key in sorted(state)]
 
 
-def test_a_key_is_overwritten_while_the_changes_of_its_revision_are_half_forgotten(
+def test_key_can_be_overwritten_while_its_revision_is_partly_collected(
     subject,
 ):
     subject.put(b"a", b"1")
@@ -165,8 +167,8 @@ def test_a_key_is_overwritten_while_the_changes_of_its_revision_are_half_forgott
     assert subject.v3.size == subject.v3.live_size, "nothing else is left"
 
 
-def test_no_change_is_taken_for_the_record_before_itself(subject):
-    """A watcher may be told of a revision while that is being forgotten."""
+def test_record_before_never_returns_the_change_itself(subject):
+    """A watcher may receive a revision while that revision is being freed."""
     puts = [pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in KEYS]
     for _ in range(3):
         subject.txn(success=puts)
@@ -185,7 +187,7 @@ def test_no_change_is_taken_for_the_record_before_itself(subject):
         subject.v3.collect_garbage(1)
 
 
-def test_t07_no_step_of_forgetting_deletions_takes_the_revision_back(subject):
+def test_t07_collecting_tombstones_never_lowers_the_revision(subject):
     for key in KEYS:
         subject.put(key)
     subject.delete(b"a", b"c")
@@ -201,8 +203,8 @@ def test_t07_no_step_of_forgetting_deletions_takes_the_revision_back(subject):
     assert subject.restored().put(b"a").revision == revision + 1
 
 
-def test_who_deletes_everything_and_compacts_has_made_room(subject):
-    """Also with nothing left to delete, and after a restart from a snapshot."""
+def test_deleting_all_keys_and_compacting_frees_all_space(subject):
+    """This also holds after a restart from a snapshot."""
     for number in range(9):
         subject.put(b"%d" % number, b"v" * 100)
     subject.delete(b"0", b"\0")
@@ -232,7 +234,7 @@ def test_who_deletes_everything_and_compacts_has_made_room(subject):
 
 
 class Reader:
-    """The client of a watcher that has taken revision 2 of six; a compaction covers others."""
+    """A slow watch client that accepted revision 2 of 6 before a compaction."""
 
     def __init__(self, compacted=6, **limits):
         self.subject = Subject()
@@ -263,7 +265,7 @@ class Reader:
         return self.heard
 
 
-def test_a_compaction_leaves_watchers_what_their_clients_are_about_to_take():
+def test_compaction_retains_changes_for_slow_watchers():
     reader = Reader()
     reader.v3.release_undelivered()
     assert reader.take_the_rest() == [2, 3, 4, 5, 6]
@@ -272,8 +274,8 @@ def test_a_compaction_leaves_watchers_what_their_clients_are_about_to_take():
 
 
 @pytest.mark.parametrize("compacted", [3, 4, 6])
-def test_it_leaves_them_the_records_before_these_changes_too(compacted):
-    """A Kubernetes API server ends its watch when a deletion comes without one."""
+def test_compaction_retains_previous_records_for_slow_watchers(compacted):
+    """A Kubernetes API server aborts its watch if a deletion has no previous record."""
     reader = Reader(compacted)
     assert reader.take_the_rest() == [2, 3, 4, 5, 6]
     first, *others = reader.before
@@ -281,7 +283,7 @@ def test_it_leaves_them_the_records_before_these_changes_too(compacted):
     assert [mod_revision_of(each) for each in others] == [2, 3, 4, 5]
 
 
-def test_it_does_not_wait_long_for_them():
+def test_history_for_slow_watchers_is_released_after_two_periods():
     reader = Reader()
     for _ in range(2):
         reader.v3.release_undelivered()
@@ -291,16 +293,16 @@ def test_it_does_not_wait_long_for_them():
 @pytest.mark.parametrize(
     ("limit", "heard"), [(1500, [3, 4, 5, 6]), (1000, ["compacted"])]
 )
-def test_it_leaves_them_a_limited_number_of_bytes(limit, heard):
+def test_history_for_slow_watchers_is_limited_in_bytes(limit, heard):
     assert Reader(undelivered_bytes_max=limit).take_the_rest() == [2, *heard]
 
 
-def test_it_leaves_them_a_limited_number_of_revisions(monkeypatch):
+def test_history_for_slow_watchers_is_limited_in_revisions(monkeypatch):
     monkeypatch.setattr(store, "UNDELIVERED_REVISIONS_MAX", 3)
     assert Reader().take_the_rest() == [2, "compacted"]
 
 
-def test_who_still_reads_records_before_changes_keeps_them_from_a_compaction():
+def test_pin_keeps_previous_records_after_a_compaction():
     subject = Subject()
     for value in (b"1", b"2", b"3"):
         subject.put(b"a", value)

@@ -166,7 +166,7 @@ def test_a_transaction_in_the_same_batch_reads_the_state_before_an_import(subjec
     assert values == [b"0", b"1"]
 
 
-def test_keys_of_one_revision_have_distinct_names_in_etcds_format(subject):
+def test_imported_keys_of_one_revision_get_distinct_backend_keys(subject):
     import_keys(subject, kv(b"a"), kv(b"c"))
     import_keys(subject, kv(b"b"), kv(b"d", modified=8))
     names = [name for items in subject.v3.backend_items()() for name, _ in items]
@@ -175,7 +175,7 @@ def test_keys_of_one_revision_have_distinct_names_in_etcds_format(subject):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_members_agree_whatever_they_have_freed_or_restored(seed):
+def test_members_agree_regardless_of_garbage_collection_and_restores(seed):
     random, eager, lazy = Random(seed), Subject(), Subject()
     eager.grant(1)
     for _ in range(40):

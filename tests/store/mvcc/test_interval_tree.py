@@ -1,4 +1,4 @@
-"""The tree of intervals, beside a set that is looked through for each question."""
+"""The interval tree, compared with a linear search."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ intervals = st.tuples(keys, st.one_of(st.none(), keys))
 
 @settings(max_examples=300)
 @given(st.lists(intervals, max_size=60), st.lists(keys, max_size=9))
-def test_it_finds_the_intervals_with_a_key(given_, asked):
+def test_tree_finds_exactly_the_intervals_that_contain_a_key(given_, asked):
     subject, model = IntervalTree(), set()
     for within in given_:
         if within in model:
@@ -42,7 +42,7 @@ def test_many_intervals_are_removed_one_by_one():
             assert sorted(subject.containing(key)) == found
 
 
-def test_it_does_not_look_at_the_others(monkeypatch):
+def test_lookup_skips_subtrees_that_cannot_match(monkeypatch):
     subject = IntervalTree()
     for number in range(5000):
         subject.add((b"a%05d" % number, b"b%05d" % number))
@@ -59,7 +59,7 @@ def test_it_does_not_look_at_the_others(monkeypatch):
     assert len(looks) < 200
 
 
-def test_an_interval_that_is_not_there_can_be_removed():
+def test_removing_an_absent_interval_does_nothing():
     subject = IntervalTree()
     subject.add((b"a", b"b"))
     subject.remove((b"a", b"c"))

@@ -1,4 +1,4 @@
-"""The past of a key, as far as the store has it."""
+"""Listing the retained history of a single key."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def past(subject, key=b"a", most=9):
     ]
 
 
-def test_it_has_all_values_and_deletions_newest_first(subject):
+def test_key_history_lists_values_and_deletions_newest_first(subject):
     assert past(subject) == []
     for value in (b"1", b"2"):
         subject.put(b"a", value)
@@ -26,7 +26,7 @@ def test_it_has_all_values_and_deletions_newest_first(subject):
     assert past(subject, most=2) == [(6, b"3"), (5, None)]
 
 
-def test_it_begins_with_what_the_compaction_left_whether_that_is_tidied_up_or_not(
+def test_key_history_starts_at_the_compaction_before_and_after_collection(
     subject,
 ):
     for key in (b"a", b"gone"):
@@ -46,8 +46,8 @@ def test_it_begins_with_what_the_compaction_left_whether_that_is_tidied_up_or_no
     assert past(subject, b"gone") == []
 
 
-def test_a_deletion_that_is_on_its_way_is_not_in_it():
-    """It takes several turns if there are many keys."""
+def test_key_history_excludes_an_unfinished_deletion():
+    """Deleting many keys takes several steps."""
     v3 = V3()
 
     def apply(**request):

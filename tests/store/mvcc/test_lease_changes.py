@@ -1,9 +1,9 @@
-"""The machine's notes of leases that come and go, for the clock that counts their time."""
+"""Recording lease grants and revocations for the leader's expiry timer."""
 
 from kvd.store.mvcc.rpc_errors import LEASE_EXIST, LEASE_NOT_FOUND
 
 
-def test_changes_of_leases_are_noted_while_they_are_wanted(subject):
+def test_lease_changes_are_recorded_only_while_enabled(subject):
     subject.grant(7)
     assert subject.v3.lease_changes is None
     subject.v3.lease_changes = []

@@ -1,4 +1,4 @@
-"""The machine: requests, alarms, snapshots and the memory of what was replaced."""
+"""The v3 state machine: requests, alarms, snapshots and replaced stores."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ def raised(subject, kind, action="ACTIVATE", member=5):
 
 
 @pytest.mark.parametrize("body", [b"\xff", b"", pb.Request().SerializeToString()])
-def test_what_cannot_be_read_is_refused_and_stops_nobody(subject, body):
+def test_malformed_request_returns_an_internal_error(subject, body):
     assert subject.apply(body).status == rpc_errors.Status.INTERNAL
 
 
-def test_compactions_go_forward_only(subject):
+def test_compaction_revision_must_increase(subject):
     for _ in range(5):
         subject.put(b"a")
     assert subject.compact(0).revision == 6
@@ -39,7 +39,7 @@ def test_compactions_go_forward_only(subject):
     assert subject.compact(6).revision == 6
 
 
-def test_no_space_forbids_what_puts_and_nothing_else(subject):
+def test_nospace_alarm_blocks_only_puts_and_lease_grants(subject):
     subject.grant(7)
     subject.put(b"a")
     assert raised(subject, NOSPACE) == [(5, NOSPACE)]
@@ -61,7 +61,7 @@ def test_no_space_forbids_what_puts_and_nothing_else(subject):
     assert subject.put(b"a").revision == 4
 
 
-def test_a_corrupt_cluster_takes_no_changes(subject):
+def test_corrupt_alarm_blocks_writes_except_lease_checkpoints(subject):
     subject.grant(7)
     raised(subject, CORRUPT)
     for refused in (subject.delete(b"a"), subject.revoke(7), subject.compact(1)):
@@ -82,7 +82,7 @@ def test_t36_an_alarm_is_listed_once_for_each_member(subject):
     assert subject.v3.alarms == [(5, NOSPACE)]
 
 
-def test_t27_a_snapshot_has_leases_alarms_and_what_is_attached(subject):
+def test_t27_snapshot_preserves_leases_alarms_and_attached_keys(subject):
     subject.grant(-7, 100)
     subject.grant(8)
     subject.put(b"a", lease=-7)
@@ -107,7 +107,7 @@ def test_a_snapshot_without_v3_leaves_an_empty_store(subject):
     assert (subject.v3.revision, subject.range(**EVERYTHING)[0]) == (1, [])
 
 
-def test_a_snapshot_of_another_version_is_refused(subject):
+def test_snapshot_with_an_unknown_version_is_rejected(subject):
     with pytest.raises(StorageError, match="unknown version 99"):
         run_to_completion(subject.v3.prepare_restore(version=99, chunks=[]))()
 
@@ -163,12 +163,12 @@ END = _item(7)
         (_head(3, 0, 3) + _item(5, b"\0\0\0\2") + _change(b"a", 3) + END, "incomplete"),
     ],
 )
-def test_a_damaged_snapshot_is_refused(subject, data, reason):
+def test_corrupt_snapshot_is_rejected(subject, data, reason):
     with pytest.raises(StorageError, match=reason):
         run_to_completion(subject.v3.prepare_restore(version=1, chunks=[data]))()
 
 
-def test_a_replaced_store_is_freed_bit_by_bit(subject):
+def test_replaced_store_is_freed_incrementally(subject):
     for number in range(1000):
         subject.put(b"%d" % number)
     puts = [pb.PutRequest(key=b"%d" % number) for number in range(3000)]
@@ -184,8 +184,8 @@ def test_a_replaced_store_is_freed_bit_by_bit(subject):
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_a_revision_is_told_whole_although_its_store_is_replaced(late):
-    """:param late: the watcher comes behind the deletion."""
+def test_watcher_gets_a_whole_revision_even_if_the_store_is_replaced(late):
+    """If ``late`` is set, the watcher is registered after the deletion."""
     subject = Subject(matches_max=50)
     keys = 3000
     for number in range(keys):
@@ -217,7 +217,7 @@ def test_a_revision_is_told_whole_although_its_store_is_replaced(late):
     assert heard == [keys]
 
 
-def test_checksums_of_revisions_that_are_not_there_are_refused(subject):
+def test_hash_kv_rejects_compacted_and_future_revisions(subject):
     for _ in range(4):
         subject.put(b"a")
     subject.compact(3)
@@ -240,7 +240,7 @@ def test_long_checksums_take_several_steps():
         subject.tidy()
 
 
-def test_a_long_history_is_forgotten_without_a_trace():
+def test_reads_stay_correct_after_collecting_a_long_history():
     subject = Subject()
     for number in range(21_000):
         subject.put(b"%d" % (number % 7))
@@ -253,15 +253,13 @@ def test_a_long_history_is_forgotten_without_a_trace():
         assert newest == set(range(revision - 6, revision + 1))
 
 
-def test_the_log_of_v3_has_no_clock_and_no_books(subject):
+def test_v3_has_no_due_requests_and_ignores_internal_writes(subject):
     assert subject.v3.due(time_ns=1) == ()
     subject.v3.internal_writes([])
     assert subject.v3.revision == 1
 
 
-def test_a_transaction_that_only_reads_needs_no_log_unless_it_is_long(
-    subject, monkeypatch
-):
+def test_read_only_transaction_runs_locally_unless_it_is_large(subject, monkeypatch):
     subject.put(b"a")
     subject.put(b"b")
     read = pb.RequestOp(request_range=pb.RangeRequest(key=b"a", revision=5))
@@ -274,8 +272,8 @@ def test_a_transaction_that_only_reads_needs_no_log_unless_it_is_long(
     assert subject.v3.read_txn(txn) is None
 
 
-def test_a_store_is_made_of_a_history(subject):
-    """With its leases, its users and what was changed behind the compaction."""
+def test_store_can_be_restored_from_an_encoded_history(subject):
+    """The history includes leases, users, and changes after the compaction."""
     subject.ask(user_add=pb.AuthUserAddRequest(name="ann"))
     subject.ask(role_add=pb.AuthRoleAddRequest(name="web"))
     record = encode_record(
@@ -299,7 +297,7 @@ def test_a_store_is_made_of_a_history(subject):
     assert other.range(b"a", revision=3)[0][0].value == b"1"
 
 
-def test_watchers_are_told_where_they_can_begin(subject):
+def test_first_watched_revision_follows_the_compaction(subject):
     assert subject.v3.first_watched_revision == 0
     for _ in range(3):
         subject.put(b"a")
@@ -308,7 +306,7 @@ def test_watchers_are_told_where_they_can_begin(subject):
     assert subject.v3.first_watched_revision == 3
 
 
-def test_keys_are_counted_and_listed_as_they_are_now(subject):
+def test_count_and_scan_return_the_live_keys(subject):
     for key in (b"a", b"b", b"c"):
         subject.put(key)
     assert subject.v3.count((b"b", None)) == 2
@@ -317,7 +315,7 @@ def test_keys_are_counted_and_listed_as_they_are_now(subject):
     assert pb.KeyValue.FromString(records[0]).key == b"a"
 
 
-def test_changes_are_listed_by_the_names_that_etcd_stores_them_by(subject):
+def test_backend_items_use_etcd_revision_keys(subject):
     subject.put(b"a")
     subject.delete(b"a")
     items = [item for step in subject.v3.backend_items()() for item in step]
@@ -335,8 +333,8 @@ def test_the_number_of_alarms_has_a_limit(subject, monkeypatch):
     assert subject.ask(alarm=alarm) is rpc_errors.TOO_MANY_REQUESTS
 
 
-def test_a_snapshot_keeps_the_places_of_changes_in_their_revision(subject, monkeypatch):
-    """With the bug planted, etcd's names for the changes differ."""
+def test_snapshot_preserves_sub_revisions(subject, monkeypatch):
+    """The test also checks that dropping the sub-revisions would be detected."""
 
     def names(v3):
         return [item for items in v3.backend_items()() for item in items]
@@ -355,7 +353,7 @@ def test_a_snapshot_keeps_the_places_of_changes_in_their_revision(subject, monke
 
 @pytest.mark.parametrize("singles", [253, 254, 255])
 @pytest.mark.parametrize("is_last", [False, True])
-def test_a_transaction_or_the_end_may_follow_the_most_changes_of_a_chunk(
+def test_snapshot_encodes_a_transaction_or_the_end_after_a_full_chunk(
     subject, singles, is_last
 ):
     puts = [pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in (b"a", b"b")]
@@ -367,8 +365,8 @@ def test_a_transaction_or_the_end_may_follow_the_most_changes_of_a_chunk(
     assert subject.restored().range(b"0", b"c")[0] == subject.range(b"0", b"c")[0]
 
 
-def test_a_snapshot_has_changes_of_any_size_in_chunks_that_are_nearly_full(subject):
-    for size in range(900, 1100):  # the heads of short ones come from a table
+def test_snapshot_packs_changes_of_any_size_into_nearly_full_chunks(subject):
+    for size in range(900, 1100):  # Short changes use precomputed headers.
         subject.put(b"%d" % size, b"x" * size)
     sizes = [len(chunk) for chunk in subject.v3.snapshot().chunks]
     assert all(58 << 10 < size <= 60 << 10 for size in sizes[1:-1])

@@ -108,12 +108,12 @@ def test_the_last_member_of_a_oneof_wins():
     assert pb.RequestOp.FromString(data).WhichOneof("request") == "request_range"
 
 
-def test_text_that_is_not_utf_8_is_refused():
+def test_invalid_utf_8_in_a_string_field_is_rejected():
     with pytest.raises(DecodeError):
         pb.AuthenticateRequest.FromString(b"\x0a\x01\xff")
 
 
-def test_methods_know_their_messages_and_what_streams():
+def test_methods_describe_their_message_types_and_streaming():
     watch = pb.METHODS["/etcdserverpb.Watch/Watch"]
     assert (watch.request, watch.response) == (pb.WatchRequest, pb.WatchResponse)
     assert watch.client_streams

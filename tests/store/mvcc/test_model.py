@@ -1,4 +1,4 @@
-"""Random histories of the v3 store, beside a model that keeps a copy for each revision."""
+"""Random v3 histories, compared with a model that copies the state per revision."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ steps = st.lists(
 
 @pytest.fixture(autouse=True, scope="module", params=["small steps", "usual steps"])
 def _steps(request):
-    """So small that a few keys take several steps; or as they are."""
+    """Run with the default step sizes, and with tiny ones that force many steps."""
     with pytest.MonkeyPatch.context() as patch:
         if request.param == "small steps":
             patch.setattr(ranges, "STEP_KEYS", 2)
@@ -67,7 +67,7 @@ def _steps(request):
 
 
 class Heard:
-    """One watcher, with the changes that it has heard and those that it should have."""
+    """A watcher that records its changes and checks them against the model."""
 
     def __init__(self, subject, key, range_end, position):
         self.within = interval(key, range_end)
@@ -134,7 +134,7 @@ def run(subject, model, step, heard):
         case ("restore",):
             section = subject.v3.snapshot()
             chunks = list(section.chunks)
-            for _ in range(2):  # whole, and into a machine with watchers
+            for _ in range(2):  # Restore twice, into a state machine that has watchers.
                 restoring = subject.v3.prepare_restore(version=1, chunks=chunks)
                 finished(restoring)()
 
@@ -173,7 +173,7 @@ def test_every_revision_reads_as_in_the_model(taken):
 
 
 def etcd_hash(model, revision):
-    """HashKV by its definition, out of the model's events."""
+    """Compute HashKV from its definition, using the model's events."""
     crc = google_crc32c.value(b"key")
     live = {(state.modified, key) for key, state in model.states[revision].items()}
     for at in range(2, revision + 1):
@@ -214,7 +214,7 @@ def test_hashes_follow_the_definition_and_survive_compaction_and_snapshots(taken
 
 @settings(max_examples=80, deadline=None)
 @given(steps)
-def test_the_size_is_that_of_the_records_that_are_kept(taken):
+def test_store_size_is_the_same_after_a_restore(taken):
     subject, model = Subject(), Model()
     for step in taken:
         run(subject, model, step, [])
@@ -227,7 +227,7 @@ def test_the_size_is_that_of_the_records_that_are_kept(taken):
     assert (subject.v3.size, subject.v3.live_size) == (again.size, again.live_size)
 
 
-def test_a_reader_goes_on_while_a_snapshot_replaces_the_store():
+def test_reader_continues_while_a_snapshot_replaces_the_store():
     subject = Subject()
     for number in range(1100):
         subject.put(b"%d" % number)

@@ -1,6 +1,8 @@
 """
-Requests that only put, perhaps behind a comparison, are read and carried out in a short way, whose result
-must be that of the long one: members of another release may take that.
+Differential tests of the fast path for puts against the general path.
+
+The results must be identical, because members of different releases may take different
+paths for the same entry.
 """
 
 from itertools import product
@@ -21,7 +23,7 @@ from kvd.store.mvcc.records import varint
 
 from .conftest import Subject, finished
 
-# A field that no release knows: what has it is read by protobuf, which passes it over.
+# An unknown field. Appending it forces the general path, where protobuf ignores it.
 UNKNOWN = b"\xf8\x7f\x01"
 
 puts = st.builds(
@@ -36,7 +38,7 @@ FIELDS = ("version", "create_revision", "mod_revision")
 
 @st.composite
 def compares(draw):
-    """Most are of the short way; the others have another target's number, a range, or a value."""
+    """Generate compares, most of which the fast path supports."""
     target = draw(st.sampled_from([0, 1, 2] * 3 + [3, 4]))
     field = draw(st.sampled_from([FIELDS[target % 3]] * 6 + [*FIELDS, "lease"]))
     return pb.Compare(
@@ -70,7 +72,7 @@ def body_of(request):
         st.one_of(txns, txns, puts, st.sampled_from(["delete", "revoke"])), max_size=9
     )
 )
-def test_both_ways_leave_and_answer_the_same(requests):
+def test_fast_and_general_paths_give_the_same_results_and_state(requests):
     short, long = subjects = Subject(), Subject()
     for subject in subjects:
         for lease in (5, 1 << 40, -7):
@@ -94,8 +96,8 @@ def test_both_ways_leave_and_answer_the_same(requests):
 
 @settings(max_examples=200)
 @given(txns, st.data())
-def test_what_is_read_is_what_protobuf_reads(txn, data):
-    """Also after a byte has changed, or the end is missing."""
+def test_fast_path_parses_the_same_as_protobuf(txn, data):
+    """This must also hold for corrupt or truncated input."""
     encoded = bytearray(txn.SerializeToString())
     if encoded and data.draw(st.booleans()):
         at = data.draw(st.integers(0, len(encoded) - 1))
@@ -127,7 +129,7 @@ def test_what_is_read_is_what_protobuf_reads(txn, data):
 
 @pytest.mark.parametrize("result", range(4))
 @pytest.mark.parametrize("target", range(3))
-def test_a_comparison_holds_where_its_comparison_does(target, result):
+def test_fast_path_comparisons_match_the_general_path(target, result):
     put = pb.RequestOp(request_put=pb.PutRequest(key=b"other"))
     short, long = subjects = Subject(), Subject()
     for subject in subjects:
@@ -186,8 +188,10 @@ def test_other_comparisons_and_failure_branches_are_left_to_protobuf(more):
         b"\x0a\x08\x1a\x81\x80\x80\x80\x80\0a",
     ],
 )
-def test_numbers_that_protobuf_may_refuse_are_left_to_it(compare):
-    """No client's request is so, but an entry of another member might be."""
+def test_unusual_varints_fall_back_to_protobuf(compare):
+    """
+    Client requests are re-encoded, but another member's entry might contain these.
+    """
 
     class Compiled(bytes):
         def __getitem__(self, at):
@@ -200,7 +204,7 @@ def test_numbers_that_protobuf_may_refuse_are_left_to_it(compare):
     assert parse_put_txn(Compiled(txn)) is None
 
 
-def test_puts_are_plain_up_to_a_number():
+def test_fast_path_is_limited_to_puts_max_operations():
     operation = pb.RequestOp(request_put=pb.PutRequest(key=b"a", value=b"b", lease=3))
     for count in (0, 1, PUTS_MAX, PUTS_MAX + 1):
         txn = pb.TxnRequest(success=[operation] * count)
@@ -211,7 +215,7 @@ def test_puts_are_plain_up_to_a_number():
         assert parse_put_entry(body_of(txn) + UNKNOWN) is None
 
 
-def test_what_no_short_way_is_for_is_left_to_protobuf():
+def test_unsupported_requests_fall_back_to_protobuf():
     put = pb.PutRequest(key=b"a", value=b"b")
     assert parse_put_entry(body_of(put)) == PlainPuts([(b"a", b"b", 0)], None)
     deletion = pb.Request(delete_range=pb.DeleteRangeRequest(key=b"a"))

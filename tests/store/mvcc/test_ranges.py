@@ -1,4 +1,4 @@
-"""Ranges, beside a list of all keys that is filtered, sorted and cut."""
+"""Range requests, compared with filtering, sorting and truncating a list."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def _steps(request):
         yield
 
 
-def test_a_sorted_range_that_finds_little_takes_its_time(subject, monkeypatch):
+def test_sorted_range_yields_even_when_its_filter_matches_nothing(subject, monkeypatch):
     monkeypatch.setattr(ranges, "STEP_KEYS", 2)
     for number in range(40):
         subject.put(b"%02d" % number)
@@ -40,8 +40,8 @@ def test_a_sorted_range_that_finds_little_takes_its_time(subject, monkeypatch):
     assert sum(1 for _ in subject.v3.find(request)) >= 20
 
 
-def test_a_range_sorted_by_value_counts_the_copies_of_its_values(subject):
-    """Otherwise as many as clients ask for would be made at one time."""
+def test_size_estimate_includes_the_copies_made_to_sort_by_value(subject):
+    """Otherwise concurrent requests could copy values without any memory limit."""
     for number in range(3):
         subject.put(b"%d" % number, bytes(1 << 20))
     by_key = subject.v3.estimate_range_size(pb.RangeRequest(**EVERYTHING))
@@ -52,7 +52,7 @@ def test_a_range_sorted_by_value_counts_the_copies_of_its_values(subject):
 
 @pytest.fixture(scope="module")
 def many():
-    """Some keys with versions, values and revisions in all orders."""
+    """A store whose keys sort differently by version, value and revision."""
     subject = Subject()
     for number in range(40):
         subject.put(b"%d" % (number * 7 % 17), b"%d" % (number * 5 % 11))
@@ -62,7 +62,7 @@ def many():
 
 
 def expected(kvs, *, limit, order, target, descending, least_mod, most_created):
-    """The slow and obvious way: filter, sort, cut."""
+    """Compute the expected result by filtering, sorting and truncating a list."""
     found = [
         kv
         for kv in kvs
@@ -83,7 +83,7 @@ def expected(kvs, *, limit, order, target, descending, least_mod, most_created):
     most_created=st.integers(0, 45),
     revision=st.integers(0, 40),
 )
-def test_a_range_is_filtered_then_sorted_then_cut(
+def test_range_is_filtered_then_sorted_then_limited(
     many, limit, order, target, least_mod, most_created, revision
 ):
     before, whole = many.range(**EVERYTHING, revision=revision)
@@ -118,13 +118,13 @@ def test_equal_sort_values_are_in_the_order_of_their_keys(subject):
     assert [kv.key for kv in found] == [b"a", b"b", b"c"]
 
 
-def test_a_count_needs_no_records(many):
+def test_count_only_range_returns_no_records(many):
     found, result = many.range(**EVERYTHING, count_only=True, limit=1)
     assert (found, result.more) == ([], False)
     assert result.count == many.range(**EVERYTHING)[1].count > 0
 
 
-def test_a_long_range_of_now_is_not_evaluated_at_once(subject, monkeypatch):
+def test_long_range_is_not_evaluated_in_one_step(subject, monkeypatch):
     monkeypatch.setattr(ranges, "SHORT_KEYS", 3)
     for key in (b"a", b"b", b"c", b"d"):
         subject.put(key)
@@ -136,7 +136,7 @@ def test_a_long_range_of_now_is_not_evaluated_at_once(subject, monkeypatch):
     assert subject.v3.evaluate_short_range(request).count == 4
 
 
-def test_a_revision_must_be_there(subject):
+def test_range_rejects_compacted_and_future_revisions(subject):
     for _ in range(4):
         subject.put(b"a")
     subject.compact(3)
@@ -148,7 +148,7 @@ def test_a_revision_must_be_there(subject):
     assert subject.range(b"a", revision=-1)[0][0].version == 4
 
 
-def test_a_range_that_takes_its_time_sees_one_moment(subject):
+def test_multi_step_range_sees_a_consistent_view(subject):
     for number in range(9):
         subject.put(b"%d" % number, b"old")
     for request in (
@@ -173,7 +173,7 @@ def test_a_range_that_takes_its_time_sees_one_moment(subject):
         assert sorted(found, key=ORDERS[0]) == expected
 
 
-def test_a_range_amid_a_transaction_sees_what_was_done_before_it(subject, monkeypatch):
+def test_range_in_a_transaction_sees_only_the_earlier_operations(subject, monkeypatch):
     monkeypatch.setattr(transaction, "STEP_KEYS", 2)
     for key in (b"a", b"b", b"c"):
         subject.put(key, b"1")
@@ -183,7 +183,7 @@ def test_a_range_amid_a_transaction_sees_what_was_done_before_it(subject, monkey
     deletion = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"a"))
     done = subject.txn(success=[whole, put, whole, deletion, whole, again, whole])
     ranges_ = [done.value.results[place] for place in (0, 2, 4, 6)]
-    subject.delete(**EVERYTHING)  # answers are made later
+    subject.delete(**EVERYTHING)  # The ranges are evaluated after this later write.
     seen = []
     for each in ranges_:
         found = finished(subject.v3.find(each.request, each.view))
@@ -193,7 +193,7 @@ def test_a_range_amid_a_transaction_sees_what_was_done_before_it(subject, monkey
     assert seen == [b"a1 b1 c1", b"a1 b1 bb2 c1", b"b1 bb2 c1", b"b1 bb2 c2"]
 
 
-def test_a_view_holds_its_revision(subject):
+def test_range_pins_the_revision_of_its_view(subject):
     subject.put(b"a", b"1")
     finding = subject.v3.find(pb.RangeRequest(key=b"a"), ReadView(2))
     subject.put(b"a", b"2")
@@ -224,7 +224,7 @@ def test_the_size_of_a_range_is_known_before_it_is_evaluated(subject):
     assert size(**everything, limit=9) == 6
 
 
-def test_a_transaction_is_weighed_by_the_keys_that_it_looks_at(subject):
+def test_transaction_cost_grows_with_the_keys_examined(subject):
     subject.put(b"a")
     subject.put(b"b")
     compare = pb.Compare(key=b"\0", range_end=b"\0", target="VERSION", version=1)

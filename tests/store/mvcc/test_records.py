@@ -1,4 +1,4 @@
-"""The records of keys, beside protobuf's own encoding."""
+"""The hand-written record encoding, compared with protobuf's."""
 
 from __future__ import annotations
 
@@ -72,6 +72,6 @@ def test_a_negative_number_takes_ten_bytes():
 
 
 @given(numbers)
-def test_the_size_of_a_number_is_known_without_encoding_it(number):
+def test_varint_size_matches_the_encoded_length(number):
     assert varint_size(number) == len(varint(number))
     assert varint_size(-number - 1) == 10

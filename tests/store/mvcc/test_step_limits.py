@@ -1,8 +1,8 @@
 """
-No step of long work takes long, however many keys it is about.
+Each step of a long operation is short, regardless of the number of keys.
 
-With a million keys no turn may be longer than the bar. What goes through all keys in one
-step takes a tenth of that time with the keys that are here, and is found out.
+These tests use 50,000 keys and a fifth of the reactor iteration limit, which is enough
+to detect any step that visits every key.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def copied(chunks):
 
 
 def stepping(make):
-    """Take each step of a generator as a turn."""
+    """Run each step of a generator as one timed reactor iteration."""
 
     def run(turn):
         steps = make()
@@ -121,8 +121,10 @@ def test_many_comparisons_of_everything_take_short_steps(many):
 
 
 @pytest.mark.slow
-def test_the_life_of_a_deletion_of_everything_takes_short_steps(chunks):
-    """It is made, heard, answered, put into a snapshot, compacted and forgotten."""
+def test_deleting_all_keys_takes_short_steps_in_every_phase(chunks):
+    """
+    The phases are apply, watch delivery, response, snapshot and garbage collection.
+    """
     deletion = pb.DeleteRangeRequest(**EVERYTHING, prev_kv=True)
     body = pb.Request(delete_range=deletion).SerializeToString()
 

@@ -1,4 +1,4 @@
-"""Long work is done in short steps, also where there is little to show for it."""
+"""Long operations yield regularly, even when they produce little output."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 @pytest.fixture(autouse=True)
 def _two_at_a_time(monkeypatch):
-    """Each step looks at two keys or changes."""
+    """Limit each step to two keys or changes."""
     monkeypatch.setattr(ranges, "STEP_KEYS", 2)
     monkeypatch.setattr(ranges, "_STEP_CHANGES", 2)
     monkeypatch.setattr(snapshot, "_STEP_ITEMS", 2)
@@ -37,7 +37,7 @@ def _two_at_a_time(monkeypatch):
 
 @pytest.fixture
 def full(subject):
-    """A store with many keys, all of them newer than the beginning of its log."""
+    """A store with many keys, all written after the last compaction."""
     subject.put(b"z")
     subject.put(b"z")
     subject.compact(3)
@@ -57,7 +57,7 @@ def steps_of(steps):
     return sum(1 for _ in steps)
 
 
-def test_a_snapshot_passes_newer_keys_in_steps(full):
+def test_snapshot_skips_newer_keys_in_steps(full):
     assert steps_of(full.v3.snapshot().chunks) > KEYS
     assert finished(full.restored().v3.compute_checksum()) == finished(
         full.v3.compute_checksum()
@@ -70,24 +70,22 @@ def test_a_revision_with_many_changes_is_restored_in_steps(full):
     assert steps_of(V3().prepare_restore(version=1, chunks=chunks)) > 1.2 * KEYS
 
 
-def test_a_checksum_of_a_moment_passes_keys_that_are_gone_in_steps(full):
+def test_checksum_skips_deleted_keys_in_steps(full):
     full.delete(b"0", b"1")
     checking = full.v3.compute_checksum()
     full.put(b"z")
     assert steps_of(checking) > KEYS // 2
 
 
-def test_a_hash_passes_what_was_compacted_in_steps(full):
+def test_hash_kv_skips_compacted_changes_in_steps(full):
     full.delete(b"0", b"1")
     full.compact(full.v3.revision)
     assert steps_of(full.v3.hash_kv(0)) > KEYS // 2
 
 
 @pytest.mark.parametrize("last", [b"0", b"z"])
-def test_a_range_behind_a_long_deletion_takes_steps(full, last):
-    """
-    :param last: deleted behind the range: ``z`` is one more change that it must not see.
-    """
+def test_range_after_a_large_deletion_in_a_transaction_takes_steps(full, last):
+    """``last`` is deleted after the range, which must not see that change."""
     result = full.txn(
         success=[
             pb.RequestOp(
@@ -104,7 +102,7 @@ def test_a_range_behind_a_long_deletion_takes_steps(full, last):
 
 
 @pytest.mark.slow
-def test_a_lease_with_many_keys_ends_in_short_turns(monkeypatch):
+def test_revoking_a_lease_with_many_keys_takes_short_steps(monkeypatch):
     monkeypatch.undo()
 
     def run(turn):
@@ -122,7 +120,7 @@ def test_a_lease_with_many_keys_ends_in_short_turns(monkeypatch):
     assert longest_iteration_ms(run) < ITERATION_MAX_MS
 
 
-def test_the_keys_of_other_leases_stay(subject, monkeypatch):
+def test_revoking_a_large_lease_keeps_the_keys_of_other_leases(subject, monkeypatch):
     monkeypatch.setattr(transaction, "STEP_KEYS", 2)
     subject.grant(1)
     subject.grant(2)
@@ -136,7 +134,7 @@ def test_the_keys_of_other_leases_stay(subject, monkeypatch):
     assert subject.range(**EVERYTHING)[1].count == 0
 
 
-def test_a_map_without_some_keys_is_made_in_steps():
+def test_sorted_map_without_keys_is_built_in_steps():
     numbers: SortedMap[int, int] = SortedMap()
     for number in range(5000):
         numbers.put(number, -number)
@@ -149,7 +147,7 @@ def test_a_map_without_some_keys_is_made_in_steps():
     assert 3 <= steps_of(numbers.without(gone)) <= 5
 
 
-def test_a_transaction_looks_at_everything_some_times_at_most(subject, monkeypatch):
+def test_transaction_that_scans_the_store_too_often_is_rejected(subject, monkeypatch):
     monkeypatch.setattr(machine, "_WEIGHT_FREE", 0)
     fill(subject)
     compare = pb.Compare(**EVERYTHING, target=pb.Compare.VERSION, version=1)
@@ -159,7 +157,7 @@ def test_a_transaction_looks_at_everything_some_times_at_most(subject, monkeypat
     assert subject.range(**EVERYTHING)[1].count == KEYS
 
 
-def test_many_readers_do_not_slow_down_forgetting(subject):
+def test_many_readers_do_not_slow_down_garbage_collection(subject):
     for _ in range(2000):
         subject.put(b"a")
     subject.v3.publish()
@@ -176,7 +174,7 @@ def test_many_readers_do_not_slow_down_forgetting(subject):
 
 
 @pytest.mark.parametrize("limit", [0, 1])
-def test_long_values_are_sorted_some_at_a_time(subject, limit):
+def test_long_values_are_sorted_in_steps(subject, limit):
     fill(subject, keys=10, value=b"v" * ranges.STEP_BYTES)
     request = pb.RangeRequest(
         **EVERYTHING, sort_target=pb.RangeRequest.VALUE, limit=limit
@@ -184,7 +182,7 @@ def test_long_values_are_sorted_some_at_a_time(subject, limit):
     assert steps_of(subject.v3.find(request, ReadView(subject.v3.revision))) >= 10
 
 
-def test_long_values_are_compared_some_at_a_time(subject):
+def test_long_values_are_compared_in_steps(subject):
     value = b"v" * transaction.STEP_BYTES
     fill(subject, keys=10, value=value)
     compare = pb.Compare(**EVERYTHING, target=pb.Compare.VALUE, value=value)

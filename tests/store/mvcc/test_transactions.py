@@ -1,4 +1,4 @@
-"""Transactions: comparisons, checks, order, and what they leave behind."""
+"""v3 transactions: comparisons, validation, ordering and resulting state."""
 
 from __future__ import annotations
 
@@ -148,7 +148,7 @@ def test_inner_comparisons_see_the_state_before_the_outer_transaction(subject):
     assert [kv.key for kv in subject.range(**EVERYTHING)[0]] == [b"a", b"yes"]
 
 
-def test_a_key_keeps_its_value_or_its_lease_where_asked(subject):
+def test_put_can_keep_the_existing_value_or_lease(subject):
     subject.grant(7)
     subject.put(b"a", b"1", lease=7)
     subject.txn(success=[put(b"a", lease=0, ignore_value=True)])
@@ -170,9 +170,7 @@ def test_a_key_keeps_its_value_or_its_lease_where_asked(subject):
         (get(b"a", revision=5), rpc_errors.FUTURE_REV),
     ],
 )
-def test_t08_t09_a_transaction_is_refused_whole_or_not_at_all(
-    subject, operation, refusal
-):
+def test_t08_t09_rejected_transaction_changes_nothing(subject, operation, refusal):
     for _ in range(3):
         subject.put(b"a")
     subject.compact(3)
@@ -183,12 +181,12 @@ def test_t08_t09_a_transaction_is_refused_whole_or_not_at_all(
     ):
         assert subject.txn(success=operations) is refusal
         assert finished(subject.v3.compute_checksum()) == before
-    # The list that does not run may say what it likes.
+    # Operations in the branch that does not run are not checked.
     assert subject.txn(success=[put(b"x")], failure=[operation]).revision == 5
 
 
-def test_t08_an_old_revision_is_judged_alike_however_far_a_compaction_has_got():
-    """Members forget at their own pace; what can be read must be the same."""
+def test_t08_readable_revisions_do_not_depend_on_garbage_collection():
+    """Members free history at their own pace, but must agree on what is readable."""
     members = [Subject(), Subject(), Subject()]
     for member in members:
         for _ in range(9):
@@ -216,7 +214,7 @@ def test_t08_an_old_revision_is_judged_alike_however_far_a_compaction_has_got():
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_nobody_sees_a_part_of_a_request_that_takes_several_turns(subject):
+def test_readers_never_see_part_of_a_multi_step_write(subject):
     for number in range(6):
         subject.put(b"%d" % number)
     subject.grant(7)
@@ -243,7 +241,7 @@ def test_nobody_sees_a_part_of_a_request_that_takes_several_turns(subject):
     assert subject.v3.leases == {}
 
 
-def test_keys_leave_their_lease_when_they_are_deleted_or_go_to_another(subject):
+def test_key_leaves_its_lease_when_deleted_or_attached_to_another(subject):
     subject.grant(7)
     subject.grant(8)
     for key in (b"a", b"b", b"c"):
@@ -270,7 +268,7 @@ def test_deletions_may_overlap(subject):
     assert subject.range(**EVERYTHING)[1].count == 0
 
 
-def test_a_put_for_a_lease_that_does_not_exist_is_refused(subject):
+def test_put_with_an_unknown_lease_is_rejected(subject):
     assert subject.put(b"a", lease=7) is rpc_errors.LEASE_NOT_FOUND
     assert subject.v3.revision == 1
 

@@ -1,4 +1,4 @@
-"""Watchers of the machine: who hears what, and when."""
+"""Which changes v3 watchers receive, and when."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .conftest import Subject
 
 
 class Heard:
-    """A watcher with what it has heard."""
+    """A watcher that records the changes that it receives."""
 
     def __init__(self, subject, key, end=b"", *, position=None, takes=True):
         self.takes = takes
@@ -53,11 +53,11 @@ def tell(subject):
     ("prefix", "end"),
     [(b"a", b"b"), (b"a\xff", b"b"), (b"\xff", None), (b"", None), (b"a\0", b"a\x01")],
 )
-def test_a_prefix_ends_behind_all_that_begin_with_it(prefix, end):
+def test_prefix_range_end_follows_all_keys_with_the_prefix(prefix, end):
     assert prefix_range_end(prefix) == end
 
 
-def test_watchers_of_keys_prefixes_and_other_intervals_hear_their_own(subject):
+def test_key_prefix_and_range_watchers_receive_only_matching_changes(subject):
     heard = [
         Heard(subject, b"ab"),
         Heard(subject, b"a", b"b"),
@@ -86,7 +86,7 @@ def test_watchers_of_keys_prefixes_and_other_intervals_hear_their_own(subject):
     assert [len(each.told) for each in heard] == [1, 6, 3, 8, 5, 18, 7]
 
 
-def test_a_watcher_that_joins_amid_a_long_revision_hears_nothing_of_it():
+def test_watcher_added_during_a_large_revision_gets_none_of_it():
     subject = Subject(matches_max=2)
     first = Heard(subject, b"a", b"\0")
     put(subject, b"a", b"b", b"c", b"d", b"e")
@@ -115,7 +115,7 @@ def test_a_callback_may_cancel_other_watchers(subject):
     assert sorted(each.told for each in heard) == [[], [], ["+a2"]]
 
 
-def test_a_watcher_that_does_not_take_its_changes_gets_them_again(subject):
+def test_declined_changes_are_delivered_again_on_resume(subject):
     slow, other = Heard(subject, b"a", takes=False), Heard(subject, b"a")
     put(subject, b"a")
     put(subject, b"a")
@@ -130,7 +130,7 @@ def test_a_watcher_that_does_not_take_its_changes_gets_them_again(subject):
     assert slow.told == other.told == ["+a2", "+a3", "+a4"]
 
 
-def test_records_before_a_change_are_known_as_long_as_its_revision_is(subject):
+def test_previous_record_is_available_until_its_revision_is_compacted(subject):
     for value in (b"1", b"2", b"3"):
         subject.put(b"a", value)
     changes = [subject.range(b"a", revision=each)[1].records[0] for each in (2, 3, 4)]
@@ -146,8 +146,8 @@ def test_records_before_a_change_are_known_as_long_as_its_revision_is(subject):
     assert subject.v3.record_before(changes[1]) is None
 
 
-def test_a_restored_history_ends_watchers_that_missed_a_part_of_it(subject):
-    """Those of the future live on; each is told once, whatever the others do then."""
+def test_restore_cancels_watchers_that_missed_compacted_changes(subject):
+    """Watchers of future revisions survive, and each watcher is notified only once."""
     behind, future = Heard(subject, b"a"), Heard(subject, b"a", position=9)
     ended = Heard(subject, b"a")
     behind.then = lambda: subject.v3.cancel(ended.watcher)
@@ -169,7 +169,7 @@ def test_a_restored_history_ends_watchers_that_missed_a_part_of_it(subject):
     assert ended.told == []
 
 
-def test_a_watcher_can_be_cancelled_amid_its_history():
+def test_watcher_can_be_canceled_while_catching_up():
     subject = Subject(matches_max=1)
     for _ in range(5):
         subject.put(b"a")
@@ -181,8 +181,8 @@ def test_a_watcher_can_be_cancelled_amid_its_history():
     assert heard.told == ["+a2"]
 
 
-def test_a_thousand_watchers_of_a_long_deletion_keep_nobody_waiting(subject):
-    """Watchers that join amid it hear nothing of it."""
+def test_large_deletion_reaches_a_thousand_watchers_in_few_steps(subject):
+    """Watchers that are added during the delivery receive none of it."""
     keys = 5000
     for number in range(keys):
         subject.put(b"%d" % number)
@@ -208,7 +208,7 @@ def test_a_thousand_watchers_of_a_long_deletion_keep_nobody_waiting(subject):
     assert heard == [1] * 1000 + [keys] * 1000
 
 
-def test_many_watchers_are_told_in_several_turns_and_nobody_twice(subject, monkeypatch):
+def test_many_watchers_are_notified_once_each_over_several_steps(subject, monkeypatch):
     monkeypatch.setattr(watchers, "CALLBACKS_MAX", 2)
     heard = [Heard(subject, b"a") for _ in range(5)]
     put(subject, b"a")
@@ -221,7 +221,7 @@ def test_many_watchers_are_told_in_several_turns_and_nobody_twice(subject, monke
 
 
 @pytest.mark.parametrize(("count", "size"), [(100, 0), (1, 100_000)])
-def test_a_turn_tells_many_watchers_only_so_many_changes_and_bytes(
+def test_delivery_per_step_is_limited_in_changes_and_bytes(
     subject, monkeypatch, count, size
 ):
     monkeypatch.setattr(watchers, "DELIVERY_BUDGET", 190)
@@ -235,8 +235,8 @@ def test_a_turn_tells_many_watchers_only_so_many_changes_and_bytes(
     assert {len(each.told) for each in heard} == {count}
 
 
-def test_those_who_were_told_are_not_passed_again_for_each_other_watcher(subject):
-    """A dict is slow to find its first item after many others were removed before it."""
+def test_delivery_iterates_over_pending_watchers_once_per_step(subject):
+    """Finding a dict's first item is slow after many earlier items were removed."""
     searches = []
 
     class Gathered(dict):
@@ -252,9 +252,7 @@ def test_those_who_were_told_are_not_passed_again_for_each_other_watcher(subject
     assert searches == [len(heard), 1]
 
 
-def test_prefixes_of_very_many_lengths_are_not_looked_up_one_by_one(
-    subject, monkeypatch
-):
+def test_prefix_watchers_beyond_the_length_limit_still_match(subject, monkeypatch):
     monkeypatch.setattr(watchers, "PREFIX_LENGTHS_MAX", 2)
     heard = [
         Heard(subject, b"a" * each, b"a" * (each - 1) + b"b") for each in (1, 2, 3)
@@ -269,7 +267,7 @@ def test_prefixes_of_very_many_lengths_are_not_looked_up_one_by_one(
     assert [len(each.told) for each in heard] == [2, 2, 1]
 
 
-def test_who_missed_little_does_not_wait_for_who_reads_a_long_history(monkeypatch):
+def test_slightly_lagging_watcher_does_not_wait_for_far_lagging_ones(monkeypatch):
     subject = Subject(matches_max=10)
     monkeypatch.setattr(machine, "NEAR_REVISIONS", 5)
     for _ in range(300):
@@ -291,8 +289,8 @@ def test_who_missed_little_does_not_wait_for_who_reads_a_long_history(monkeypatc
     assert {each.told[-1] for each in (near, *far)} == {"+a302"}
 
 
-def test_a_compaction_behind_many_changes_waits_for_the_watchers_amid_them(subject):
-    """Twenty watchers are told of four revisions in a turn, and the others later."""
+def test_compaction_waits_for_watchers_with_pending_changes(subject):
+    """The watchers receive four revisions in the first step, and the rest later."""
     keys = [b"a%02d" % number for number in range(30)]
     heard = [Heard(subject, b"a", b"b") for _ in range(20)]
     due = []
@@ -306,8 +304,8 @@ def test_a_compaction_behind_many_changes_waits_for_the_watchers_amid_them(subje
     assert subject.v3.size == subject.v3.live_size
 
 
-def test_a_watcher_hears_the_records_before_changes_that_are_compacted(subject):
-    """Also if there are so many others that it is told last."""
+def test_watcher_gets_previous_records_despite_a_compaction(subject):
+    """This holds even for the last of many watchers to be notified."""
     before = []
 
     def hear(changes, _revision):
@@ -331,10 +329,8 @@ def test_a_watcher_hears_the_records_before_changes_that_are_compacted(subject):
 
 
 @pytest.mark.parametrize("position", [3, 2])
-def test_a_bug_while_watchers_are_told_ends_them_and_nothing_else(subject, position):
-    """
-    :param position: 3: they are up to date, 2: behind.
-    """
+def test_exception_during_delivery_cancels_only_that_watcher_group(subject, position):
+    """The failing watchers are synced at ``position`` 3, and behind at 2."""
 
     subject.put(b"a")
     tell(subject)
@@ -368,7 +364,7 @@ def test_a_bug_while_watchers_are_told_ends_them_and_nothing_else(subject, posit
     assert subject.v3.size == subject.v3.live_size
 
 
-def test_very_many_watchers_behind_a_compaction_end_in_several_turns(subject):
+def test_many_compacted_watchers_are_canceled_over_several_steps(subject):
     count = 2 * watchers.CALLBACKS_MAX
     heard = [Heard(subject, b"a", takes=False) for _ in range(count)]
     subject.put(b"a")
@@ -387,7 +383,7 @@ def test_very_many_watchers_behind_a_compaction_end_in_several_turns(subject):
     assert [each.told for each in heard] == [["compacted"]] * count
 
 
-def test_who_begins_to_watch_after_a_bug_amid_a_revision_is_not_ended_by_it(subject):
+def test_watcher_added_after_a_delivery_failure_is_unaffected(subject):
     def hear(changes, revision):
         subject.v3.cancel(first)
         return True
@@ -395,7 +391,7 @@ def test_who_begins_to_watch_after_a_bug_amid_a_revision_is_not_ended_by_it(subj
     first = subject.v3.watch((b"a", b"b"), position=2, callback=hear)
     subject.put(b"a")
     changes = {b"a": b""}
-    subject.v3._live._left = iter(changes)  # which fails again each time it is asked
+    subject.v3._live._left = iter(changes)  # This iterator raises on every use.
     changes[b"b"] = b""
     with pytest.raises(WatchersFailed):
         subject.v3.publish()

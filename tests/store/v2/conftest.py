@@ -1,4 +1,4 @@
-"""A store to talk to in a line, and logs that can be applied again."""
+"""A convenience wrapper for the v2 state machine that records its commands."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NOW = 1_700_000_000 * SECOND
 
 
 def whole(node: NodeView) -> NodeView:
-    """With the children that it has at this moment, None if there are none."""
+    """Return a node with its lazy children materialized, or None if it has none."""
     children = tuple(whole(child) for child in node.nodes or () if child is not None)
     return node._replace(nodes=children or None)
 
@@ -97,7 +97,7 @@ class Subject:
         return seen
 
     def restarted(self) -> Subject:
-        """Another one, restored from this one's snapshot."""
+        """Return a new state machine restored from this one's snapshot."""
         other = Subject(self.make)
         other.now = self.now
         restore(other.v2, self.v2)
@@ -105,7 +105,7 @@ class Subject:
 
 
 class Seen(list):
-    """The events that a watcher was told; None means dropped."""
+    """The events that a watcher received. None means that it was dropped."""
 
     def steps(self) -> list[tuple[str, str, int] | None]:
         return [

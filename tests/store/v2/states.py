@@ -9,9 +9,9 @@ from kvd.store.v2.tree import Directory, expand_node
 
 def state_of(machine):
     """
-    The hash of the keys or of the users of v2.
+    Hash the replicated state of the v2 store or the v2 auth state machine.
 
-    Neither the order of children in memory nor the hash seed has a part in it.
+    The result is independent of the order of children in memory and of the hash seed.
     """
     if isinstance(machine, Auth):
         return hashlib.sha256(b"".join(machine.snapshot().chunks)).digest()

@@ -1,4 +1,4 @@
-"""The auth machine: etcd's rules of users, roles and the switch."""
+"""The v2 auth state machine: etcd's rules for users, roles and enabling auth."""
 
 from __future__ import annotations
 
@@ -67,10 +67,10 @@ def subject() -> Subject:
 # -- users --
 
 
-def test_a_user_is_created_then_changed_and_what_is_stored_is_shown(subject):
+def test_user_can_be_created_and_updated(subject):
     created = subject.user("ann", "h1")
     assert created == AuthResult(User("ann", "h1", None, 1), created=True)
-    # Nothing asked for, but null becomes [], which etcd takes for a change.
+    # The empty update turns null roles into [], which etcd counts as a change.
     assert subject.user("ann") == AuthResult(User("ann", "h1", (), 1))
     nothing = "auth: User not updated. Use grant/revoke/password to update the user."
     subject.refused(subject.user("ann"), 400, nothing)
@@ -85,7 +85,7 @@ def test_a_user_is_created_then_changed_and_what_is_stored_is_shown(subject):
     assert subject.auth.password_hash("bert") == ""
 
 
-def test_a_user_with_roles_is_created_as_given_or_not_at_all(subject):
+def test_put_with_roles_creates_a_user_or_fails(subject):
     roles = ("b", "a", "b")
     assert subject.user("ann", "h", roles=roles).account.roles == roles
     exists = "auth: User ann already exists."
@@ -109,7 +109,7 @@ def test_grants_come_before_revokes_and_each_is_checked(subject):
     assert subject.auth.index == 1
 
 
-def test_user_root_has_role_root_whatever_is_stored(subject):
+def test_root_user_always_has_the_root_role(subject):
     assert subject.user("root", "h").account.roles == ("root",)
     assert subject.user("root", revoke=("root",)) == AuthResult(
         User("root", "h", (), 1)
@@ -123,7 +123,7 @@ def test_user_root_has_role_root_whatever_is_stored(subject):
     assert subject.user("root", grant=("a",)).account.roles == ("a", "root")
 
 
-def test_a_user_is_removed_but_root_only_while_the_switch_is_off(subject):
+def test_root_user_can_be_removed_only_while_auth_is_disabled(subject):
     subject.user("root", "h")
     subject.user("ann", "h")
     subject.turn(True)
@@ -133,7 +133,7 @@ def test_a_user_is_removed_but_root_only_while_the_switch_is_off(subject):
         "auth: Cannot delete root user while auth is enabled.",
     )
     assert subject.do(RemoveUser("ann")) == AuthResult()
-    # Without a full stop, unlike elsewhere.
+    # This etcd message has no trailing period, unlike the others.
     subject.refused(subject.do(RemoveUser("ann")), 404, "auth: User ann does not exist")
     subject.turn(False)
     assert subject.do(RemoveUser("root")) == AuthResult()
@@ -183,14 +183,14 @@ def test_grants_and_revokes_of_patterns_are_sorted_and_checked(subject):
     assert subject.auth.role("r") == left.account
 
 
-def test_a_grant_or_revoke_in_vain_still_tidies_the_lists_once(subject):
+def test_ineffective_revoke_normalizes_the_permission_lists_once(subject):
     subject.role("r")
     absent = Permissions(("/never",), None)
     assert subject.role("r", revoke=absent).account.permissions == Permissions((), ())
     assert isinstance(subject.role("r", revoke=absent), AuthRejection)
 
 
-def test_role_root_is_built_in_and_cannot_be_touched(subject):
+def test_root_role_is_built_in_and_cannot_be_modified(subject):
     message = "auth: Cannot modify role root: is root role."
     subject.refused(subject.role("root", ("/a",)), 403, message)
     grant = Permissions(("/a",), None)
@@ -208,10 +208,10 @@ def test_a_role_is_removed_and_users_keep_its_name(subject):
     assert subject.auth.user("ann").roles == ("r",)
 
 
-# -- the switch --
+# -- Enabling and disabling authentication ---------------------------------------------
 
 
-def test_the_switch_needs_a_root_user_and_makes_a_guest_role_once(subject):
+def test_enabling_auth_needs_a_root_user_and_creates_the_guest_role_once(subject):
     subject.refused(
         subject.turn(True), 409, "auth: No root user available, please create one"
     )
@@ -226,7 +226,7 @@ def test_the_switch_needs_a_root_user_and_makes_a_guest_role_once(subject):
     assert subject.do(RemoveRole("guest")) == AuthResult()
 
 
-def test_while_it_is_on_only_root_changes_anything(subject):
+def test_only_root_can_change_accounts_while_auth_is_enabled(subject):
     subject.user("root", "h")
     subject.user("ann", "h", roles=("r",))
     subject.user("ops", "h", roles=("root",))
@@ -272,7 +272,7 @@ def test_while_it_is_on_only_root_changes_anything(subject):
         ("/é*", "/é", True, True),
     ],
 )
-def test_a_pattern_is_a_path_or_the_beginning_of_paths(
+def test_pattern_matches_an_exact_path_or_a_prefix(
     subject, pattern, path, plain, recursive
 ):
     permissions = Permissions((pattern,), None)
@@ -281,7 +281,7 @@ def test_a_pattern_is_a_path_or_the_beginning_of_paths(
     assert not permissions.allow(path, write=True, recursive=False)
 
 
-def test_any_role_of_a_user_may_allow_and_each_look_is_counted(subject):
+def test_any_role_may_grant_access_and_role_lookups_are_counted(subject):
     subject.user("root", "h")
     subject.user("ann", "h", roles=("gone", "a", "b", "c"))
     subject.user("ops", "h", roles=("gone", "root"))
@@ -301,7 +301,7 @@ def test_any_role_of_a_user_may_allow_and_each_look_is_counted(subject):
     assert judge("ann", "/b", recursive=True) == AccessDecision(False, 2, 2)
     assert judge("ops", "/z", write=True, recursive=True) == AccessDecision(True, 0, 1)
     assert judge("nobody", "/open") == AccessDecision(False, 0, 0)
-    # A guest's recursive request is judged by the plain rule, as in etcd.
+    # As in etcd, a guest's recursive request is checked as if it were not recursive.
     assert judge("", "/open", recursive=True) == AccessDecision(True, 1, 0)
     assert judge("", "/open", write=True) == AccessDecision(False, 1, 0)
     subject.do(RemoveRole("guest"))
@@ -310,7 +310,7 @@ def test_any_role_of_a_user_may_allow_and_each_look_is_counted(subject):
     assert judge("none", "/open") == AccessDecision(False, 0, 0)
 
 
-# -- bytes --
+# -- Encoding --------------------------------------------------------------------------
 
 
 texts = st.text(max_size=5)
@@ -329,7 +329,7 @@ changes = (
 @given(changes, texts, st.integers(0, 2**64))
 @settings(max_examples=100, deadline=None)
 @pytest.mark.slow
-def test_a_request_is_decoded_to_what_was_encoded(change, user, index):
+def test_auth_request_round_trips(change, user, index):
     request = AuthRequest(Principal(user, index), change)
     assert decode_auth_request(encode_auth_request(request)) == request
 
@@ -352,13 +352,13 @@ def test_a_request_is_decoded_to_what_was_encoded(change, user, index):
         b'{"by":["",0],"op":"put role","name":"a","grant":[[],2]}',
     ],
 )
-def test_garbage_is_refused_and_changes_nothing(subject, body):
+def test_malformed_request_is_rejected_and_changes_nothing(subject, body):
     before = state_of(subject.auth)
     assert isinstance(subject.auth.apply(index=1, time_ns=0, body=body), RequestError)
     assert state_of(subject.auth) == before
 
 
-def test_a_snapshot_brings_back_everything_in_bounded_chunks(subject):
+def test_snapshot_restores_all_accounts_from_bounded_chunks(subject):
     subject.user("root", "h")
     subject.role("r", ("/*",), None, grant=Permissions((), None))
     for number in range(300):
@@ -374,7 +374,7 @@ def test_a_snapshot_brings_back_everything_in_bounded_chunks(subject):
     assert again.role("r") == subject.auth.role("r")
 
 
-def test_the_size_is_that_of_what_is_there(subject):
+def test_size_tracks_the_stored_accounts(subject):
     auth = subject.auth
     subject.role("r", ("/a",), None)
     subject.user("ann", "h")
@@ -408,7 +408,7 @@ def test_the_size_is_that_of_what_is_there(subject):
         b'{"enabled":true,"index":1,"written":true}\n7',
     ],
 )
-def test_a_snapshot_that_cannot_be_read_is_refused(subject, data):
+def test_corrupt_snapshot_is_rejected(subject, data):
     with pytest.raises(StorageError):
         run_to_completion(subject.auth.prepare_restore(version=1, chunks=[data]))()
     with pytest.raises(StorageError):
@@ -416,7 +416,7 @@ def test_a_snapshot_that_cannot_be_read_is_refused(subject, data):
 
 
 class StampsTheTime(Auth):
-    """The planted bug: something of this member's own gets into what is replicated."""
+    """An injected bug: a member's local time leaks into the replicated state."""
 
     def apply(self, *, index, time_ns, body):
         done = super().apply(index=index, time_ns=time_ns, body=body)
@@ -435,7 +435,7 @@ def same_log_same_users(requests: list[AuthRequest], make) -> None:
             for clock, each in ((1, first), (7, second))
         ]
         assert told[0] == told[1]
-        # What one of them is asked in between must not matter.
+        # Local reads between entries must not affect the state.
         second.check_access(request.by, "/a", write=True, recursive=True)
         second.user_names()
         list(second.snapshot().chunks)
@@ -445,7 +445,7 @@ def same_log_same_users(requests: list[AuthRequest], make) -> None:
 
 @pytest.mark.slow
 def test_apply_has_no_nondeterminism_in_users_and_roles():
-    """K03."""
+    """Covers rule K03: apply is deterministic."""
     change = st.lists(st.builds(AuthRequest, st.just(Principal("root", 9)), changes))
 
     @given(change)
@@ -459,8 +459,8 @@ def test_apply_has_no_nondeterminism_in_users_and_roles():
         same_log_same_users(some, StampsTheTime)
 
 
-def test_names_that_are_no_text_are_names_all_the_same(subject):
-    """K04."""
+def test_unusual_and_non_utf_8_names_survive_a_snapshot(subject):
+    """Covers rule K04: no input can crash the state machine."""
     for name in ("\ud800", "\udc80", "\0", "n" * 100_000, "", "\u2028"):
         subject.user(name, "h", roles=(name,))
         subject.role(name, (name,), (name,))
@@ -477,13 +477,13 @@ def test_two_members_differ_in_their_digest_as_soon_as_a_user_differs(subject):
     assert state_of(subject.auth) != state_of(other.auth)
 
 
-def test_no_hash_of_a_password_is_in_a_repr(subject):
+def test_repr_omits_password_hashes(subject):
     subject.user("ann", "$2a$secret")
     shown = repr((subject.auth.user("ann"), PutUser("ann", "$2a$secret")))
     assert "secret" not in shown
 
 
-def test_the_rest_of_a_machine_is_nothing(subject):
+def test_auth_machine_has_no_watchers_or_expirations(subject):
     subject.auth.internal_writes([])
     subject.auth.publish()
     assert subject.auth.due(time_ns=1) == ()

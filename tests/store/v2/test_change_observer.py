@@ -1,4 +1,4 @@
-"""Events that are handed on to those who remember more than the history does."""
+"""Reporting v2 events and expirations to observers."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ def steps(noted):
     return [(past.action, past.key, past.event().etcd_index) for past in noted]
 
 
-def test_each_event_is_noted_also_one_that_watchers_do_not_hear_of(subject):
+def test_observer_receives_every_event_including_refreshes(subject):
     noted = []
     subject.set("/before", "1")
     subject.v2.observe_changes(noted.append)
     subject.set("/a", "1")
     subject.update("/a", refresh=True)
     subject.delete("/a")
-    subject.delete("/a")  # refused
+    subject.delete("/a")  # rejected
     assert steps(noted) == [("set", "/a", 2), ("update", "/a", 3), ("delete", "/a", 4)]
     assert [past.time_ns for past in noted] == [subject.now] * 3
 
 
-def test_nodes_that_end_by_their_time_are_noted_by_themselves(subject):
+def test_expired_nodes_trigger_the_expiry_callback(subject):
     noted = []
     for name in ("/a", "/b"):
         subject.set(name, "1", expiration_ns=subject.now + 1)
@@ -33,7 +33,7 @@ def test_nodes_that_end_by_their_time_are_noted_by_themselves(subject):
     assert [(event.node.key, event.etcd_index) for event in noted] == [("/b", 4)]
 
 
-def test_what_a_snapshot_has_more_of_is_noted_once(subject):
+def test_restore_reports_each_new_event_once(subject):
     behind, noted = V2(), []
     behind.observe_changes(noted.append)
     subject.set("/a", "1")
@@ -44,7 +44,7 @@ def test_what_a_snapshot_has_more_of_is_noted_once(subject):
     assert noted[1].event().prev.value == "1"
 
 
-def test_what_a_snapshot_does_not_have_is_told_as_missed():
+def test_restore_reports_events_missing_from_the_history_as_missed():
     subject = Subject(lambda: V2(history_max=2))
     behind, noted = V2(history_max=2), []
     behind.observe_changes(noted.append)

@@ -1,4 +1,4 @@
-"""A history of another size than etcd's, and what snapshots keep of it."""
+"""Event histories of non-default sizes, and how snapshots preserve them."""
 
 from __future__ import annotations
 
@@ -30,10 +30,7 @@ def written(make_subject):
 
 
 def values_from(subject, index, count=1):
-    """
-    The values that one watcher after the other gets, each from the index after the
-    last.
-    """
+    """Return the values that successive one-shot watches from ``index`` receive."""
     told = []
     for since in range(index, index + count):
         (event,) = subject.watch("/", recursive=True, since=since)
@@ -56,7 +53,7 @@ def restored(written, size, make_subject, before=0):
 
 @pytest.mark.parametrize("size", [EVENTS, 2 * EVENTS])
 @pytest.mark.parametrize("before", [0, 50])
-def test_every_event_is_in_the_snapshot_that_a_member_begins_or_goes_on_with(
+def test_restored_member_can_replay_every_event_of_the_snapshot(
     written, make_subject, size, before
 ):
     other = restored(written, size, make_subject, before)
@@ -80,14 +77,14 @@ def test_a_smaller_history_keeps_the_newest(written, make_subject):
     with pytest.raises(RequestError, match=r"401: .* cleared \[2001/2000\]"):
         values_from(other, 2000)
     assert values_from(other, 2001, 3000) == [str(n) for n in range(2000, EVENTS)]
-    # Made larger again, it has no more than that, and says so.
+    # A larger history cannot recover the evicted events, and still reports error 401.
     again = restored(other, EVENTS, make_subject)
     with pytest.raises(RequestError, match=r"401: .* cleared \[2001/2000\]"):
         values_from(again, 2000)
     assert values_from(again, 2001) == ["2000"]
 
 
-def test_a_watcher_that_missed_more_than_it_can_be_told_asks_the_history(
+def test_watcher_dropped_after_a_restore_can_resume_from_the_history(
     written, make_subject, monkeypatch
 ):
     monkeypatch.setattr(watchers, "PENDING_MAX", 1000)
@@ -99,7 +96,7 @@ def test_a_watcher_that_missed_more_than_it_can_be_told_asks_the_history(
     )()
     while other.v2.is_publishing:
         other.v2.publish()
-    assert told[-1] is None  # its body ends, and its client asks again
+    assert told[-1] is None  # The stream closes, and the client watches again.
     last = told[-2].node.modified_index
     assert [event.node.value for event in told[:-1]] == [str(n) for n in range(last)]
     assert values_from(other, last + 1) == [str(last)]
@@ -122,7 +119,7 @@ def overwritten(make_subject, times, make=V2, size=MIB):
 def test_large_events_push_older_ones_out(make_subject):
     subject = overwritten(make_subject, 40)
     first = subject.v2.history_first_index
-    # Each weighs its own value and the one before it.
+    # Each event's size includes both the new and the previous value.
     assert 40 - BYTES_MAX // (2 * MIB) < first <= 42 - BYTES_MAX // (2 * MIB)
     with pytest.raises(RequestError, match=rf"401: .* cleared \[{first}/{first - 1}\]"):
         subject.watch("/k", since=first - 1)
@@ -136,7 +133,7 @@ def test_large_events_push_older_ones_out(make_subject):
     assert subject.v2.history_first_index == 141
 
 
-def test_what_was_removed_weighs_on_as_long_as_its_removal_is_kept(make_subject):
+def test_removed_values_count_toward_the_history_size(make_subject):
     subject = make_subject()
     for number in range(40):
         subject.set(f"/{number}", large(number), expiration_ns=subject.now + 1)
@@ -147,14 +144,14 @@ def test_what_was_removed_weighs_on_as_long_as_its_removal_is_kept(make_subject)
     assert BYTES_MAX // MIB - 2 < kept <= BYTES_MAX // MIB
 
 
-def test_a_key_weighs_what_its_text_takes_in_memory(make_subject):
+def test_key_size_counts_four_bytes_per_character(make_subject):
     subject = make_subject()
     for number in range(200):
         subject.set("/\N{GRINNING FACE}" + large(number, MIB // 4))
     assert len(subject.v2._store.history) == BYTES_MAX // MIB - 1
 
 
-def test_the_newest_event_is_kept_whatever_it_weighs(make_subject):
+def test_newest_event_is_kept_regardless_of_its_size(make_subject):
     subject = overwritten(make_subject, 2, size=BYTES_MAX * 3 // 4)
     (event,) = subject.watch("/k", since=2)
     assert event.node.value == large(2, BYTES_MAX * 3 // 4)
@@ -162,22 +159,22 @@ def test_the_newest_event_is_kept_whatever_it_weighs(make_subject):
 
 
 def files(v2):
-    """Each file that the history has or the tree at /k, and how many there are."""
+    """Return the identities and the count of the files in the history and at /k."""
     history = v2._store.history.all()
     found = [file for event in history for file in (event.node, event.prev) if file]
     found.append(v2._store.find("/k"))
     return {id(file) for file in found}, len(found)
 
 
-def test_a_value_is_in_memory_once_also_after_a_restart(make_subject):
+def test_history_and_tree_share_values_even_after_a_restart(make_subject):
     subject = overwritten(make_subject, 10)
     for each in (subject, subject.restarted()):
         distinct, all_of_them = files(each.v2)
         assert (len(distinct), all_of_them) == (10, 20)
 
 
-def test_a_snapshot_of_before_the_limit_is_loaded_and_cut(make_subject):
-    # A very long history keeps 1 KiB for each event: as good as none.
+def test_oversized_history_in_a_snapshot_is_truncated_while_loading(make_subject):
+    # A very long history allows 1 KiB per event, which is effectively no limit here.
     before = overwritten(make_subject, 100, of_size(300_000))
     assert before.v2.history_first_index == 1
     after = make_subject()

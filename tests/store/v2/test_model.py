@@ -1,4 +1,4 @@
-"""The store against a slow, obvious one: a flat dict of paths and a list of watches."""
+"""The v2 store, compared with a simple model: a flat dict and a list of watches."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ OLD = 946_684_800 * SECOND
 
 
 class Model:
-    """Everything by its full path; every question is a loop over everything."""
+    """
+    A reference v2 store that keeps nodes by full path and scans them for each query.
+    """
 
     def __init__(self):
         self.nodes = {"/": {"dir": True, "value": None, "c": 0, "m": 0, "exp": None}}
@@ -35,7 +37,7 @@ class Model:
         return [p for p in self.nodes if p.startswith(prefix) and p != "/"]
 
     def find(self, path):
-        """None, or the refusal."""
+        """Return the (code, cause) of the lookup error, or None if the path exists."""
         names = path.split("/")[1:] if path != "/" else []
         for n in range(len(names) + 1):
             here = "/" + "/".join(names[:n])
@@ -258,7 +260,7 @@ restarts = st.just("restart")
 
 @given(st.lists(st.one_of(commands, commands, commands, watches, restarts)))
 @settings(max_examples=70, deadline=None)
-def test_the_store_does_what_the_slow_and_obvious_one_does(steps):
+def test_store_matches_the_reference_model(steps):
     model, subject = Model(), Subject(V2)
     seen = []
     for step in steps:
@@ -288,7 +290,7 @@ def test_the_store_does_what_the_slow_and_obvious_one_does(steps):
 
 @given(st.lists(commands, max_size=60))
 @settings(max_examples=30, deadline=None)
-def test_the_same_holds_when_every_directory_is_large(steps):
+def test_store_matches_the_model_when_all_directories_use_buckets(steps):
     bounds = tree.BUCKET_MAX, tree._SHRINK_BELOW, tree.DEPTH_MAX
     tree.BUCKET_MAX, tree._SHRINK_BELOW, tree.DEPTH_MAX = 1, 1, 3
     try:
@@ -299,7 +301,8 @@ def test_the_same_holds_when_every_directory_is_large(steps):
             subject.apply(encode_command(step))
             old.append((state_of(subject.v2), subject.v2.snapshot()))
         check_tree(model, subject)
-        for digest, section in old:  # each still shows its own moment
+        # Each snapshot still shows the state at its creation.
+        for digest, section in old:
             then = V2()
             run_to_completion(
                 then.prepare_restore(version=section.version, chunks=section.chunks)
@@ -311,7 +314,7 @@ def test_the_same_holds_when_every_directory_is_large(steps):
 
 @given(st.lists(st.one_of(commands, commands, restarts), max_size=60))
 @settings(max_examples=150, deadline=None)
-def test_the_same_holds_when_every_way_is_a_chain(steps):
+def test_store_matches_the_model_when_all_paths_use_directory_chains(steps):
     bounds = store.CHAIN_MIN, tree.CHAIN_MIN
     store.CHAIN_MIN = tree.CHAIN_MIN = 1
     try:
@@ -341,7 +344,7 @@ def test_the_same_holds_when_every_way_is_a_chain(steps):
 
 @given(st.sets(paths), st.sets(paths))
 @settings(max_examples=150, deadline=None)
-def test_below_a_removed_directory_only_watchers_of_what_existed_are_told(
+def test_directory_removal_notifies_only_watchers_of_existing_descendants(
     made, watched
 ):
     bounds = store.CHAIN_MIN, tree.CHAIN_MIN

@@ -1,4 +1,4 @@
-"""Nine rules of keys, K01 to K09; each check is shown to catch a planted bug."""
+"""Rules K01 to K09 for v2 keys. Each check is also shown to catch an injected bug."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def ttl_needs_the_log(make_subject, make) -> None:
     subject.v2.publish()
     assert subject.keys() == ["/k", "/other"]
     bodies = subject.v2.due(time_ns=subject.now)
-    assert subject.keys() == ["/k", "/other"]  # asking expires nothing
+    assert subject.keys() == ["/k", "/other"]  # Calling due() expires nothing.
     (body,) = bodies
     (event,) = subject.apply(body)
     assert (event.action, event.node.key) == ("expire", "/k")
@@ -39,7 +39,7 @@ def ttl_needs_the_log(make_subject, make) -> None:
 
 
 class ExpiresOnItsOwn(V2):
-    """A follower that looks at the clock itself."""
+    """An injected bug: a follower expires keys by its own clock."""
 
     def apply(self, *, index, time_ns, body):
         value = super().apply(index=index, time_ns=time_ns, body=body)
@@ -60,14 +60,14 @@ def ttl_once(make_subject, make) -> None:
     subject = make_subject(make)
     subject.set("/k", "1", expiration_ns=NOW + 10 * SECOND)
     assert subject.v2.due(time_ns=NOW + 10 * SECOND - 1) == ()
-    assert subject.sync(NOW + 10 * SECOND - 1) == ()  # not early
+    assert subject.sync(NOW + 10 * SECOND - 1) == ()  # It does not expire early.
     subject = subject.restarted()
     assert subject.sync(NOW - 3600 * SECOND) == ()  # a new leader's clock is behind
     assert subject.get("/k").node.expiration_ns == NOW + 10 * SECOND
     assert len(subject.v2.due(time_ns=NOW + 10 * SECOND)) == 1
     events = subject.sync(NOW + 10 * SECOND)
-    assert [event.node.key for event in events] == ["/k"]  # not never
-    assert subject.sync(NOW + 20 * SECOND) == ()  # once
+    assert [event.node.key for event in events] == ["/k"]  # It does expire.
+    assert subject.sync(NOW + 20 * SECOND) == ()  # It expires only once.
     assert subject.v2.index == 2
 
 
@@ -77,13 +77,13 @@ class ForgetsExpiriesAtRestart(V2):
         self._store.expiries = ExpiryIndex()
 
 
-def test_ttl_once_not_early_not_never(make_subject):
+def test_ttl_expires_exactly_once_and_on_time_across_a_restart(make_subject):
     ttl_once(make_subject, V2)
     with pytest.raises(AssertionError):
         ttl_once(make_subject, ForgetsExpiriesAtRestart)
 
 
-def test_several_nodes_expire_by_instant_then_path(subject):
+def test_nodes_expire_in_order_of_time_and_then_path(subject):
     for path, instant in [("/b", 2), ("/a", 2), ("/z", 1), ("/later", 3)]:
         subject.set(path, expiration_ns=NOW + instant)
     events = subject.sync(NOW + 2)
@@ -93,7 +93,7 @@ def test_several_nodes_expire_by_instant_then_path(subject):
     assert subject.v2.stats.expirations == 3
 
 
-def test_a_directory_expires_as_one_event_with_all_it_holds(subject):
+def test_directory_expires_with_its_subtree_as_one_event(subject):
     subject.set("/d", dir=True, expiration_ns=NOW + 2)
     subject.set("/d/short", expiration_ns=NOW + 1)
     subject.set("/d/long", expiration_ns=NOW + 9)
@@ -106,8 +106,8 @@ def test_a_directory_expires_as_one_event_with_all_it_holds(subject):
     assert subject.get("/d").node.expiration_ns is None
 
 
-def test_a_million_keys_that_end_together_end_in_many_small_steps(subject):
-    """K02 within bounds: an entry's limit, and how many entries are asked for."""
+def test_mass_expiration_is_split_into_bounded_sync_commands(subject):
+    """Rule K02 has limits on the nodes per entry and on the entries per call."""
     from kvd.store.v2.machine import EXPIRE_MAX, SYNCS_MAX
 
     keys = EXPIRE_MAX * SYNCS_MAX + 3
@@ -141,7 +141,7 @@ def every_kind_of_request(subject) -> None:
 
 
 def same_log_same_state(make_subject, make) -> None:
-    """However often it is read, watched or snapshotted on the way, and whenever."""
+    """Check that reads, watches and snapshots never affect the replicated state."""
     first = make_subject(make)
     every_kind_of_request(first)
     second = make_subject(make)
@@ -189,8 +189,8 @@ def test_apply_has_no_nondeterminism(make_subject):
 POISON_PATHS = [
     "/" + "/".join(["a"] * 3_000),
     "/" + "/".join(f"s{n}" for n in range(3_000)),
-    "/\ud800/\udfff",  # surrogates that stand for no byte
-    "/\udc80\udcff",  # and those that do
+    "/\ud800/\udfff",  # Surrogates that do not represent escaped bytes.
+    "/\udc80\udcff",  # Surrogates that do represent escaped bytes.
     "/nul\0/\0",
     "/" + "".join(map(chr, range(1, 32))) * 1_000,
     "/..",
@@ -231,7 +231,7 @@ def survives_poison(make_subject, make) -> None:
 
 
 class UsesDatetime(V2):
-    """The planted bug: instants as calendar dates end in the year 9999."""
+    """An injected bug: using datetime, which overflows after the year 9999."""
 
     def apply(self, *, index, time_ns, body):
         from datetime import UTC, datetime, timedelta
@@ -244,13 +244,13 @@ class UsesDatetime(V2):
 
 
 @pytest.mark.slow
-def test_poison_entries(make_subject):
+def test_extreme_inputs_never_crash_the_state_machine(make_subject):
     survives_poison(make_subject, V2)
     with pytest.raises(OverflowError):
         survives_poison(make_subject, UsesDatetime)
 
 
-def test_a_number_that_does_not_fit_is_refused_by_the_encoder():
+def test_encoder_rejects_numbers_that_do_not_fit():
     with pytest.raises(RequestError):
         encode_command(Command(Op.SET, "/k", prev_index=2**64))
     with pytest.raises(RequestError):
@@ -273,7 +273,7 @@ def indexes_are_unique(make_subject, make) -> None:
                 seen.append(event.etcd_index)
             else:
                 assert event.index == other.v2.index
-    assert seen == list(range(1, len(seen) + 1))  # failures use none
+    assert seen == list(range(1, len(seen) + 1))  # Failed operations consume no index.
     assert other.v2.index == subject.v2.index == len(seen)
     assert state_of(other.v2) == state_of(subject.v2)
 
@@ -296,7 +296,7 @@ def test_modified_index_unique_monotone_all_members(make_subject):
 
 
 def compare_is_atomic(make_subject, make) -> None:
-    """All pairs of right, wrong and absent, for both operations."""
+    """Check each combination of matching, mismatching and absent conditions."""
     values = {None: "", "1": "", "x": "[x != 1]"}
     indexes = {0: "", 1: "", 7: "[7 != 1]"}
     for op, value, index in itertools.product(
@@ -327,7 +327,7 @@ def compare_is_atomic(make_subject, make) -> None:
     assert subject.get("/k").node.value == "1"
 
 
-def test_cas_cad_atomic(make_subject, monkeypatch):
+def test_compare_and_swap_and_compare_and_delete_are_atomic(make_subject, monkeypatch):
     compare_is_atomic(make_subject, V2)
     right = mutations._describe_mismatch
     monkeypatch.setattr(
@@ -354,7 +354,7 @@ def in_order_names_are_unique(make_subject, make) -> None:
 
 
 class CountsChildren(V2):
-    """In-order names from a counter that a restart does not know."""
+    """An injected bug: in-order keys use a counter that is lost on restart."""
 
     made = 0
 
@@ -384,7 +384,7 @@ def test_refresh_wakes_no_watcher(subject):
     subject.set("/k", refresh=True, expiration_ns=far)
     subject.update("/k", refresh=True, expiration_ns=far)
     subject.cas("/k", refresh=True, prev_index=3, expiration_ns=far)
-    assert subject.v2.index == 4  # yet each took an index
+    assert subject.v2.index == 4  # Each refresh still consumed an index.
     replay = subject.watch("/k", since=2)
     assert live == one == replay == []
     subject.set("/k", "2")
@@ -403,11 +403,11 @@ def test_hidden_keys_not_listed_nor_watched(subject):
     assert inside.steps() == itself.steps() == [("set", "/a/_h/k", 1)]
     subject.set("/a/_h/_i/k", "1")
     assert len(inside) == 1
-    # History does not know the rule.
+    # Replay from the history does not filter hidden keys.
     assert subject.watch("/a", recursive=True, since=1).steps() == [
         ("set", "/a/_h/k", 1)
     ]
 
 
-def test_the_snapshot_of_this_file_is_versioned():
+def test_snapshot_format_version_is_1():
     assert snapshot.VERSION == 1

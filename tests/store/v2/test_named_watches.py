@@ -1,4 +1,6 @@
-"""Ten rules of watches, W01 to W10; each check is shown to catch a planted bug."""
+"""
+Rules W01 to W10 for v2 watches. Each check is also shown to catch an injected bug.
+"""
 
 from __future__ import annotations
 
@@ -25,14 +27,14 @@ def steps(*pairs):
 
 
 def no_event_is_lost(make_subject, make) -> None:
-    """A watch from any index gets the first event from there on."""
+    """Check that a watch from any index gets the first event at or after it."""
     subject = make_subject(make)
     asked = []
     for turn in range(20):
         subject.v2.apply(
             index=turn, time_ns=0, body=encode_command(Command(Op.SET, f"/k/{turn}"))
         )
-        # Between apply and publish of the same batch, too.
+        # This includes watches that start between apply and publish.
         for since in range(1, turn + 4):
             asked.append((since, subject.watch("/k", recursive=True, since=since)))
         subject.v2.publish()
@@ -168,7 +170,7 @@ def nothing_early_nothing_skipped(make_subject, make) -> None:
     leader.set("/d/gone", "4")
     leader.set("/k", refresh=True)
     leader.delete("/d", recursive=True)
-    restore(follower.v2, leader.v2)  # it lagged behind and was sent a snapshot
+    restore(follower.v2, leader.v2)  # The follower lagged and received a snapshot.
     assert one == []
     follower.v2.publish()
     assert one.steps() == steps(("/k", 2))
@@ -182,7 +184,7 @@ def nothing_early_nothing_skipped(make_subject, make) -> None:
     ]
     assert future == []
     assert follower.v2.stats.watchers == 3
-    # A gap that the history does not span: told, never skipped silently.
+    # If the history does not cover the gap, the watcher is dropped explicitly.
     for turn in range(1001):
         leader.set(f"/z/{turn}")
     late = follower.watch("/", recursive=True, since=8)
@@ -219,7 +221,7 @@ class SkipsWhatHistoryLacks(V2):
         super()._replace(replace_store)
 
 
-def test_no_event_before_apply_none_skipped_on_snapshot(make_subject):
+def test_events_are_neither_early_nor_skipped_across_a_snapshot_install(make_subject):
     nothing_early_nothing_skipped(make_subject, V2)
     for mutant in (CallsBackAtOnce, SkipsOnSnapshot, SkipsWhatHistoryLacks):
         with pytest.raises(AssertionError):
@@ -230,7 +232,7 @@ def test_no_event_before_apply_none_skipped_on_snapshot(make_subject):
 
 
 def test_stream_with_past_wait_index(subject):
-    """As etcd: the one event out of the history, and then nothing."""
+    """As in etcd, the stream gets one event from the history and nothing more."""
     subject.set("/k", "1")
     subject.set("/k", "2")
     seen = subject.watch("/k", stream=True, since=1)
@@ -242,14 +244,14 @@ def test_stream_with_past_wait_index(subject):
     subject.set("/other", "1")
     subject.set("/other", "2")
     assert len(normal) == 2
-    seen.watched.cancel()  # and may be cancelled though nothing was registered
+    seen.watched.cancel()  # Canceling works even though no watcher was registered.
 
 
 # -- W07 --
 
 
 def the_slow_are_closed(make_subject, make) -> None:
-    """One batch with more than a watcher may miss: closed, others unharmed."""
+    """Check that a watcher with too many pending events is dropped, and no other."""
     subject = make_subject(make)
     slow = subject.watch("/k", recursive=True, stream=True)
     other = subject.watch("/other", stream=True)
@@ -277,8 +279,8 @@ def test_slow_watcher_closed_never_blocks(make_subject, monkeypatch):
         the_slow_are_closed(make_subject, V2)
 
 
-def test_many_watchers_of_keys_that_end_at_once_do_not_stop_the_member(subject):
-    """Events that wait are limited all together; each stream gets one, then its end."""
+def test_mass_expiration_with_many_watchers_queues_bounded_events(subject):
+    """The total of queued events is limited, and streams beyond it are dropped."""
     for number in range(500):
         subject.set(f"/d/{number}", expiration_ns=NOW + SECOND)
     many = [subject.watch("/d", recursive=True, stream=True) for _ in range(400)]
@@ -331,7 +333,7 @@ def order_holds_over_a_hop(make_subject, make) -> None:
         seen = first.watch("/k", recursive=True, stream=True)
         for body in log[:hop]:
             first.apply(body)
-        # The client changes the member, which may lag or be ahead by any number.
+        # The client fails over to another member, which is lagging.
         values = [event.node.value for event in seen]
         last = seen[-1].node.modified_index
         for body in log[: hop // 2]:
@@ -354,7 +356,7 @@ class PublishesBackwards(V2):
         return super().publish()
 
 
-def test_watch_order_over_leader_change_and_hop(make_subject):
+def test_watch_order_is_preserved_when_a_client_switches_members(make_subject):
     order_holds_over_a_hop(make_subject, V2)
     for mutant in (PublishesBackwards, ForgetsSince):
         with pytest.raises(AssertionError):
@@ -366,7 +368,7 @@ def test_watch_order_over_leader_change_and_hop(make_subject):
 
 def test_10k_watchers_memory_and_release(subject):
     def nobody(event):
-        """Shared, as a face would share a bound method's function."""
+        """Ignore an event. All watchers share this callback."""
 
     def register(number):
         return subject.v2.watch(
@@ -388,7 +390,7 @@ def test_10k_watchers_memory_and_release(subject):
         del cancels, cancel
         gc.collect()
         left = tracemalloc.get_traced_memory()[0] - before
-        assert left < 500_000  # what dicts keep for their next growth
+        assert left < 500_000  # Dicts keep their capacity after items are removed.
     finally:
         tracemalloc.stop()
     assert subject.v2.stats.watchers == 0
@@ -398,7 +400,7 @@ def test_10k_watchers_memory_and_release(subject):
     assert len(hub._paths) == 0
 
 
-def test_a_change_looks_at_few_of_10k_watchers(subject, monkeypatch):
+def test_change_examines_only_the_matching_watchers_out_of_10k(subject, monkeypatch):
     for number in range(10_000):
         subject.watch(f"/w/{number}", recursive=True)
     looked = []

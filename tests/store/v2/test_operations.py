@@ -1,4 +1,4 @@
-"""The operations of the keys API, one rule a test."""
+"""The operations of the v2 keys API, with one rule per test."""
 
 from __future__ import annotations
 
@@ -47,21 +47,21 @@ def test_the_root_of_a_new_store_has_no_key_and_no_indexes(subject):
     assert event == Event("get", node("", None, 0, 0, dir=True), None, 0, False)
 
 
-def test_a_missing_node_is_named_by_its_first_missing_component(subject):
+def test_key_not_found_error_names_the_first_missing_path_segment(subject):
     subject.set("/a/b", "1")
     with pytest.raises(RequestError) as refusal:
         subject.get("/a/no/way/out")
     assert refused(refusal.value) == (100, "/a/no", 1)
 
 
-def test_the_tree_is_looked_at_without_being_counted(subject):
+def test_find_does_not_affect_the_statistics(subject):
     subject.set("/a", "1")
     before = list(subject.v2.stats.values())
     assert has_value(subject.v2.find("/a"), b"1")
     assert list(subject.v2.stats.values()) == before
 
 
-def test_a_file_on_the_way_is_no_directory(subject):
+def test_path_through_a_file_fails_with_not_a_directory(subject):
     subject.set("/a/b", "1")
     with pytest.raises(RequestError) as refusal:
         subject.get("/a/b/c/d")
@@ -86,7 +86,7 @@ def test_empty_and_only_hidden_directories_show_no_nodes(subject):
     assert subject.get("/d/_hidden").node.value == "1"
 
 
-def test_sorted_is_the_order_of_bytes_even_of_those_that_are_no_text(subject):
+def test_sorted_listing_uses_byte_order_even_for_invalid_utf_8(subject):
     names = ["/\udc80", "/é", "/b", "/a", "/B"]  # 0x80 sorts before 0xc3 0xa9
     for name in names:
         subject.set(name)
@@ -107,7 +107,7 @@ def test_unsorted_shows_the_same_nodes(subject):
 
 
 @pytest.mark.parametrize("ordered", [True, False])
-def test_a_large_directory_is_looked_at_in_steps(subject, ordered):
+def test_large_directory_is_listed_in_steps(subject, ordered):
     names = [f"{number:04}" for number in range(0, 4 * STEP_NODES, 2)]
     for name in names:
         subject.set(f"/d/{name}")
@@ -115,11 +115,11 @@ def test_a_large_directory_is_looked_at_in_steps(subject, ordered):
     found = list(subject.v2.get("/d", recursive=False, sorted=ordered).node.nodes)
     shown = [node.key for node in found if node is not None]
     assert (shown if ordered else sorted(shown)) == [f"/d/{name}" for name in names]
-    # After the hidden ones of a step, and between two steps of the sorting.
+    # A None follows each batch of hidden keys, and separates the steps of the sort.
     assert found.count(None) == (2 + 3 if ordered else 2)
 
 
-def test_what_is_looked_at_later_is_frozen(subject):
+def test_frozen_listing_is_unaffected_by_later_writes(subject):
     for name in "abc":
         subject.set(f"/d/x/{name}", "1")
     before = subject.get("/", recursive=True)
@@ -153,7 +153,7 @@ def test_set_over_a_file_makes_a_new_node_and_forgets_its_ttl(subject):
     assert subject.sync(FAR) == ()
 
 
-def test_set_on_a_directory_is_refused_with_and_without_dir(subject):
+def test_set_on_a_directory_is_rejected(subject):
     subject.set("/d", dir=True)
     assert refused(subject.set("/d", "1")) == (102, "/d", 1)
     assert refused(subject.set("/d", dir=True)) == (102, "/d", 1)
@@ -167,7 +167,7 @@ def test_set_dir_over_a_file_replaces_it_and_discards_the_value(subject):
     assert subject.get("/k").node.dir
 
 
-def test_set_below_a_file_and_on_the_root_is_refused(subject):
+def test_set_under_a_file_or_on_the_root_is_rejected(subject):
     subject.set("/f", "1")
     assert refused(subject.set("/f/x/y", "1")) == (104, "/f", 1)
     assert refused(subject.set("/", "1")) == (107, "/", 1)
@@ -176,7 +176,7 @@ def test_set_below_a_file_and_on_the_root_is_refused(subject):
 # -- create and POST --
 
 
-def test_create_refuses_what_exists_whatever_it_is(subject):
+def test_create_rejects_any_existing_path(subject):
     subject.create("/d/f", "1")
     assert refused(subject.create("/d/f", "2")) == (105, "/d/f", 1)
     assert refused(subject.create("/d", "2")) == (105, "/d", 1)
@@ -197,7 +197,7 @@ def test_an_in_order_name_is_the_index_of_its_own_operation(subject):
     assert refused(subject.post("/k", "1")) == (104, "/k", 4)
 
 
-def test_an_in_order_name_that_is_taken_is_refused(subject):
+def test_in_order_key_that_already_exists_is_rejected(subject):
     subject.set("/q/00000000000000000002")
     taken = refused(subject.post("/q"))
     assert taken == (105, "/q/00000000000000000002", 1)
@@ -216,7 +216,7 @@ def test_update_keeps_created_and_drops_a_ttl_that_is_not_given(subject):
 
 
 def test_update_of_a_directory_changes_only_its_ttl(subject):
-    """The answer shows a new modified index, later reads the old one."""
+    """The response shows a new modified index, but later reads show the old one."""
     subject.set("/d", dir=True)
     assert refused(subject.update("/d", "1")) == (102, "/d", 1)
     event = subject.update("/d", expiration_ns=FAR)
@@ -241,7 +241,7 @@ def test_update_of_a_directory_after_a_snapshot_leaves_the_snapshot_alone(subjec
     assert state_of(other) == before
 
 
-def test_update_refuses_what_is_missing_and_the_root(subject):
+def test_update_rejects_missing_keys_and_the_root(subject):
     assert refused(subject.update("/no", "1")) == (100, "/no", 0)
     assert refused(subject.update("/", "")) == (107, "/", 0)
 
@@ -249,7 +249,7 @@ def test_update_refuses_what_is_missing_and_the_root(subject):
 # -- compare --
 
 
-def test_compare_and_swap_keeps_created_and_takes_the_ttl_as_update_does(subject):
+def test_compare_and_swap_keeps_the_created_index_and_replaces_the_ttl(subject):
     subject.set("/k", "1", expiration_ns=FAR)
     event = subject.cas("/k", "2", prev_value="1", prev_index=1)
     assert event.action == "compareAndSwap"
@@ -257,7 +257,7 @@ def test_compare_and_swap_keeps_created_and_takes_the_ttl_as_update_does(subject
     assert event.prev == node("/k", "1", 1, 1, expiration=FAR)
 
 
-def test_compare_and_swap_refuses_root_missing_and_directory_in_this_order(subject):
+def test_compare_and_swap_rejects_the_root_missing_keys_and_directories(subject):
     subject.set("/d", dir=True)
     assert refused(subject.cas("/", "1", prev_value="x")) == (107, "/", 1)
     assert refused(subject.cas("/no", "1", prev_value="x")) == (100, "/no", 1)
@@ -268,13 +268,13 @@ def test_compare_and_delete_on_the_root_is_102_without_a_cause(subject):
     assert refused(subject.cad("/", prev_value="x")) == (102, "", 0)
 
 
-def test_compare_and_delete_refuses_directories_and_missing_nodes(subject):
+def test_compare_and_delete_rejects_directories_and_missing_keys(subject):
     subject.set("/d", dir=True)
     assert refused(subject.cad("/d", recursive=True, prev_index=1)) == (102, "/d", 1)
     assert refused(subject.cad("/no", prev_index=1)) == (100, "/no", 1)
 
 
-def test_compare_and_delete_removes_a_file_as_it_was_believed_to_be(subject):
+def test_compare_and_delete_removes_a_matching_key(subject):
     subject.set("/k", "1")
     event = subject.cad("/k", prev_value="1")
     assert event.action == "compareAndDelete"
@@ -305,12 +305,12 @@ def test_delete_of_a_directory_needs_dir_and_emptiness_or_recursive(subject):
     assert subject.delete("/d", dir=True).action == "delete"
 
 
-def test_delete_refuses_missing_nodes_and_the_root(subject):
+def test_delete_rejects_missing_keys_and_the_root(subject):
     assert refused(subject.delete("/no", recursive=True)) == (100, "/no", 0)
     assert refused(subject.delete("/", recursive=True)) == (107, "/", 0)
 
 
-def test_what_is_deleted_with_its_directory_does_not_expire_later(subject):
+def test_keys_deleted_with_their_directory_do_not_expire_later(subject):
     subject.set("/d/x", "1", expiration_ns=FAR)
     subject.set("/d/sub/y", "1", expiration_ns=FAR)
     subject.set("/d/sub/z", "1")
@@ -361,12 +361,12 @@ def test_create_and_post_ignore_refresh(subject):
 # -- index and statistics --
 
 
-def test_an_undecodable_command_is_a_refusal(subject):
+def test_malformed_command_returns_an_error(subject):
     assert refused(subject.apply(b"\xff"))[0] == 300
 
 
-def test_the_counters_have_etcds_oddities(subject):
-    """An operation that is refused late counts as success."""
+def test_statistics_reproduce_etcd_quirks(subject):
+    """As in etcd, some operations that fail late are counted as successes."""
     subject.set("/f", "1")
     subject.set("/d", dir=True)
     stats = subject.v2.stats
@@ -411,7 +411,7 @@ def test_the_counters_have_etcds_oddities(subject):
     assert subject.v2.index == 2
 
 
-def test_what_metrics_tell_apart_is_counted_beside_etcds_counters(subject):
+def test_extra_counters_for_metrics_are_tracked(subject):
     stats = subject.v2.stats
     subject.set("/f", "1")
     subject.create("/f/x")
@@ -429,7 +429,7 @@ def test_what_metrics_tell_apart_is_counted_beside_etcds_counters(subject):
     assert stats.watch_requests == 3
 
 
-def test_what_a_snapshot_brought_was_not_counted_here(subject):
+def test_local_counts_exclude_those_restored_from_a_snapshot(subject):
     subject.set("/f", "1")
     subject.set("/f", "2")
     other = subject.restarted()
@@ -439,7 +439,7 @@ def test_what_a_snapshot_brought_was_not_counted_here(subject):
     assert subject.v2.stats.local_count("sets_success") == 2
 
 
-def test_the_history_knows_its_first_index(make_subject):
+def test_history_first_index_advances_as_events_are_evicted(make_subject):
     subject = make_subject(lambda: V2(history_max=2))
     assert subject.v2.history_first_index == 1
     for _ in range(3):
@@ -450,7 +450,7 @@ def test_the_history_knows_its_first_index(make_subject):
         subject.watch("/f", since=1)
 
 
-def test_internal_writes_cost_an_index_and_a_place_but_show_nothing(subject):
+def test_internal_writes_consume_an_index_but_are_invisible(subject):
     from kvd.store.state_machine import InternalWrite
 
     actions = ("create", "set", "update", "delete")
@@ -478,6 +478,6 @@ def test_internal_gets_are_only_counted(subject):
     assert after == (before[0] + 1, before[1] + 2)
 
 
-def test_a_sync_without_an_instant_expires_nothing(subject):
+def test_sync_without_a_time_expires_nothing(subject):
     subject.set("/k", expiration_ns=FAR)
     assert subject.do(Op.SYNC) == ()

@@ -18,7 +18,7 @@ def watch(v2, since):
     return received
 
 
-def test_a_bump_keeps_nodes_and_ends_watches_from_before_it():
+def test_index_bump_keeps_nodes_and_cancels_earlier_watches():
     v2 = V2()
     put(v2, "/a")
     waiting = watch(v2, 22)

@@ -1,4 +1,4 @@
-"""The tree's directories, and the bytes of a snapshot."""
+"""The v2 tree's data structures and snapshot encoding."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_a_large_directory_has_no_large_dict():
     assert set(everything(d)) == set(names[9_900:])
 
 
-def test_a_clone_shares_until_it_is_written():
+def test_cloned_directory_shares_buckets_until_written():
     old = directory()
     for n in range(5_000):
         old.put(f"{n}", file())
@@ -71,8 +71,8 @@ def test_a_clone_shares_until_it_is_written():
     assert len(before.keys() - after.keys()) <= 3  # only what was touched is copied
 
 
-def test_names_chosen_to_share_bits_make_one_dict_grow_and_no_more():
-    """A client that looks for collisions gets a bucket, not an endless table."""
+def test_colliding_names_grow_one_bucket_instead_of_the_table():
+    """A client that crafts CRC collisions cannot make the table grow without limit."""
     d = directory()
     same: Counter[int] = Counter()
     names = []
@@ -95,7 +95,7 @@ def test_names_chosen_to_share_bits_make_one_dict_grow_and_no_more():
         tree.BUCKET_MAX = bounds
 
 
-def test_room_made_beforehand_holds_the_same():
+def test_preallocated_directory_stores_all_children():
     for children in (10, 1_025, 100_000):
         d = directory()
         d.reserve(children)
@@ -105,12 +105,12 @@ def test_room_made_beforehand_holds_the_same():
         assert len(everything(d)) == 2_000
 
 
-def test_an_empty_directory_is_still_something():
+def test_empty_directory_is_truthy():
     assert directory()
     assert len(directory()) == 0
 
 
-def test_a_directory_without_children_of_either_kind_is_noticed():
+def test_directory_with_neither_dict_nor_table_violates_an_invariant():
     d = directory()
     d.items = None
     with pytest.raises(InvariantViolated):
@@ -151,7 +151,7 @@ def test_a_restored_store_is_equal_and_stays_equal():
     assert again.keys() == subject.keys()
 
 
-def test_internal_places_survive():
+def test_internal_history_slots_survive_a_snapshot():
     from kvd.store.state_machine import InternalWrite
 
     subject = Subject()
@@ -162,7 +162,7 @@ def test_internal_places_survive():
     assert again.watch("/k", since=1).steps() == [("set", "/k", 4)]
 
 
-def test_a_snapshot_shows_its_moment_whatever_is_written_meanwhile():
+def test_snapshot_is_unaffected_by_concurrent_writes():
     subject = filled()
     digest = state_of(subject.v2)
     section = subject.v2.snapshot()
@@ -181,7 +181,7 @@ def test_a_snapshot_shows_its_moment_whatever_is_written_meanwhile():
     assert state_of(subject.v2) != digest
 
 
-def test_a_restore_is_many_short_steps_and_changes_nothing_before_the_last():
+def test_restore_takes_many_steps_and_changes_state_only_at_the_end():
     source, other = filled(), filled()
     for number in range(3_000):
         source.set(f"/more/{number}", "1", expiration_ns=NOW + number)
@@ -204,12 +204,12 @@ def test_a_restore_is_many_short_steps_and_changes_nothing_before_the_last():
         steps += 1
     assert 1 < steps < 60
     assert state_of(other.v2) == state_of(source.v2)
-    disposal = other.v2._store.disposal  # what was there is freed bit by bit
+    disposal = other.v2._store.disposal  # The old tree is freed incrementally.
     assert old in disposal._waiting
     while disposal:
         other.v2.publish()
     assert state_of(other.v2) == state_of(source.v2)
-    # The new tree is the present one: a snapshot of it is not changed by what comes.
+    # The restored tree is copied on write, so later writes leave its snapshots intact.
     section, digest = other.v2.snapshot(), state_of(other.v2)
     other.set("/more/1", "2")
     again = V2()
@@ -253,7 +253,7 @@ def test_chunks_are_small_and_bounded_in_nodes():
 
 @given(st.integers(1, 50), st.integers(0, 10_000))
 @settings(max_examples=25, deadline=None)
-def test_chunk_borders_do_not_matter(size, offset):
+def test_snapshot_chunk_boundaries_do_not_affect_the_restore(size, offset):
     subject = Subject()
     subject.set("/a/b", "value" * 10, expiration_ns=NOW)
     subject.set("/a/b", "other", refresh=True)
@@ -266,7 +266,7 @@ def test_chunk_borders_do_not_matter(size, offset):
     assert state_of(again) == state_of(subject.v2)
 
 
-def test_the_last_step_of_a_restore_does_not_grow_with_what_was_there():
+def test_final_restore_step_defers_freeing_the_old_state():
     source, other = filled(), Subject()
     for number in range(1_000):
         other.set(f"/{number}/a", "1", expiration_ns=NOW + number)
@@ -274,7 +274,7 @@ def test_the_last_step_of_a_restore_does_not_grow_with_what_was_there():
     replace = last_of(restoring)
     replace()
     disposal = other.v2._store.disposal
-    assert len(disposal) == 2  # the tree, and what was to end
+    assert len(disposal) == 2  # The old tree and the old expiry index.
     while disposal:
         other.v2.publish()
     assert state_of(other.v2) == state_of(source.v2)
@@ -288,7 +288,7 @@ def last_of(restoring):
             return done.value
 
 
-def test_a_truncated_snapshot_is_refused_at_every_length():
+def test_truncated_snapshot_is_rejected_at_every_length():
     subject = Subject()
     subject.set("/a/b", "1", expiration_ns=NOW)
     subject.delete("/a", recursive=True)
@@ -306,7 +306,7 @@ def test_a_truncated_snapshot_is_refused_at_every_length():
 
 @given(st.data())
 @settings(max_examples=300, deadline=None)
-def test_a_garbled_snapshot_is_refused_or_read_but_nothing_else(data):
+def test_corrupt_snapshot_either_loads_or_raises_storage_error(data):
     subject = Subject()
     subject.set("/a/b", "1", expiration_ns=NOW)
     subject.delete("/a", recursive=True)
@@ -321,7 +321,7 @@ def test_a_garbled_snapshot_is_refused_or_read_but_nothing_else(data):
         assert again.index == 0
 
 
-def test_nodes_that_cannot_be_are_refused():
+def test_snapshot_with_invalid_nodes_is_rejected():
     subject = Subject()
     subject.set("/ab", "1")
     data = b"".join(chunks_of(subject.v2))
@@ -332,7 +332,7 @@ def test_nodes_that_cannot_be_are_refused():
             restore(V2(), subject.v2, [bad])
 
 
-def test_a_repeated_child_is_refused():
+def test_snapshot_with_a_duplicate_child_is_rejected():
     subject = Subject()
     subject.set("/ab", "1")
     subject.set("/ac", "1")
@@ -344,18 +344,18 @@ def test_a_repeated_child_is_refused():
         restore(V2(), subject.v2, [twice])
 
 
-def test_an_unknown_action_in_the_history_is_refused():
+def test_snapshot_with_an_unknown_event_action_is_rejected():
     subject = Subject()
     subject.set("/k", "1")
     data = bytearray(b"".join(chunks_of(subject.v2)))
-    at = data.index(b"/k") - 9 - 10  # the place's action, before its first node
+    at = data.index(b"/k") - 9 - 10  # The offset of the event's action byte.
     assert data[at] == 0
     data[at] = 7
     with pytest.raises(StorageError, match="action"):
         restore(V2(), subject.v2, [bytes(data)])
 
 
-def test_an_event_without_its_indexes_is_refused():
+def test_snapshot_event_without_indexes_is_rejected():
     subject = Subject()
     subject.set("/k", "1")
     data = b"".join(chunks_of(subject.v2))
@@ -366,7 +366,7 @@ def test_an_event_without_its_indexes_is_refused():
         restore(V2(), subject.v2, [bad])
 
 
-def test_an_unknown_version_is_refused():
+def test_snapshot_with_an_unknown_version_is_rejected():
     with pytest.raises(StorageError):
         run_to_completion(V2().prepare_restore(version=2, chunks=[]))()
 
@@ -382,7 +382,7 @@ def test_a_deep_key_takes_memory_in_proportion_to_its_bytes():
         tracemalloc.start()
         try:
             work()
-            # Not what only waits for the collector.
+            # Exclude garbage that has not been collected yet.
             gc.collect()
             return tracemalloc.get_traced_memory()[0]
         finally:
@@ -390,7 +390,7 @@ def test_a_deep_key_takes_memory_in_proportion_to_its_bytes():
 
     sent = sum(map(len, keys))
     assert taken(lambda: [subject.set(key, "1") for key in keys]) < 4 * sent
-    # Nor does something else in the middle of them spread them out.
+    # Adding a key in the middle of a chain does not expand the chain either.
     assert (
         taken(lambda: [subject.set(key[:2_502] + "/b", "1") for key in keys]) < 4 * sent
     )
@@ -427,7 +427,7 @@ def test_a_listing_of_a_deep_key_takes_memory_in_proportion_to_its_names(ordered
     "other",
     ["/a/x", "/a/b/c/x", "/a/b/c/d/e/f/g/h/x", "/a/b/c/d/e/f/g/h/i/j", "/a/b/x/y/z"],
 )
-def test_a_chain_is_cut_where_something_else_is_put(other):
+def test_directory_chain_is_split_where_another_key_is_inserted(other):
     subject = Subject()
     subject.set("/a/b/c/d/e/f/g/h/i", "1")
     before = subject.v2.snapshot(), state_of(subject.v2)
@@ -445,7 +445,7 @@ def test_a_chain_is_cut_where_something_else_is_put(other):
     assert state_of(then) == before[1]
 
 
-def test_the_end_of_a_chain_takes_more_without_being_copied():
+def test_adding_keys_at_the_end_of_a_chain_keeps_the_chain():
     subject = Subject()
     files = [f"/a/b/c/d/e/f/g/h/{name}" for name in "ij"]
     for path in files:
@@ -455,8 +455,8 @@ def test_the_end_of_a_chain_takes_more_without_being_copied():
     assert state_of(subject.restarted().v2) == state_of(subject.v2)
 
 
-def test_a_path_into_a_chain_is_compared_with_it_once(monkeypatch):
-    """It is as long as the chain: once for each directory would take seconds."""
+def test_lookup_inside_a_chain_compares_the_chain_only_once(monkeypatch):
+    """Comparing the whole chain once per directory would take seconds."""
     subject = Subject()
     subject.set("/a" * 100 + "/x", "1")
     compared = []
@@ -468,7 +468,7 @@ def test_a_path_into_a_chain_is_compared_with_it_once(monkeypatch):
     assert len(compared) == 1
 
 
-def test_only_a_chain_can_be_followed():
+def test_splitting_a_plain_directory_as_a_chain_violates_an_invariant():
     d = directory()
     d.put("a", directory())
     with pytest.raises(InvariantViolated):
@@ -492,7 +492,7 @@ def test_a_deep_path_needs_no_recursion():
     assert subject.v2.due(time_ns=NOW) == ()
 
 
-def test_a_snapshot_that_does_not_begin_with_the_root_is_refused():
+def test_snapshot_that_does_not_start_with_the_root_is_rejected():
     data = bytearray(b"".join(chunks_of(V2())))
     root_at = data.index(b"\x01\0\0\0\0\0\0\0\x1c")
     data[root_at] = 4  # a file
@@ -500,7 +500,7 @@ def test_a_snapshot_that_does_not_begin_with_the_root_is_refused():
         restore(V2(), V2(), [bytes(data)])
 
 
-def test_a_directory_of_another_size_is_refused():
+def test_snapshot_with_a_wrong_directory_size_is_rejected():
     data = bytearray(b"".join(chunks_of(V2())))
     data[data.index(b"\x01\0\0\0\0\0\0\0\x1c") + 8] += 1
     with pytest.raises(StorageError, match="size"):
@@ -516,7 +516,7 @@ expiring = st.tuples(
 )
 
 
-def test_an_expiry_that_is_not_there_can_be_discarded():
+def test_discarding_an_absent_expiry_does_nothing():
     subject = ExpiryIndex()
     subject.discard(1, "/a/b")
     assert subject.first() is None
@@ -524,7 +524,7 @@ def test_an_expiry_that_is_not_there_can_be_discarded():
 
 @given(st.lists(expiring), st.lists(expiring), st.sampled_from(["/a", "/a/b", "/b"]))
 @settings(max_examples=150, deadline=None)
-def test_expiries_are_a_sorted_list_of_instants_and_paths(initial, steps, gone):
+def test_expiry_index_matches_a_sorted_list(initial, steps, gone):
     model = {path: instant for _, instant, path in initial}
     subject = ExpiryIndex()
     for path, instant in model.items():
@@ -594,7 +594,7 @@ def test_a_removed_directory_is_freed_in_small_steps(monkeypatch):
     assert subject.keys("/d") == ["/d/1"]
 
 
-def test_what_was_removed_is_freed_after_a_batch_too():
+def test_removed_directory_is_also_freed_by_publish():
     subject = Subject()
     for number in range(3_000):
         subject.set(f"/d/{number}", "1")

@@ -1,4 +1,4 @@
-"""Commands, instants and text: what goes in comes out, garbage is refused."""
+"""Encoding of v2 commands, expiration times and text, including malformed input."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SECOND = 1_000_000_000
 NOW = 1_700_000_000 * SECOND
 
 octets = st.binary(max_size=20).map(lambda b: b.decode("utf-8", "surrogateescape"))
-# Without a slash as bytes: what is left and right of one must not become a letter.
+# Remove slashes before decoding, so that the bytes around one cannot merge later.
 names = st.binary(max_size=20).map(
     lambda b: (b.replace(b"/", b"") or b"x").decode("utf-8", "surrogateescape")
 )
@@ -45,7 +45,7 @@ instants = st.integers(min_value=-(2**63), max_value=2**63 - 1).filter(bool)
     st.booleans(),
 )
 @settings(max_examples=100, deadline=None)
-def test_a_command_is_decoded_to_what_was_encoded(command, by, slash):
+def test_command_round_trips(command, by, slash):
     command = command._replace(by=by, slash=slash and by is not None)
     decoded = decode_command(encode_command(command))
     assert decoded == command
@@ -60,12 +60,12 @@ def test_a_value_may_be_given_as_text():
         assert encode_command(as_text) == encode_command(command)
 
 
-def test_a_sync_has_no_path_and_may_be_at_the_instant_0():
+def test_sync_command_allows_an_empty_path_and_time_zero():
     sync = Command(Op.SYNC, "", expiration_ns=0, limit=7)
     assert decode_command(encode_command(sync)) == sync
 
 
-def test_a_node_cannot_end_at_the_instant_0():
+def test_expiration_time_zero_decodes_as_permanent():
     body = encode_command(Command(Op.SET, "/k", expiration_ns=0))
     assert decode_command(body).expiration_ns is None
 
@@ -73,7 +73,7 @@ def test_a_node_cannot_end_at_the_instant_0():
 @given(st.binary(max_size=80), st.integers(0, 80), st.integers(0, 255))
 @example(b"", 0, 0)
 @settings(max_examples=200, deadline=None)
-def test_garbage_is_refused_and_never_stops_the_machine(noise, at, octet):
+def test_malformed_command_never_crashes_the_state_machine(noise, at, octet):
     good = bytearray(encode_command(Command(Op.SET, "/a/b", "value", prev_value="x")))
     damaged = bytes(good[: at % len(good)]) + bytes([octet]) + bytes(good[at + 1 :])
     for body in (noise, damaged, damaged[:at], bytes(good) + noise[:1] + b"x"):
@@ -86,12 +86,12 @@ def test_garbage_is_refused_and_never_stops_the_machine(noise, at, octet):
 
 
 @pytest.mark.parametrize("path", ["", "a", "//", "/a//b", "/a/", "a/b"])
-def test_a_path_that_is_not_clean_is_refused(path):
+def test_unnormalized_path_is_rejected(path):
     with pytest.raises(RequestError):
         decode_command(encode_command(Command(Op.SET, path)))
 
 
-def test_unknown_versions_operations_and_flags_are_refused():
+def test_unknown_versions_operations_and_flags_are_rejected():
     good = encode_command(Command(Op.SET, "/k"))
     for at, octet in ((0, 2), (1, 99), (1, 0), (2, 32)):
         bad = bytearray(good)
@@ -100,7 +100,7 @@ def test_unknown_versions_operations_and_flags_are_refused():
             decode_command(bytes(bad))
 
 
-def test_text_that_stands_for_no_bytes_still_has_an_encoding():
+def test_lone_surrogates_can_be_encoded():
     assert text_bytes("\udc80") == b"\x80"
     assert text_bytes("\ud800") == b"\xed\xa0\x80"
     assert text_bytes("\udc80é\ud800") == b"\x80\xc3\xa9\xed\xa0\x80"
@@ -118,12 +118,12 @@ def test_text_that_stands_for_no_bytes_still_has_an_encoding():
     ],
 )
 def test_a_ttl_wraps_as_in_go(ttl, expected):
-    """Each of these was seen at etcd 3.4.23."""
+    """Each expected value was observed on etcd 3.4.23."""
     assert expiration_from_ttl(NOW, ttl) == expected
     assert -(2**63) <= expected < 2**63
 
 
-def test_the_instant_0_is_no_expiration():
+def test_ttl_that_ends_at_time_zero_means_no_expiration():
     assert expiration_from_ttl(-SECOND, 1) is None
 
 
@@ -146,7 +146,7 @@ def test_the_ttl_shown_is_rounded_up_and_saturates(left, shown):
     assert ttl_seconds(NOW + left, now_ns=NOW) == shown
 
 
-def test_before_the_year_2000_is_permanent_where_a_node_is_made(subject):
+def test_expiration_before_2000_is_permanent_for_set_and_create(subject):
     wrapped = expiration_from_ttl(NOW, 9_223_372_036)
     assert created_expiration(wrapped) is None
     assert created_expiration(946_684_800 * SECOND) == 946_684_800 * SECOND
@@ -168,11 +168,11 @@ def test_before_the_year_2000_is_permanent_where_a_node_is_made(subject):
         b"\2\0" + bytes(12) + encode_command(Command(Op.SET, "/k", by=Principal())),
     ],
 )
-def test_a_checked_command_is_one_of_version_1_behind_its_user(body):
+def test_malformed_authenticated_command_is_rejected(body):
     with pytest.raises(RequestError):
         decode_command(body)
 
 
-def test_an_asker_that_does_not_fit_is_refused():
+def test_auth_index_that_does_not_fit_is_rejected():
     with pytest.raises(RequestError):
         encode_command(Command(Op.SET, "/k", by=Principal("", 2**64)))

@@ -1,4 +1,4 @@
-"""Live matching and history replay, which differ."""
+"""How v2 watches match live events and history events, which differs as in etcd."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_a_plain_watcher_sees_its_own_path_only(subject):
     assert told(seen) == [("update", "/d")]
 
 
-def test_a_one_shot_watcher_is_told_once_and_counted_no_more(subject):
+def test_one_shot_watcher_fires_once_and_is_unregistered(subject):
     seen = subject.watch("/k")
     assert subject.v2.stats.watchers == 1
     subject.set("/k", "1")
@@ -38,14 +38,14 @@ def test_a_one_shot_watcher_is_told_once_and_counted_no_more(subject):
     assert subject.v2.stats.watchers == 0
 
 
-def test_failed_operations_and_implicit_parents_tell_nothing(subject):
+def test_failed_writes_and_implicit_parents_produce_no_events(subject):
     seen = subject.watch("/a", recursive=False, stream=True)
     subject.create("/a/b/c", "1")
     subject.create("/a/b/c", "1")
     assert seen == []
 
 
-def test_what_existed_below_a_removed_directory_is_told(subject):
+def test_watchers_of_existing_descendants_see_a_directory_removal(subject):
     subject.set("/d/sub/x", "1")
     subject.set("/d/_hidden/y", "1")
     existing = [
@@ -62,8 +62,10 @@ def test_what_existed_below_a_removed_directory_is_told(subject):
 
 
 @pytest.mark.parametrize("shared", [True, False])
-def test_deep_watchers_below_a_removed_directory_take_no_long_turn(subject, shared):
-    """They have their way in common, or each has a long one that a single write made."""
+def test_directory_removal_is_cheap_with_many_deep_watchers(subject, shared):
+    """
+    The watched paths either share their ancestors or are separate directory chains.
+    """
     seen = []
     for depth in range(100, 200):
         above = "/d" if shared else f"/d/{depth}"
@@ -89,7 +91,7 @@ def test_a_removal_reaches_a_stream_at_its_own_path_twice(subject):
         above.watched.cancel()
 
 
-def test_removing_a_directory_in_a_hidden_place_respects_the_rule(subject):
+def test_removal_under_a_hidden_directory_is_hidden_from_outer_watchers(subject):
     subject.set("/_h/d/x", "1")
     above = subject.watch("/", recursive=True)
     beside = subject.watch("/_h", recursive=True)
@@ -98,7 +100,7 @@ def test_removing_a_directory_in_a_hidden_place_respects_the_rule(subject):
     assert told(beside) == [("delete", "/_h/d")]
 
 
-def test_replay_knows_prefixes_and_nothing_of_hidden(subject):
+def test_history_replay_matches_by_prefix_and_includes_hidden_keys(subject):
     subject.set("/d/_h", "1")
     subject.set("/d/k", "2")
     subject.delete("/d", recursive=True)
@@ -112,13 +114,13 @@ def test_replay_knows_prefixes_and_nothing_of_hidden(subject):
     assert told(replay("/", since=1)) == []
 
 
-def test_a_deleted_file_is_no_prefix_of_anything(subject):
+def test_replay_of_a_file_deletion_does_not_match_by_prefix(subject):
     subject.set("/d", "1")
     subject.delete("/d")
     assert told(subject.watch("/dxyz", since=1)) == []
 
 
-def test_a_cancelled_watcher_is_told_nothing_even_in_its_own_batch(subject):
+def test_canceled_watcher_gets_no_events_from_the_current_batch(subject):
     seen = subject.watch("/k", stream=True)
     one = subject.watch("/k")
     from kvd.store.v2.commands import Command, Op, encode_command
@@ -150,7 +152,7 @@ def test_a_callback_may_watch_and_cancel(subject):
     assert told(later) == [("set", "/k")]
 
 
-def test_two_watchers_of_one_path_are_counted_and_released_each(subject):
+def test_two_watchers_of_one_path_are_released_independently(subject):
     first, second = subject.watch("/k"), subject.watch("/k")
     beside = subject.watch("/j")  # a path of the same length
     first.watched.cancel()
@@ -163,14 +165,14 @@ def test_two_watchers_of_one_path_are_counted_and_released_each(subject):
     assert subject.v2.stats.watchers == 0
 
 
-def test_a_watch_in_the_future_of_an_empty_store_waits(subject):
+def test_watch_at_a_future_index_of_an_empty_store_waits(subject):
     seen = subject.watch("/k", since=1)
     assert seen.watched.index == 0
     subject.set("/k", "1")
     assert told(seen) == [("set", "/k")]
 
 
-def test_a_store_without_history_clears_everything(make_subject):
+def test_watch_fails_on_a_store_without_history(make_subject):
     from kvd.errors import RequestError
     from kvd.store.v2.machine import V2
 
