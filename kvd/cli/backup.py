@@ -174,7 +174,8 @@ def _validate_flags(directories: Mapping[str, str], keep: int) -> list[str]:
         path = directories[name]
         problems += [
             (
-                f"{name}: {place} is a symbolic link; use a directory that does not exist "
+                f"{name}: {place} is a symbolic link; use a directory that does not "
+                "exist "
                 "yet"
             )
             for place in (path, path + UNFINISHED)
@@ -240,7 +241,7 @@ def _command_error(*problems: str) -> CommandError:
     return CommandError("\n".join(f"kvd: {line}" for line in problems))
 
 
-def _on_sigterm(number: int, frame: FrameType | None) -> NoReturn:  # noqa: ARG001 -- what signal gives
+def _on_sigterm(number: int, frame: FrameType | None) -> NoReturn:  # noqa: ARG001 -- signal handler signature
     raise KeyboardInterrupt
 
 

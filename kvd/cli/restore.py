@@ -69,7 +69,8 @@ def run(context: Context) -> None:
     data_dir = os.path.abspath(data_dir)
     if os.path.ismount(data_dir):
         raise CommandError(
-            f"kvd: data-dir: {data_dir} is a mount point, which restore cannot replace; "
+            f"kvd: data-dir: {data_dir} is a mount point, which restore cannot "
+            "replace; "
             "use a subdirectory of it",
         )
     if not 0 <= bump <= REVISION_MAX:
@@ -88,7 +89,8 @@ def run(context: Context) -> None:
             "kvd: interrupted; the partial data directory was removed"
         ) from None
     context.print_lines(
-        f"revision {v3.revision}, {v3.count(EVERYTHING)} keys, {len(v3.leases)} leases, "
+        f"revision {v3.revision}, {v3.count(EVERYTHING)} keys, {len(v3.leases)} "
+        "leases, "
         f"{len(v3.accounts.users)} users\n"
         f"start it with: kvd --force-new-cluster --data-dir {data_dir}"
     )

@@ -82,7 +82,7 @@ class Options(usage.Options):
     ]
 
     def __init__(self) -> None:
-        super().__init__()  # type: ignore[no-untyped-call]  # Twisted's
+        super().__init__()  # type: ignore[no-untyped-call]  # untyped in Twisted
         self.loaded: Loaded | None = None
 
     def parseOptions(self, options: Sequence[str] | None = None) -> None:
@@ -181,8 +181,8 @@ def version() -> str:
     """
     Return the ``--version`` text, including the ``etcd Version`` line that tools parse.
     """
-    from kvd.base.process.logs import release  # noqa: PLC0415 -- not at every start
-    from kvd.frontend.admin.versions import SERVER_VERSION  # noqa: PLC0415 -- not at every start
+    from kvd.base.process.logs import release  # noqa: PLC0415 -- lazy import
+    from kvd.frontend.admin.versions import SERVER_VERSION  # noqa: PLC0415 -- lazy import
 
     return (
         f"etcd Version: {SERVER_VERSION}\n"
@@ -195,11 +195,11 @@ def version() -> str:
 
 def makeService(options: Options) -> IService:
     """Create the unstarted service for a member or proxy."""
-    from twisted.internet import reactor  # noqa: PLC0415 -- twistd chooses it before
+    from twisted.internet import reactor  # noqa: PLC0415 -- twistd installs it first
 
-    from kvd.base.process.host import Standalone  # noqa: PLC0415 -- the same
-    from kvd.net.listeners.tls import handshakes_max  # noqa: PLC0415 -- the same
-    from kvd.server.role import Daemon  # noqa: PLC0415 -- the same
+    from kvd.base.process.host import Standalone  # noqa: PLC0415 -- after the reactor
+    from kvd.net.listeners.tls import handshakes_max  # noqa: PLC0415 -- after the reactor
+    from kvd.server.role import Daemon  # noqa: PLC0415 -- after the reactor
 
     if options.loaded is None:
         raise usage.UsageError(

@@ -22,7 +22,7 @@ LINE = b"PUT /v2/keys/fuzz HTTP/1.1\r\nHost: h\r\n"
 FORM = b"Content-Type: application/x-www-form-urlencoded\r\n"
 GET = b"GET /v2/keys/ HTTP/1.1\r\nHost: h\r\n\r\n"
 
-Attack = Callable[["Visit"], str]
+Attack = Callable[["AttackConnection"], str]
 
 
 class AttackConnection:

@@ -157,7 +157,8 @@ def test_leases(ctl, start_etcdctl):
     )
     told = ctl("lease", "timetolive", lease, "--keys")
     assert re.fullmatch(
-        rf"lease {lease} granted with TTL\(60s\), remaining\(\d+s\), attached keys\(\[l\]\)\n",
+        rf"lease {lease} granted with TTL\(60s\), remaining\(\d+s\), attached "
+        r"keys\(\[l\]\)\n",
         told,
     )
     assert lease in ctl("lease", "list")

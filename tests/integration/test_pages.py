@@ -48,7 +48,7 @@ FOLLOWED = (
 )
 # Chapters that other tests run, with additional checks.
 ELSEWHERE = (
-    ("docs/clusters.rst", "Changing the members"),  # test_changing_docs.py
+    ("docs/clusters.rst", "Changing the members"),  # test_membership_docs.py
     ("docs/clusters.rst", "Moving a member to another host"),  # test_recovery.py
     ("docs/backup.rst", ""),  # test_recovery.py
     ("docs/recovery.rst", ""),  # test_recovery.py

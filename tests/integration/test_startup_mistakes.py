@@ -64,7 +64,8 @@ ROWS = (
         "an option of the file is wrong",
         "--config-file {folder}/wrong.yml",
         "snapshot-count:",
-        'expected a whole number from 0 to 1000000000 (got "many", {folder}/wrong.yml:2)',
+        'expected a whole number from 0 to 1000000000 (got "many", '
+        "{folder}/wrong.yml:2)",
     ),
     StartupMistake(
         "a flag that does not exist",

@@ -14,7 +14,7 @@ from kvd.cli.kvctl.errors import CommandError
 
 def run(context: Context) -> None:
     """Generate the certificates requested by the command's flags."""
-    from kvd.net.tls.generate import generate  # noqa: PLC0415 -- no other command needs it
+    from kvd.net.tls.generate import generate  # noqa: PLC0415 -- lazy import
 
     if len(context.args) > 1:
         raise CommandError("certificates: expected at most one directory")
@@ -32,6 +32,7 @@ def run(context: Context) -> None:
     except (OSError, ValueError, TypeError, OverflowError) as error:
         raise CommandError(f"certificates: {error}") from None
     context.print_lines(
-        f"wrote {', '.join(written)} to {directory}; keep ca.key private and do not copy "
+        f"wrote {', '.join(written)} to {directory}; keep ca.key private and do not "
+        "copy "
         "it to any member"
     )

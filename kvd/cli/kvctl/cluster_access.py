@@ -171,7 +171,7 @@ def _discover_endpoints(context: Context) -> list[str]:
     domain, insecure = _srv_domain(context)
     if not domain:
         return []
-    from kvd.cli.kvctl.srv import client_urls  # noqa: PLC0415 -- takes its time to import
+    from kvd.cli.kvctl.srv import client_urls  # noqa: PLC0415 -- slow import
 
     service = environment_variable(context.environ, "DISCOVERY_SRV_NAME")
     urls = []

@@ -31,7 +31,7 @@ not an http response       the server may use TLS: use https:// instead of http:
 address mismatch           the server's certificate is for a different host name: connect with that name
 hostname mismatch          the server's certificate is for a different host name: connect with that name
 has no leader              the cluster has no leader or no quorum: run kvctl check for details
-"""
+"""  # noqa: E501 -- one line per hint
 
 
 class CommandError(KvdError):

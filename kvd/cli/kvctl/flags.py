@@ -238,5 +238,5 @@ GLOBAL_FLAGS: Final = parse_flag_declarations(
 --username, -u, --user name[:password]  user name and password; kvctl prompts for a missing password
 --timeout duration=2s       timeout for each request to an endpoint
 --total-timeout, --command-timeout duration=5s  timeout for the whole command; does not apply to watches
---response-bytes-max bytes=1073741824  maximum size of a response""".splitlines()
+--response-bytes-max bytes=1073741824  maximum size of a response""".splitlines()  # noqa: E501
 )

@@ -84,7 +84,7 @@ def _read_key(context: Context, key: str, *, recursive: bool) -> KeysResponse:
         return send_key_request(context, "GET", key, query)
     except CommandError as failure:
         if " 100: " in failure.text:
-            from kvd.cli.kvctl.other_api import missing_key_hint  # noqa: PLC0415 -- seldom
+            from kvd.cli.kvctl.other_api import missing_key_hint  # noqa: PLC0415 -- lazy import
 
             failure.hint = missing_key_hint(context, context.cluster, key)
         raise
@@ -120,7 +120,7 @@ def _ls(context: Context) -> None:
 
 def print_tree(context: Context, node: Node) -> None:
     """Print a node's descendants as a tree, with values if ``--values`` is given."""
-    from kvd.cli.kvctl.tree import draw_tree, style_for_locale  # noqa: PLC0415 -- for this alone
+    from kvd.cli.kvctl.tree import draw_tree, style_for_locale  # noqa: PLC0415 -- lazy import
 
     style = style_for_locale(context.environ)
     for line in draw_tree(node, style, values=context.is_set("values")):

@@ -122,7 +122,8 @@ def _remove_member(context: Context) -> None:
         if member.name == given:
             context.warn(
                 f"Found a member named {given}; if this is correct, please use its "
-                f"ID, eg:\n\t{context.path[0].name} member remove {member.member_id}\n{_REMOVAL_DOCS_NOTE}"
+                f"ID, eg:\n\t{context.path[0].name} member remove "
+                f"{member.member_id}\n{_REMOVAL_DOCS_NOTE}"
             )
     if given not in {member.member_id for member in listed}:
         raise CommandError(
@@ -160,7 +161,7 @@ def _encode_peer_urls(*given: str) -> bytes:
 
     :raises CommandError: if a URL is invalid. The server would not give the reason.
     """
-    from kvd.base.gocompat.urls import BadUrlError, peer_urls  # noqa: PLC0415 -- takes its time
+    from kvd.base.gocompat.urls import BadUrlError, peer_urls  # noqa: PLC0415 -- slow import
 
     try:
         return encode_json({"peerURLs": peer_urls(given)}).encode()

@@ -24,7 +24,8 @@ NO_SUCH_COMMAND = 3
 INTERRUPTED = 128 + signal.SIGINT
 PIPE_CLOSED = 128 + signal.SIGPIPE
 _ONLY_ETCDCTL: Final = (
-    "alarm auth compaction defrag elect endpoint lock make-mirror migrate move-leader role "
+    "alarm auth compaction defrag elect endpoint lock make-mirror migrate "
+    "move-leader role "
     "snapshot txn user"
 )
 _NAMES_IN_V3: Final = {"set": "put", "rm": "del"}
@@ -115,7 +116,7 @@ def run_standalone(
 
 
 def _connect(context: Context, sync: bool) -> Cluster:
-    from kvd.cli.kvctl.cluster_access import connect  # noqa: PLC0415 -- help needs none
+    from kvd.cli.kvctl.cluster_access import connect  # noqa: PLC0415 -- lazy import
 
     return connect(context, sync=sync)
 

@@ -79,7 +79,7 @@ class _NullStream(io.StringIO):
 def prompt_password(streams: Streams, prompt: str) -> str:
     """Read a password from standard input without echoing it. Return "" on EOF."""
     if streams.stdin.isatty():
-        from getpass import getpass  # noqa: PLC0415 -- for this alone
+        from getpass import getpass  # noqa: PLC0415 -- lazy import
 
         try:
             return getpass(prompt)

@@ -37,7 +37,7 @@ _VALUE_HELP: Final = """
 
       kvctl {} -- <key> <value>
 
-    If the value is omitted, it is read from standard input, including any trailing newline."""
+    If the value is omitted, it is read from standard input, including any trailing newline."""  # noqa: E501
 _PERMISSION: Final = """\
     --path path               a key, or a key prefix followed by *
     --read                    permission to read
@@ -190,7 +190,7 @@ certificates [directory]      generate a CA and TLS certificates for members and
 
     The default directory is ./certificates. Running the command again keeps existing files and
     generates the missing ones. Revoked certificates stay revoked.
-"""  # noqa: S608 -- no SQL
+"""  # noqa: E501, S608 -- help text has one line per flag, and is not SQL
 
 
 def lazy_handler(module: str) -> CommandHandler:

@@ -376,7 +376,8 @@ class HttpTransport:
 
 def _too_large_error(bytes_max: int) -> InvalidResponse:
     return InvalidResponse(
-        f"client: the response is larger than {bytes_max} bytes; raise --response-bytes-max"
+        f"client: the response is larger than {bytes_max} bytes; raise "
+        "--response-bytes-max"
     )
 
 

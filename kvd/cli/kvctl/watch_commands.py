@@ -121,7 +121,7 @@ def _spawn_command(
         "ETCD_WATCH_VALUE": response.node.value,
     }
     try:
-        return subprocess.Popen(  # noqa: S603 -- it is what the user asked for
+        return subprocess.Popen(  # noqa: S603 -- the user's own command
             command, stdin=subprocess.DEVNULL, env={**context.environ, **about}
         )
     except OSError as error:

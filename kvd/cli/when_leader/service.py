@@ -179,7 +179,7 @@ class WhenLeader(MultiService):
                 held = await self._campaign()
                 if held is not None:
                     await self._lead(held)
-            except Exception:  # noqa: BLE001 -- our bug: campaign again all the same
+            except Exception:  # noqa: BLE001 -- campaign again even after a bug
                 self._log.failure("unexpected error in the election; campaigning again")
                 await self._wait_before_retry()
 
@@ -268,7 +268,7 @@ class WhenLeader(MultiService):
             if isinstance(problem, SystemExit):
                 text = f"SystemExit: {text}"
             self._log.error("cannot start {name}: {problem}", name=name, problem=text)
-        except Exception:  # noqa: BLE001 -- any program: it may raise anything
+        except Exception:  # noqa: BLE001 -- the service may raise anything
             self._log.failure("cannot start {name}", name=name)
         else:
             return True
@@ -279,13 +279,13 @@ class WhenLeader(MultiService):
         self._log.info("stopping {name}", name=name)
         try:
             await maybeDeferred(service.disownServiceParent)
-        except (Exception, SystemExit):  # noqa: BLE001 -- the same
+        except (Exception, SystemExit):  # noqa: BLE001 -- the service may raise anything
             self._log.failure("error while stopping {name}", name=name)
         self._log.info("{name} has stopped", name=name)
 
     # -- waiting -----------------------------------------------------------------------
 
-    async def _wait(self, deferred: Deferred[Any]) -> Any:  # noqa: ANN401 -- its result
+    async def _wait(self, deferred: Deferred[Any]) -> Any:  # noqa: ANN401 -- any Deferred result
         """
         Await a Deferred, canceling it if this service stops.
 

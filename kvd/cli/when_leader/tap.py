@@ -74,7 +74,7 @@ class Options(usage.Options):
     ]
 
     def __init__(self) -> None:
-        super().__init__()  # type: ignore[no-untyped-call]  # Twisted's
+        super().__init__()  # type: ignore[no-untyped-call]  # untyped in Twisted
         self.settings: Settings | None = None
         self.program: Program | None = None
         self._words: tuple[str, ...] = ()
@@ -91,7 +91,7 @@ class Options(usage.Options):
         would make twistd print all of its own options first.
         """
         try:
-            super().parseOptions(options)  # type: ignore[no-untyped-call]  # Twisted's
+            super().parseOptions(options)  # type: ignore[no-untyped-call]  # untyped in Twisted
             self.settings = self._settings()
             self.program = load_program(
                 self._words, makers=getPlugins(IServiceMaker), parent=self.parent
@@ -176,9 +176,9 @@ def makeService(options: Options) -> IService:
     """
     Create the unstarted election service. The child service is created once elected.
     """
-    from twisted.internet import reactor  # noqa: PLC0415 -- twistd chooses it before
+    from twisted.internet import reactor  # noqa: PLC0415 -- twistd installs it first
 
-    from kvd.cli.when_leader.service import Alarm, WhenLeader  # noqa: PLC0415 -- the same
+    from kvd.cli.when_leader.service import Alarm, WhenLeader  # noqa: PLC0415 -- after the reactor
 
     settings, program = options.settings, options.program
     if settings is None or program is None:

@@ -73,7 +73,8 @@ def test_first_responding_url_determines_member_health():
     result = run_command(context)
     assert result.status == 5
     assert result.out == (
-        'failed to check the health of member a on http://a:1: Get "http://a:1/health": '
+        "failed to check the health of member a on http://a:1: Get "
+        '"http://a:1/health": '
         "connection refused\n"
         "member a is healthy: got healthy result from http://a:2\n"
         "member b is unhealthy: got unhealthy result from http://b:1\n"
@@ -89,7 +90,8 @@ def test_unreachable_and_unpublished_members_are_reported():
     assert result.status == 5
     assert result.out.splitlines() == [
         (
-            'failed to check the health of member a on http://a:1: Get "http://a:1/health": '
+            "failed to check the health of member a on http://a:1: Get "
+            '"http://a:1/health": '
             "context deadline exceeded"
         ),
         (

@@ -54,14 +54,16 @@ def test_member_list_shows_leader_and_unstarted_members():
         (
             [BOTH, (503, {"message": "During election"})],
             (
-                "Failed to get leader:  client: etcd cluster is unavailable or misconfigured"
+                "Failed to get leader:  client: etcd cluster is unavailable or "
+                "misconfigured"
                 "; error #0: client: etcd member http://m1:2379 has no leader\n"
             ),
         ),
         (
             [(502, b"")],
             (
-                "client: etcd cluster is unavailable or misconfigured; error #0: client: "
+                "client: etcd cluster is unavailable or misconfigured; error #0: "
+                "client: "
                 "etcd member http://m1:2379 returns server error [Bad Gateway]\n"
             ),
         ),

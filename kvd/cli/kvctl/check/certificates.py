@@ -67,7 +67,8 @@ def check_files(files: TlsFiles, *, now: dt.datetime) -> Iterator[Finding]:
         yield from _check_private_key(chain[0], files.key)
     if chain and ca_certificates and not _is_issued_by_any(chain, ca_certificates):
         yield warning(
-            f"--cert-file: {display_name(chain[0])} was not issued by a CA in --ca-file",
+            f"--cert-file: {display_name(chain[0])} was not issued by a CA in "
+            "--ca-file",
             "members that trust only these CAs will reject it; ignore this if "
             "clients have a separate CA",
         )

@@ -202,7 +202,8 @@ def format_text(findings: Sequence[Finding]) -> list[str]:
     lines: list[str] = []
     for finding in findings:
         lines.append(
-            f"{finding.level.value:<8} {finding.about:<{width}}  {printable(finding.seen)}"
+            f"{finding.level.value:<8} {finding.about:<{width}}  "
+            f"{printable(finding.seen)}"
         )
         if finding.advice:
             lines.append(f"{'':<8} {'':<{width}}  -> {printable(finding.advice)}")

@@ -38,7 +38,7 @@ def check_configuration(
     The findings include the errors that a member would report at startup, and likely
     mistakes that it would accept.
     """
-    from kvd.server.options.load import load  # noqa: PLC0415 -- for this alone
+    from kvd.server.options.load import load  # noqa: PLC0415 -- lazy import
 
     try:
         loaded = load(

@@ -61,7 +61,7 @@ def run(context: Context) -> int:
     :raises KeyboardInterrupt: if interrupted. Running the command again resumes the
         migration.
     """
-    from twisted.internet import reactor as installed  # noqa: PLC0415 -- runs here
+    from twisted.internet import reactor as installed  # noqa: PLC0415 -- lazy import
 
     reactor = cast(Any, installed)  # no single type covers all reactor interfaces
     context.arguments(0, "move: this command takes options only, no arguments")

@@ -61,7 +61,7 @@ class ClusterHttp:
     _cluster: Cluster
     _seconds: float = 0.0
 
-    def request(self, method: str, url: str, **options: Any) -> Deferred[IResponse]:  # noqa: ANN401 -- treq's
+    def request(self, method: str, url: str, **options: Any) -> Deferred[IResponse]:  # noqa: ANN401 -- treq's signature
         """
         Send a request synchronously, and return an already fired Deferred.
 

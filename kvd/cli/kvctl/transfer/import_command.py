@@ -200,7 +200,7 @@ def _open_input(context: Context) -> Iterator[BinaryIO]:
 
 def _spool_to_temporary_file(source: BinaryIO) -> BinaryIO:
     """Copy an unseekable stream to an anonymous temporary file."""
-    file = cast(BinaryIO, tempfile.TemporaryFile())  # noqa: SIM115 -- by who uses it
+    file = cast(BinaryIO, tempfile.TemporaryFile())  # noqa: SIM115 -- closed by the caller
     shutil.copyfileobj(source, file)
     file.seek(0)
     return file

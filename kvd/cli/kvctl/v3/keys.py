@@ -81,7 +81,7 @@ def get(context: Context) -> None:
         (decode_base64_text(kv.get(name, "")) for kv in kvs for name in names),
     )
     if not kvs and not message["range_end"]:
-        from kvd.cli.kvctl.other_api import missing_key_hint  # noqa: PLC0415 -- seldom
+        from kvd.cli.kvctl.other_api import missing_key_hint  # noqa: PLC0415 -- lazy import
 
         if hint := missing_key_hint(context, gateway.cluster, context.args[0]):
             context.warn(f"hint: {hint}")
@@ -108,7 +108,8 @@ def key_range_fields(context: Context) -> Message:
         )
     if not 1 <= len(context.args) <= 2:
         raise usage_error(
-            f"{context.path[-1].name} command needs one argument as key and an optional "
+            f"{context.path[-1].name} command needs one argument as key and an "
+            "optional "
             "argument as range_end"
         )
     key, end = (*map(as_bytes, context.args), b"")[:2]

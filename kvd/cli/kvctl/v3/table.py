@@ -46,7 +46,7 @@ lease keep-alive <lease>      keep renewing a lease until interrupted
     --once                    renew the lease once and exit
 export <file>|-               export keys with their leases to a file
     --prefix key              export only keys with this prefix
-"""
+"""  # noqa: E501 -- help text has one line per flag
 _SHARED_COMMANDS: Final = (
     "backup certificates check cluster-health completion help import member move top"
 )

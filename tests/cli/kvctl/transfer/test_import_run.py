@@ -110,7 +110,8 @@ def test_conflict_stops_import_and_records_last_completed_line():
     import_run = make_import_run(put)
     with pytest.raises(
         ImportStopped,
-        match="line 7: /new/5 already exists with different content; use --overwrite or "
+        match="line 7: /new/5 already exists with different content; use --overwrite "
+        "or "
         "--skip",
     ):
         import_run.run(keys(30))
