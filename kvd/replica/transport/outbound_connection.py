@@ -48,8 +48,8 @@ class HelloRejected(PeerError):
     """
     The peer rejected the Hello handshake, or its response was unacceptable.
 
-    :ivar rejection_code: the rejection code, if it came from the expected member of this
-        cluster. Otherwise None.
+    :ivar rejection_code: the rejection code, if it came from the expected member of
+        this cluster. Otherwise None.
     """
 
     def __init__(
