@@ -47,7 +47,7 @@ def the_answer(member):
     return answer
 
 
-# -- votes and the disk -----------------------------------------------------------------
+# -- votes and the disk ----------------------------------------------------------------
 
 
 def test_term_and_vote_fsynced_before_vote_reply():  # R02
@@ -130,7 +130,7 @@ def test_sole_voter_becomes_leader_only_after_its_vote_is_durable():
     assert member.raft.role is Role.LEADER
 
 
-# -- counting ---------------------------------------------------------------------------
+# -- counting --------------------------------------------------------------------------
 
 
 def test_votes_counted_once_and_only_for_this_term():  # R11
@@ -208,7 +208,7 @@ def test_no_vote_in_a_term_that_has_a_leader():
     assert not the_answer(member).granted
 
 
-# -- pre-vote and leases ------------------------------------------------------------------
+# -- pre-vote and leases ---------------------------------------------------------------
 
 
 def test_prevote_isolated_node_keeps_term():  # R13, thesis 9.6
@@ -371,7 +371,7 @@ def test_noop_on_election_commits_previous_terms():  # R19, raft paper 5.4.2 and
     assert member.raft.commit == 4
 
 
-# -- terms --------------------------------------------------------------------------------
+# -- terms -----------------------------------------------------------------------------
 
 
 def test_stale_term_requests_get_the_current_term_and_change_nothing():  # R31
@@ -456,7 +456,7 @@ def test_unsent_responses_are_dropped_when_the_term_changes():
     assert [(a.to, a.term) for a in answers] in ([(3, 3)], [(2, 2), (3, 3)])
 
 
-# -- who may campaign ---------------------------------------------------------------------
+# -- who may campaign ------------------------------------------------------------------
 
 
 def test_non_voter_never_campaigns():

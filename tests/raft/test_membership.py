@@ -71,7 +71,8 @@ def test_single_step_change_needs_commit_in_term():  # M01, Ongaro 2015
     assert member.change(ChangeKind.ADD_VOTER, 4) is None
 
 
-def test_competing_changes_never_create_two_disjoint_majorities():  # M01, the scenario of Ongaro 2015
+# M01, the scenario of Ongaro 2015
+def test_competing_changes_never_create_two_disjoint_majorities():
     # Member 1 leads {1,2,3,4} and appends the addition of 5 while partitioned. Member 2
     # is elected and removes 1. Then the partition heals.
     network = Network([1, 2, 3, 4], strict_reconfig=False)
@@ -576,7 +577,8 @@ def test_rejection_of_a_forwarded_change_is_sent_to_its_proposer():  # M02
     assert leader.state.configuration == configuration(1, 2, 3)
 
 
-def test_change_is_rejected_if_it_would_lose_quorum():  # M08, etcd strict-reconfig-check
+# M08, etcd strict-reconfig-check
+def test_change_is_rejected_if_it_would_lose_quorum():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network[3].crash()

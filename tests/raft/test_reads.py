@@ -251,7 +251,7 @@ def test_removed_leader_does_not_count_itself_for_reads():
     assert member.reads == {}
 
 
-# -- pauses ---------------------------------------------------------------------------------
+# -- pauses ----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("reader", [1, 2])

@@ -50,7 +50,7 @@ def progress_of(member, other):
     return member.state.progress[other]
 
 
-# -- what is committed ----------------------------------------------------------------------
+# -- what is committed -----------------------------------------------------------------
 
 
 def test_figure8_no_commit_by_counting_old_term():  # R01, raft paper 5.4.2 figure 8
@@ -169,7 +169,8 @@ def test_old_append_does_not_truncate_matching_suffix():  # R08, raft paper 5.3
     assert member.log.entries == before
 
 
-def test_log_is_truncated_exactly_at_the_first_conflict():  # raft paper figure 2, rules 3 and 4
+# raft paper figure 2, rules 3 and 4
+def test_log_is_truncated_exactly_at_the_first_conflict():
     member = lone((1, 1, 2, 2), commit=1)
     member.step(append((1, 1), 1, 3, term=3))
     assert terms_of(member) == [1, 1, 3]
@@ -241,7 +242,7 @@ def test_commit_index_is_relearned_after_a_restart():
     network.check()
 
 
-# -- finding the common prefix ----------------------------------------------------------------
+# -- finding the common prefix ---------------------------------------------------------
 
 LEADER = (1, 1, 1, 4, 4, 5, 5, 6, 6, 6)
 FIGURE_7 = {  # raft paper figure 7
@@ -297,7 +298,7 @@ def test_a_long_conflict_is_skipped_in_a_few_round_trips():  # R32
     assert len(refusals) <= 4
 
 
-# -- flow control -----------------------------------------------------------------------------
+# -- flow control ----------------------------------------------------------------------
 
 
 def replicating(**config):
@@ -561,7 +562,7 @@ def test_empty_proposal_batch_appends_nothing():
     assert member.log.last == 2
 
 
-# -- snapshots --------------------------------------------------------------------------------
+# -- snapshots -------------------------------------------------------------------------
 
 
 def meta(index, term, *voters):
@@ -805,7 +806,7 @@ def test_append_from_a_compacted_index_becomes_a_snapshot(window):
     assert len(take(member, InstallSnapshot)) == 1
 
 
-# -- recovery and contract --------------------------------------------------------------------
+# -- recovery and contract -------------------------------------------------------------
 
 
 def test_committed_entries_are_redelivered_after_a_restart():

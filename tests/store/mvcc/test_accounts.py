@@ -496,7 +496,7 @@ def test_issued_tokens_are_passed_to_the_token_callback(guarded):
     assert guarded.ask(**issue) is rpc_errors.AUTH_NOT_ENABLED
 
 
-# -- snapshots, other releases ----------------------------------------------------------------
+# -- snapshots, other releases ---------------------------------------------------------
 
 
 def test_snapshot_preserves_users_roles_and_auth_state(guarded):

@@ -102,7 +102,7 @@ def test_watcher_dropped_after_a_restore_can_resume_from_the_history(
     assert values_from(other, last + 1) == [str(last)]
 
 
-# -- large events ------------------------------------------------------------------------
+# -- large events ----------------------------------------------------------------------
 
 
 def large(number, size=MIB):
