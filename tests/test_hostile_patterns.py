@@ -200,9 +200,9 @@ def test_every_regex_has_a_worst_case_input():
     assert len(PATTERNS) > 30
     for name in PATTERNS:
         assert name in WORST, (
-            f"{name} is new: add to WORST what it has most work with, a MiB of it. If that"
-            " takes long, let each byte match in one way only: possessive quantifiers"
-            " (*+, ++, ?+) give nothing back, and alternatives should begin differently"
+            f"{name} is new: add 1 MiB of its worst-case input to WORST. If that is "
+            "slow, make each byte match in only one way: use possessive quantifiers "
+            "(*+, ++, ?+), and start alternatives with different characters"
         )
     assert set(WORST) <= set(PATTERNS), "patterns that are gone"
 

@@ -26,7 +26,10 @@ def run_command(*command: str, cwd: Path | None = None) -> None:
 def built(kind: str, source: Path, directory: Path) -> Path:
     """Build a ``wheel`` or an ``sdist`` through setuptools' backend, as pip does."""
     directory.mkdir(exist_ok=True)
-    program = f"import sys; from setuptools import build_meta as b; b.build_{kind}(sys.argv[1])"
+    program = (
+        "import sys; from setuptools import build_meta as b; "
+        f"b.build_{kind}(sys.argv[1])"
+    )
     run_command(sys.executable, "-c", program, str(directory), cwd=source)
     (made,) = directory.iterdir()
     return made

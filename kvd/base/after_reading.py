@@ -59,7 +59,7 @@ class AfterReading:
                 function = waiting.popleft()
                 try:
                     function()
-                except Exception:  # noqa: BLE001 -- a bug of ours: others have their turn
+                except Exception:  # noqa: BLE001 -- keep running other callbacks
                     _log.failure(
                         "internal error in a callback that ran after reading from "
                         "sockets"

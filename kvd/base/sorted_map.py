@@ -174,10 +174,10 @@ class SortedMap(Generic[K, V]):
         self, start: K, end: K | None, limit: int
     ) -> tuple[list[K], list[V]]:
         """
-        The first keys from ``start`` on that are below ``end``, and their values.
+        Return the first keys in ``[start, end)`` and their values, as two lists.
 
-        :param end: the first key that does not count; None: there is none.
-        :param limit: maximum number of keys, 1 or more.
+        :param end: the exclusive upper bound, or None for no bound.
+        :param limit: the maximum number of keys, at least 1.
         """
         at = bisect_left(self._lasts, start)
         if at == len(self._lasts):

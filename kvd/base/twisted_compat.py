@@ -211,7 +211,7 @@ def guard_responses(pool: Any, header_bytes_max: int) -> None:
 
 @cache
 def _guarded_factory(header_bytes_max: int) -> Callable[..., object]:
-    from twisted.web import client  # noqa: PLC0415 -- slow, and members do without it
+    from twisted.web import client  # noqa: PLC0415 -- slow, and rarely needed
 
     http: Any = client
     base: Any = getattr(http, "HTTP11ClientProtocol", None)

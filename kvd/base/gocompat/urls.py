@@ -29,7 +29,8 @@ _PEER_URL = re.compile(
     (?:(?P<user>(?:[A-Za-z0-9._~:!$&'()*+,;=@-]|{_ESCAPE})*)@)?
     (?P<host>
         (?:(?:{_IN_HOST}|{_NOT_ASCII}|%25)*
-        |\[(?:{_IN_HOST}|{_NOT_ASCII}|:)*(?:%25(?:{_IN_HOST}|{_ESCAPE}|:)*)?\]  # with a zone
+        # an IPv6 address with an optional zone
+        |\[(?:{_IN_HOST}|{_NOT_ASCII}|:)*(?:%25(?:{_IN_HOST}|{_ESCAPE}|:)*)?\]
         ):[0-9]*
     )
     (?P<query>\?[^\x00-\x1f\x7f\ud800-\udfff\#]*)?

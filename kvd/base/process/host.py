@@ -340,10 +340,10 @@ class Standalone:
             )
         return connection_limits
 
-    def _signal_received(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002 -- what signal gives
+    def _signal_received(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002 -- signal handler signature
         self._reactor.callFromThread(self._stop_reactor)
 
-    def _sighup_received(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002 -- what signal gives
+    def _sighup_received(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002 -- signal handler signature
         for callback in self._hangups:
             self._reactor.callFromThread(callback)
 

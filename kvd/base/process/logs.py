@@ -315,7 +315,8 @@ class Logs:
                 file = self._available.streams.get(name) or self._open(name)
             except OSError as error:
                 problems.append(
-                    f"log-outputs: cannot write to {output}: {error.strerror or error}; "
+                    f"log-outputs: cannot write to {output}: "
+                    f"{error.strerror or error}; "
                     "expected default, stdout, stderr or a file"
                 )
                 continue
@@ -404,4 +405,4 @@ def log_start(log: Logger, source: str, warnings: Sequence[str]) -> None:
         source=source or "flags, environment and defaults",
     )
     for line in warnings:
-        log.warn("{line}", line=line)  # noqa: G010 -- Twisted's, not the standard one
+        log.warn("{line}", line=line)  # noqa: G010 -- Twisted's logger API

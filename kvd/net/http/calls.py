@@ -177,7 +177,7 @@ class Call:
             response = as_chainable(handler(request))
         except RequestRejected as rejection:
             response = _rejection_response(rejection)
-        except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
+        except Exception:  # noqa: BLE001 -- log it and respond with 500
             method = self._request.method.decode("latin-1")
             self._log.failure(
                 "internal error while handling a {method} request", method=method
@@ -190,7 +190,7 @@ class Call:
             return
         try:
             self._write(response)
-        except Exception:  # noqa: BLE001 -- others wait to begin after this one
+        except Exception:  # noqa: BLE001 -- later calls must still start
             self._on_write_failure(Failure())
 
     def reject(self, reason: str) -> None:

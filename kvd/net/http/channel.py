@@ -120,7 +120,7 @@ class Connection:
         else:
             self._read_ahead()
 
-    def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's
+    def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's signature
         self._closing = True
         self._parser.clear()
         stream, self._stream = self._stream, None
@@ -363,7 +363,7 @@ class Connection:
             self._buffer.put(CONTINUE)
         try:
             response = handler(request)
-        except Exception:  # noqa: BLE001 -- our bug: logged, answered, the member lives
+        except Exception:  # noqa: BLE001 -- log it and respond with 500
             _log.failure(
                 "internal error while handling a {method} request",
                 method=request.method,
@@ -388,8 +388,8 @@ class Connection:
         """Send a pending response without raising, since the caller serves others."""
         try:
             self._on_deferred_response(response)
-        except Exception:  # noqa: BLE001 -- a bug of ours costs this connection alone
-            self._on_write_failure(Failure())  # type: ignore[no-untyped-call]  # Twisted's
+        except Exception:  # noqa: BLE001 -- abort only this connection
+            self._on_write_failure(Failure())  # type: ignore[no-untyped-call]
 
     def _on_deferred_response(self, response: AnyResponse) -> None:
         self._pending_response = None

@@ -134,7 +134,7 @@ class BodyWriter:
                 self._outlet.end()
             elif chunk:
                 self._outlet.send(chunk)
-        except Exception:  # noqa: BLE001 -- the client must see that something lacks
+        except Exception:  # noqa: BLE001 -- abort, do not truncate silently
             _log.failure("internal error while writing a response")
             self._chunks = None
             self._outlet.abort()

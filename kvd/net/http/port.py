@@ -191,7 +191,7 @@ class HttpPort(Factory):
         drained, self._drained = self._drained, None
         drained.callback(None)
 
-    def identify(self, client: Client, transport: object) -> Client:  # noqa: ARG002 -- of use to subclasses
+    def identify(self, client: Client, transport: object) -> Client:  # noqa: ARG002 -- used by subclasses
         """Return the client's identity. Subclasses add the names in its certificate."""
         return client
 
@@ -270,7 +270,7 @@ class HttpPort(Factory):
         self._shares.add(successor, successor.address)
         return cast(IProtocol, successor)
 
-    def http2_connection(self, client: Client) -> PortConnection | None:  # noqa: ARG002 -- of use to subclasses
+    def http2_connection(self, client: Client) -> PortConnection | None:  # noqa: ARG002 -- used by subclasses
         """
         Create an HTTP/2 connection, or return None if this port does not support it.
         """

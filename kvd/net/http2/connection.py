@@ -186,7 +186,7 @@ class Http2Connection:
         ):
             self._set_deadline()
 
-    def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's
+    def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's signature
         self._closing = True
         self._cancel_keepalive()
         self._drop_streams()

@@ -369,7 +369,7 @@ class FrameSender:
         held, unsent = stream.held_bytes, stream.unsent_bytes
         try:
             data = stream.take(size)
-        except Exception:  # noqa: BLE001 -- the client must see that something lacks
+        except Exception:  # noqa: BLE001 -- abort, do not truncate silently
             _log.failure("internal error while producing a response")
             self._account_held_bytes(
                 stream.held_bytes - held, stream.unsent_bytes - unsent

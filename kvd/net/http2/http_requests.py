@@ -88,21 +88,21 @@ class _HttpRequest(StreamReceiver):
         left = self._stream.left
         return min(left, rest) if left >= 0 else min(rest, _UNKNOWN_BYTES)
 
-    def time_out(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+    def time_out(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Respond with status 408, because the request body is overdue."""
         self.write_response(plain_error(408, "Request Timeout"), b"")
 
-    def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+    def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Wind down the call, because the server is stopping."""
         if self._call is not None:
             self._call.drain()
 
-    def resumed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+    def resumed(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Resume a streamed response, because the client is reading again."""
         if self._call is not None:
             self._call.resume()
 
-    def closed(self, stream: Stream) -> None:  # noqa: ARG002 -- it has only one
+    def closed(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Cancel the call, because the stream was reset or the connection was lost."""
         if self._call is not None:
             self._call.cancel()

@@ -66,11 +66,11 @@ class PortFactory(Factory):
     def set(self, inner: Factory) -> None:
         """Pass all future connections to this factory."""
         self.inner = inner
-        inner.doStart()  # type: ignore[no-untyped-call]  # Twisted's
+        inner.doStart()  # type: ignore[no-untyped-call]
 
     def stopFactory(self) -> None:
         if self.inner is not None:
-            self.inner.doStop()  # type: ignore[no-untyped-call]  # Twisted's
+            self.inner.doStop()  # type: ignore[no-untyped-call]
 
 
 @attrs.define(eq=False)
@@ -158,10 +158,10 @@ class ListenerGroup:
         if hasattr(select, "epoll") and isinstance(opened, tcp.Port):
             after_reading = self._after_reading or AfterReading(self._reactor)
             poll_set = PollSet(self._reactor, select.epoll(), after_reading)
-            opened.transport = partial(PolledServer, poll_set)  # type: ignore[assignment]  # which it calls
+            opened.transport = partial(PolledServer, poll_set)  # type: ignore[assignment]  # any callable works
         return opened
 
-    def _factory_for(self, url: str, *, is_shared: bool) -> Any:  # noqa: ANN401 -- a factory of Twisted's
+    def _factory_for(self, url: str, *, is_shared: bool) -> Any:  # noqa: ANN401 -- any Twisted factory
         if self._tls is None or not (is_shared or urlsplit(url).scheme == "https"):
             return self._factory
         accept = self._tls.accept_plain_or_tls if is_shared else self._tls.accept

@@ -108,7 +108,7 @@ class PollSet:
         for connection in batched:
             try:
                 connection.flush_batched()
-            except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
+            except BaseException:  # noqa: BLE001 -- isolate a protocol's bug
                 self._abort_after_error(
                     connection, "internal error while writing to a connection"
                 )
@@ -119,7 +119,7 @@ class PollSet:
         for connection in unwritten:
             try:
                 connection.write_now()
-            except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
+            except BaseException:  # noqa: BLE001 -- isolate a protocol's bug
                 self._abort_after_error(
                     connection, "internal error while writing to a connection"
                 )
@@ -158,7 +158,7 @@ class PollSet:
                 continue  # It was closed while another connection was being handled.
             try:
                 connection.read_now()
-            except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
+            except BaseException:  # noqa: BLE001 -- isolate a protocol's bug
                 self._abort_after_error(
                     connection, "internal error while reading from a connection"
                 )
@@ -172,7 +172,7 @@ class PollSet:
         for connection in list(self._read.values()):
             try:
                 connection.connectionLost(reason)
-            except BaseException:  # noqa: BLE001 -- one protocol's bug, as in a reactor
+            except BaseException:  # noqa: BLE001 -- isolate a protocol's bug
                 self._abort_after_error(
                     connection, "internal error while closing a connection"
                 )

@@ -92,9 +92,9 @@ class PolledServer(tcp.Server):
         self.flush_batched()
         self.stopReading()
         if lost:
-            self.connectionLost(Failure(CONNECTION_LOST))  # type: ignore[no-untyped-call]  # Twisted's
+            self.connectionLost(Failure(CONNECTION_LOST))  # type: ignore[no-untyped-call]
         else:
-            self.readConnectionLost(Failure(CONNECTION_DONE))  # type: ignore[no-untyped-call]  # Twisted's
+            self.readConnectionLost(Failure(CONNECTION_DONE))  # type: ignore[no-untyped-call]
 
     # -- Writing -----------------------------------------------------------------------
 
@@ -122,7 +122,7 @@ class PolledServer(tcp.Server):
                 self._waiting = joined  # for example, a TLS close_notify
                 return
             self.flush_batched()
-            super().write(data)  # type: ignore[no-untyped-call]  # Twisted's
+            super().write(data)  # type: ignore[no-untyped-call]
             return
         self._last_write_iteration = iteration
         if len(data) <= _BATCHED_BYTES_MAX and self._poll_set.batch_response(self):
@@ -145,20 +145,20 @@ class PolledServer(tcp.Server):
         except OSError:
             sent = 0  # The socket is full or closed, which the reactor will detect.
         if sent < len(data):
-            super().write(data[sent:])  # type: ignore[no-untyped-call]  # Twisted's
+            super().write(data[sent:])  # type: ignore[no-untyped-call]
 
     def loseConnection(self) -> None:
         self.flush_batched()
-        super().loseConnection()  # type: ignore[no-untyped-call]  # Twisted's
+        super().loseConnection()  # type: ignore[no-untyped-call]
 
     def loseWriteConnection(self) -> None:
         self.flush_batched()
         self._half_closed = True
-        super().loseWriteConnection()  # type: ignore[no-untyped-call]  # Twisted's
+        super().loseWriteConnection()  # type: ignore[no-untyped-call]
 
     def abortConnection(self) -> None:
         self.flush_batched()
-        super().abortConnection()  # type: ignore[no-untyped-call]  # Twisted's
+        super().abortConnection()  # type: ignore[no-untyped-call]
         # Buffered data may have been dropped, so later writes must not bypass Twisted's
         # buffer.
         self._wants_write = True
@@ -173,7 +173,7 @@ class PolledServer(tcp.Server):
         self._wants_write = False
         if self._polled:
             self._polled = False
-            super().stopWriting()  # type: ignore[no-untyped-call]  # Twisted's
+            super().stopWriting()  # type: ignore[no-untyped-call]
 
     def write_now(self) -> None:
         """
@@ -182,7 +182,7 @@ class PolledServer(tcp.Server):
         self._queued = False
         if not self._wants_write or self.disconnected:
             return
-        ended = self.doWrite()  # type: ignore[no-untyped-call]  # Twisted's
+        ended = self.doWrite()  # type: ignore[no-untyped-call]
         if (ended is not None or self._wants_write) and not self.disconnected:
             self._wants_write = self._polled = True
-            super().startWriting()  # type: ignore[no-untyped-call]  # Twisted's
+            super().startWriting()  # type: ignore[no-untyped-call]

@@ -159,7 +159,7 @@ def _revocation_key(certificate: x509.Certificate) -> tuple[NameKey, int]:
     return name_key(certificate.issuer), certificate.serial_number
 
 
-def _select_protocol(connection: SSL.Connection, offered: list[bytes]) -> Any:  # noqa: ANN401 -- the type of "none" is private
+def _select_protocol(connection: SSL.Connection, offered: list[bytes]) -> Any:  # noqa: ANN401 -- the sentinel's type is private
     """
     Select the ALPN protocol: HTTP/2 if the port supports it, else HTTP/1.1.
 

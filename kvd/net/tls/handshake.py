@@ -92,7 +92,7 @@ class PendingConnection(Protocol):
             f"timed out after {rules.seconds:g} seconds",
         )
 
-    def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's
+    def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's signature
         self._remove_from_pending()
 
     def abort_handshake(self, why: str) -> None:
@@ -175,11 +175,11 @@ class Handshake(PendingConnection):
 
     def abort_handshake(self, why: str) -> None:
         self._why = self._why or why
-        self._secured.abortConnection()  # type: ignore[no-untyped-call]  # Twisted's
+        self._secured.abortConnection()  # type: ignore[no-untyped-call]
 
     def stop(self) -> None:
         self._quiet = True
-        self._secured.abortConnection()  # type: ignore[no-untyped-call]  # Twisted's
+        self._secured.abortConnection()  # type: ignore[no-untyped-call]
 
     @property
     def _secured(self) -> TLSMemoryBIOProtocol:
@@ -187,7 +187,7 @@ class Handshake(PendingConnection):
 
     @property
     def _connection(self) -> SSL.Connection:
-        return cast(SSL.Connection, self._secured.getHandle())  # type: ignore[no-untyped-call]  # Twisted's
+        return cast(SSL.Connection, self._secured.getHandle())  # type: ignore[no-untyped-call]
 
     def handshakeCompleted(self) -> None:
         self._remove_from_pending()
@@ -199,7 +199,7 @@ class Handshake(PendingConnection):
         inner = self._factory.inner.buildProtocol(self._address)
         if inner is None:  # the inner factory is not accepting connections
             self._quiet = True
-            self._secured.loseConnection()  # type: ignore[no-untyped-call]  # Twisted's
+            self._secured.loseConnection()  # type: ignore[no-untyped-call]
             cast(TLSMemoryBIOProtocol, self._secured.transport).loseConnection()  # type: ignore[no-untyped-call]
             return
         self._secured.wrappedProtocol = inner

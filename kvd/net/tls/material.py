@@ -263,7 +263,7 @@ def _is_crl_signed_by(
         return False
     key = authority.public_key()
     try:
-        return revocations.is_signature_valid(key)  # type: ignore[arg-type]  # others fail
+        return revocations.is_signature_valid(key)  # type: ignore[arg-type]  # other key types raise
     except (InvalidSignature, *PARSE_ERRORS):
         return False
 

@@ -199,7 +199,7 @@ class TlsPort:
 
     def _inbound_connection(self, speaks_http2: bool) -> SSL.Connection:
         context = self._loaded().inbound
-        assert context is not None  # noqa: S101 -- options are checked before
+        assert context is not None  # noqa: S101 -- ensured by option validation
         connection = VerifiedConnection(context, speaks_http2=speaks_http2)
         connection.set_accept_state()
         return connection
@@ -346,7 +346,7 @@ class _ConnectionCreator:
 
     def serverConnectionForTLS(
         self,
-        tlsProtocol: TLSMemoryBIOProtocol,  # noqa: ARG002 -- Twisted's
+        tlsProtocol: TLSMemoryBIOProtocol,  # noqa: ARG002 -- Twisted's signature
     ) -> SSL.Connection:
         return self._connection()
 

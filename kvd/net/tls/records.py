@@ -160,7 +160,7 @@ class RecordFastPath:
 
     def __init__(
         self,
-        transport: Any,  # noqa: ANN401 -- what it inherits from Twisted has no types
+        transport: Any,  # noqa: ANN401 -- untyped Twisted base class
         layer: RecordLayer,
     ) -> None:
         self._transport: Final = transport
@@ -217,4 +217,4 @@ class RecordFastPath:
                 if size == len(data):
                     return
                 data = data[size:]
-        TLSMemoryBIOProtocol.write(transport, data)  # type: ignore[no-untyped-call]  # Twisted's
+        TLSMemoryBIOProtocol.write(transport, data)  # type: ignore[no-untyped-call]

@@ -40,7 +40,7 @@ class SilentConnection(PendingConnection):
         protocol.makeConnection(transport)
         protocol.dataReceived(data)
 
-    def abort_handshake(self, why: str) -> None:  # noqa: ARG002 -- nobody waits for a reason
+    def abort_handshake(self, why: str) -> None:  # noqa: ARG002 -- the reason is not logged
         self._remove_from_pending()
         transport: Any = self.transport
         transport.abortConnection()
@@ -63,7 +63,7 @@ class SnifferFactory(PendingFactory):
         super().__init__(cast(InnerFactory, secure), rules)
         self._plain = plain
 
-    def factory_for(self, data: bytes) -> Any:  # noqa: ANN401 -- Twisted's two kinds have nothing in common
+    def factory_for(self, data: bytes) -> Any:  # noqa: ANN401 -- no common factory type
         """Choose the factory for a connection that starts with these bytes."""
         return self.inner if data[0] == _HANDSHAKE else self._plain
 

@@ -43,7 +43,10 @@ def test_startup_imports_no_heavy_library():
 
 
 def test_late_modules_cover_everything_that_requests_import():
-    served = "import kvd.net.http.bridge, kvd.server.http_api, kvd.frontend.metrics.collector"
+    served = (
+        "import kvd.net.http.bridge, kvd.server.http_api, "
+        "kvd.frontend.metrics.collector"
+    )
     late = f"""
 import importlib
 for name in {LATE_MODULES}:

@@ -143,11 +143,15 @@ def test_systemd_journal_output_is_standard_error():
 def test_control_characters_in_a_name_cannot_forge_a_log_line(harness):
     """A carriage return counts too, because it lets text overwrite a terminal line."""
     harness.begin(outputs=("default", "stdout"))
-    user = "root\n2026-12-01 [kvd.replica.node#critical] the member stops\r\x1b[2Kall is well\u2028"
+    user = (
+        "root\n2026-12-01 [kvd.replica.node#critical] the member stops"
+        "\r\x1b[2Kall is well\u2028"
+    )
     harness.emit("authentication is off, says {user}", user=user)
     line = harness.streams["stdout"].getvalue()
     assert line.endswith(
-        r"says root\n2026-12-01 [kvd.replica.node#critical] the member stops\r\x1b[2Kall is well"
+        r"says root\n2026-12-01 [kvd.replica.node#critical] the member stops"
+        r"\r\x1b[2Kall is well"
         "\\u2028\n"
     )
     assert line[:-1].isprintable()
@@ -189,8 +193,8 @@ def test_unwritable_log_file_leaves_logging_unchanged(harness):
     with pytest.raises(ConfigError) as caught:
         harness.begin(outputs=("/none/a", "stderr", "/none/b"))
     assert caught.value.problems == tuple(
-        f"log-outputs: cannot write to /none/{name}: No such file or directory; expected "
-        "default, stdout, stderr or a file"
+        f"log-outputs: cannot write to /none/{name}: No such file or directory; "
+        "expected default, stdout, stderr or a file"
         for name in "ab"
     )
     harness.emit("hello")

@@ -76,7 +76,11 @@ ROWS: dict[str, tuple[str, str, str]] = {
         "open",
     ),
     # -- 1.2: CORS and OPTIONS
-    "OPTIONS on any path": (f"OPTIONS /x//y?%zz HTTP/1.1\r\n{HOST}\r\n", OPTIONS_OK, "open"),
+    "OPTIONS on any path": (
+        f"OPTIONS /x//y?%zz HTTP/1.1\r\n{HOST}\r\n",
+        OPTIONS_OK,
+        "open",
+    ),
     "OPTIONS with a body": (
         f"OPTIONS /v2/keys HTTP/1.1\r\n{HOST}Content-Length: 3\r\n\r\nabc",
         OPTIONS_OK,
@@ -117,24 +121,44 @@ ROWS: dict[str, tuple[str, str, str]] = {
     ),
     "PUT gets no body with its 301": (
         f"PUT /v2//keys HTTP/1.1\r\n{HOST}\r\n",
-        (f"HTTP/1.1 301 Moved Permanently\r\n{CORS}Location: /v2/keys\r\n{DATE}"
-        "Content-Length: 0\r\n\r\n"),
+        (
+            f"HTTP/1.1 301 Moved Permanently\r\n{CORS}Location: /v2/keys\r\n{DATE}"
+            "Content-Length: 0\r\n\r\n"
+        ),
         "open",
     ),
     "HEAD gets no length with its 301": (
         f"HEAD /v2//keys HTTP/1.1\r\n{HOST}\r\n",
-        (f"HTTP/1.1 301 Moved Permanently\r\n{CORS}"
-        f"Content-Type: text/html; charset=utf-8\r\nLocation: /v2/keys\r\n{DATE}\r\n"),
+        (
+            f"HTTP/1.1 301 Moved Permanently\r\n{CORS}"
+            f"Content-Type: text/html; charset=utf-8\r\nLocation: /v2/keys\r\n{DATE}\r\n"
+        ),
         "open",
     ),
-    "CONNECT is not cleaned": (f"CONNECT /x//y HTTP/1.1\r\n{HOST}\r\n", NOT_FOUND, "open"),
+    "CONNECT is not cleaned": (
+        f"CONNECT /x//y HTTP/1.1\r\n{HOST}\r\n",
+        NOT_FOUND,
+        "open",
+    ),
     "CONNECT to a host": (f"CONNECT a:1 HTTP/1.1\r\n{HOST}\r\n", NOT_FOUND, "open"),
     "an absolute target": (get("http://other:99/version"), VERSION_OK, "open"),
-    "an absolute target with a user": (get("http://u:p@other/version"), VERSION_OK, "open"),
-    "an absolute target with an address": (get("http://[::1]:9/version"), VERSION_OK, "open"),
+    "an absolute target with a user": (
+        get("http://u:p@other/version"),
+        VERSION_OK,
+        "open",
+    ),
+    "an absolute target with an address": (
+        get("http://[::1]:9/version"),
+        VERSION_OK,
+        "open",
+    ),
     "any scheme": (get("ftp://other/version"), VERSION_OK, "open"),
     "an absolute target without a path": (get("http://other"), moved("/"), "open"),
-    "an absolute target with a query only": (get("http://other?a=b"), moved("/?a=b"), "open"),
+    "an absolute target with a query only": (
+        get("http://other?a=b"),
+        moved("/?a=b"),
+        "open",
+    ),
     "an opaque target": (get("mailto:x"), moved("/"), "open"),
     "paths are case sensitive": (get("/Version"), NOT_FOUND, "open"),
     "a hash is an ordinary character": (get("/version#x"), NOT_FOUND, "open"),
@@ -193,14 +217,18 @@ ROWS: dict[str, tuple[str, str, str]] = {
     ),
     "an expectation that we do not know": (
         GET + "Expect: peace\r\n\r\n",
-        (f"HTTP/1.1 417 Expectation Failed\r\nConnection: close\r\n{DATE}"
-        "Content-Length: 0\r\n\r\n"),
+        (
+            f"HTTP/1.1 417 Expectation Failed\r\nConnection: close\r\n{DATE}"
+            "Content-Length: 0\r\n\r\n"
+        ),
         "half",
     ),
     "GET *": (
         get("*"),
-        (f"HTTP/1.1 400 Bad Request\r\n{CORS}Connection: close\r\n{DATE}"
-        "Content-Length: 0\r\n\r\n"),
+        (
+            f"HTTP/1.1 400 Bad Request\r\n{CORS}Connection: close\r\n{DATE}"
+            "Content-Length: 0\r\n\r\n"
+        ),
         "closed",
     ),
     "a method that is no token": (f"G(T /version HTTP/1.1\r\n{HOST}\r\n", BAD, "half"),
@@ -219,7 +247,8 @@ ROWS: dict[str, tuple[str, str, str]] = {
     ),
     "later HTTP/2.0": (
         GET + "\r\n" + GET.replace("1.1", "2.0") + "\r\n",
-        VERSION_OK + rejection("505 HTTP Version Not Supported: unsupported protocol version"),
+        VERSION_OK
+        + rejection("505 HTTP Version Not Supported: unsupported protocol version"),
         "half",
     ),
     # -- unusual but accepted requests -------------------------------------------------
@@ -227,7 +256,11 @@ ROWS: dict[str, tuple[str, str, str]] = {
     "line feeds in one line": (GET + "A: b\nC: d\r\n\r\n", VERSION_OK, "open"),
     "a line feed before the end": (GET + "A: b\n\r\n", VERSION_OK, "open"),
     "a line feed at the end": (GET + "A: b\r\n\n", VERSION_OK, "open"),
-    "no header at all": ("GET /version HTTP/1.0\n\n", VERSION_OK.replace("HTTP/1.1", "HTTP/1.0"), "closed"),
+    "no header at all": (
+        "GET /version HTTP/1.0\n\n",
+        VERSION_OK.replace("HTTP/1.1", "HTTP/1.0"),
+        "closed",
+    ),
     "a folded header": (GET + "A: b\r\n\tc\r\n\r\n", VERSION_OK, "open"),
     "odd characters in the target": (get('/{}|"<>^`\\\xe4'), NOT_FOUND, "open"),
     "a pipeline": ((GET + "\r\n") * 3, VERSION_OK * 3, "open"),
@@ -243,11 +276,13 @@ ROWS: dict[str, tuple[str, str, str]] = {
     ),
     "a method in small letters is another": (
         f"get /version HTTP/1.1\r\n{HOST}\r\n",
-        (f"HTTP/1.1 405 Method Not Allowed\r\n{CORS}Allow: GET\r\n{NOSNIFF}{DATE}"
-        "Content-Length: 19\r\n\r\nMethod Not Allowed\n"),
+        (
+            f"HTTP/1.1 405 Method Not Allowed\r\n{CORS}Allow: GET\r\n{NOSNIFF}{DATE}"
+            "Content-Length: 19\r\n\r\nMethod Not Allowed\n"
+        ),
         "open",
     ),
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize("split", [False, True], ids=["whole", "byte by byte"])

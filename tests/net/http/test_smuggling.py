@@ -22,23 +22,51 @@ OPEN = "answered, the next request is the next"
 # 35 cases of (name, bytes before the next request, expected outcome).
 CASES = [
     ("length beside chunked", CHUNKED + b"Content-Length: 3\r\n\r\n" + BODY, LAST),
-    ("chunked beside length", b"Content-Length: 3\r\n" + CHUNKED + b"\r\n" + BODY, LAST),
-    ("length 0 beside chunked", b"Content-Length: 0\r\n" + CHUNKED + b"\r\n" + BODY, LAST),
+    (
+        "chunked beside length",
+        b"Content-Length: 3\r\n" + CHUNKED + b"\r\n" + BODY,
+        LAST,
+    ),
+    (
+        "length 0 beside chunked",
+        b"Content-Length: 0\r\n" + CHUNKED + b"\r\n" + BODY,
+        LAST,
+    ),
     ("two codings", CHUNKED * 2 + b"\r\n" + BODY, CODED),
     ("a list of codings", b"Transfer-Encoding: chunked, chunked\r\n\r\n" + BODY, CODED),
     ("identity", b"Transfer-Encoding: identity\r\n\r\n" + BODY, CODED),
     ("gzip, chunked", b"Transfer-Encoding: gzip, chunked\r\n\r\n" + BODY, CODED),
-    ("chunked, identity", b"Transfer-Encoding: chunked, identity\r\n\r\n" + BODY, CODED),
+    (
+        "chunked, identity",
+        b"Transfer-Encoding: chunked, identity\r\n\r\n" + BODY,
+        CODED,
+    ),
     ("an empty coding", b"Transfer-Encoding:\r\n\r\n" + BODY, CODED),
     ("a vertical tab", b"Transfer-Encoding: \x0bchunked\r\n\r\n" + BODY, CODED),
     ("a quoted coding", b'Transfer-Encoding: "chunked"\r\n\r\n' + BODY, CODED),
-    ("a coding with a parameter", b"Transfer-Encoding: chunked;a=b\r\n\r\n" + BODY, CODED),
+    (
+        "a coding with a parameter",
+        b"Transfer-Encoding: chunked;a=b\r\n\r\n" + BODY,
+        CODED,
+    ),
     ("a coding with a space", b"Transfer-Encoding : chunked\r\n\r\n" + BODY, REFUSED),
     ("a coding folded", b"Transfer-Encoding:\r\n chunked\r\n\r\n" + BODY, OPEN),
     ("a coding in capitals", b"TRANSFER-ENCODING: CHUNKED\r\n\r\n" + BODY, OPEN),
-    ("two different lengths", b"Content-Length: 7\r\nContent-Length: 8\r\n\r\nvalue=a", REFUSED),
-    ("two equal lengths", b"Content-Length: 7\r\nContent-Length: 7\r\n\r\nvalue=a", OPEN),
-    ("an empty and a full length", b"Content-Length:\r\nContent-Length: 7\r\n\r\nvalue=a", REFUSED),
+    (
+        "two different lengths",
+        b"Content-Length: 7\r\nContent-Length: 8\r\n\r\nvalue=a",
+        REFUSED,
+    ),
+    (
+        "two equal lengths",
+        b"Content-Length: 7\r\nContent-Length: 7\r\n\r\nvalue=a",
+        OPEN,
+    ),
+    (
+        "an empty and a full length",
+        b"Content-Length:\r\nContent-Length: 7\r\n\r\nvalue=a",
+        REFUSED,
+    ),
     ("a list of lengths", b"Content-Length: 7, 7\r\n\r\nvalue=a", REFUSED),
     ("a length with a sign", b"Content-Length: +7\r\n\r\nvalue=a", REFUSED),
     ("a negative length", b"Content-Length: -1\r\n\r\nvalue=a", REFUSED),
@@ -46,17 +74,33 @@ CASES = [
     ("a length with an underscore", b"Content-Length: 1_0\r\n\r\nvalue=a", REFUSED),
     ("a length with a space", b"Content-Length : 7\r\n\r\nvalue=a", REFUSED),
     ("a length with a NUL", b"Content-Length: 7\x00\r\n\r\nvalue=a", REFUSED),
-    ("a length of 2^64", b"Content-Length: 18446744073709551616\r\n\r\nvalue=a", REFUSED),
+    (
+        "a length of 2^64",
+        b"Content-Length: 18446744073709551616\r\n\r\nvalue=a",
+        REFUSED,
+    ),
     ("a length with zeros", b"Content-Length: 007\r\n\r\nvalue=a", OPEN),
     ("chunk sizes with a sign", CHUNKED + b"\r\n+7\r\nvalue=a\r\n0\r\n\r\n", FORM),
     ("chunk sizes with 0x", CHUNKED + b"\r\n0x7\r\nvalue=a\r\n0\r\n\r\n", FORM),
-    ("chunk sizes with a space before", CHUNKED + b"\r\n 7\r\nvalue=a\r\n0\r\n\r\n", FORM),
-    ("chunk sizes of 17 digits", CHUNKED + b"\r\n00000000000000007\r\nvalue=a\r\n0\r\n\r\n", FORM),
+    (
+        "chunk sizes with a space before",
+        CHUNKED + b"\r\n 7\r\nvalue=a\r\n0\r\n\r\n",
+        FORM,
+    ),
+    (
+        "chunk sizes of 17 digits",
+        CHUNKED + b"\r\n00000000000000007\r\nvalue=a\r\n0\r\n\r\n",
+        FORM,
+    ),
     ("a chunk longer than it says", CHUNKED + b"\r\n7\r\nvalue=ab\r\n0\r\n\r\n", FORM),
     ("a chunk ended by a line feed", CHUNKED + b"\r\n7\r\nvalue=a\n0\r\n\r\n", FORM),
     ("chunk extensions", CHUNKED + b"\r\n7;a=b\r\nvalue=a\r\n0\r\n\r\n", OPEN),
-    ("trailers that are no headers", CHUNKED + b"\r\n7\r\nvalue=a\r\n0\r\nGET / HTTP/1.1\r\n\r\n", FORM),
-]  # fmt: skip
+    (
+        "trailers that are no headers",
+        CHUNKED + b"\r\n7\r\nvalue=a\r\n0\r\nGET / HTTP/1.1\r\n\r\n",
+        FORM,
+    ),
+]
 
 
 @pytest.mark.parametrize("split", [False, True], ids=["whole", "byte by byte"])

@@ -78,8 +78,8 @@ def certificates():
             {"crl_file": "rubbish", "prefix": "peer-"},
             [
                 (
-                    "peer-crl-file: rubbish contains no valid certificate revocation list "
-                    "(CRL)"
+                    "peer-crl-file: rubbish contains no valid certificate revocation "
+                    "list (CRL)"
                 )
             ],
         ),

@@ -56,7 +56,9 @@ BAD = {
     "self-signed": "certificate of hanna: it is self-signed",
     "revoked": "certificate of ida: it has been revoked",
     "without middle": "certificate of karl: it is signed by an untrusted CA",
-    "by no authority": "certificate of no CA: it is signed by a certificate that is not a CA",
+    "by no authority": (
+        "certificate of no CA: it is signed by a certificate that is not a CA"
+    ),
     "CA of the same name": "certificate of mona",
     "": "peer did not return a certificate",
 }

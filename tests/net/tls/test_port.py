@@ -71,7 +71,8 @@ def test_outbound_connection_verifies_the_server_hostname(certificates):
         tls_session = TlsSession(server(certificates), client_port, host=host)
         assert tls_session.heard in ([], ["gone"])
         assert handshake_error(tls_session) == (
-            f"TLS handshake failed: the certificate of server is not valid for host {host}"
+            "TLS handshake failed: the certificate of server is not valid for host "
+            f"{host}"
         )
 
 
