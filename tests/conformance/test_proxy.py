@@ -194,9 +194,9 @@ FORWARDED = [
     row(
         "a body of chunks",
         RawStep(
-            b"PUT $/a HTTP/1.1\r\nHost: "
-            b"s\r\n"
-        ) + FORM + CHUNKED + b"7\r\nvalue=1\r\n0\r\n\r\n"),
+            b"PUT $/a HTTP/1.1\r\nHost: s\r\n" + FORM + CHUNKED
+            + b"7\r\nvalue=1\r\n0\r\n\r\n"
+        ),
     ),
     row(
         "a body that cannot be read",
@@ -212,10 +212,8 @@ FORWARDED = [
         ),
     ),
     row(
-        "an unwanted body", RawStep((
-            b"GET $/a HTTP/1.1\r\nHost: s\r\nContent-Length: 3\r\n\r\n"
-            b"abc"
-        ),
+        "an unwanted body",
+        RawStep(b"GET $/a HTTP/1.1\r\nHost: s\r\nContent-Length: 3\r\n\r\nabc"),
     ),
     row("HTTP/1.0", RawStep(b"GET $/a HTTP/1.0\r\n\r\n")),
     row(

@@ -287,8 +287,8 @@ class SimulatedMember:
 
     def bootstrap(self, founders):
         """Bootstrap, and count the peers that depend on this member's lost data."""
-        self.world.has_started += 1
-        self.life = self.world.has_started
+        self.world.bootstraps += 1
+        self.life = self.world.bootstraps
         for other in self.world.initial_members.values():
             for member_id, life in other.met:
                 if member_id == self.member_id and life != self.life:
@@ -301,7 +301,7 @@ class World:
     def __init__(self, seed, count):
         self.random = Random(seed)
         self.clock = Clock()
-        self.has_started = self.forgotten = self.differing = 0
+        self.bootstraps = self.forgotten = self.differing = 0
         self.initial_members = {}
         for member_id in range(1, count + 1):
             self.initial_members[member_id] = SimulatedMember(self, member_id)
@@ -374,7 +374,7 @@ def run_random_scenarios():
         world.run(40)
     return tuple(
         sum(getattr(item, name) for item in worlds)
-        for name in ("begun", "forgotten", "differing")
+        for name in ("bootstraps", "forgotten", "differing")
     )
 
 

@@ -41,9 +41,9 @@ class RefreshHarness:
         if self.keeping is not None:
             await self.keeping
 
-    def start(self, kept=()):
+    def start(self, saved=()):
         self.first = []
-        self.refreshing.start(PEERS, saved=kept).addCallback(self.first.append)
+        self.refreshing.start(PEERS, saved=saved).addCallback(self.first.append)
         return self
 
     def answer(self, listed=LISTED):
