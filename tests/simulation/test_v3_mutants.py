@@ -41,9 +41,11 @@ def test_finds_compaction_that_checks_only_first_undelivered_revision():
     class Hasty(V3):
         def _watcher_backlog(self):
             backlog = super()._watcher_backlog()
-            if self._store.log.first >= backlog.:
+            if self._store.log.first >= backlog.first_unsent:
                 return backlog
-            return WatcherBacklog(NEVER, backlog., backlog.)
+            return WatcherBacklog(
+                NEVER, backlog.first_undelivered, backlog.undelivered_bytes_max
+            )
 
     expect(
         "changed size during iteration|told that it is behind",
@@ -57,7 +59,9 @@ def test_finds_compaction_that_cancels_briefly_stalled_watchers():
     class Impatient(V3):
         def _watcher_backlog(self):
             backlog = super()._watcher_backlog()
-            return WatcherBacklog(backlog., NEVER, backlog.)
+            return WatcherBacklog(
+                backlog.first_unsent, NEVER, backlog.undelivered_bytes_max
+            )
 
     # A single member loses no messages, so its watchers receive many events.
     expect(

@@ -190,7 +190,7 @@ class CheckedRun(Run):
         )  # the member IDs that it learned when joining
         self._compared = 0
         self._port = PeerPort(
-            self._network_samples,
+            self._network,
             self.process,
             ports=owner.ports,
             member_id=self.member_id,
@@ -364,7 +364,7 @@ class CheckedRun(Run):
 
     @property
     def receives_snapshot(self) -> bool:
-        streams = self._network_samples._streams.items()
+        streams = self._network._streams.items()
         return any(to == self.member_id and not item.ended for (_, to), item in streams)
 
     def after_iteration(self) -> None:

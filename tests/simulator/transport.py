@@ -55,7 +55,7 @@ class DialingTransport(SimulatedTransport):
         """
         self.process.callLater(DIAL_SECONDS, self._dial)
         for peer, known in tuple(self.peers.items()):
-            target = self._network_samples.endpoints.get(peer)
+            target = self._network.endpoints.get(peer)
             if (
                 target is not None
                 and not target.addresses.isdisjoint(known.urls)
@@ -72,7 +72,7 @@ class DialingTransport(SimulatedTransport):
 
     def reaches(self, member_id: int) -> bool:
         """Return True if an outbound connection to the member would succeed."""
-        target = self._network_samples.endpoints.get(member_id)
+        target = self._network.endpoints.get(member_id)
         return (
             target is not None
             and not target.addresses.isdisjoint(self._urls(member_id))
@@ -84,7 +84,7 @@ class DialingTransport(SimulatedTransport):
 
     def has_inbound_route(self, member_id: int) -> bool:
         """Return True if an inbound connection from the member can carry responses."""
-        target = self._network_samples.endpoints.get(member_id)
+        target = self._network.endpoints.get(member_id)
         return (
             target is not None
             and target.transport.reaches(self._member_id)
