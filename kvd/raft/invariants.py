@@ -107,8 +107,8 @@ def check_index_order(state: State) -> None:
     if not state.applied_index <= state.delivered_index <= state.commit <= log.last:
         raise InvariantViolated(
             f"Raft indexes are out of order: expected applied ({state.applied_index}) "
-            f"<= applying ({state.delivered_index}) <= committed ({state.commit}) <= last "
-            f"({log.last})"
+            f"<= applying ({state.delivered_index}) <= committed ({state.commit}) "
+            f"<= last ({log.last})"
         )
     if not log.stable <= log.submitted <= log.last:
         raise InvariantViolated(

@@ -7,7 +7,7 @@ A block is commands, a line ``----``, and the expected output up to an empty lin
 Commands::
 
     cluster 1 2 3 [pre-vote=no] [check-quorum=no] [inflight=2] [bytes=100]
-    logs [term=7] [bytes=1] 1:1,1,4 2:1,4   members with these logs, in one configuration
+    logs [term=7] [bytes=1] 1:1,1,4 2:1,4   a cluster with these logs
     campaign 1          its timer runs out
     tick 1 [5]          time passes for one
     deliver [2>1 ...]   everything on its way (of these pairs), until none is left
