@@ -102,7 +102,7 @@ class Environment:
 
 
 def node_settings(
-    config: Config, identity: Identity, *, folder_id: int
+    config: Config, identity: Identity, *, directory_id: int
 ) -> NodeSettings:
     """
     Derive the node's settings from the configuration.
@@ -113,7 +113,7 @@ def node_settings(
     return NodeSettings(
         member_id=identity.member_id,
         cluster_id=identity.cluster_id,
-        directory_id=folder_id,
+        directory_id=directory_id,
         name=config.name,
         client_urls=config.advertise_client_urls,
         cluster_version=CLUSTER_VERSION,
@@ -162,7 +162,7 @@ class Components:
 
     config: Config
     identity: Identity
-    folder: DirectoryIdentity
+    directory: DirectoryIdentity
     log: InitialLog
     storage: Storage
     process: Process
@@ -212,8 +212,8 @@ class Components:
     @cached_property
     def settings(self) -> NodeSettings:
         """The settings of the Raft node."""
-        folder_id = self.folder.directory_id
-        return node_settings(self.config, self.identity, folder_id=folder_id)
+        directory_id = self.directory.directory_id
+        return node_settings(self.config, self.identity, directory_id=directory_id)
 
     @cached_property
     def raft(self) -> Raft:
@@ -261,7 +261,7 @@ class Components:
             is_removed=lambda member_id: member_id in cluster.removed,
             is_removal_established=lambda: self.raft.is_established,
             directory_ids=DirectoryIds(
-                initial_members=self.folder.initial_members,
+                initial_members=self.directory.initial_members,
                 has_started=True,
                 own_id=settings.member_id,
                 cluster=cluster,

@@ -224,7 +224,7 @@ class KvdService(PortService):
         return Components(
             config=self.config,
             identity=identity,
-            folder=await storage.directory_identity(),
+            directory=await storage.directory_identity(),
             log=log,
             storage=storage,
             process=self._process,

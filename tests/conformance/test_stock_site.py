@@ -20,7 +20,7 @@ from tests.certificates import make_certificates
 from tests.conformance import (
     test_gateway,
     test_json,
-    test_key_commands_match_etcdctl,
+    test_keys,
     test_non_key_endpoints,
     test_watch,
 )
@@ -41,11 +41,11 @@ pytestmark = pytest.mark.oracle
 
 # Skip raw steps, which would test Twisted's HTTP parser, and log level changes, which
 # an embedded member does not support. The other skipped steps are slow.
-SKIPPED_STEP = re.compile(r"Raw\(|.*/config/local/log|until |pause |\d+ x ")
+SKIPPED_STEP = re.compile(r"RawStep\(|.*/config/local/log|until |pause |\d+ x ")
 V2_ROWS = [
     row
     for module in (
-        test_key_commands_match_etcdctl,
+        test_keys,
         test_watch,
         test_non_key_endpoints,
         test_json,

@@ -35,9 +35,9 @@ class ClusterIsFull(DiscoveryFailed):
     :ivar initial_members: those members, or empty if their registrations are invalid.
     """
 
-    def __init__(self, founders: InitialMembers) -> None:
+    def __init__(self, initial_members: InitialMembers) -> None:
         super().__init__("discovery: cluster is full")
-        self.initial_members = founders
+        self.initial_members = initial_members
 
 
 class Unreachable(KvdError):
