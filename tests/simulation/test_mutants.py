@@ -1163,6 +1163,6 @@ def test_t03_finds_swallowed_exception_in_the_raft_core(monkeypatch):
         with contextlib.suppress(RuntimeError):
             work()
 
-    monkeypatch.setattr(driver.Driver, "run_guarded", guarded)
+    monkeypatch.setattr(driver.Driver, "run_guarded", run_guarded)
     with pytest.raises(AssertionError):
         core_breaks()

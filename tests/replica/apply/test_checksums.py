@@ -89,7 +89,9 @@ def test_a_checksum_leaves_out_the_history_and_the_counters():
             machine.apply(index=1, time_ns=1, body=body)
     other.get("/a", recursive=True, sorted=True)
     assert state_of(one) != state_of(other)
-    assert run_checksum(one.checking()) == run_checksum(other.checking())
+    assert run_checksum(one.compute_checksum()) == run_checksum(
+        other.compute_checksum()
+    )
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,7 @@ def test_leader_rpc_from_any_member_reaches_the_leader():
         assert answer == b"%d leads" % leader
 
 
-def test_a_request_waits_for_a_leader():
+def test_leader_rpc_waits_until_there_is_a_leader():
     world = with_leader_rpc(World(3).start())
     leader, (one, other) = world.leader, world.followers
     for member in (leader, other):

@@ -80,7 +80,7 @@ def test_reconnecting_to_a_peer_discards_its_removal_report():
     assert one.removed == []
 
 
-def test_a_member_that_knows_no_voters_believes_the_first_report():
+def test_member_without_known_voters_stops_on_one_removal_report():
     world = World(1)
     newcomer = world.network.members[2] = FakeMember(world, 2).start()
     report_removal(newcomer, world[1])
@@ -143,7 +143,7 @@ def test_joining_member_counts_itself_when_missing_from_its_member_list():
     assert newcomer.removed == []
 
 
-def test_a_learner_counts_itself_since_it_may_have_been_promoted():
+def test_learner_counts_itself_as_a_voter_for_removal_reports():
     world = World(2).start()
     record = attrs.evolve(
         world.leader.cluster.members()[0],

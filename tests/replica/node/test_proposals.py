@@ -44,7 +44,7 @@ def test_a_request_leaves_the_outbox_once():
     assert not proposals.has_outgoing
 
 
-def test_a_batch_is_bounded_but_never_empty():
+def test_proposal_batch_is_bounded_but_never_empty():
     proposals = make_tracker()
     big = bytes(BATCH_BYTES_MAX + 1)
     proposals.put(proposals.next_id(), big, now=0.0)

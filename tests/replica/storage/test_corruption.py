@@ -191,7 +191,7 @@ def test_a_write_that_lost_any_sectors_is_truncated(before_boundary, value):
 
 @pytest.mark.parametrize("end", ["crash when idle", "clean stop", "restart"])
 @pytest.mark.parametrize("fill", [b"", b"\0", b"\xee"])
-def test_what_looks_torn_is_rejected_once_the_tail_is_sealed(end, fill):
+def test_torn_looking_record_before_the_tail_seal_is_rejected(end, fill):
     machine = member(LAST_SAVES["entry"], segment_bytes=1 << 20)
     (path,) = machine.segments()
     starts = offsets(machine.bytes_of(path))

@@ -286,7 +286,7 @@ def test_short_reads_and_writes_are_continued(disk, path, monkeypatch):
     assert disk.read(path, 0, 5000) == data
 
 
-def test_a_signal_in_the_middle_of_a_write_is_no_error(disk, path):
+def test_write_interrupted_by_a_signal_completes(disk, path):
     """
     A child process receives signals while it is blocked writing to a pipe (PEP 475).
     """

@@ -121,7 +121,7 @@ def is_hello_accepted(acceptor, by, *, expected_folder):
     one_applied=st.integers(0, 4),
     two_applied=st.integers(0, 4),
 )
-def test_of_two_members_one_can_always_connect(log, one_applied, two_applied):
+def test_at_least_one_of_two_members_can_always_connect(log, one_applied, two_applied):
     # The log gives the order in which members published; each has applied a prefix of
     # it.
     world = World()
