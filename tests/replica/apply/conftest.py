@@ -58,7 +58,9 @@ class Machines:
             "v2", encode_command(Command(Op.SET, path, value, **fields))
         )
 
-    def authorise(self, change: Change, *, by: Principal = GUEST) -> ApplyResult:
+    def apply_auth_change(
+        self, change: Change, *, by: Principal = GUEST
+    ) -> ApplyResult:
         return self.request("auth", encode_auth_request(AuthRequest(by, change)))
 
     def bootstrap(self, members: int = 1) -> None:

@@ -231,13 +231,15 @@ def apply_auth_changes(machines: Machines, step: int) -> None:
     """Add and remove users and roles, and toggle authentication."""
     root = Principal("root", machines.auth.index)
     if step == 99:
-        machines.authorise(PutUser("root", "hash"))
-    machines.authorise(PutUser(f"u{step % 7}", f"{step}", roles=("b", "a")), by=root)
+        machines.apply_auth_change(PutUser("root", "hash"))
+    machines.apply_auth_change(
+        PutUser(f"u{step % 7}", f"{step}", roles=("b", "a")), by=root
+    )
     patterns = Permissions((f"/d{step % 7}/*",), None)
-    machines.authorise(PutRole(f"r{step % 5}", grant=patterns), by=root)
-    machines.authorise(PutRole(f"r{step % 5}", patterns), by=root)
-    machines.authorise(RemoveRole(f"r{step % 3}"), by=root)
-    machines.authorise(SetAuthEnabled(step % 200 == 99), by=root)
+    machines.apply_auth_change(PutRole(f"r{step % 5}", grant=patterns), by=root)
+    machines.apply_auth_change(PutRole(f"r{step % 5}", patterns), by=root)
+    machines.apply_auth_change(RemoveRole(f"r{step % 3}"), by=root)
+    machines.apply_auth_change(SetAuthEnabled(step % 200 == 99), by=root)
     # With authentication enabled, the guest may write but an unknown user may not.
     by = Principal(("", "nobody")[step % 400 == 99], machines.auth.index - 1)
     machines.set("/d1/by", f"{step}", by=by)
@@ -326,8 +328,8 @@ def test_snapshot_without_auth_section_restores_with_auth_disabled(machines):
     before = Applier([machines.v2], machines.cluster)
     before.applied_index = 1
     again = Machines()
-    again.authorise(PutUser("root", "hash"))
-    again.authorise(SetAuthEnabled(True))
+    again.apply_auth_change(PutUser("root", "hash"))
+    again.apply_auth_change(SetAuthEnabled(True))
     run_to_completion(again.applier.prepare_restore(list(before.snapshot())))()
     assert again.digest() == machines.digest()
     assert again.auth.user("root") is None
@@ -344,7 +346,7 @@ def test_auth_writes_advance_the_v2_index_like_etcd(machines):
 
     def cost(change, *, by=GUEST) -> int:
         before = machines.v2.index
-        machines.authorise(change, by=by)
+        machines.apply_auth_change(change, by=by)
         return machines.v2.index - before
 
     assert cost(SetAuthEnabled(True)) == 0  # The root user does not exist yet.
@@ -362,7 +364,7 @@ def test_auth_writes_advance_the_v2_index_like_etcd(machines):
 
 
 def test_failed_role_removal_still_advances_the_v2_index_like_etcd(machines):
-    rejected = machines.authorise(RemoveRole("r")).value
+    rejected = machines.apply_auth_change(RemoveRole("r")).value
     assert rejected == AuthRejection(404, "auth: Role r doesn't exist.")
     assert machines.v2.index == 4
     assert machines.v2.stats.deletes_fail == 1
@@ -372,13 +374,13 @@ def test_failed_role_removal_still_advances_the_v2_index_like_etcd(machines):
 def test_permissions_are_checked_at_the_log_index_of_the_write(make_machines):
     """A write that follows a revocation in the log is denied."""
     machines = make_machines()
-    assert machines.authorise(PutUser("root", "hash")).value == AuthResult(
+    assert machines.apply_auth_change(PutUser("root", "hash")).value == AuthResult(
         machines.auth.user("root"), created=True
     )
-    machines.authorise(PutRole("r", Permissions(("/*",), ("/a/*",))))
-    machines.authorise(PutRole("guest", Permissions()))
-    machines.authorise(PutUser("ann", "hash", roles=("r",)))
-    machines.authorise(SetAuthEnabled(True))
+    machines.apply_auth_change(PutRole("r", Permissions(("/*",), ("/a/*",))))
+    machines.apply_auth_change(PutRole("guest", Permissions()))
+    machines.apply_auth_change(PutUser("ann", "hash", roles=("r",)))
+    machines.apply_auth_change(SetAuthEnabled(True))
     index = machines.auth.index
     ann, root = Principal("ann", index), Principal("root", index)
 
@@ -397,16 +399,16 @@ def test_permissions_are_checked_at_the_log_index_of_the_write(make_machines):
     # This write was admitted before authentication was enabled.
     assert rejected("/a/k", None)
     revoke = PutUser("ann", revoke=("r",))
-    machines.authorise(revoke, by=root)
+    machines.apply_auth_change(revoke, by=root)
     # Another member admitted these writes before it applied the revocation.
     assert rejected("/a/k", ann)
     assert not rejected("/a/k", root)
-    machines.authorise(PutUser("ann", grant=("r",)), by=root)
+    machines.apply_auth_change(PutUser("ann", grant=("r",)), by=root)
     assert not rejected("/a/k", ann)
     assert rejected("/b", ann)
     assert rejected("/a", ann)
     # A login with the old password is invalid, even though the user still exists.
-    machines.authorise(PutUser("ann", "new"), by=root)
+    machines.apply_auth_change(PutUser("ann", "new"), by=root)
     assert rejected("/a/k", ann)
     assert not rejected("/a/k", Principal("ann", machines.auth.index))
     # Expiry needs no permissions. Only a currently valid root can disable
@@ -414,10 +416,10 @@ def test_permissions_are_checked_at_the_log_index_of_the_write(make_machines):
     sync = encode_command(Command(Op.SYNC, "", expiration_ns=NOW))
     assert machines.request("v2", sync).value == ()
     rejection = AuthRejection(401, "Insufficient credentials")
-    assert machines.authorise(SetAuthEnabled(False), by=ann).value == rejection
-    assert machines.authorise(SetAuthEnabled(False)).value == rejection
-    machines.authorise(PutUser("root", "new"), by=root)
-    assert machines.authorise(SetAuthEnabled(False), by=root).value == rejection
+    assert machines.apply_auth_change(SetAuthEnabled(False), by=ann).value == rejection
+    assert machines.apply_auth_change(SetAuthEnabled(False)).value == rejection
+    machines.apply_auth_change(PutUser("root", "new"), by=root)
+    assert machines.apply_auth_change(SetAuthEnabled(False), by=root).value == rejection
 
 
 @pytest.mark.parametrize(
@@ -427,9 +429,9 @@ def test_permissions_are_checked_at_the_log_index_of_the_write(make_machines):
 def test_write_permission_is_checked_against_the_path_as_sent(
     machines, path, slash, pattern
 ):
-    machines.authorise(PutUser("root", "hash"))
-    machines.authorise(PutRole("guest", Permissions(None, (pattern,))))
-    machines.authorise(SetAuthEnabled(True))
+    machines.apply_auth_change(PutUser("root", "hash"))
+    machines.apply_auth_change(PutRole("guest", Permissions(None, (pattern,))))
+    machines.apply_auth_change(SetAuthEnabled(True))
 
     def result_of_post(slash: bool) -> object:
         post = Command(Op.CREATE_IN_ORDER, path, by=GUEST, slash=slash)

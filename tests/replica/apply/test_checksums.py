@@ -99,7 +99,7 @@ def test_a_checksum_leaves_out_the_history_and_the_counters():
     [
         lambda m: m.set("/a/3", "x"),
         lambda m: m.request("v2", encode_command(Command(Op.DELETE, "/a/3"))),
-        lambda m: m.authorise(PutUser("x", "hash")),
+        lambda m: m.apply_auth_change(PutUser("x", "hash")),
         lambda m: m.request("cluster", encode_version("3.5.0")),
         lambda m: setattr(m.v2._store, "index", 1),
         lambda m: setattr(m.v2._store.root, "created", 1),
@@ -143,7 +143,7 @@ def test_checksum_ignores_writes_after_the_check_request():
     checking = machines.applier.checksums.checking
     machines.set("/a/3", "later")
     machines.set("/new/3", "later")
-    machines.authorise(PutUser("x", "hash"))
+    machines.apply_auth_change(PutUser("x", "hash"))
     assert run_checksum(checking) == before
 
 

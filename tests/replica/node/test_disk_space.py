@@ -103,7 +103,7 @@ def test_required_space_table_lists_exactly_all_proposal_types():
     parts = Components(
         **dict.fromkeys(attrs.fields_dict(Components)) | {"config": Config()}
     )
-    machines = {each.name for each in (*parts.machines, parts.cluster)}
+    machines = {item.name for item in (*parts.machines, parts.cluster)}
     assert {name for name, _ in REQUIRED_SPACE_BY_PROPOSAL} == machines | {
         MEMBERSHIP,
         checksums.NAME,

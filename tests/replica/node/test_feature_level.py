@@ -27,7 +27,7 @@ def levels(world):
 def test_a_ready_member_has_the_feature_level_of_its_cluster():
     world = releases(3, 2, 3).start()
     assert levels(world) == {2}
-    assert [each.feature_level for each in world[1].cluster.members()] == [3, 2, 3]
+    assert [item.feature_level for item in world[1].cluster.members()] == [3, 2, 3]
 
 
 def test_new_cluster_uses_the_bootstrap_feature_level_with_a_member_down():
@@ -35,7 +35,7 @@ def test_new_cluster_uses_the_bootstrap_feature_level_with_a_member_down():
     here = world.all()[:2]
     for one in here:
         one.start()
-    world.run_until(lambda: all(each.node.status().ready_to_serve for each in here))
+    world.run_until(lambda: all(item.node.status().ready_to_serve for item in here))
     assert levels(world) == {2}
 
 

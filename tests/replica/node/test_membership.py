@@ -176,7 +176,7 @@ def test_joining_member_connects_to_all_members_in_its_join_list():
     isolate(world, newcomer.start())
     newcomer.node.driver.raft.established = 1  # Former members are no longer dialed.
     world.run(1.0)
-    assert [each.member_id for each in newcomer.cluster.members()] == [1]
+    assert [item.member_id for item in newcomer.cluster.members()] == [1]
     assert set(newcomer.link.peers) == {1, 2, 3}
 
 

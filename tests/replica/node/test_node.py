@@ -117,7 +117,7 @@ def test_slow_entries_are_applied_over_several_reactor_iterations():
         world.step()
         if one.node.applied_index != seen[-1]:
             seen.append(one.node.applied_index)
-    assert seen == [first + each for each in (0, 3, 6, 9, 10)]
+    assert seen == [first + item for item in (0, 3, 6, 9, 10)]
     assert [applied.index for applied in answered] == list(range(first + 1, first + 11))
 
 
@@ -129,7 +129,7 @@ def test_large_outbox_is_forwarded_over_several_reactor_iterations():
 
     def send_slowly(messages: list[object]) -> None:
         world.clock.rightNow += 0.004
-        taken.extend(each for each in messages if isinstance(each, Propose))
+        taken.extend(item for item in messages if isinstance(item, Propose))
         send(messages)
 
     one.link.send = send_slowly
@@ -178,7 +178,7 @@ def test_streaming_watch_gets_every_event_of_a_write_burst():
     one.v2.watch("/", callback=told.append, **how)
     world.result([put(one, f"/{number}", "") for number in range(3000)][-1])
     world.run(1.0)
-    assert [event.node.key for event in told] == [f"/{each}" for each in range(3000)]
+    assert [event.node.key for event in told] == [f"/{item}" for item in range(3000)]
 
 
 def test_writes_wait_a_second_for_watchers_and_no_longer():
@@ -455,8 +455,8 @@ def test_stop_waits_for_the_wal_write_in_flight():
     stopped = [one.node.stop(), one.node.stop()]
     assert isinstance(world.result(waiting), Unavailable)
     assert one.disk.saves == saves
-    for each in stopped:
-        world.result(each)
+    for item in stopped:
+        world.result(item)
     assert one.disk.saves == saves + 1
 
 
@@ -1172,7 +1172,7 @@ def test_leaders_rejection_of_a_membership_change_reaches_the_follower():
     started_at = world.clock.seconds()
     results = [world.result(result) for result in pending]
     assert world.clock.seconds() - started_at < 1.0
-    (rejected,) = [each for each in results if not isinstance(each, AppliedResult)]
+    (rejected,) = [item for item in results if not isinstance(item, AppliedResult)]
     assert isinstance(rejected, ReconfigurationRejected)
     assert "another membership change" in str(rejected)
 
@@ -1431,7 +1431,7 @@ def test_long_running_apply_does_not_delay_heartbeats():
     assert leader.node.status().raft.term == term
 
 
-class Listener:
+class RecordingListener:
     def __init__(self):
         self.told = []
 
@@ -1442,17 +1442,19 @@ class Listener:
         self.told.append(error.reason)
 
 
-def propose_for(one: FakeMember, listener: Listener, value: str) -> int:
+def propose_with_listener(
+    one: FakeMember, listener: RecordingListener, value: str
+) -> int:
     body = encode_command(Command(Op.SET, "/a", value))
     return one.node.propose_with_listener(listener, "v2", body)
 
 
 def test_proposal_listener_receives_the_result_unless_forgotten():
     world = World(3).start()
-    listener, nobody = Listener(), Listener()
+    listener, nobody = RecordingListener(), RecordingListener()
     follower = world.followers[0]
-    propose_for(follower, listener, "1")
-    follower.node.forget(propose_for(follower, nobody, "2"))
+    propose_with_listener(follower, listener, "1")
+    follower.node.forget(propose_with_listener(follower, nobody, "2"))
     assert listener.told == [], "in a later turn"
     world.run(1.0)
     assert listener.told == ["1"]
@@ -1462,17 +1464,17 @@ def test_proposal_listener_receives_the_result_unless_forgotten():
 
 def test_proposal_listener_is_notified_of_a_timeout_but_not_of_a_rejection():
     world = World(3, request_timeout_seconds=2.0).start()
-    late, stopped = Listener(), Listener()
+    late, stopped = RecordingListener(), RecordingListener()
     for one in world.followers:
         one.stop()
-    propose_for(world.leader, late, "1")
+    propose_with_listener(world.leader, late, "1")
     world.run(3.0)
     assert len(late.told) == 1
     assert isinstance(late.told[0], UnavailableReason)
-    one = next(each for each in world.all() if each.running)
+    one = next(item for item in world.all() if item.running)
     one.stop()
     with pytest.raises(Unavailable):
-        propose_for(one, stopped, "1")
+        propose_with_listener(one, stopped, "1")
     assert stopped.told == []
 
 
@@ -1480,7 +1482,9 @@ def test_observers_get_the_results_of_proposals_that_nobody_waits_for():
     world = World(3).start()
     node, results = world.followers[0].node, []
     body = encode_command(Command(Op.SET, "/a", "1"))
-    node.forget(node.propose_with_listener(Listener(), "v2", body, results.append))
+    node.forget(
+        node.propose_with_listener(RecordingListener(), "v2", body, results.append)
+    )
     removal = ConfigChange(ChangeKind.REMOVE, world.followers[1].node.member_id, b"")
     for waiter in (
         node.propose("v2", body, results.append),

@@ -157,7 +157,7 @@ class FakeDisk:
     """
 
     def __init__(self):
-        self.folders = {"/": FakeDirectory()}
+        self.directories = {"/": FakeDirectory()}
         self.locks = set()
         self.calls = []
         self.cut_at = -1
@@ -171,7 +171,7 @@ class FakeDisk:
     def used(self):
         return sum(
             len(inode.data)
-            for directory in self.folders.values()
+            for directory in self.directories.values()
             for inode in directory.names.values()
         )
 
@@ -191,14 +191,14 @@ class FakeDisk:
             raise PowerCut
         self.cut_at -= 1
 
-    def place(self, path):
+    def locate(self, path):
         directory, _, name = path.rpartition("/")
-        if directory and directory not in self.folders:
+        if directory and directory not in self.directories:
             raise FileNotFoundError(errno.ENOENT, "No such directory", directory)
-        return self.folders[directory or "/"], name
+        return self.directories[directory or "/"], name
 
     def inode(self, path):
-        directory, name = self.place(path)
+        directory, name = self.locate(path)
         if name not in directory.names:
             raise FileNotFoundError(errno.ENOENT, "No such file", path)
         return directory.names[name]
@@ -207,7 +207,7 @@ class FakeDisk:
 
     def create(self, path):
         self.called("create", path)
-        directory, name = self.place(path)
+        directory, name = self.locate(path)
         if name in directory.names:
             raise FileExistsError(errno.EEXIST, "File exists", path)
         inode = Inode()
@@ -244,63 +244,65 @@ class FakeDisk:
 
     def rename(self, old, new):
         self.called("rename", new)
-        if old in self.folders:
+        if old in self.directories:
             self.rename_directory(old, new)
             return
         inode = self.inode(old)
-        directory, name = self.place(old)
-        directory.change({name: None, self.place(new)[1]: inode})
+        directory, name = self.locate(old)
+        directory.change({name: None, self.locate(new)[1]: inode})
 
     def rename_directory(self, old, new):
-        if new in self.folders:
+        if new in self.directories:
             self.check_empty(new)
-        for path in list(self.folders):
+        for path in list(self.directories):
             if path == old or path.startswith(old + "/"):
-                self.folders[new + path.removeprefix(old)] = self.folders.pop(path)
+                self.directories[new + path.removeprefix(old)] = self.directories.pop(
+                    path
+                )
 
     def remove_directory(self, path):
         self.called("remove_directory", path)
         self.check_empty(path)
-        del self.folders[path]
+        del self.directories[path]
 
     def check_empty(self, path):
-        if path not in self.folders:
+        if path not in self.directories:
             raise FileNotFoundError(errno.ENOENT, "No such directory", path)
-        inner = [each for each in self.folders if each.startswith(path + "/")]
-        if inner or self.folders[path].names:
+        inner = [item for item in self.directories if item.startswith(path + "/")]
+        if inner or self.directories[path].names:
             raise OSError(errno.ENOTEMPTY, "Directory not empty", path)
 
     def remove(self, path):
         self.called("remove", path)
         self.inode(path)
-        directory, name = self.place(path)
+        directory, name = self.locate(path)
         directory.change({name: None})
 
     def exists(self, path):
         parent, _, name = path.rpartition("/")
-        return parent in self.folders and name in self.folders[parent].names
+        return parent in self.directories and name in self.directories[parent].names
 
     def list(self, directory):
         self.before_read()
-        if directory not in self.folders:
+        if directory not in self.directories:
             raise FileNotFoundError(errno.ENOENT, "No such directory", directory)
-        return sorted(self.folders[directory].names)
+        return sorted(self.directories[directory].names)
 
     def make_directory(self, path, mode=0o700):
         assert mode == 0o700
         parts = path.strip("/").split("/")
         for depth in range(1, len(parts) + 1):
-            self.folders.setdefault("/" + "/".join(parts[:depth]), FakeDirectory())
+            self.directories.setdefault("/" + "/".join(parts[:depth]), FakeDirectory())
 
     def sync_directory(self, path):
         self.called("sync_directory", path)
-        self.folders[path].sync()
+        self.directories[path].sync()
 
     def lock(self, path):
         if path in self.locks:
             raise BlockingIOError(errno.EAGAIN, "locked", path)
         self.locks.add(path)
-        directory, name = self.place(path)
+        directory, name = self.locate(path)
         if name not in directory.names:
             inode = Inode()
             inode.data += b"4242\n"
@@ -310,20 +312,20 @@ class FakeDisk:
     def free_bytes(self, directory):
         if "free_bytes" in self.failing:
             raise self.failing["free_bytes"]
-        assert directory in self.folders
+        assert directory in self.directories
         return self.capacity - self.used
 
     # -- Faults ------------------------------------------------------------------------
 
     def power_cut(self, random):
-        for directory in self.folders.values():
+        for directory in self.directories.values():
             for step in directory.steps:
                 if random.randrange(2):
                     change(directory.durable, step)
             directory.names = dict(directory.durable)
             directory.steps.clear()
             for inode in directory.names.values():
-                tear(inode, random)
+                tear_unsynced_sectors(inode, random)
         self.restart()
 
     def restart(self):
@@ -332,7 +334,7 @@ class FakeDisk:
         self.failing = {}
 
 
-def tear(inode, random):
+def tear_unsynced_sectors(inode, random):
     """
     Randomly zero the sectors that were not fsynced, and randomly shorten the file.
     """
@@ -411,12 +413,12 @@ class StorageFixture:
 
     def open(self):
         """Open the storage, and initialize it if the data directory is new."""
-        self.look()
+        self.recover()
         if self.recovered.identity is None:
             self.do(self.persistence.initialize(IDENTITY))
         return self
 
-    def look(self):
+    def recover(self):
         self.worker = FakeWorker()
         opening = open_storage(
             disk=self.disk,

@@ -149,7 +149,7 @@ def test_space_is_allocated_before_a_record_that_would_not_fit():
     allocate = ("allocate", "wal")
     assert calls(machine, lambda: machine.save(state())) == [allocate, *save]
     seen = [calls(machine, lambda: machine.save(state())) for _ in range(20)]
-    assert {tuple(each) for each in seen} == {tuple(save), (allocate, *save)}
+    assert {tuple(item) for item in seen} == {tuple(save), (allocate, *save)}
     assert 1 < seen.count([allocate, *save]) < 5
 
 

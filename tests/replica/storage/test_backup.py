@@ -64,7 +64,7 @@ def restored(machine, target=TARGET, wal=""):
     """Open a storage on the backup, as a starting member would."""
     other = StorageFixture(machine.disk)
     other.settings = StorageSettings(data_dir=target, wal_dir=wal)
-    other.look()
+    other.recover()
     other.content = other.read_snapshot()[1] if other.recovered.snapshot else b""
     other.close()
     return other
@@ -80,7 +80,7 @@ def with_log(**given):
 
 
 def leftovers(machine):
-    return [path for path in machine.disk.folders if path.startswith("/backups/")]
+    return [path for path in machine.disk.directories if path.startswith("/backups/")]
 
 
 def test_backup_holds_the_snapshot_and_all_later_entries():
@@ -144,7 +144,7 @@ def test_backup_supports_separate_wal_directories():
     other = restored(machine, wal="/backup-log")
     assert len(other.recovered.entries) == 10
     assert machine.disk.list("/backup-log")[0] == f"{0:016x}-{1:016x}.wal"
-    assert f"{TARGET}/member/wal" not in machine.disk.folders
+    assert f"{TARGET}/member/wal" not in machine.disk.directories
 
 
 def test_long_log_is_backed_up_in_batches_and_several_segments(monkeypatch):
@@ -250,7 +250,7 @@ def test_backup_rejects_a_source_without_usable_member_data():
         machine.disk.remove(path)
     with pytest.raises(StorageError, match=f"^{WAL}: the WAL is missing"):
         back_up_machine(machine)
-    del machine.disk.folders[WAL]
+    del machine.disk.directories[WAL]
     with pytest.raises(StorageError, match=f"^{WAL}: No such directory"):
         back_up_machine(machine)
     machine.disk.failing["read"] = OSError(errno.EACCES, "Permission denied")
@@ -307,10 +307,10 @@ def test_backup_retries_when_source_files_are_deleted_concurrently():
         if len(looks) in {2, 5}:  # Between listing the snapshots and opening one.
             index = len(looks)
             machine.disk.before_read = lambda: None
-            for each in range(index, index + 3):
+            for item in range(index, index + 3):
                 last = machine.persistence._wal.state.last_index
                 machine.save(state(term=2, commit=last), [entry(last + 1, 2)])
-                machine.write_snapshot(meta_at(last, 2), b"%d" % each)
+                machine.write_snapshot(meta_at(last, 2), b"%d" % item)
                 machine.do(machine.persistence.compact(last))
             machine.disk.before_read = work
 
@@ -371,7 +371,7 @@ def check_live(seed, segment_bytes, ahead_bytes=0):
     other = restored(machine)
     found = other.recovered
     index = found.snapshot.index if found.snapshot else 0
-    got = [(each.term, each.data) for each in found.entries]
+    got = [(item.term, item.data) for item in found.entries]
     assert any(
         model.base <= index <= model.last
         and got == model.after(index)
@@ -494,8 +494,8 @@ def test_a_power_cut_leaves_a_whole_backup_or_an_unfinished_one(wal):
             machine.disk.power_cut(seeded(cut_at))
         machine.disk.restart()
         machine.disk.failing = {}
-        if TARGET not in machine.disk.folders:
-            if "/backup-log" in machine.disk.folders:
+        if TARGET not in machine.disk.directories:
+            if "/backup-log" in machine.disk.directories:
                 # The power failed between the two renames, so an operator has to clean
                 # up.
                 with pytest.raises(StorageError, match="the directory is not empty"):
@@ -553,7 +553,7 @@ def test_data_dir_from_a_snapshot_is_created_atomically(call):
             random_bytes=os.urandom,
         )
     assert disk.exists(f"{TARGET}/member/identity") == (call is None)
-    assert call is None or not [path for path in disk.folders if TARGET in path]
+    assert call is None or not [path for path in disk.directories if TARGET in path]
 
 
 def test_failed_data_dir_rename_rolls_back_the_wal_dir_rename():
@@ -569,7 +569,7 @@ def test_failed_data_dir_rename_rolls_back_the_wal_dir_rename():
     with pytest.raises(StorageError, match="Directory not empty"):
         back_up_machine(machine, wal="/backup-log")
     assert leftovers(machine) == []
-    assert "/backup-log" not in machine.disk.folders
+    assert "/backup-log" not in machine.disk.directories
 
 
 def test_backup_that_fails_verification_is_discarded(monkeypatch):

@@ -66,13 +66,13 @@ def clone(machine):
     """Return a stopped machine with a copy of the files."""
     other = StorageFixture()
     other.settings = machine.settings
-    other.disk.folders = copy.deepcopy(machine.disk.folders)
+    other.disk.directories = copy.deepcopy(machine.disk.directories)
     return other
 
 
 def started(machine):
     """Start a member, and return all entries, the term and the vote."""
-    found = machine.look()
+    found = machine.recover()
     machine.do(machine.persistence.directory_identity())
     content = machine.read_snapshot()[1] if found.snapshot else b""
     hard_state = found.hard_state
@@ -88,7 +88,7 @@ def backed_up(machine):
 def files(machine):
     return [
         f"{path}/{name}"
-        for path, folder in machine.disk.folders.items()
+        for path, folder in machine.disk.directories.items()
         for name in folder.names
     ]
 
@@ -160,7 +160,7 @@ def test_corruption_of_an_unsealed_vote_is_rejected(before_boundary):
         other = clone(machine)
         other.bytes_of(path)[at] ^= 0x20
         with pytest.raises(CorruptionError, match="not a torn write"):
-            other.look()
+            other.recover()
 
 
 def test_several_corrupt_bytes_in_an_unsealed_record_are_rejected():
@@ -169,7 +169,7 @@ def test_several_corrupt_bytes_in_an_unsealed_record_are_rejected():
         other = clone(machine)
         other.bytes_of(path)[at : at + 8] = b"garbage!"
         with pytest.raises(CorruptionError, match="not a torn write"):
-            other.look()
+            other.recover()
 
 
 @pytest.mark.parametrize("before_boundary", [1, 3, 12, 22, 31, 32, 33, 60, SECTOR])
@@ -186,7 +186,7 @@ def test_a_write_that_lost_any_sectors_is_truncated(before_boundary, value):
                 first = max(sector, start)
                 data[first : sector + SECTOR] = bytes(sector + SECTOR - first)
             is_whole = data == machine.bytes_of(path)
-            assert len(other.look().entries) == 1 + is_whole
+            assert len(other.recover().entries) == 1 + is_whole
 
 
 @pytest.mark.parametrize("end", ["crash when idle", "clean stop", "restart"])
@@ -267,7 +267,7 @@ def test_a_corrupt_record_after_the_snapshot_blocks_a_start(index):
     machine, path, starts = with_snapshot(3, last=5)
     corrupt_value(machine, index)
     with pytest.raises(CorruptionError) as caught:
-        machine.look()
+        machine.recover()
     assert (caught.value.path, caught.value.offset) == (path, starts[index])
 
 

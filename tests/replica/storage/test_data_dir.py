@@ -105,11 +105,11 @@ def test_discovery_registration_matches_only_the_recorded_location():
 
 def test_discovery_registration_survives_a_restart_before_initialization():
     machine = StorageFixture()
-    assert machine.look().identity is None
+    assert machine.recover().identity is None
     assert not machine.do(machine.persistence.has_registered("1 at x"))
     machine.do(machine.persistence.register("1 at x"))
     machine.disk.restart()
-    assert machine.look().identity is None
+    assert machine.recover().identity is None
     assert machine.do(machine.persistence.has_registered("1 at x"))
 
 
@@ -128,12 +128,12 @@ def test_backup_marker_stays_until_the_directory_is_claimed():
     path = "/data/member/identity"
     old = Identity(3, 4)
     machine.set_bytes(path, encode_identity(IDENTITY, old))
-    assert machine.look().backup_of == old
+    assert machine.recover().backup_of == old
     machine.save(state(), entries(2, 2))
     machine.do(machine.persistence.claim())
     assert bytes(machine.bytes_of(path)) == encode_identity(IDENTITY)
     machine.close()
-    found = machine.look()
+    found = machine.recover()
     assert (found.identity, found.backup_of) == (IDENTITY, None)
     assert len(found.entries) == 2
 

@@ -165,7 +165,7 @@ def test_save_to_an_unopened_wal_is_rejected():
 
 def test_syncs_bytes_and_jobs_are_counted():
     machine = StorageFixture()
-    machine.look()
+    machine.recover()
     assert machine.persistence.log is None
     machine = started()
     log = machine.persistence.log
@@ -250,7 +250,7 @@ def check_enospc_in_repair():
 
     used = torn().disk.used
     machine = torn()
-    machine.look()
+    machine.recover()
     for free_space in range(machine.disk.used - used):
         machine = torn()
         machine.disk.capacity = used - 4 + free_space

@@ -191,7 +191,7 @@ def check_crash_points(action, *, before, after):
             found = machine.recovered
             meta, content = machine.read_snapshot()
             assert meta == found.snapshot
-            got = (meta.index, content, [each.index for each in found.entries])
+            got = (meta.index, content, [item.index for item in found.entries])
             assert got in (*before, *after)
             if cut_at == total:
                 assert got in after
@@ -265,7 +265,7 @@ def check_trim():
     assert len(kept) < len(segments)
     # Only whole segments are deleted, and none with an entry that is still needed.
     machine.reopen()
-    assert [each.index for each in machine.recovered.entries] == [3, 4, 5, 6]
+    assert [item.index for item in machine.recovered.entries] == [3, 4, 5, 6]
     kept = machine.segments()  # The restart may have added a segment.
     with pytest.raises(InvariantViolated):
         machine.do(machine.persistence.compact(3))
@@ -275,7 +275,7 @@ def check_trim():
     machine.do(machine.persistence.compact(5))
     assert len(machine.segments()) < len(kept)
     machine.reopen()
-    assert [each.index for each in machine.recovered.entries] == [6]
+    assert [item.index for item in machine.recovered.entries] == [6]
 
 
 def test_log_trimmed_only_after_durable_snapshot():

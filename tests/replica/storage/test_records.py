@@ -51,7 +51,7 @@ def saves(draw):
 def test_save_record_round_trips(save):
     found = decode_save(encode_save(save))
     assert found == save
-    assert all(type(each.kind) is EntryKind for each in found.entries)
+    assert all(type(item.kind) is EntryKind for item in found.entries)
 
 
 @given(save=saves(), data=st.data())

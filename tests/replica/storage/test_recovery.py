@@ -64,7 +64,7 @@ def snap(index, term=1, suffix="snap"):
 
 def test_new_data_dir_is_empty_and_can_be_initialized_only_once():
     machine = StorageFixture()
-    found = machine.look()
+    found = machine.recover()
     assert found == recovery.RecoveredState(None)
     with pytest.raises(InvariantViolated):
         machine.save(state())
@@ -109,7 +109,7 @@ def test_existing_data_dir_cannot_be_initialized_again():
     """An existing member's data is never reset, whatever the configuration says."""
     machine = with_log()
     machine.close()
-    machine.look()
+    machine.recover()
     assert machine.recovered.identity == IDENTITY
     with pytest.raises(InvariantViolated):
         machine.do(machine.persistence.initialize(Identity(1, 2)))

@@ -155,7 +155,7 @@ def test_entries_that_a_received_snapshot_replaced_are_left_out(is_marked):
 def test_a_snapshot_of_another_member_is_not_used():
     machine, _, _ = with_snapshot(3, last=5)
     other = StorageFixture()
-    other.look()
+    other.recover()
     other.do(other.persistence.initialize(type(IDENTITY)(1, 2)))
     other.save(state(), entries(1, 4))
     other.write_snapshot(meta_at(4))
@@ -196,7 +196,7 @@ def test_errors_say_why_nothing_was_salvaged():
     machine.set_bytes(machine.segments()[0], b"")
     with pytest.raises(StorageError, match="identity"):
         salvage(machine)
-    machine.disk.folders.pop(WAL)
+    machine.disk.directories.pop(WAL)
     with pytest.raises(StorageError, match=WAL):
         salvage(machine)
     assert machine.disk.holding == 0

@@ -304,5 +304,5 @@ def test_storage_close_is_idempotent_and_rejects_later_calls():
     with pytest.raises(StorageError, match="closed"):
         machine.save(state(commit=9))
     machine = StorageFixture()
-    machine.look()
+    machine.recover()
     machine.close()

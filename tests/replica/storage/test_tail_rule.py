@@ -67,7 +67,7 @@ def salt_and_chain(data, starts):
 
 
 def indexes(machine):
-    return [each.index for each in machine.recovered.entries]
+    return [item.index for item in machine.recovered.entries]
 
 
 def check_wal_accepts_writes(machine, last):
@@ -440,7 +440,7 @@ def check_stale_records():
     same_place = bytes(machine.bytes_of(path)[: starts[1]]) + last_old
     check_truncated(machine, path, 8, starts[-1])
     for index in (4, 5):
-        assert [each.term for each in machine.recovered.entries if each.index == index]
+        assert [item.term for item in machine.recovered.entries if item.index == index]
     other = StorageFixture(segment_bytes=250).open()
     other.save(state(), entries(1, 3))
     other.save(state(), entries(4, 6))

@@ -162,7 +162,7 @@ def test_stop_finishes_queued_jobs_and_rejects_new_ones(reactor):
     worker = ThreadWorker(reactor)
     gate = threading.Event()
     slow = worker.call(lambda: gate.wait(10))
-    (thread,) = [each for each in threading.enumerate() if each.name == "kvd-storage"]
+    (thread,) = [item for item in threading.enumerate() if item.name == "kvd-storage"]
     assert not thread.daemon
     stopping = worker.stop()
     again = worker.stop()
@@ -194,7 +194,7 @@ def test_worker_thread_exits_at_reactor_shutdown(reactor):
     assert (phase, event) == ("after", "shutdown")
     call()
     reactor.turn()
-    assert [each for each in threading.enumerate() if each.name == "kvd-storage"] == []
+    assert [item for item in threading.enumerate() if item.name == "kvd-storage"] == []
 
 
 def test_the_result_of_a_cancelled_job_is_dropped(reactor, worker):

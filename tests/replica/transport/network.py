@@ -309,7 +309,7 @@ class Disk:
 
     def receive_snapshot(self, meta, size):
         ended = {"committed", "aborted", "forgotten"}
-        assert all(each.state in ended for each in self.writers)
+        assert all(item.state in ended for item in self.writers)
         self.writers.append(Writer(self, meta))
         return self.writers[-1]
 
@@ -388,7 +388,7 @@ class Member:
         return self.transport._directory_ids.id_of(member_id)
 
     def set_known_peers(self, *members):
-        self.transport.set_peers({each.member_id: (each.url,) for each in members})
+        self.transport.set_peers({item.member_id: (item.url,) for item in members})
         return self
 
     @property

@@ -60,7 +60,7 @@ def result_of(world, query, seconds=0.01):
     return found[0] if found else None
 
 
-def begun(**changes):
+def bootstrapped_cluster(**changes):
     """Return a cluster in which member 2 has bootstrapped and member 1 is stopped."""
     world = World().start()
     first, second = world.members
@@ -83,7 +83,7 @@ def test_two_bootstrapping_members_exchange_their_state():
 
 
 def test_bootstrap_query_uses_the_last_announced_directory_id():
-    world, _ = begun(founders={1: 0xF7})
+    world, _ = bootstrapped_cluster(founders={1: 0xF7})
     one = bootstrapping_member(world, 1)
     assert isinstance(result_of(world, one.query_state(2)), DataLost)
     one.announce(InitialMembers({1: 0xF7, 2: directory_id_of(2)}, 4))
@@ -91,7 +91,7 @@ def test_bootstrap_query_uses_the_last_announced_directory_id():
 
 
 def test_bootstrapped_member_returns_the_initial_members():
-    world, _ = begun()
+    world, _ = bootstrapped_cluster()
     state = BootstrapState(
         InitialMembers(INITIAL_MEMBERS, FEATURE_LEVEL), has_started=True
     )
@@ -115,13 +115,13 @@ def test_older_release_reports_only_its_own_directory_id(monkeypatch):
     assert result_of(
         world, bootstrapping_member(world, 1).query_state(2)
     ) == state_without_peers(2, level=1)
-    world, _ = begun()
+    world, _ = bootstrapped_cluster()
     state = BootstrapState(InitialMembers(INITIAL_MEMBERS, 1), has_started=True)
     assert result_of(world, bootstrapping_member(world, 1).query_state(2)) == state
 
 
 def test_initial_member_with_a_new_directory_id_has_lost_its_data(log_lines):
-    world, _ = begun()
+    world, _ = bootstrapped_cluster()
     response = result_of(
         world, bootstrapping_member(world, 1, directory_id=7).query_state(2)
     )
@@ -140,7 +140,7 @@ def test_planted_bug_accepting_every_bootstrap_hello_is_caught(monkeypatch):
 
 
 def test_member_that_has_published_itself_cannot_bootstrap_again():
-    world, second = begun()
+    world, second = bootstrapped_cluster()
     second.apply_publish(1, directory_id_of(1))
     assert isinstance(
         result_of(world, bootstrapping_member(world, 1).query_state(2)), DataLost
@@ -148,7 +148,7 @@ def test_member_that_has_published_itself_cannot_bootstrap_again():
 
 
 def test_removed_member_cannot_bootstrap_again():
-    world, second = begun()
+    world, second = bootstrapped_cluster()
     second.removed_ids.add(1)
     response = result_of(world, bootstrapping_member(world, 1).query_state(2))
     assert isinstance(response, DataLost)
@@ -157,7 +157,7 @@ def test_removed_member_cannot_bootstrap_again():
 
 
 def test_removal_reported_by_another_cluster_is_ignored():
-    world, second = begun()
+    world, second = bootstrapped_cluster()
     second.removed_ids.add(1)
     response = result_of(
         world, bootstrapping_member(world, 1, cluster_id=0xC2).query_state(2)
@@ -187,7 +187,7 @@ def test_malformed_initial_member_list_is_a_peer_error(monkeypatch):
         "kvd.replica.transport.inbound_connection.encode_initial_members",
         lambda _: b"x" * 17,
     )
-    world, _ = begun()
+    world, _ = bootstrapped_cluster()
     response = result_of(world, bootstrapping_member(world, 1).query_state(2))
     assert isinstance(response, PeerError)
     assert "invalid length: 17 bytes" in str(response)

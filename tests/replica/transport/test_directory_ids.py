@@ -128,8 +128,8 @@ def test_at_least_one_of_two_members_can_always_connect(log, one_applied, two_ap
     one, two = world.members
     for member, applied in ((one, one_applied), (two, two_applied)):
         member.set_known_peers(one, two)
-        for each in log[:applied]:
-            member.apply_publish(each, directory_id_of(each))
+        for item in log[:applied]:
+            member.apply_publish(item, directory_id_of(item))
     assert is_hello_accepted(
         one, two, expected_folder=two.directory_id_of(1)
     ) or is_hello_accepted(two, one, expected_folder=one.directory_id_of(2))

@@ -77,7 +77,7 @@ def garbage_boxes():
     yield box(_command=b"Urgent", message=b"\xff")
     append = AppendEntries(1, 2, 9, 0, 0, (), 0)
     yield box(_command=b"Urgent", message=encode_message(append))
-    yield box(**{f"key{each}": b"" for each in range(65)})
+    yield box(**{f"key{item}": b"" for item in range(65)})
     yield box(one=bytes(60_000), other=bytes(60_000), third=b"")
     yield box(_command=b"Batch", piece=b"\0\0\0\0")  # an empty message
     yield box(_command=b"Batch", piece=b"\xff\xff\xff\xff")  # a 4 GiB message
@@ -94,16 +94,16 @@ def test_amp_garbage_closes_quietly(log_lines, logged_failures):
     assert len(boxes) >= 69
     world = World().start()
     one, two = world.members
-    for each in boxes:
-        strange = RawPeerClient(world, one).write(each)
+    for item in boxes:
+        strange = RawPeerClient(world, one).write(item)
         world.run(6)
-        assert strange.closed, each[:80]
+        assert strange.closed, item[:80]
         # Repeat after an accepted Hello, which replaces member 2's connection.
         welcome = RawPeerClient(world, one).hello()
         assert not welcome.closed
-        welcome.write(each)
+        welcome.write(item)
         world.run(6)
-        assert welcome.closed, each[:80]
+        assert welcome.closed, item[:80]
     assert one.messages == []
     assert logged_failures == []
     assert not [line for line in log_lines if line.startswith(("error", "critical"))]
@@ -130,7 +130,7 @@ def test_amp_garbage_closes_quietly(log_lines, logged_failures):
             "received a TLS handshake, but this URL in listen-peer-urls uses http",
         ),
         (b"\xff\xff", "an AMP key from the peer is too long: 65535 bytes"),
-        (box(**{f"key{each}": b"" for each in range(65)}), "too many keys"),
+        (box(**{f"key{item}": b"" for item in range(65)}), "too many keys"),
         (box(a=bytes(60_000), b=bytes(60_000), c=b""), "is too large"),
     ],
 )
@@ -147,7 +147,7 @@ def test_log_explains_http_tls_and_oversized_input_on_the_peer_port(
 
 
 def test_dialer_survives_a_malformed_hello_response(logged_failures):
-    for each in garbage_boxes():
+    for item in garbage_boxes():
         world = World()
         one, two = world.members
 
@@ -169,7 +169,7 @@ def test_dialer_survives_a_malformed_hello_response(logged_failures):
             def connectionLost(self, reason):
                 pass
 
-        world.network.listening[two.url] = Babbler(each)
+        world.network.listening[two.url] = Babbler(item)
         one.set_known_peers(two).transport.start()
         world.run(4)
         assert one.transport.connected() == frozenset()
@@ -196,7 +196,7 @@ def test_no_pickle_or_eval_from_wire_or_disk():
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             names = []
             if isinstance(node, ast.Import):
-                names = [each.name.split(".")[0] for each in node.names]
+                names = [item.name.split(".")[0] for item in node.names]
             elif isinstance(node, ast.ImportFrom):
                 names = [(node.module or "").split(".")[0]]
             assert not forbidden_modules.intersection(names), path
@@ -316,15 +316,15 @@ def test_random_boxes_to_both_ends_never_raise(boxes, purpose, to_dialler):
     one, two = world.members
     if to_dialler:
         server = world.streams(one, two)[0][1]
-        for each in boxes:
-            server.write(amp.AmpBox(each).serialize())
+        for item in boxes:
+            server.write(amp.AmpBox(item).serialize())
             world.run(0.01)
     else:
         raw = RawPeerClient(world, one)
         if purpose is not None:
             raw.hello(purpose=purpose)
-        for each in boxes:
-            raw.write(amp.AmpBox(each).serialize())
+        for item in boxes:
+            raw.write(amp.AmpBox(item).serialize())
     world.run(1)
     assert one.messages == []
 
@@ -416,8 +416,8 @@ def test_reassembler_buffer_stays_bounded_on_random_input():
 def test_endless_amp_box_closes_the_connection():
     world = World().start()
     raw = RawPeerClient(world, world.members[0])
-    for each in range(100):
-        raw.write(struct.pack(">H", 3) + b"%03d" % each + b"\xff\xff" + bytes(65535))
+    for item in range(100):
+        raw.write(struct.pack(">H", 3) + b"%03d" % item + b"\xff\xff" + bytes(65535))
     assert raw.closed
 
 

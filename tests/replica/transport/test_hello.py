@@ -54,7 +54,7 @@ class RawPeerClient:
         values.update(changes)
         box = Hello.makeArguments(values, None)
         box[b"_command"], box[b"_ask"] = b"Hello", b"1"
-        box.update({b"later%d" % each: b"x" * 100 for each in range(later_fields)})
+        box.update({b"later%d" % item: b"x" * 100 for item in range(later_fields)})
         return self.write(box.serialize())
 
     def hello_response(self):
@@ -148,8 +148,8 @@ def test_swapped_peer_urls_within_a_cluster_are_rejected(log_lines):
     one, two, three = world.members
     one.transport.set_peers({2: (three.url,), 3: (two.url,)})
     two.set_known_peers(one), three.set_known_peers(one)
-    for each in world.members:
-        each.transport.start()
+    for item in world.members:
+        item.transport.start()
     world.run(1)
     assert one.transport.connected() == frozenset()
     assert any("expected member 2 but reached 3" in line for line in log_lines)
@@ -308,7 +308,7 @@ def test_unknown_connection_purpose_closes_the_connection():
     world = World().start()
     raw = RawPeerClient(world, world.members[0]).hello(purpose=b"tea")
     assert raw.closed
-    assert b"tea" not in {each.value for each in ConnectionPurpose}
+    assert b"tea" not in {item.value for item in ConnectionPurpose}
 
 
 def test_rejection_log_history_is_bounded():

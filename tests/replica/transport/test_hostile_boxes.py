@@ -55,7 +55,7 @@ def box(**values: bytes) -> bytes:
     ).serialize()
 
 
-def pieces(message: bytes) -> bytes:
+def as_batch_boxes(message: bytes) -> bytes:
     """Encode a Raft message as the ``Batch`` boxes that carry it."""
     framed = frame(message)
     return b"".join(
@@ -64,7 +64,7 @@ def pieces(message: bytes) -> bytes:
     )
 
 
-def many(unit: bytes, size: int = READ) -> bytes:
+def repeated(unit: bytes, size: int = READ) -> bytes:
     return unit * (size // len(unit))
 
 
@@ -80,26 +80,26 @@ STRANGERS = {
 
 @pytest.mark.parametrize("unit", STRANGERS.values(), ids=STRANGERS)
 def test_flood_before_the_handshake_does_not_block_the_reactor(unit):
-    assert longest(many(unit), hello=False) < ITERATION_MAX_MS
+    assert longest(repeated(unit), hello=False) < ITERATION_MAX_MS
 
 
 MEMBERS = {
-    "pings": many(box(_command=b"Ping", _ask=b"1")),
-    "signs of life": many(box(_command=b"Received", size=ONE)),
-    "urgent": many(
+    "pings": repeated(box(_command=b"Ping", _ask=b"1")),
+    "signs of life": repeated(box(_command=b"Received", size=ONE)),
+    "urgent": repeated(
         box(_command=b"Urgent", message=encode_message(Heartbeat(1, 2, 1, 0, 3)))
     ),
-    "empty pieces": many(batch_box(b"")),
+    "empty pieces": repeated(batch_box(b"")),
     "small messages": batch_box(
-        many(frame(encode_message(TimeoutNow(1, 2, 1))), PIECE_BYTES_MAX)
+        repeated(frame(encode_message(TimeoutNow(1, 2, 1))), PIECE_BYTES_MAX)
     ),
     "votes": batch_box(
-        many(
+        repeated(
             frame(encode_message(RequestVote(1, 2, 1, 5, 5, False, True))),
             PIECE_BYTES_MAX,
         )
     ),
-    "a long entry": pieces(
+    "a long entry": as_batch_boxes(
         encode_message(
             AppendEntries(
                 1, 2, 9, 0, 0, (Entry(1, 1, EntryKind.NORMAL, bytes(12 << 20)),), 0
@@ -127,7 +127,7 @@ def empty_proposals(count: int) -> bytes:
 @pytest.mark.parametrize("make", [empty_entries, empty_proposals])
 @pytest.mark.parametrize("count", [ENTRIES_MAX, ENTRIES_MAX + 1, 2_000_000])
 def test_a_message_has_a_limited_number_of_entries(make, count):
-    data = pieces(make(count))
+    data = as_batch_boxes(make(count))
     assert longest(data) < ITERATION_MAX_MS
     world = World().start()
     raw = RawPeerClient(world, world.members[0]).hello()

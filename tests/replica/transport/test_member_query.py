@@ -58,7 +58,7 @@ def cluster_with_records(records=RECORDS):
     return world
 
 
-def question(start=0, newest=PROTOCOL_VERSION, oldest=PROTOCOL_VERSION):
+def members_request(start=0, newest=PROTOCOL_VERSION, oldest=PROTOCOL_VERSION):
     values = {"newest": newest, "oldest": oldest, "start": start}
     box = Members.makeArguments(values, None)
     box[b"_command"], box[b"_ask"] = b"Members", b"1"

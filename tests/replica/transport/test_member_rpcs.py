@@ -121,8 +121,8 @@ def test_rpcs_in_flight_are_limited_on_both_sides():
     world.run(0)
     refused = one.transport.call_member(2, b"", b"")
     assert "connection" in str(outcome(world, refused))
-    for each in (*asked[1:], last):
-        each.addErrback(lambda _: None)
+    for item in (*asked[1:], last):
+        item.addErrback(lambda _: None)
 
 
 def test_peer_that_reads_no_rpc_responses_is_disconnected():

@@ -159,8 +159,8 @@ def test_connections_from_unknown_members_are_limited():
     world = leader_and_newcomer()
     _, two = world.members
     raws = [
-        RawPeerClient(world, two).hello(member=100 + each, expected=2)
-        for each in range(REMOTES_MAX)
+        RawPeerClient(world, two).hello(member=100 + item, expected=2)
+        for item in range(REMOTES_MAX)
     ]
     # Member 1 also counts.
     assert sum(not raw.closed for raw in raws) == REMOTES_MAX - 1
@@ -177,7 +177,7 @@ def test_snapshot_is_accepted_from_an_unknown_leader():
     two.leader = 1
     one.transport.send([InstallSnapshot(2, 1, 8, META)])
     world.run(1)
-    assert [type(each) for each in two.messages] == [InstallSnapshot]
+    assert [type(item) for item in two.messages] == [InstallSnapshot]
     assert one.events.snapshots == [(2, True)]
     # A snapshot is rejected from an unknown peer that has no message connection.
     raw = RawPeerClient(world, two).hello(member=9, expected=2, purpose=b"snapshot")
@@ -287,7 +287,7 @@ def test_wrong_url_of_a_new_member_does_not_disturb_other_peers(log_lines):
         )
     attempts = len(world.network.attempts)
     for round_ in range(20):
-        one.transport.send([HEARTBEAT._replace(to=each) for each in (2, 3, 4)])
+        one.transport.send([HEARTBEAT._replace(to=item) for item in (2, 3, 4)])
         world.run(1)
         assert len(two.messages) == len(three.messages) == round_ + 1
     assert one.transport.connected() == {2, 3}

@@ -77,7 +77,7 @@ def test_messages_overtake_a_snapshot():
     one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.005)
     rounds = 0
-    while not any(isinstance(each, InstallSnapshot) for each in two.messages):
+    while not any(isinstance(item, InstallSnapshot) for item in two.messages):
         one.transport.send([Heartbeat(2, 1, 8, 0, rounds)])
         world.run(0.0005)
         rounds += 1
@@ -286,7 +286,7 @@ def test_handcrafted_snapshot_transfer_is_accepted():
     raw.write(end_box(GOOD))
     assert one.messages == [InstallSnapshot(1, 2, 8, META)]
     answers = amp.parseString(bytes(raw.received))
-    assert [each[b"_answer"] for each in answers] == [b"1", b"2", b"3", b"4", b"9"]
+    assert [item[b"_answer"] for item in answers] == [b"1", b"2", b"3", b"4", b"9"]
 
 
 @pytest.mark.parametrize(
@@ -317,7 +317,7 @@ def test_invalid_snapshot_transfer_is_aborted_and_its_file_deleted(boxes):
     assert raw.closed
     assert one.messages == []
     world.run(1)
-    assert [each.state for each in one.disk.writers if each.state != "aborted"] == []
+    assert [item.state for item in one.disk.writers if item.state != "aborted"] == []
 
 
 def test_planted_bug_skipping_snapshot_verification_is_caught(monkeypatch):
@@ -342,7 +342,7 @@ def test_new_snapshot_transfer_replaces_the_current_one():
     assert first.closed
     world.run(5)
     # The fake disk asserts that only one writer exists at a time (see network.py).
-    assert [each.state for each in one.disk.writers] == ["aborted", "committed"]
+    assert [item.state for item in one.disk.writers] == ["aborted", "committed"]
     assert one.messages == [InstallSnapshot(1, 2, 8, META)]
 
 
@@ -449,5 +449,5 @@ def test_unexpected_exception_while_receiving_aborts_the_snapshot(logged_failure
     world.run(1)
     assert one.events.snapshots == [(2, False)]
     assert two.disk.writers[0].state == "aborted"
-    assert [each.type for each in logged_failures] == [ZeroDivisionError]
+    assert [item.type for item in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()

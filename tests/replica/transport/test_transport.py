@@ -46,8 +46,8 @@ def test_traffic_is_counted_per_peer():
     one.transport.send([append(b"x" * 1000), append(b"", to=3)])
     world.run(1.0)  # Long enough for a ping in each direction.
     told = one.transport.peers()
-    assert [each.member_id for each in told] == [2, 3]
-    assert all(each.connected for each in told)
+    assert [item.member_id for item in told] == [2, 3]
+    assert all(item.connected for item in told)
     assert 1000 < told[0].counts.sent_bytes < 1200
     assert 0 < told[1].counts.sent_bytes < 200
     assert sum(told[0].counts.round_trip_seconds.counts) > 0
@@ -88,7 +88,7 @@ def test_messages_of_one_reactor_iteration_share_one_amp_box():
     for number in range(50):
         one.transport.send([heartbeat(number)])
     world.run(0.01)
-    assert [each.round for each in two.messages] == list(range(50))
+    assert [item.round for item in two.messages] == list(range(50))
     boxes = bytes(client.written[before:])
     assert boxes.count(b"\0\x05Batch") == 1
 
@@ -168,7 +168,7 @@ def test_messages_stay_ordered_when_a_peer_reconnects():
     server.protocol.dataReceived(stuck)  # The stuck data finally arrives.
     one.transport.send([heartbeat(5)])
     world.run(0.01)
-    assert [each.round for each in two.messages] == [1, 4, 5]
+    assert [item.round for item in two.messages] == [1, 4, 5]
 
 
 def test_planted_bug_keeping_the_replaced_connection_is_caught(monkeypatch):
@@ -187,7 +187,7 @@ def test_queued_messages_are_not_resent_after_a_reconnect():
     one, two = world.members
     (_client, server) = world.streams(one, two)[0]
     server.reading = False
-    big = [append(bytes(100_000), index=each) for each in range(1, 6)]
+    big = [append(bytes(100_000), index=item) for item in range(1, 6)]
     one.transport.send(big)
     world.run(0.01)
     server.abortConnection()
@@ -282,7 +282,7 @@ def test_heartbeats_bypass_large_appends_on_a_slow_link():
     assert two.messages == [heartbeat(1), vote]
     server.read_again()
     world.run(1)
-    assert [each.entries[0].index for each in two.messages[2:]] == [1, 2, 3]
+    assert [item.entries[0].index for item in two.messages[2:]] == [1, 2, 3]
 
 
 def test_urgent_messages_on_a_full_buffer_are_limited():
@@ -328,7 +328,7 @@ def test_memory_for_a_peer_that_does_not_read_is_bounded():
     world.run(0.1)
     one.transport.send([heartbeat(7)])
     world.run(0.1)
-    indexes = [each.entries[0].index for each in two.messages[:-1]]
+    indexes = [item.entries[0].index for item in two.messages[:-1]]
     assert indexes == list(range(1, len(indexes) + 1))
     assert len(indexes) < sent - 100
     assert two.messages[-1] == heartbeat(7)

@@ -564,7 +564,7 @@ def storage_from_backup(snapshot):
     machine.close()
     other = StorageFixture(machine.disk)
     other.settings = StorageSettings(data_dir="/backup", segment_bytes=1)
-    other.look()
+    other.recover()
     return other
 
 
@@ -595,7 +595,7 @@ def test_force_survives_a_power_failure_at_any_point(start, snapshot):
                 machine.disk.power_cut(seeded(seed))
             else:
                 machine.disk.restart()
-            skip_bootstrap_agreement = machine.look()
+            skip_bootstrap_agreement = machine.recover()
             old = before.entries
             assert skip_bootstrap_agreement.entries[: len(old)] == old
             ends.add(
@@ -607,7 +607,7 @@ def test_force_survives_a_power_failure_at_any_point(start, snapshot):
             # Wherever it was interrupted, a second attempt completes it exactly once.
             forced(machine, **urls)
             machine.disk.restart()
-            last = machine.look()
+            last = machine.recover()
             assert last.backup_of is None
             assert (
                 last.entries[: len(skip_bootstrap_agreement.entries)]
