@@ -33,7 +33,7 @@ from kvd.raft.messages import (
 )
 
 
-def normal(index, term, data=b""):
+def normal_entry(index, term, data=b""):
     return Entry(index, term, EntryKind.NORMAL, data)
 
 
@@ -54,7 +54,7 @@ def bootstrap(voters: Iterable[int]) -> tuple[HardState, list[Entry]]:
 
 def log_of(terms: Sequence[int]) -> list[Entry]:
     """Return log entries with the given terms, starting at index 1."""
-    return [normal(index, term) for index, term in enumerate(terms, 1)]
+    return [normal_entry(index, term) for index, term in enumerate(terms, 1)]
 
 
 def configuration(*voters: int, learners: Iterable[int] = ()) -> Configuration:
@@ -126,7 +126,7 @@ class Member:
             ],
             randbelow=self.randbelow,
         )
-        self.turn()
+        self.process_ready()
 
     def crash(self):
         self.up = False
@@ -139,12 +139,12 @@ class Member:
     def log(self) -> Log:
         return self.state.log
 
-    def turn(self):
+    def process_ready(self):
         """Process Ready batches until the core has no more work."""
-        turns = 0
+        iterations = 0
         while self.up and self.raft.has_ready():
-            turns += 1
-            assert turns < 1000, "the core never comes to rest"
+            iterations += 1
+            assert iterations < 1000, "the core never comes to rest"
             ready = self.raft.ready()
             self.network.send(ready.messages)
             self.notices += ready.notices
@@ -185,37 +185,37 @@ class Member:
         """Complete the pending disk write."""
         if self.saving is not None:
             self._saved()
-            self.turn()
+            self.process_ready()
 
     def tick(self, count=1):
         for _ in range(count):
             self.raft.tick()
-            self.turn()
+            self.process_ready()
 
     def step(self, message):
         if self.up:
             self.raft.step(message)
-            self.turn()
+            self.process_ready()
 
-    def propose(self, *datas):
-        taken = self.raft.propose(datas)
-        self.turn()
-        return taken
+    def propose(self, *payloads):
+        accepted = self.raft.propose(payloads)
+        self.process_ready()
+        return accepted
 
     def change(self, kind, member_id):
-        refusal = self.raft.propose_change(ConfigChange(kind, member_id))
-        self.turn()
-        return refusal
+        rejection = self.raft.propose_change(ConfigChange(kind, member_id))
+        self.process_ready()
+        return rejection
 
     def read(self, context):
-        taken = self.raft.read_index(context)
-        self.turn()
-        return taken
+        accepted = self.raft.read_index(context)
+        self.process_ready()
+        return accepted
 
     def transfer(self, target):
-        taken = self.raft.transfer(target)
-        self.turn()
-        return taken
+        accepted = self.raft.transfer(target)
+        self.process_ready()
+        return accepted
 
     def snapshot(self, keep=0):
         """Snapshot the applied state, and compact all but the last ``keep`` entries."""
@@ -229,7 +229,7 @@ class Member:
         self.disk.snapshot = meta
         self.raft.snapshot_made(meta)
         self.raft.compact(meta.index - keep)
-        self.turn()
+        self.process_ready()
         return meta
 
     def has_notice(self, kind):
@@ -331,7 +331,7 @@ class Network:
         sender = self.members[message.sender]
         if sender.up:
             sender.raft.report_snapshot(message.to, ok)
-            sender.turn()
+            sender.process_ready()
 
     def settle(self, limit=20_000):
         """Deliver messages in order until none are in flight."""
@@ -444,7 +444,7 @@ def check_log_matching(one: Log, other: Log) -> None:
 # -- Helpers for a single core, whose peers the test impersonates ----------------------
 
 
-def lone(
+def start_lone_member(
     terms: Sequence[int] = (),
     *,
     term: int | None = None,
@@ -459,7 +459,7 @@ def lone(
     if snapshot is None:
         snapshot = SnapshotMeta(0, 0, configuration(*voters, learners=learners))
     entries = [
-        normal(index, entry_term)
+        normal_entry(index, entry_term)
         for index, entry_term in enumerate(terms, snapshot.index + 1)
     ]
     if term is None:
@@ -468,7 +468,7 @@ def lone(
     return Network(disks={1: disk}, **config)[1]
 
 
-def take(member: Member, kind: type | None = None) -> list:
+def take_sent(member: Member, kind: type | None = None) -> list:
     """Return and clear the messages that a member sent, optionally of one type."""
     sent = [message for message in member.network.sent if message.sender == member.id]
     member.network.sent.clear()
@@ -482,7 +482,7 @@ def time_out(member: Member) -> None:
     member.tick(campaigns)
 
 
-def lead(member: Member) -> int:
+def make_leader(member: Member) -> int:
     """Make member 1 win an election, and return its term."""
     state = member.state
     time_out(member)
@@ -494,7 +494,7 @@ def lead(member: Member) -> int:
     for other in others:
         member.step(VoteResponse(1, other, state.term, True, False))
     assert member.raft.role is Role.LEADER
-    take(member)
+    take_sent(member)
     return state.term
 
 
@@ -510,7 +510,7 @@ def terms_of(member: Member) -> list[int]:
     return [entry.term for entry in log.entries]
 
 
-def follow(member: Member, leader: int = 2, term: int | None = None) -> None:
+def make_follower(member: Member, leader: int = 2, term: int | None = None) -> None:
     """Make member 1 a follower by delivering a leader's heartbeat."""
     member.step(Heartbeat(1, leader, term or max(member.raft.term, 1), 0, 1))
-    take(member)
+    take_sent(member)

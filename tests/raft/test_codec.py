@@ -127,7 +127,7 @@ def test_out_of_range_term_or_index_is_rejected():
 def test_snapshot_with_a_higher_term_than_the_leader_is_rejected():
     # Persisting such a snapshot would prevent the member from restarting.
     meta = SnapshotMeta(9, 8, Configuration(frozenset((1, 2))))
-    decoded_or_refused(codec.encode_message(InstallSnapshot(1, 2, 8, meta)))
+    check_round_trip_or_peer_error(codec.encode_message(InstallSnapshot(1, 2, 8, meta)))
     with pytest.raises(PeerError, match="higher than the leader's term"):
         codec.decode_message(codec.encode_message(InstallSnapshot(1, 2, 7, meta)))
 
@@ -148,17 +148,17 @@ def test_message_with_a_corrupt_byte_decodes_or_raises_peer_error(message, data)
     encoded = bytearray(codec.encode_message(message))
     at = data.draw(st.integers(0, len(encoded) - 1))
     encoded[at] = data.draw(st.integers(0, 255))
-    decoded_or_refused(bytes(encoded))
+    check_round_trip_or_peer_error(bytes(encoded))
 
 
 @settings(max_examples=150, deadline=None)
 @given(st.binary(max_size=80), st.integers(0, 14))
 def test_random_bytes_decode_or_raise_peer_error(noise, number):
-    decoded_or_refused(noise)
-    decoded_or_refused(struct.pack(">BBQQQ", 1, number, 1, 2, 3) + noise)
+    check_round_trip_or_peer_error(noise)
+    check_round_trip_or_peer_error(struct.pack(">BBQQQ", 1, number, 1, 2, 3) + noise)
 
 
-def decoded_or_refused(data):
+def check_round_trip_or_peer_error(data):
     try:
         message = codec.decode_message(data)
     except PeerError:
@@ -224,30 +224,30 @@ def test_append_with_out_of_order_terms_is_rejected():
 @pytest.mark.parametrize("view", [bytes, memoryview])
 def test_single_entry_fast_path_matches_the_general_layout_and_checks(count, view):
     entries = tuple(Entry(1 + n, 2, EntryKind.CHANGE, b"abc") for n in range(count))
-    head = struct.pack(">BBQQQQQQI", 1, 3, 1, 2, 3, 0, 1, 0, count)
-    head += struct.pack(">Q", 2) * count + struct.pack(">I", 3) * count
-    whole = head + b"\1" * count + b"abc" * count
+    header = struct.pack(">BBQQQQQQI", 1, 3, 1, 2, 3, 0, 1, 0, count)
+    header += struct.pack(">Q", 2) * count + struct.pack(">I", 3) * count
+    whole = header + b"\1" * count + b"abc" * count
     assert encoded_append(entries) == whole
     decoded = codec.decode_message(view(whole)).entries
     assert decoded == entries
     assert type(decoded[0].data) is bytes
     with pytest.raises(PeerError, match="unknown Raft entry type"):
-        codec.decode_message(view(head + b"\3" * count + b"abc" * count))
+        codec.decode_message(view(header + b"\3" * count + b"abc" * count))
     with pytest.raises(PeerError, match="entry data is incomplete"):
         codec.decode_message(view(whole[:-1]))
 
 
 def test_entry_count_larger_than_the_message_is_rejected():
-    head = struct.pack(">BBQQQ", 1, 3, 1, 2, 3) + struct.pack(
+    header = struct.pack(">BBQQQ", 1, 3, 1, 2, 3) + struct.pack(
         ">QQQI", 0, 0, 0, 0xFFFFFFFF
     )
     with pytest.raises(
         PeerError, match="the entry count exceeds the size of the message"
     ):
-        codec.decode_message(head + b"\0" * 100)
-    head = struct.pack(">BBQQQI", 1, 9, 1, 2, 3, 0xFFFFFFFF)
+        codec.decode_message(header + b"\0" * 100)
+    header = struct.pack(">BBQQQI", 1, 9, 1, 2, 3, 0xFFFFFFFF)
     with pytest.raises(PeerError):
-        codec.decode_message(head + b"\0" * 100)
+        codec.decode_message(header + b"\0" * 100)
 
 
 def test_forwarded_noop_or_malformed_change_is_rejected():

@@ -27,23 +27,23 @@ from .network import (
     ack,
     change_entry,
     configuration,
-    follow,
-    lead,
     log_of,
-    lone,
-    take,
+    make_follower,
+    make_leader,
+    start_lone_member,
+    take_sent,
     terms_of,
     time_out,
 )
 
 
-def request(term, last=(0, 0), *, sender=2, pre=False, transfer=False):
+def vote_request(term, last=(0, 0), *, sender=2, pre=False, transfer=False):
     """Build a RequestVote for member 1, where ``last`` is (term, index)."""
     return RequestVote(1, sender, term, last[1], last[0], pre, transfer)
 
 
-def the_answer(member):
-    (answer,) = take(member, VoteResponse)
+def take_vote_response(member):
+    (answer,) = take_sent(member, VoteResponse)
     return answer
 
 
@@ -51,21 +51,21 @@ def the_answer(member):
 
 
 def test_term_and_vote_fsynced_before_vote_reply():  # R02
-    member = lone(term=1)
+    member = start_lone_member(term=1)
     member.saves_at_once = False
-    member.step(request(2))
-    assert take(member) == [], "a vote left before it was durable"
+    member.step(vote_request(2))
+    assert take_sent(member) == [], "a vote left before it was durable"
     assert member.saving.hard_state == HardState(2, 2, 0)
     member.crash()
     member.start()
     # The lost vote was never sent, so the member may still vote once in this term.
     member.saves_at_once = True
-    member.step(request(2, sender=3))
-    assert the_answer(member).granted
+    member.step(vote_request(2, sender=3))
+    assert take_vote_response(member).granted
     member.crash()
     member.start()
-    member.step(request(2, sender=2))
-    assert not the_answer(member).granted
+    member.step(vote_request(2, sender=2))
+    assert not take_vote_response(member).granted
 
 
 def test_term_and_vote_survive_restart_of_all():  # R03
@@ -85,25 +85,25 @@ def test_term_and_vote_survive_restart_of_all():  # R03
 def test_candidate_requests_votes_only_after_its_own_vote_is_durable():
     # Raft paper figure 2: persist before responding. kvd also persists before
     # requesting.
-    member = lone(pre_vote=False)
+    member = start_lone_member(pre_vote=False)
     member.saves_at_once = False
     time_out(member)
-    assert take(member) == []
+    assert take_sent(member) == []
     for other in (2, 3):
         member.step(VoteResponse(1, other, 1, True, False))
     assert member.raft.role is Role.LEADER
-    member = lone(pre_vote=False)
+    member = start_lone_member(pre_vote=False)
     member.saves_at_once = False
     time_out(member)
     member.step(VoteResponse(1, 2, 1, True, False))
     assert member.raft.role is Role.CANDIDATE, "it counted a vote it might forget"
     member.saved()
     assert member.raft.role is Role.LEADER
-    assert {m.to for m in take(member, RequestVote)} == {2, 3}
+    assert {m.to for m in take_sent(member, RequestVote)} == {2, 3}
 
 
 def test_a_candidate_waits_for_a_slow_disk_instead_of_campaigning_again():
-    member = lone(pre_vote=False)
+    member = start_lone_member(pre_vote=False)
     member.saves_at_once = False
     time_out(member)
     member.tick(100)
@@ -114,15 +114,15 @@ def test_a_candidate_waits_for_a_slow_disk_instead_of_campaigning_again():
 
 
 def test_sole_voter_elects_itself_on_the_first_tick():
-    member = lone(voters=(1,), term=3)
+    member = start_lone_member(voters=(1,), term=3)
     member.tick()
     assert (member.raft.role, member.raft.term) == (Role.LEADER, 4)
     assert member.raft.commit == 1
-    assert take(member) == []
+    assert take_sent(member) == []
 
 
 def test_sole_voter_becomes_leader_only_after_its_vote_is_durable():
-    member = lone(voters=(1,))
+    member = start_lone_member(voters=(1,))
     member.saves_at_once = False
     member.tick(30)
     assert (member.raft.role, member.raft.term) == (Role.CANDIDATE, 1)
@@ -134,7 +134,7 @@ def test_sole_voter_becomes_leader_only_after_its_vote_is_durable():
 
 
 def test_votes_counted_once_and_only_for_this_term():  # R11
-    member = lone(voters=(1, 2, 3, 4, 5), pre_vote=False)
+    member = start_lone_member(voters=(1, 2, 3, 4, 5), pre_vote=False)
     time_out(member)
     term = member.raft.term
     for _ in range(3):
@@ -155,7 +155,7 @@ def test_votes_counted_once_and_only_for_this_term():  # R11
 
 
 def test_candidate_steps_down_when_a_majority_denies_its_vote():
-    member = lone(pre_vote=False)
+    member = start_lone_member(pre_vote=False)
     time_out(member)
     for other in (2, 3):
         member.step(VoteResponse(1, other, 1, False, False))
@@ -165,7 +165,7 @@ def test_candidate_steps_down_when_a_majority_denies_its_vote():
 
 
 def test_lost_pre_vote_does_not_change_the_term():
-    member = lone(term=4)
+    member = start_lone_member(term=4)
     time_out(member)
     assert member.raft.role is Role.PRE_CANDIDATE
     for other in (2, 3):
@@ -174,7 +174,7 @@ def test_lost_pre_vote_does_not_change_the_term():
 
 
 def test_pre_vote_rejection_with_a_higher_term_is_adopted():
-    member = lone(term=4)
+    member = start_lone_member(term=4)
     time_out(member)
     member.step(VoteResponse(1, 2, 9, False, True))
     assert (member.raft.role, member.raft.term) == (Role.FOLLOWER, 9)
@@ -189,23 +189,23 @@ def test_up_to_date_check_is_term_then_index():  # R12, raft paper 5.4.1
         ((1, 9), False),  # earlier term, longer
     ):
         for pre in (False, True):
-            member = lone((1, 1, 2))
-            member.step(request(5, last, pre=pre))
-            assert the_answer(member).granted is granted, (last, pre)
+            member = start_lone_member((1, 1, 2))
+            member.step(vote_request(5, last, pre=pre))
+            assert take_vote_response(member).granted is granted, (last, pre)
 
 
 def test_member_votes_for_one_candidate_per_term_and_may_repeat_it():  # raft paper 5.2
-    member = lone()
+    member = start_lone_member()
     for sender, granted in ((2, True), (3, False), (2, True)):
-        member.step(request(1, sender=sender))
-        assert the_answer(member).granted is granted
+        member.step(vote_request(1, sender=sender))
+        assert take_vote_response(member).granted is granted
 
 
 def test_no_vote_in_a_term_that_has_a_leader():
-    member = lone(check_quorum=False)
-    follow(member, 2, term=1)
-    member.step(request(1, (5, 5), sender=3))
-    assert not the_answer(member).granted
+    member = start_lone_member(check_quorum=False)
+    make_follower(member, 2, term=1)
+    member.step(vote_request(1, (5, 5), sender=3))
+    assert not take_vote_response(member).granted
 
 
 # -- pre-vote and leases ---------------------------------------------------------------
@@ -253,25 +253,27 @@ def test_isolated_leader_stays_leader_without_check_quorum():
 
 def test_follower_with_an_active_leader_ignores_vote_requests():  # R15, thesis 4.2.3
     for pre in (False, True):
-        member = lone(term=1)
-        follow(member, 2, term=1)
+        member = start_lone_member(term=1)
+        make_follower(member, 2, term=1)
         member.tick(9)
-        member.step(request(7, (7, 7), sender=3, pre=pre))
-        assert take(member) == []
+        member.step(vote_request(7, (7, 7), sender=3, pre=pre))
+        assert take_sent(member) == []
         assert member.raft.term == 1
-        member.step(request(2, (7, 7), sender=3, transfer=True))
-        assert the_answer(member).granted, "a leadership transfer is let through"
-    member = lone(term=1)
-    follow(member, 2, term=1)
+        member.step(vote_request(2, (7, 7), sender=3, transfer=True))
+        assert take_vote_response(member).granted, (
+            "a leadership transfer is let through"
+        )
+    member = start_lone_member(term=1)
+    make_follower(member, 2, term=1)
     member.tick(10)
-    member.step(request(7, (7, 7), sender=3))
-    assert the_answer(member).granted, "an election timeout without a leader"
+    member.step(vote_request(7, (7, 7), sender=3))
+    assert take_vote_response(member).granted, "an election timeout without a leader"
 
 
 def test_leader_with_a_quorum_ignores_vote_requests():
-    member = lone()
-    term = lead(member)
-    member.step(request(term + 5, (9, 9), sender=3))
+    member = start_lone_member()
+    term = make_leader(member)
+    member.step(vote_request(term + 5, (9, 9), sender=3))
     assert member.raft.role is Role.LEADER
 
 
@@ -322,14 +324,14 @@ def test_partial_connectivity_ring_of_five_keeps_one_leader():  # R16, Cloudflar
 
 def test_election_timer_reset_rules():  # R17
     def elapsed_after(message, **how):
-        member = lone((1, 1), term=2, **how)
+        member = start_lone_member((1, 1), term=2, **how)
         member.tick(7)
         member.step(message)
         return member.state.election_elapsed
 
-    assert elapsed_after(request(3, (1, 2))) == 0, "a vote that we gave"
-    assert elapsed_after(request(3, (1, 1))) == 7, "a vote that we refused"
-    assert elapsed_after(request(3, (1, 2), pre=True)) == 7, "a pre-vote"
+    assert elapsed_after(vote_request(3, (1, 2))) == 0, "a vote that we gave"
+    assert elapsed_after(vote_request(3, (1, 1))) == 7, "a vote that we refused"
+    assert elapsed_after(vote_request(3, (1, 2), pre=True)) == 7, "a pre-vote"
     assert elapsed_after(Heartbeat(1, 2, 2, 0, 1)) == 0, "a valid leader"
     assert elapsed_after(Heartbeat(1, 2, 1, 0, 1)) == 7, "a leader of the past"
     assert elapsed_after(AppendEntries(1, 2, 2, 9, 2, (), 0)) == 0, "though refused"
@@ -340,7 +342,7 @@ def test_election_timer_reset_rules():  # R17
 
 def test_split_vote_resolves_randomized_timeout():  # R18, raft paper 5.2
     drawn = []
-    member = lone(pre_vote=False)
+    member = start_lone_member(pre_vote=False)
     for _ in range(60):
         drawn.append(member.state.election_timeout)
         time_out(member)
@@ -354,7 +356,7 @@ def test_split_vote_resolves_randomized_timeout():  # R18, raft paper 5.2
 
 def test_election_timeout_is_randomized_for_each_campaign():
     draws = iter([1, 3, 5, 7, 2, 4])
-    member = lone(pre_vote=False)
+    member = start_lone_member(pre_vote=False)
     member.state.randbelow = lambda n: next(draws)
     for drawn in (1, 3, 5):
         time_out(member)
@@ -362,8 +364,8 @@ def test_election_timeout_is_randomized_for_each_campaign():
 
 
 def test_noop_on_election_commits_previous_terms():  # R19, raft paper 5.4.2 and 8
-    member = lone((1, 1, 2))
-    term = lead(member)
+    member = start_lone_member((1, 1, 2))
+    term = make_leader(member)
     assert terms_of(member) == [1, 1, 2, term]
     assert member.log.entries[-1] == Entry(4, term, EntryKind.NOOP, b"")
     assert member.raft.commit == 0
@@ -375,16 +377,16 @@ def test_noop_on_election_commits_previous_terms():  # R19, raft paper 5.4.2 and
 
 
 def test_stale_term_requests_get_the_current_term_and_change_nothing():  # R31
-    member = lone((1, 2), term=5)
+    member = start_lone_member((1, 2), term=5)
     for message in (
         AppendEntries(1, 2, 4, 2, 2, (Entry(3, 4, EntryKind.NORMAL, b""),), 3),
         Heartbeat(1, 2, 4, 2, 1),
         InstallSnapshot(1, 2, 4, SnapshotMeta(9, 4, configuration(1, 2))),
     ):
         member.step(message)
-        assert take(member) == [AppendResponse(2, 1, 5, 0, True, 0, 0)]
-    member.step(request(4, (9, 9)))
-    assert take(member) == [VoteResponse(2, 1, 5, False, False)]
+        assert take_sent(member) == [AppendResponse(2, 1, 5, 0, True, 0, 0)]
+    member.step(vote_request(4, (9, 9)))
+    assert take_sent(member) == [VoteResponse(2, 1, 5, False, False)]
     for message in (
         VoteResponse(1, 2, 4, True, False),
         AppendResponse(1, 2, 4, 2, False, 0, 0),
@@ -392,7 +394,7 @@ def test_stale_term_requests_get_the_current_term_and_change_nothing():  # R31
         TimeoutNow(1, 2, 4),
     ):
         member.step(message)
-        assert take(member) == []
+        assert take_sent(member) == []
     assert (member.raft.role, member.raft.term) == (Role.FOLLOWER, 5)
     assert (member.raft.commit, member.log.last) == (0, 2)
 
@@ -412,33 +414,33 @@ def test_isolated_candidate_with_a_higher_term_can_rejoin():  # R31
 
 
 def test_leader_steps_down_on_seeing_a_higher_term():  # raft paper 5.1
-    member = lone()
-    term = lead(member)
+    member = start_lone_member()
+    term = make_leader(member)
     member.step(AppendResponse(1, 2, term + 3, 0, True, 0, 0))
     assert (member.raft.role, member.raft.term) == (Role.FOLLOWER, term + 3)
     assert member.raft.leader == 0
 
 
 def test_candidate_follows_a_leader_of_the_same_term():  # raft paper 5.2
-    member = lone(pre_vote=False)
+    member = start_lone_member(pre_vote=False)
     time_out(member)
     member.step(Heartbeat(1, 2, member.raft.term, 0, 1))
     assert (member.raft.role, member.raft.leader) == (Role.FOLLOWER, 2)
 
 
 def test_two_leaders_in_one_term_stop_the_member():
-    member = lone()
-    term = lead(member)
+    member = start_lone_member()
+    term = make_leader(member)
     with pytest.raises(InvariantViolated, match="two leaders"):
         member.raft.step(Heartbeat(1, 2, term, 0, 1))
-    member = lone()
-    follow(member, 2, term=3)
+    member = start_lone_member()
+    make_follower(member, 2, term=3)
     with pytest.raises(InvariantViolated, match="two leaders"):
         member.raft.step(Heartbeat(1, 3, 3, 0, 1))
 
 
 def test_misaddressed_messages_are_ignored():
-    member = lone()
+    member = start_lone_member()
     member.step(Heartbeat(2, 3, 7, 0, 1))
     member.step(Heartbeat(1, 1, 7, 0, 1))
     assert member.raft.term == 0
@@ -446,13 +448,13 @@ def test_misaddressed_messages_are_ignored():
 
 
 def test_unsent_responses_are_dropped_when_the_term_changes():
-    member = lone(term=1)
+    member = start_lone_member(term=1)
     member.saves_at_once = False
-    member.step(request(2, sender=2))
-    member.step(request(3, sender=3))
+    member.step(vote_request(2, sender=2))
+    member.step(vote_request(3, sender=3))
     member.saved()
     member.saved()
-    answers = take(member, VoteResponse)
+    answers = take_sent(member, VoteResponse)
     assert [(a.to, a.term) for a in answers] in ([(3, 3)], [(2, 2), (3, 3)])
 
 
@@ -461,12 +463,12 @@ def test_unsent_responses_are_dropped_when_the_term_changes():
 
 def test_non_voter_never_campaigns():
     for how in ({"voters": (2, 3)}, {"voters": (2, 3), "learners": (1,)}):
-        member = lone(**how)
-        follow(member, 2, term=1)
+        member = start_lone_member(**how)
+        make_follower(member, 2, term=1)
         member.tick(100)
         assert member.raft.role is Role.FOLLOWER
         assert member.raft.leader == 0, "it still believes in a leader long gone"
-        assert take(member) == []
+        assert take_sent(member) == []
 
 
 def test_no_campaign_with_unapplied_change():  # M04
@@ -477,13 +479,13 @@ def test_no_campaign_with_unapplied_change():  # M04
     )
     # It learns that the change is committed but the driver has not applied it yet.
     member.raft.step(Heartbeat(1, 2, 1, 4, 1))
-    take(member)
+    take_sent(member)
     for _ in range(100):
         member.raft.tick()
     assert member.raft.role is Role.FOLLOWER
     member.raft.step(TimeoutNow(1, 2, 1))
     assert member.raft.role is Role.FOLLOWER
-    member.turn()
+    member.process_ready()
     assert 4 in member.state.configuration.voters
     member.tick()
     assert member.raft.role is Role.PRE_CANDIDATE
@@ -501,7 +503,7 @@ def test_inconsistent_recovered_state_violates_an_invariant():
 
 
 def test_earlier_disk_write_does_not_count_as_the_durable_vote():
-    member = lone(pre_vote=False)
+    member = start_lone_member(pre_vote=False)
     member.saves_at_once = False
     entry = Entry(1, 1, EntryKind.NORMAL, b"")
     member.step(AppendEntries(1, 2, 1, 0, 0, (entry,), 0))
@@ -521,8 +523,8 @@ FAR = 1 + TERM_STEP_MAX + 1
 @pytest.mark.parametrize(
     "message",
     [
-        request(FAR, (9, 9), transfer=True),
-        request(FAR, (9, 9)),
+        vote_request(FAR, (9, 9), transfer=True),
+        vote_request(FAR, (9, 9)),
         VoteResponse(1, 2, FAR, False, False),
         TimeoutNow(1, 2, FAR),
         Heartbeat(1, 2, FAR, 0, 1),
@@ -535,12 +537,12 @@ FAR = 1 + TERM_STEP_MAX + 1
 )
 def test_implausibly_high_term_is_not_adopted(message):
     # Terms are persistent and finite, so no election could follow the maximum term.
-    member = lone(term=1)
+    member = start_lone_member(term=1)
     for _ in range(3):
         member.step(message)
     assert member.raft.term == 1
-    assert take(member) == []
-    (notice,) = [each for each in member.notices if each.kind == "term_rejected"]
+    assert take_sent(member) == []
+    (notice,) = [item for item in member.notices if item.kind == "term_rejected"]
     assert dict(notice.fields).items() >= {"sender": "2", "term": FAR}.items()
     member.step(message._replace(term=FAR - 1))
     assert member.raft.term in {FAR - 1, FAR}, "as far as that it may well go"
@@ -548,7 +550,7 @@ def test_implausibly_high_term_is_not_adopted(message):
 
 def test_member_at_term_zero_accepts_terms_up_to_the_initial_limit():
     for term, taken in ((TERM_FIRST_MAX, TERM_FIRST_MAX), (TERM_FIRST_MAX + 1, 0)):
-        member = lone()
+        member = start_lone_member()
         member.step(Heartbeat(1, 2, term, 0, 1))
         assert member.raft.term == taken
 
@@ -559,8 +561,8 @@ def test_member_at_term_zero_accepts_terms_up_to_the_initial_limit():
 def test_transfer_vote_overrides_a_leader_only_for_a_voter_in_the_next_term(
     term, sender, taken
 ):
-    member = lone(term=1)
-    follow(member, 2, term=1)
-    member.step(request(term, (7, 7), sender=sender, transfer=True))
+    member = start_lone_member(term=1)
+    make_follower(member, 2, term=1)
+    member.step(vote_request(term, (7, 7), sender=sender, transfer=True))
     assert (member.raft.term == term) is taken
-    assert bool(take(member)) is taken
+    assert bool(take_sent(member)) is taken

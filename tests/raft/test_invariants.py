@@ -6,12 +6,12 @@ from kvd.errors import EntriesLost, InvariantViolated
 from kvd.raft import invariants
 from kvd.raft.progress import Progress
 
-from .network import log_of, lone, normal
+from .network import log_of, normal_entry, start_lone_member
 
 
 @pytest.fixture
 def state():
-    return lone((1, 1, 2), vote=2, commit=2).state
+    return start_lone_member((1, 1, 2), vote=2, commit=2).state
 
 
 def test_commit_index_cannot_decrease_or_exceed_the_log(state):
@@ -40,22 +40,22 @@ def test_match_index_cannot_decrease_or_exceed_the_log():
 
 
 def test_ready_detects_out_of_order_indexes():
-    member = lone((1, 1, 2), commit=2)
+    member = start_lone_member((1, 1, 2), commit=2)
     member.state.applied_index = 3
     with pytest.raises(InvariantViolated, match="out of order"):
         member.raft.ready()
-    member = lone((1, 1, 2), commit=2)
+    member = start_lone_member((1, 1, 2), commit=2)
     member.log.stable = 9
     with pytest.raises(InvariantViolated, match="out of order"):
         member.raft.ready()
 
 
 def test_log_cannot_have_gaps_or_decreasing_terms(state):
-    for wrong in (normal(5, 2), normal(4, 1)):
+    for wrong in (normal_entry(5, 2), normal_entry(4, 1)):
         with pytest.raises(InvariantViolated):
             invariants.check_append_is_contiguous(state.log, wrong)
     one, two = log_of([2, 2])
     invariants.check_entries_are_consecutive(one, two)
-    for wrong in (normal(3, 2), normal(2, 1)):
+    for wrong in (normal_entry(3, 2), normal_entry(2, 1)):
         with pytest.raises(InvariantViolated):
             invariants.check_entries_are_consecutive(one, wrong)

@@ -8,12 +8,12 @@ from kvd.errors import InvariantViolated
 from kvd.raft.log import ENTRY_OVERHEAD_BYTES, UNKNOWN_TERM, Log, make_entries
 from kvd.raft.messages import ChangeKind, Entry, EntryKind
 
-from .network import change_entry, log_of, normal
+from .network import change_entry, log_of, normal_entry
 
 
 def filled(terms, offset=0):
     log = Log(offset, 1 if offset else 0)
-    log.append([normal(i, t) for i, t in enumerate(terms, offset + 1)])
+    log.append([normal_entry(i, t) for i, t in enumerate(terms, offset + 1)])
     return log
 
 
@@ -40,11 +40,11 @@ def test_term_lookup_covers_the_offset_through_the_last_entry():
 
 def test_gaps_and_decreasing_terms_are_rejected():
     log = filled([1, 2])
-    for wrong in (normal(4, 2), normal(2, 2), normal(3, 1)):
+    for wrong in (normal_entry(4, 2), normal_entry(2, 2), normal_entry(3, 1)):
         with pytest.raises(InvariantViolated):
             log.append([wrong])
     with pytest.raises(InvariantViolated):
-        Log(0, 0).load_durable([normal(1, 1), normal(3, 1)])
+        Log(0, 0).load_durable([normal_entry(1, 1), normal_entry(3, 1)])
     with pytest.raises(InvariantViolated):
         log.slice(0, 2)
     log.stable = 1
@@ -61,7 +61,7 @@ def test_truncation_lowers_the_durable_index():
 
 def test_log_tracks_the_indexes_of_membership_changes():
     log = filled([1])
-    log.append([change_entry(2, 1, ChangeKind.REMOVE, 9), normal(3, 1)])
+    log.append([change_entry(2, 1, ChangeKind.REMOVE, 9), normal_entry(3, 1)])
     log.append([change_entry(4, 1, ChangeKind.REMOVE, 9)])
     assert log.changes == [2, 4]
     assert log.has_change_between(1, 2)

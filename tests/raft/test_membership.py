@@ -33,28 +33,28 @@ from .network import (
     bootstrap,
     change_entry,
     configuration,
-    follow,
-    lead,
     log_of,
-    lone,
-    normal,
-    take,
+    make_follower,
+    make_leader,
+    normal_entry,
+    start_lone_member,
+    take_sent,
     time_out,
 )
 
 
-def leading(**how):
+def make_ready_leader(**how):
     """Return a leader that has committed in its term and can reach all members."""
-    member = lone(**how)
-    lead(member)
+    member = start_lone_member(**how)
+    make_leader(member)
     ack(member, *sorted(member.state.configuration.voters - {1}))
-    take(member)
+    take_sent(member)
     return member
 
 
 def test_single_step_change_needs_commit_in_term():  # M01, Ongaro 2015
-    member = lone((1, 1), commit=2)
-    lead(member)
+    member = start_lone_member((1, 1), commit=2)
+    make_leader(member)
     assert member.change(ChangeKind.ADD_VOTER, 4) is ChangeRejection.NOT_READY
     assert member.log.last == 3, "the change went into the log"
     member.step(
@@ -94,7 +94,7 @@ def test_competing_changes_never_create_two_disjoint_majorities():
 
 
 def test_one_config_change_in_flight():  # M02, thesis 4.1
-    member = leading()
+    member = make_ready_leader()
     assert member.change(ChangeKind.ADD_LEARNER, 4) is None
     last = member.log.last
     assert member.change(ChangeKind.ADD_LEARNER, 5) is ChangeRejection.PENDING
@@ -112,18 +112,18 @@ def test_one_config_change_in_flight():  # M02, thesis 4.1
         member.raft.propose_change(ConfigChange(ChangeKind.ADD_LEARNER, 5))
         is ChangeRejection.PENDING
     )
-    member.turn()
+    member.process_ready()
     member.step(Propose(1, 2, 0, two))
     assert member.log.last == last + 1, "one of two in the same message"
 
 
 def test_follower_rejects_a_change_while_another_is_pending():  # M02
-    member = lone(term=1)
+    member = start_lone_member(term=1)
     assert member.change(ChangeKind.REMOVE, 3) is ChangeRejection.NO_LEADER
-    follow(member, 2, term=1)
+    make_follower(member, 2, term=1)
     assert member.change(ChangeKind.REMOVE, 3) is None
     change = encode_change(ConfigChange(ChangeKind.REMOVE, 3))
-    assert take(member) == [Propose(2, 1, 0, ((EntryKind.CHANGE, change),))]
+    assert take_sent(member) == [Propose(2, 1, 0, ((EntryKind.CHANGE, change),))]
     pending = change_entry(1, 1, ChangeKind.ADD_VOTER, 4)
     member.step(AppendEntries(1, 2, 1, 0, 0, (pending,), 0))
     assert member.change(ChangeKind.REMOVE, 3) is ChangeRejection.PENDING
@@ -133,28 +133,28 @@ def test_new_leader_rederives_pending_change():  # M03
     # etcd/raft: TestNewLeaderPendingConfig. An earlier leader proposed the change.
     everyone = SnapshotMeta(0, 0, configuration(1, 2, 3))
     pending = change_entry(2, 1, ChangeKind.ADD_VOTER, 4)
-    disk = Disk(HardState(1), everyone, [normal(1, 1), pending])
+    disk = Disk(HardState(1), everyone, [normal_entry(1, 1), pending])
     member = Network(disks={1: disk})[1]
-    lead(member)
+    make_leader(member)
     ack(member, 2, index=2)
     # Our own entry commits, and the change with it, but it is not applied yet.
     member.raft.step(AppendResponse(1, 2, member.raft.term, 3, False, 0, 0))
     assert member.raft.commit == 3
     refusal = member.raft.propose_change(ConfigChange(ChangeKind.REMOVE, 2))
     assert refusal is ChangeRejection.PENDING
-    member.turn()
+    member.process_ready()
     ack(member, 2, 3)
     assert member.change(ChangeKind.REMOVE, 2) is None
 
 
 def test_a_change_takes_effect_when_it_is_applied():
-    member = leading()
+    member = make_ready_leader()
     member.change(ChangeKind.ADD_VOTER, 4)
     assert 4 not in member.state.configuration.voters
-    assert {m.to for m in take(member, AppendEntries)} == {2, 3}
+    assert {m.to for m in take_sent(member, AppendEntries)} == {2, 3}
     ack(member, 2)
     assert member.state.configuration == configuration(1, 2, 3, 4)
-    assert {m.to for m in take(member, AppendEntries)} >= {4}
+    assert {m.to for m in take_sent(member, AppendEntries)} >= {4}
     # The majority is three of four from now on.
     member.propose(b"x")
     at = member.raft.commit
@@ -165,7 +165,7 @@ def test_a_change_takes_effect_when_it_is_applied():
 
 
 def test_remove_leader_commits_then_steps_down():  # M05, thesis 4.2.2
-    member = leading(voters=(1, 2, 3, 4))
+    member = make_ready_leader(voters=(1, 2, 3, 4))
     term = member.raft.term
     assert member.change(ChangeKind.REMOVE, 1) is None
     assert not member.propose(b"x"), "something after its own removal"
@@ -187,7 +187,7 @@ def test_remove_leader_commits_then_steps_down():  # M05, thesis 4.2.2
     member.step(HeartbeatResponse(1, 3, term, 0, last))
     assert member.raft.role is Role.FOLLOWER
     assert member.has_notice("stepped_down")
-    assert [m.to for m in take(member, TimeoutNow)] == [3]
+    assert [m.to for m in take_sent(member, TimeoutNow)] == [3]
     member.tick(100)
     assert member.raft.role is Role.FOLLOWER
 
@@ -211,10 +211,10 @@ def test_commit_of_a_change_is_persisted_immediately():
 
 
 def test_a_removed_member_stays_until_its_removal_is_established():
-    removal_of_one_of_two()
+    check_removal_from_two_member_cluster()
 
 
-def removal_of_one_of_two():
+def check_removal_from_two_member_cluster():
     # The leader of two removes the other member, and loses power before persisting the
     # commit. If the other member had already left, no leader could ever be elected.
     network = Network((1, 2))
@@ -258,14 +258,14 @@ def test_change_is_announced_once_its_commit_is_durable():
 
 
 def test_removed_leader_does_not_count_itself_for_commits():  # M05
-    member = leading(voters=(1, 2, 3))
+    member = make_ready_leader(voters=(1, 2, 3))
     member.change(ChangeKind.REMOVE, 1)
     ack(member, 2)
     state = member.state
     assert not state.is_voter
     # An entry on the leader and one of {2, 3} is not on a majority.
     replication.append_as_leader(state, EntryKind.NOOP, (b"",))
-    member.turn()
+    member.process_ready()
     at = member.raft.commit
     ack(member, 2)
     assert member.raft.commit == at
@@ -275,64 +275,66 @@ def test_removed_leader_does_not_count_itself_for_commits():  # M05
 
 def test_leader_being_removed_rejects_leadership_transfers():
     # A member that still uses the old configuration could otherwise depose it.
-    member = leading(voters=(1, 2, 3))
+    member = make_ready_leader(voters=(1, 2, 3))
     assert member.change(ChangeKind.REMOVE, 1) is None
     assert member.raft.is_leaving
     assert not member.transfer(2)
     member.step(TransferRequest(1, 3, 0, 2))
     ack(member, 2, 3)
     assert not member.transfer(2)
-    assert take(member, TimeoutNow) == []
+    assert take_sent(member, TimeoutNow) == []
     for other in (2, 3):
         member.step(HeartbeatResponse(1, other, member.raft.term, 0, member.log.last))
-    assert [m.to for m in take(member, TimeoutNow)] == [3]
+    assert [m.to for m in take_sent(member, TimeoutNow)] == [3]
 
 
 @pytest.mark.parametrize("roomy", [2, 3])
 def test_removed_leader_transfers_to_an_up_to_date_voter_with_disk_space(roomy):
-    member = leading(voters=(1, 2, 3, 4))
+    member = make_ready_leader(voters=(1, 2, 3, 4))
     assert member.change(ChangeKind.REMOVE, 1) is None
     ack(member, 2, 3)
     term, last = member.raft.term, member.log.last
     for other in (2, 3):
         member.step(HeartbeatResponse(1, other, term, 0, last, other == roomy))
     # Member 4 also has disk space, but its log is too short to win an election.
-    assert [m.to for m in take(member, TimeoutNow)] == [roomy]
+    assert [m.to for m in take_sent(member, TimeoutNow)] == [roomy]
 
 
 def test_heartbeat_response_is_immediate_and_reports_the_settled_index():
-    slow_disk_answers()
+    check_heartbeat_response_with_slow_disk()
 
 
-def slow_disk_answers():
+def check_heartbeat_response_with_slow_disk():
     # Check-quorum and reads must not wait for the disk, but a removal must.
-    member = lone((1,), term=1)
+    member = start_lone_member((1,), term=1)
     removal = change_entry(2, 1, ChangeKind.REMOVE, 3)
     member.step(AppendEntries(1, 2, 1, 1, 1, (removal,), 1))
-    take(member)
+    take_sent(member)
     member.saves_at_once = False
     member.step(Heartbeat(1, 2, 1, 2, 7))
     assert member.raft.commit == 2
-    assert take(member) == [HeartbeatResponse(2, 1, 1, 7, 1)]
+    assert take_sent(member) == [HeartbeatResponse(2, 1, 1, 7, 1)]
     assert member.state.configuration == configuration(1, 2, 3)
     member.saved()
-    assert HeartbeatResponse(2, 1, 1, 0, 2) in take(member), "the news is said at once"
+    assert HeartbeatResponse(2, 1, 1, 0, 2) in take_sent(member), (
+        "the news is said at once"
+    )
     assert member.state.configuration == configuration(1, 2)
 
 
 def test_snapshot_index_is_settled_only_once_the_snapshot_is_durable():
-    member = lone((1,), term=1)
-    take(member)
+    member = start_lone_member((1,), term=1)
+    take_sent(member)
     member.saves_at_once = False
     meta = SnapshotMeta(9, 1, configuration(1, 2))
     member.step(InstallSnapshot(1, 2, 1, meta))
     member.step(Heartbeat(1, 2, 1, 9, 1))
     assert member.raft.commit == 9
-    assert take(member, HeartbeatResponse) == [HeartbeatResponse(2, 1, 1, 1, 0)]
+    assert take_sent(member, HeartbeatResponse) == [HeartbeatResponse(2, 1, 1, 1, 0)]
     member.saves_at_once = True
     member.saved()
     member.step(Heartbeat(1, 2, 1, 9, 2))
-    assert take(member, HeartbeatResponse) == [HeartbeatResponse(2, 1, 1, 2, 9)]
+    assert take_sent(member, HeartbeatResponse) == [HeartbeatResponse(2, 1, 1, 2, 9)]
 
 
 def test_all_members_learn_that_a_change_is_established():
@@ -355,10 +357,10 @@ def test_all_members_learn_that_a_change_is_established():
 
 
 def test_vote_messages_propagate_the_commit_of_a_removal():
-    longer_log_without_the_news()
+    check_election_when_longest_log_missed_removal()
 
 
-def longer_log_without_the_news():
+def check_election_when_longest_log_missed_removal():
     # Member 4 is removed, and a majority (1 and 2) has persisted the commit. Member 3
     # has not. It denies its vote to 2, whose log is shorter, and needs the vote of 4.
     network = Network((1, 2, 3, 4))
@@ -375,7 +377,7 @@ def longer_log_without_the_news():
     network.lose = lost
     network.cut = {(3, 1)}
     leader.raft.propose_change(ConfigChange(ChangeKind.REMOVE, 4))
-    leader.turn()
+    leader.process_ready()
     leader.propose(b"x")
     network.settle()
     network.tick(1, 2, count=2)
@@ -397,36 +399,36 @@ def longer_log_without_the_news():
 def test_learner_discovers_its_promotion_from_a_vote_request():
     # Its log is the longest, so the other members cannot win its vote.
     promotion = change_entry(5, 1, ChangeKind.ADD_VOTER, 1)
-    member = lone((1,) * 4, voters=(2, 3, 4), learners=(1,), commit=4)
-    member.step(AppendEntries(1, 2, 1, 4, 1, (promotion, normal(6, 1)), 4))
+    member = start_lone_member((1,) * 4, voters=(2, 3, 4), learners=(1,), commit=4)
+    member.step(AppendEntries(1, 2, 1, 4, 1, (promotion, normal_entry(6, 1)), 4))
     member.tick(20)
-    take(member)
+    take_sent(member)
     member.step(RequestVote(1, 3, 2, 5, 1, True, False, 5, 1))
-    (answer,) = take(member, VoteResponse)
+    (answer,) = take_sent(member, VoteResponse)
     assert not answer.granted
     assert member.state.configuration == configuration(1, 2, 3, 4)
     time_out(member)
-    assert {m.to for m in take(member, RequestVote)} == {2, 3, 4}
+    assert {m.to for m in take_sent(member, RequestVote)} == {2, 3, 4}
 
 
 def test_commit_index_in_a_vote_request_needs_a_matching_entry():
-    member = lone((1, 1, 2), commit=1)
-    take(member)
+    member = start_lone_member((1, 1, 2), commit=1)
+    take_sent(member)
     for commit, term in ((3, 1), (4, 2), (1, 1)):
         member.step(RequestVote(1, 3, 3, 0, 0, True, False, commit, term))
         assert member.raft.commit == 1
     member.step(RequestVote(1, 3, 3, 0, 0, True, False, 2, 1))
     assert member.raft.commit == 2
-    (*_, answer) = take(member, VoteResponse)
+    (*_, answer) = take_sent(member, VoteResponse)
     assert (answer.commit, answer.commit_term) == (2, 1)
     # A leader ignores the commit index in vote messages.
-    lead(member)
+    make_leader(member)
     member.step(RequestVote(1, 3, 2, 0, 0, True, False, 3, 2))
     assert member.raft.commit == 2
 
 
 def test_candidate_restarts_its_campaign_after_learning_of_a_change():
-    member = lone((1,), commit=1, voters=(1, 2, 3, 4))
+    member = start_lone_member((1,), commit=1, voters=(1, 2, 3, 4))
     removal = change_entry(2, 1, ChangeKind.REMOVE, 4)
     member.step(AppendEntries(1, 2, 1, 1, 1, (removal,), 1))
     time_out(member)
@@ -435,9 +437,9 @@ def test_candidate_restarts_its_campaign_after_learning_of_a_change():
     member.step(VoteResponse(1, 4, 2, True, True, 2, 1))
     assert member.raft.role is Role.FOLLOWER
     assert member.state.configuration == configuration(1, 2, 3)
-    take(member)
+    take_sent(member)
     time_out(member)
-    assert [m.to for m in take(member, RequestVote)] == [2, 3]
+    assert [m.to for m in take_sent(member, RequestVote)] == [2, 3]
 
 
 def test_removed_member_still_votes_after_a_restart():
@@ -504,7 +506,7 @@ def test_new_leader_detects_its_own_pending_removal():
     everyone = SnapshotMeta(0, 0, configuration(1, 2, 3))
     pending = change_entry(1, 1, ChangeKind.REMOVE, 1)
     member = Network(disks={1: Disk(HardState(1), everyone, [pending])})[1]
-    lead(member)
+    make_leader(member)
     assert not member.propose(b"x")
     # The state machine rejects the removal, so the leader stays.
     member.apply = lambda entry: (
@@ -603,21 +605,21 @@ def test_change_is_rejected_if_it_would_lose_quorum():
     assert leader.change(ChangeKind.ADD_VOTER, 6) is None, "it is there and has it all"
     network.settle()
     assert leader.change(ChangeKind.REMOVE, 4) is None
-    loose = lone(strict_reconfig=False)
-    lead(loose)
+    loose = start_lone_member(strict_reconfig=False)
+    make_leader(loose)
     ack(loose, 2)
     assert loose.change(ChangeKind.ADD_VOTER, 4) is None
 
 
 def test_a_single_member_may_add_a_second():  # M08
-    member = lone(voters=(1,))
+    member = start_lone_member(voters=(1,))
     member.tick()
     assert member.change(ChangeKind.ADD_VOTER, 2) is None
     assert member.state.configuration == configuration(1, 2)
 
 
 def test_the_last_voter_is_not_removed():
-    member = lone(voters=(1,))
+    member = start_lone_member(voters=(1,))
     member.tick()
     for kind in (ChangeKind.REMOVE, ChangeKind.ADD_LEARNER):
         assert member.change(kind, 1) is ChangeRejection.LAST_VOTER
@@ -648,12 +650,12 @@ def test_snapshot_carries_membership():  # M10, etcd #18055
 
 
 def test_truncated_config_change_rolls_back():  # M11
-    member = lone((1,), commit=1)
+    member = start_lone_member((1,), commit=1)
     pending = change_entry(2, 1, ChangeKind.REMOVE, 3)
     member.step(AppendEntries(1, 2, 1, 1, 1, (pending,), 1))
     assert member.state.has_unapplied_change
     assert member.state.configuration == configuration(1, 2, 3)
-    member.step(AppendEntries(1, 3, 2, 1, 1, (normal(2, 2),), 2))
+    member.step(AppendEntries(1, 3, 2, 1, 1, (normal_entry(2, 2),), 2))
     assert not member.state.has_unapplied_change
     assert member.state.configuration == configuration(1, 2, 3)
     assert member.raft.applied_index == 2
@@ -683,7 +685,7 @@ def test_change_in_the_log_proves_that_the_previous_change_is_committed():
     hard_state, entries = bootstrap([1, 2, 3])
     entries += [
         change_entry(4, 1, ChangeKind.ADD_VOTER, 4),
-        normal(5, 1),
+        normal_entry(5, 1),
         change_entry(6, 1, ChangeKind.ADD_VOTER, 5),
     ]
     member = Network(disks={1: Disk(hard_state, None, entries)})[1]
@@ -693,7 +695,7 @@ def test_change_in_the_log_proves_that_the_previous_change_is_committed():
 
 def test_learner_is_excluded_from_quorums_but_grants_votes():  # M14
     # etcd/raft testdata: campaign_learner_must_vote.txt
-    member = leading(voters=(1, 2, 3), learners=(4, 5))
+    member = make_ready_leader(voters=(1, 2, 3), learners=(4, 5))
     at = member.raft.commit
     member.propose(b"x")
     ack(member, 4, 5)
@@ -706,19 +708,19 @@ def test_learner_is_excluded_from_quorums_but_grants_votes():  # M14
     for learner in (4, 5):
         member.step(HeartbeatResponse(1, learner, member.raft.term, 9))
     assert member.raft.role is Role.FOLLOWER, "learners were counted for check-quorum"
-    member = lone(voters=(1, 2, 3), learners=(4, 5), pre_vote=False)
+    member = start_lone_member(voters=(1, 2, 3), learners=(4, 5), pre_vote=False)
     time_out(member)
     for learner in (4, 5):
         member.step(VoteResponse(1, learner, 1, True, False))
     assert member.raft.role is Role.CANDIDATE, "learners were counted for a vote"
-    learner = lone(voters=(2, 3), learners=(1,), term=1)
+    learner = start_lone_member(voters=(2, 3), learners=(1,), term=1)
     learner.step(RequestVote(1, 3, 2, 5, 1, False, False))
-    assert [a.granted for a in take(learner, VoteResponse)] == [True]
+    assert [a.granted for a in take_sent(learner, VoteResponse)] == [True]
 
 
 def test_learner_promotion_requires_caught_up():  # M15
-    member = lone((1,) * 100, commit=100, learners=(4,))
-    lead(member)
+    member = start_lone_member((1,) * 100, commit=100, learners=(4,))
+    make_leader(member)
     ack(member, 2, 3)
     assert member.change(ChangeKind.ADD_VOTER, 4) is ChangeRejection.NOT_CAUGHT_UP
     ack(member, 4, index=50)
@@ -731,7 +733,7 @@ def test_learner_promotion_requires_caught_up():  # M15
 
 def test_learner_is_promotable_once_its_lag_is_small():  # M15
     lag = membership.LAG_MAX
-    member = leading(voters=(1, 2), learners=(3,))
+    member = make_ready_leader(voters=(1, 2), learners=(3,))
     assert member.raft.promotable({3: 0}) == 0, "nothing was heard of it"
     member.propose(*[b""] * (lag + 5))
     ack(member, 2)
@@ -750,22 +752,22 @@ def test_learner_is_promotable_once_its_lag_is_small():  # M15
     assert member.change(ChangeKind.ADD_VOTER, 3) is None
     ack(member, 2, 3)
     assert member.raft.promotable({3: 0}) == 0
-    follow(member, term=member.raft.term + 1)
+    make_follower(member, term=member.raft.term + 1)
     assert member.raft.promotable({3: 0}) == 0
 
 
 def test_leader_outside_a_stale_configuration_is_considered_plausible():
     newcomer = Network(disks={1: Disk()})[1]
     assert newcomer.raft.may_be_led_by(9)
-    follow(newcomer, leader=9)
+    make_follower(newcomer, leader=9)
     assert newcomer.raft.may_be_led_by(9)
     assert not newcomer.raft.may_be_led_by(8), "the leader will say who that is"
-    member = lone((1, 1), commit=2)
+    member = start_lone_member((1, 1), commit=2)
     assert member.raft.may_be_led_by(9)
     member.applies_at_once = False
     member.state.commit += 1
     assert not member.raft.may_be_led_by(9), "it may be in what is not applied yet"
-    alone = lone(voters=(1,))
+    alone = start_lone_member(voters=(1,))
     assert not alone.raft.may_be_led_by(9), "nobody else leads it"
 
 
@@ -843,7 +845,7 @@ def test_stale_ack_does_not_send_a_commit_index_to_a_wiped_learner(
 
 
 def test_learner_is_not_promoted_on_acks_from_before_it_lost_its_disk():
-    member = leading(voters=(1, 2), learners=(3,))
+    member = make_ready_leader(voters=(1, 2), learners=(3,))
     ack(member, 2, 3)
     member.propose(b"the learner, with an empty disk now, publishes itself")
     ack(member, 2)
@@ -861,7 +863,11 @@ def test_lost_commit_index_is_resent_to_a_learner():
     network.tick(count=3)
     send = network.send
     network.send = lambda messages: send(
-        [each for each in messages if each.to != 4 or getattr(each, "entries", ())]
+        [
+            message
+            for message in messages
+            if message.to != 4 or getattr(message, "entries", ())
+        ]
     )
     leader.propose(b"x")
     network.settle()
@@ -873,7 +879,7 @@ def test_lost_commit_index_is_resent_to_a_learner():
 
 
 def test_demoted_voter_gets_the_commit_index_after_being_unreachable():
-    member = leading()
+    member = make_ready_leader()
     member.change(ChangeKind.ADD_LEARNER, 3)
     member.raft.step(
         AppendResponse(1, 3, member.raft.term, member.log.last, False, 0, 0)
@@ -882,14 +888,14 @@ def test_demoted_voter_gets_the_commit_index_after_being_unreachable():
     ack(member, 2)
     assert member.state.configuration == configuration(1, 2, learners=[3])
     member.tick(count=2)
-    take(member)
+    take_sent(member)
     member.step(HeartbeatResponse(1, 3, member.raft.term, 0, 1, True))
-    (append,) = take(member, AppendEntries)
+    (append,) = take_sent(member, AppendEntries)
     assert (append.to, append.commit) == (3, member.log.last)
 
 
 def test_change_is_rejected_when_too_much_is_uncommitted():
-    member = leading(uncommitted_bytes_max=100)
+    member = make_ready_leader(uncommitted_bytes_max=100)
     member.propose(b"x" * 90)
     assert (
         member.change(ChangeKind.ADD_LEARNER, 4) is ChangeRejection.TOO_MUCH_UNCOMMITTED
@@ -897,7 +903,7 @@ def test_change_is_rejected_when_too_much_is_uncommitted():
 
 
 def test_change_skipped_at_apply_leaves_the_configuration_unchanged():
-    member = leading()
+    member = make_ready_leader()
     member.apply = lambda entry: member.raft.skip_change()
     member.change(ChangeKind.REMOVE, 3)
     ack(member, 2, 3)
@@ -906,7 +912,7 @@ def test_change_skipped_at_apply_leaves_the_configuration_unchanged():
 
 
 def test_neither_applying_nor_skipping_a_change_violates_an_invariant():
-    member = leading()
+    member = make_ready_leader()
     member.change(ChangeKind.REMOVE, 3)
     member.raft.step(
         AppendResponse(1, 2, member.raft.term, member.log.last, False, 0, 0)
@@ -921,7 +927,7 @@ def test_neither_applying_nor_skipping_a_change_violates_an_invariant():
 
 
 def test_removing_an_unknown_member_changes_nothing():
-    member = leading()
+    member = make_ready_leader()
     assert member.change(ChangeKind.REMOVE, 9) is None
     ack(member, 2, 3)
     assert member.state.configuration == configuration(1, 2, 3)
@@ -942,7 +948,7 @@ def test_log_of_an_empty_follower_is_filled_from_the_first_entry():
 
 
 def test_learner_can_skip_a_rejected_change():
-    member = lone(voters=(2, 3), learners=(1,))
+    member = start_lone_member(voters=(2, 3), learners=(1,))
     member.apply = lambda entry: member.raft.skip_change()
     refused = change_entry(1, 1, ChangeKind.REMOVE, 3)
     member.step(AppendEntries(1, 2, 1, 0, 0, (refused,), 1))
@@ -973,8 +979,8 @@ def test_removal_is_established_at_a_follower_that_compacted_its_log():
 @pytest.mark.parametrize("kind", [ChangeKind.REMOVE, ChangeKind.ADD_LEARNER])
 def test_proposals_are_not_forwarded_to_a_leader_being_removed(kind):
     """That leader would drop them, so the follower keeps them for the next leader."""
-    member = lone((1, 1), commit=2)
-    follow(member, 2, term=2)
+    member = start_lone_member((1, 1), commit=2)
+    make_follower(member, 2, term=2)
     assert member.raft.propose([b"x"])
     entry = change_entry(3, 2, kind, 2)
     member.step(AppendEntries(1, 2, 2, 2, 1, (entry,), 2))
@@ -982,7 +988,7 @@ def test_proposals_are_not_forwarded_to_a_leader_being_removed(kind):
 
 
 def test_core_exposes_its_id_configuration_and_transfer_state():
-    member = leading()
+    member = make_ready_leader()
     core = member.raft
     assert core.member_id == 1
     assert core.configuration == configuration(1, 2, 3)
@@ -992,7 +998,7 @@ def test_core_exposes_its_id_configuration_and_transfer_state():
 
 
 def test_applied_bytes_and_log_tail_agree():
-    core = leading().raft
+    core = make_ready_leader().raft
     last = core.applied_index
     assert core.applied_bytes(last) == 0
     assert core.log.tail(last, 0) == last

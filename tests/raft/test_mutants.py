@@ -35,7 +35,7 @@ from kvd.raft.quorum import VoteResult, majority, quorum_value
 from kvd.raft.state import State
 
 from . import test_election, test_membership, test_reads, test_replication
-from .test_random import departures, storm
+from .test_random import run_random_removals, storm
 
 CAUGHT = (AssertionError, InvariantViolated, pytest.fail.Exception)
 
@@ -54,7 +54,7 @@ def vote_leaves_before_it_is_durable(patch):
     patch.setattr(election, "handle_request_vote", eager)
 
 
-def saving_otherwise(patch, change):
+def tamper_with_hard_state(patch, change):
     """Make the core persist a modified hard state without noticing."""
     original = ready._next_persist
 
@@ -71,11 +71,11 @@ def saving_otherwise(patch, change):
 
 
 def vote_is_not_persisted(patch):
-    saving_otherwise(patch, lambda state: state._replace(vote=0))
+    tamper_with_hard_state(patch, lambda state: state._replace(vote=0))
 
 
 def term_is_not_persisted(patch):
-    saving_otherwise(patch, lambda state: HardState(0, 0, state.commit))
+    tamper_with_hard_state(patch, lambda state: HardState(0, 0, state.commit))
 
 
 def append_is_acknowledged_before_it_is_durable(patch):
@@ -87,7 +87,7 @@ def append_is_acknowledged_before_it_is_durable(patch):
     patch.setattr(replication, "acknowledge_append", eager)
 
 
-def leader_counts_its_memory(patch):
+def leader_counts_unpersisted_entries(patch):
     original = replication.append_as_leader
 
     def eager(state, kind, datas):
@@ -118,7 +118,7 @@ def follower_takes_over_the_leaders_commit_index(patch):
     patch.setattr(replication, "handle_heartbeat", naive)
 
 
-def match_follows_every_answer(patch):
+def match_index_follows_every_response(patch):
     def naive(progress, index, last):
         progress.match = index
         progress.next = index + 1
@@ -145,7 +145,7 @@ def commit_is_not_limited(patch):
     )
 
 
-def strangers_votes_count(patch):
+def non_member_votes_count(patch):
     def naive(votes, voters):
         won = sum(votes.values()) >= majority(len(voters))
         return VoteResult.WON if won else VoteResult.PENDING
@@ -331,11 +331,11 @@ def removed_leader_stays(patch):
     patch.setattr(membership, "_step_down", lambda state: None)
 
 
-def removed_leader_goes_when_one_other_knows(patch):
+def removed_leader_leaves_without_quorum_ack(patch):
     patch.setattr(membership, "quorum_value", max)
 
 
-def removed_leader_goes_when_others_were_told(patch):
+def removed_leader_leaves_before_commit_is_durable(patch):
     def eager(state, number):
         state.messages.append(
             HeartbeatResponse(state.leader, state.me, state.term, number, state.commit)
@@ -356,7 +356,7 @@ def removed_leader_hands_over(patch):
     patch.setattr(transfer, "start", willing)
 
 
-def votes_tell_nothing_of_what_is_committed(patch):
+def vote_messages_omit_commit_index(patch):
     patch.setattr(election, "adopt_commit_index", lambda state, message: None)
 
 
@@ -383,11 +383,11 @@ def removed_leader_goes_at_once(patch):
     patch.setattr(membership, "apply", hasty)
 
 
-def removed_leader_goes_on_proposing(patch):
+def removed_leader_keeps_proposing(patch):
     patch.setattr(membership, "_detect_own_removal", lambda state: None)
 
 
-def strangers_terms_count(patch):
+def non_member_terms_count(patch):
     patch.setattr(State, "is_member", lambda state, member_id: True)
 
 
@@ -440,7 +440,7 @@ def campaign_with_an_unapplied_change(patch):
     patch.setattr(State, "may_campaign", property(lambda state: state.is_voter))
 
 
-def changes_are_told_before_they_are_durable(patch):
+def changes_are_announced_before_durable(patch):
     patch.setattr(State, "settled_commit", property(lambda state: state.commit))
 
 
@@ -472,7 +472,11 @@ PLANTED = [
         append_is_acknowledged_before_it_is_durable,
         A.test_append_fsynced_before_ack,
     ),
-    ("R05", leader_counts_its_memory, A.test_leader_counts_itself_only_when_durable),
+    (
+        "R05",
+        leader_counts_unpersisted_entries,
+        A.test_leader_counts_itself_only_when_durable,
+    ),
     (
         "R05",
         durable_is_whatever_was_saved_last,
@@ -483,7 +487,7 @@ PLANTED = [
         follower_takes_over_the_leaders_commit_index,
         A.test_commit_index_never_decreases,
     ),
-    ("R07", match_follows_every_answer, A.test_match_index_never_decreases),
+    ("R07", match_index_follows_every_response, A.test_match_index_never_decreases),
     (
         "R08",
         every_append_truncates,
@@ -491,7 +495,7 @@ PLANTED = [
     ),
     ("R09", truncation_is_not_guarded, A.test_never_truncate_below_commit),
     ("R10", commit_is_not_limited, A.test_follower_commit_limited_to_verified_prefix),
-    ("R11", strangers_votes_count, E.test_votes_counted_once_and_only_for_this_term),
+    ("R11", non_member_votes_count, E.test_votes_counted_once_and_only_for_this_term),
     (
         "R11",
         votes_are_counted_as_often_as_they_come,
@@ -547,20 +551,20 @@ PLANTED = [
     ("M05", removed_leader_stays, M.test_remove_leader_commits_then_steps_down),
     (
         "M05",
-        removed_leader_goes_when_one_other_knows,
+        removed_leader_leaves_without_quorum_ack,
         M.test_remove_leader_commits_then_steps_down,
     ),
-    ("M05", removed_leader_goes_when_others_were_told, M.slow_disk_answers),
+    ("M05", removed_leader_leaves_before_commit_is_durable, M.slow_disk_answers),
     (
         "M05",
         removed_leader_hands_over,
         M.test_leader_being_removed_rejects_leadership_transfers,
     ),
-    ("M05", votes_tell_nothing_of_what_is_committed, M.longer_log_without_the_news),
+    ("M05", vote_messages_omit_commit_index, M.longer_log_without_the_news),
     ("M05", removed_leader_goes_at_once, M.test_remove_leader_commits_then_steps_down),
     (
         "M05",
-        removed_leader_goes_on_proposing,
+        removed_leader_keeps_proposing,
         M.test_remove_leader_commits_then_steps_down,
     ),
     (
@@ -568,8 +572,8 @@ PLANTED = [
         removed_leader_counts_itself,
         M.test_removed_leader_does_not_count_itself_for_commits,
     ),
-    ("M05", changes_are_told_before_they_are_durable, M.removal_of_one_of_two),
-    ("M06", strangers_terms_count, M.test_removed_member_cannot_disrupt_or_rejoin),
+    ("M05", changes_are_announced_before_durable, M.removal_of_one_of_two),
+    ("M06", non_member_terms_count, M.test_removed_member_cannot_disrupt_or_rejoin),
     ("M10", snapshot_forgets_the_configuration, M.test_snapshot_carries_membership),
     (
         "M11",
@@ -604,7 +608,7 @@ STORMY = [
     append_is_acknowledged_before_it_is_durable,
     commit_is_not_limited,
     every_append_truncates,
-    match_follows_every_answer,
+    match_index_follows_every_response,
     read_needs_no_round,
 ]
 
@@ -621,8 +625,8 @@ def test_randomized_test_finds_an_injected_bug(plant, monkeypatch):
 @pytest.mark.parametrize(
     "plant",
     [
-        removed_leader_goes_when_one_other_knows,
-        removed_leader_goes_when_others_were_told,
+        removed_leader_leaves_without_quorum_ack,
+        removed_leader_leaves_before_commit_is_durable,
     ],
     ids=lambda plant: plant.__name__,
 )
@@ -631,4 +635,4 @@ def test_randomized_removals_detect_a_member_that_leaves_too_early(plant, monkey
     plant(monkeypatch)
     with pytest.raises(CAUGHT):
         for seed in range(100, 700):
-            departures(seed)
+            run_random_removals(seed)

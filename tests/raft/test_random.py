@@ -20,7 +20,7 @@ SEEDS = 50
 STEPS = 700
 
 
-class Storm:
+class RandomFaultRun:
     """
     Drives a cluster with random message faults, partitions, slow disks and crashes.
     """
@@ -79,7 +79,7 @@ class Storm:
                 network.report_snapshot(message, ok=False)
             elif network[message.sender].up and chance.random() < 0.5:
                 network[message.sender].raft.report_unreachable(message.to)
-                network[message.sender].turn()
+                network[message.sender].process_ready()
             return
         if fate < 2 * self.loss:
             network.inflight.insert(
@@ -144,7 +144,7 @@ class Storm:
                 assert member.reads[context] >= known, f"a stale read: {context}"
                 del self.asked[context]
 
-    def calm(self):
+    def heal_and_converge(self):
         """Heal all faults, and check that a leader is elected and all logs converge."""
         network = self.network
         network.heal()
@@ -167,7 +167,7 @@ class Storm:
         raise AssertionError(f"no calm: {[(m.id, m.raft.status()) for m in network]}")
 
 
-class Departures(Storm):
+class RandomRemovalRun(RandomFaultRun):
     """
     Removes members at random, and then restarts only a bare majority of the rest.
 
@@ -194,7 +194,7 @@ class Departures(Storm):
                 kind = ChangeKind.ADD_VOTER
             leader.change(kind, self.random.choice(list(self.network)).id)
 
-    def until_a_vote_is_gone(self, steps):
+    def run_until_removal_established(self, steps):
         """Run until the moment at which a removal or demotion becomes established."""
         for _ in range(steps):
             self.one()
@@ -239,7 +239,7 @@ class Departures(Storm):
                     found.append(after)
         return found
 
-    def remnant(self):
+    def minimal_survivors(self):
         """
         Return a minimal set of members that is a majority of every such configuration.
 
@@ -260,7 +260,7 @@ class Departures(Storm):
         raise AssertionError("not even all of them are a majority")
 
     def leave(self):
-        survivors = self.remnant()
+        survivors = self.minimal_survivors()
         for member in self.network:
             member.crash()
         self.network.heal()
@@ -292,9 +292,9 @@ def storm(seed, **how):
         how.setdefault("inflight_messages_max", chance.choice((1, 3, 64)))
         how.setdefault("snapshot_retry_ticks", 20)
         how.setdefault("strict_reconfig", chance.random() < 0.5)
-        storm = Storm(seed, size, **how)
+        storm = RandomFaultRun(seed, size, **how)
         storm.run(STEPS)
-        storm.calm()
+        storm.heal_and_converge()
     except BaseException as error:
         error.add_note(f"STORM_SEED={seed}")
         raise
@@ -313,13 +313,13 @@ def test_safety_properties_hold_under_random_faults(seed):
 
 @pytest.mark.parametrize("seed", seeds())
 def test_any_majority_of_the_remaining_members_can_make_progress(seed):
-    departures(seed)
+    run_random_removals(seed)
 
 
-def departures(seed):
+def run_random_removals(seed):
     try:
         chance = random.Random(f"departures {seed}")
-        storm = Departures(
+        storm = RandomRemovalRun(
             seed,
             chance.choice((2, 4, 4, 5)),
             election_ticks=chance.choice((3, 10)),
@@ -328,7 +328,7 @@ def departures(seed):
             snapshot_retry_ticks=20,
         )
         for _ in range(chance.choice((1, 1, 2, 3))):
-            storm.until_a_vote_is_gone(STEPS)
+            storm.run_until_removal_established(STEPS)
         storm.leave()
     except BaseException as error:
         error.add_note(f"STORM_SEED={seed}")

@@ -11,19 +11,26 @@ from kvd.raft.messages import (
     Role,
 )
 
-from .network import Network, ack, follow, lead, lone, take
+from .network import (
+    Network,
+    ack,
+    make_follower,
+    make_leader,
+    start_lone_member,
+    take_sent,
+)
 
 
-def leading(**config):
+def make_ready_leader(**config):
     """A leader that has committed in its term."""
-    member = lone(**config)
-    lead(member)
+    member = start_lone_member(**config)
+    make_leader(member)
     ack(member, 2, 3)
-    take(member)
+    take_sent(member)
     return member
 
 
-def heard(member, *others, number=None):
+def ack_heartbeat(member, *others, number=None):
     """Deliver heartbeat responses for a round, by default the latest."""
     number = member.state.round if number is None else number
     for other in others:
@@ -31,85 +38,85 @@ def heard(member, *others, number=None):
 
 
 def test_read_index_waits_for_first_commit_of_term():  # R20
-    member = lone((1, 1), commit=2)
-    lead(member)
+    member = start_lone_member((1, 1), commit=2)
+    make_leader(member)
     assert member.read(7)
     member.tick()
-    heard(member, 2, 3)
+    ack_heartbeat(member, 2, 3)
     assert member.reads == {}, "answered before an entry of its term is committed"
     ack(member, 2)
-    heard(member, 2, number=1)
+    ack_heartbeat(member, 2, number=1)
     assert member.reads == {}, "answered by a round from before it was allowed"
-    heard(member, 2)
+    ack_heartbeat(member, 2)
     assert member.reads == {7: 3}
 
 
 def test_read_index_needs_quorum_after_arrival():  # R21
-    member = leading()
+    member = make_ready_leader()
     member.tick()
     before = member.state.round
     member.read(7)
     assert member.state.round == before + 1, "no round was started for it"
-    heard(member, 2, 3, number=before)
+    ack_heartbeat(member, 2, 3, number=before)
     assert member.reads == {}, "an answer to a heartbeat sent before the read counted"
-    heard(member, 9, 2, number=before)
+    ack_heartbeat(member, 9, 2, number=before)
     assert member.reads == {}
-    heard(member, 2)
+    ack_heartbeat(member, 2)
     assert member.reads == {7: 1}
 
 
 def test_reads_that_arrive_together_share_one_round():
-    member = leading()
+    member = make_ready_leader()
     for context in range(50):
         member.raft.read_index(context)
-    member.turn()
-    assert len(take(member, Heartbeat)) == 2
+    member.process_ready()
+    assert len(take_sent(member, Heartbeat)) == 2
     # Further reads wait for the next round while this one is in flight.
     for context in range(50, 60):
         member.read(context)
-    assert take(member, Heartbeat) == []
-    heard(member, 3)
+    assert take_sent(member, Heartbeat) == []
+    ack_heartbeat(member, 3)
     assert sorted(member.reads) == list(range(50))
-    assert len(take(member, Heartbeat)) == 2
-    heard(member, 3)
+    assert len(take_sent(member, Heartbeat)) == 2
+    ack_heartbeat(member, 3)
     assert len(member.reads) == 60
 
 
 def test_next_heartbeat_confirms_reads_whose_round_was_lost():
-    member = leading()
+    member = make_ready_leader()
     member.read(7)
-    take(member)
+    take_sent(member)
     member.tick()
-    heard(member, 2)
+    ack_heartbeat(member, 2)
     assert member.reads == {7: 1}
 
 
 def test_stale_heartbeat_response_does_not_lower_the_acknowledged_round():
-    member = leading()
+    member = make_ready_leader()
     member.tick(3)
-    heard(member, 2, number=3)
-    heard(member, 2, number=1)
+    ack_heartbeat(member, 2, number=3)
+    ack_heartbeat(member, 2, number=1)
     assert member.state.progress[2].round == 3
 
 
 def test_read_index_retry_takes_new_index():  # R22
-    member = leading()
+    member = make_ready_leader()
     member.read(1)
     member.propose(b"x")
     ack(member, 2, 3)
     assert member.read(2), "the asker's second attempt, with a context of its own"
-    heard(member, 2)
-    heard(member, 2)
+    ack_heartbeat(member, 2)
+    ack_heartbeat(member, 2)
     assert member.reads == {1: 1, 2: 2}
     # At a follower, the response to the first attempt does not confirm the second.
-    follower = lone(term=1)
-    follow(follower, 2, term=1)
+    follower = start_lone_member(term=1)
+    make_follower(follower, 2, term=1)
     follower.read(1)
-    (first,) = take(follower, ReadIndexRequest)
-    follow(follower, 3, term=2)
+    (first,) = take_sent(follower, ReadIndexRequest)
+    make_follower(follower, 3, term=2)
     assert follower.dropped == [1]
     follower.read(2)
-    (second,) = take(follower, ReadIndexRequest)
+    (second,) = take_sent(follower, ReadIndexRequest)
     assert first.context != second.context
     follower.step(ReadIndexResponse(1, 2, 0, 5, first.context))
     assert follower.reads == {}
@@ -118,25 +125,25 @@ def test_read_index_retry_takes_new_index():  # R22
 
 
 def test_read_index_dropped_on_leader_change():  # R23
-    member = leading()
+    member = make_ready_leader()
     term = member.raft.term
     member.read(1)
     member.read(2)
     member.step(ReadIndexRequest(1, 3, 0, 77))
-    take(member)
+    take_sent(member)
     member.step(Heartbeat(1, 2, term + 1, 0, 1))
     assert sorted(member.dropped) == [1, 2]
-    lead(member)
+    make_leader(member)
     ack(member, 2, 3)
-    heard(member, 2, 3)
+    ack_heartbeat(member, 2, 3)
     member.tick()
-    heard(member, 2, 3)
+    ack_heartbeat(member, 2, 3)
     assert member.reads == {}, "a read of an earlier leadership was answered"
-    assert take(member, ReadIndexResponse) == []
+    assert take_sent(member, ReadIndexResponse) == []
 
 
 def test_reads_are_dropped_when_the_leader_loses_its_quorum():
-    member = leading()
+    member = make_ready_leader()
     member.read(1)
     member.tick(25)
     assert member.raft.role is Role.FOLLOWER
@@ -163,22 +170,22 @@ def test_read_waits_for_apply():  # R24
 
 
 def test_follower_read_is_confirmed_by_a_leader_heartbeat_round():
-    member = leading()
+    member = make_ready_leader()
     member.step(ReadIndexRequest(1, 3, 0, 77))
-    assert take(member, ReadIndexResponse) == []
-    heard(member, 2)
-    assert take(member, ReadIndexResponse) == [ReadIndexResponse(3, 1, 0, 1, 77)]
+    assert take_sent(member, ReadIndexResponse) == []
+    ack_heartbeat(member, 2)
+    assert take_sent(member, ReadIndexResponse) == [ReadIndexResponse(3, 1, 0, 1, 77)]
 
 
 def test_reads_are_rejected_without_a_leader():
-    member = lone()
+    member = start_lone_member()
     assert not member.read(1)
     member.step(ReadIndexRequest(1, 3, 0, 77))
-    assert take(member) == []
+    assert take_sent(member) == []
 
 
 def test_sole_voter_confirms_reads_immediately_after_its_first_commit():
-    member = lone(voters=(1,))
+    member = start_lone_member(voters=(1,))
     member.saves_at_once = False
     member.tick()
     member.saved()
@@ -191,38 +198,38 @@ def test_sole_voter_confirms_reads_immediately_after_its_first_commit():
 
 
 def test_pending_reads_are_bounded():
-    member = leading(reads_pending_max=3)
+    member = make_ready_leader(reads_pending_max=3)
     assert [member.read(n) for n in range(5)] == [True, True, True, False, False]
     member.step(ReadIndexRequest(1, 3, 0, 77))
-    heard(member, 2)
-    heard(member, 2)
-    assert take(member, ReadIndexResponse) == []
-    follower = lone(reads_pending_max=2)
-    follow(follower, 2, term=1)
+    ack_heartbeat(member, 2)
+    ack_heartbeat(member, 2)
+    assert take_sent(member, ReadIndexResponse) == []
+    follower = start_lone_member(reads_pending_max=2)
+    make_follower(follower, 2, term=1)
     assert [follower.read(n) for n in range(3)] == [True, True, False]
 
 
 def test_forwarded_read_is_dropped_after_a_timeout():
-    member = lone()
-    follow(member, 2, term=1)
+    member = start_lone_member()
+    make_follower(member, 2, term=1)
     member.read(1)
-    (request,) = take(member, ReadIndexRequest)
+    (request,) = take_sent(member, ReadIndexRequest)
     for _ in range(22):
         member.tick()
-        follow(member, 2, term=1)
+        make_follower(member, 2, term=1)
     assert member.dropped == [1]
     member.step(ReadIndexResponse(1, 2, 0, 5, request.context))
     assert member.reads == {}
 
 
 def test_read_response_within_the_timeout_is_accepted():
-    member = lone()
-    follow(member, 2, term=1)
+    member = start_lone_member()
+    make_follower(member, 2, term=1)
     member.read(1)
-    (request,) = take(member, ReadIndexRequest)
+    (request,) = take_sent(member, ReadIndexRequest)
     for _ in range(10):
         member.tick()
-        follow(member, 2, term=1)
+        make_follower(member, 2, term=1)
     member.step(ReadIndexResponse(1, 2, 0, 5, request.context))
     assert member.reads == {1: 5}
 
@@ -241,12 +248,12 @@ def test_read_sequence_numbers_differ_after_a_restart():
 
 
 def test_removed_leader_does_not_count_itself_for_reads():
-    member = leading(voters=(1, 2, 3))
+    member = make_ready_leader(voters=(1, 2, 3))
     member.change(ChangeKind.REMOVE, 1)
     ack(member, 2, 3)
     assert not member.state.is_voter
     member.read(5)
-    take(member)
+    take_sent(member)
     member.step(HeartbeatResponse(1, 2, member.raft.term, member.state.round))
     assert member.reads == {}
 
@@ -283,7 +290,9 @@ def test_pause_at_any_step_of_a_read_never_yields_stale_data(reader, steps):  # 
         network.tick(count=40)
         network.check()
         late = network[reader].reads
-        assert late.get(8, committed) >= network_written(network), "a stale read"
+        assert late.get(8, committed) >= index_of_concurrent_write(network), (
+            "a stale read"
+        )
         if 7 not in answered_before and 7 in late:
             assert late[7] >= 4
 
@@ -303,7 +312,7 @@ def pause(network, paused):
     assert any(e.data == b"written meanwhile" for e in network.committed.values())
 
 
-def network_written(network):
+def index_of_concurrent_write(network):
     return min(
         index
         for index, entry in network.committed.items()
@@ -313,9 +322,9 @@ def network_written(network):
 
 def test_response_for_a_future_heartbeat_round_confirms_no_reads():
     # Accepting it would acknowledge every round up to that number.
-    member = leading()
-    heard(member, 2, 3, number=1 << 60)
+    member = make_ready_leader()
+    ack_heartbeat(member, 2, 3, number=1 << 60)
     member.read(7)
     assert member.reads == {}
-    heard(member, 2)
+    ack_heartbeat(member, 2)
     assert member.reads == {7: 1}

@@ -29,19 +29,19 @@ from .network import (
     Network,
     ack,
     configuration,
-    follow,
-    lead,
     log_of,
-    lone,
-    normal,
-    take,
+    make_follower,
+    make_leader,
+    normal_entry,
+    start_lone_member,
+    take_sent,
     terms_of,
 )
 
 
 def append(prev, *entries, term=None, commit=0, sender=2):
     """Build an AppendEntries for member 1 from (index, term) and the entries' terms."""
-    new = tuple(normal(i, t, b"new") for i, t in enumerate(entries, prev[0] + 1))
+    new = tuple(normal_entry(i, t, b"new") for i, t in enumerate(entries, prev[0] + 1))
     term = term or max([prev[1], *entries])
     return AppendEntries(1, sender, term, prev[0], prev[1], new, commit)
 
@@ -55,8 +55,8 @@ def progress_of(member, other):
 
 def test_figure8_no_commit_by_counting_old_term():  # R01, raft paper 5.4.2 figure 8
     # (c): S1 leads in term 4 and has copied its entry of term 2 to a majority.
-    member = lone((1, 2), term=3, voters=(1, 2, 3, 4, 5))
-    term = lead(member)
+    member = start_lone_member((1, 2), term=3, voters=(1, 2, 3, 4, 5))
+    term = make_leader(member)
     ack(member, 2, 3, index=2)
     assert member.raft.commit < 2, "committed by counting, may still be overwritten"
     # (e): an entry of its own term on a majority commits both.
@@ -68,28 +68,30 @@ def test_figure8_no_commit_by_counting_old_term():  # R01, raft paper 5.4.2 figu
 
 
 def test_append_fsynced_before_ack():  # R04, raft paper figure 2
-    member = lone()
+    member = start_lone_member()
     member.saves_at_once = False
     member.step(append((0, 0), 1, 1))
-    assert take(member) == []
+    assert take_sent(member) == []
     assert len(member.saving.entries) == 2
     member.step(append((2, 1), 1))
-    assert take(member) == [], "answered while the entries are not even on their way"
+    assert take_sent(member) == [], (
+        "answered while the entries are not even on their way"
+    )
     member.saved()
-    assert [a.index for a in take(member)] == [2]
+    assert [a.index for a in take_sent(member)] == [2]
     member.saved()
-    assert [a.index for a in take(member)] == [3]
+    assert [a.index for a in take_sent(member)] == [3]
     assert [e.index for e in member.disk.entries] == [1, 2, 3]
 
 
 def test_leader_counts_itself_only_when_durable():  # R05, thesis 10.2.1
-    member = lone()
-    lead(member)
+    member = start_lone_member()
+    make_leader(member)
     member.saves_at_once = False
     ack(member, 2)
     at = member.raft.commit
     member.propose(b"x")
-    assert take(member, AppendEntries), "sent while its own disk is working"
+    assert take_sent(member, AppendEntries), "sent while its own disk is working"
     ack(member, 2)
     assert member.raft.commit == at
     member.saved()
@@ -104,8 +106,8 @@ def test_leader_counts_itself_only_when_durable():  # R05, thesis 10.2.1
 
 def test_leader_does_not_count_replaced_entries_as_durable():  # R05
     # etcd/raft: TestLeaderMsgAppSelfAckAfterTermChange
-    member = lone(pre_vote=False)
-    lead(member)
+    member = start_lone_member(pre_vote=False)
+    make_leader(member)
     ack(member, 2)
     member.saves_at_once = False
     member.propose(b"x", b"y")
@@ -123,7 +125,7 @@ def test_leader_does_not_count_replaced_entries_as_durable():  # R05
 
 
 def test_commit_index_never_decreases():  # R06
-    member = lone((1, 1, 1), commit=2)
+    member = start_lone_member((1, 1, 1), commit=2)
     member.step(Heartbeat(1, 2, 1, 3, 1))
     assert member.raft.commit == 3
     member.step(Heartbeat(1, 2, 1, 1, 2))
@@ -133,14 +135,14 @@ def test_commit_index_never_decreases():  # R06
     member.step(Heartbeat(1, 3, 2, 0, 1))
     member.step(append((3, 1), 2, term=2, commit=0, sender=3))
     assert member.raft.commit == 3
-    term = lead(member)
+    term = make_leader(member)
     ack(member, 2, 3, index=1)
     assert (member.raft.term, member.raft.commit) == (term, 3)
 
 
 def test_match_index_never_decreases():  # R07
-    member = lone((1, 1, 1))
-    lead(member)
+    member = start_lone_member((1, 1, 1))
+    make_leader(member)
     ack(member, 2, index=4)
     for late in (1, 3, 0, 4, 2):
         ack(member, 2, index=late)
@@ -151,47 +153,47 @@ def test_match_index_never_decreases():  # R07
 
 
 def test_ack_beyond_the_leaders_log_is_ignored():
-    member = lone((1, 1))
-    lead(member)
+    member = start_lone_member((1, 1))
+    make_leader(member)
     ack(member, 2, index=50)
     assert progress_of(member, 2).match == 0
     assert member.has_notice("invalid_append_response")
 
 
 def test_old_append_does_not_truncate_matching_suffix():  # R08, raft paper 5.3
-    member = lone((1, 1, 1, 1))
-    follow(member, 2, term=1)
+    member = start_lone_member((1, 1, 1, 1))
+    make_follower(member, 2, term=1)
     before = list(member.log.entries)
     member.step(append((1, 1), 1))
     assert member.log.entries == before
-    assert take(member)[-1].index == 2
+    assert take_sent(member)[-1].index == 2
     member.step(append((0, 0), 1, 1))
     assert member.log.entries == before
 
 
 # raft paper figure 2, rules 3 and 4
 def test_log_is_truncated_exactly_at_the_first_conflict():
-    member = lone((1, 1, 2, 2), commit=1)
+    member = start_lone_member((1, 1, 2, 2), commit=1)
     member.step(append((1, 1), 1, 3, term=3))
     assert terms_of(member) == [1, 1, 3]
     assert [e.term for e in member.disk.entries] == [1, 1, 3]
 
 
 def test_never_truncate_below_commit():  # R09
-    member = lone((1, 1, 2), commit=3)
+    member = start_lone_member((1, 1, 2), commit=3)
     member.step(append((1, 1), 3, term=3))
     assert terms_of(member) == [1, 1, 2], "what is committed stays"
-    assert take(member, AppendResponse)[-1].index == 3
+    assert take_sent(member, AppendResponse)[-1].index == 3
     for index, why in ((2, "committed"), (3, "committed")):
         with pytest.raises(InvariantViolated, match=why):
             invariants.check_truncation(member.state, index)
-    lead(member)
+    make_leader(member)
     with pytest.raises(InvariantViolated, match="own Raft log"):
         invariants.check_truncation(member.state, 4)
 
 
 def test_follower_commit_limited_to_verified_prefix():  # R10, raft paper figure 2
-    member = lone((1, 1, 1, 1))
+    member = start_lone_member((1, 1, 1, 1))
     member.step(append((1, 1), 1, commit=4))
     assert member.raft.commit == 2, "entries 3 and 4 were not verified"
     member.step(append((2, 1), commit=4))
@@ -201,24 +203,24 @@ def test_follower_commit_limited_to_verified_prefix():  # R10, raft paper figure
 
 
 def test_heartbeat_commit_index_is_capped_at_the_match_index():
-    member = lone((1, 1, 1))
-    lead(member)
+    member = start_lone_member((1, 1, 1))
+    make_leader(member)
     ack(member, 2, index=4)
     ack(member, 3, index=1)
-    take(member)
+    take_sent(member)
     member.tick()
-    told = {m.to: m.commit for m in take(member, Heartbeat)}
+    told = {m.to: m.commit for m in take_sent(member, Heartbeat)}
     assert told == {2: 4, 3: 1}
 
 
 def test_follower_that_lost_acknowledged_entries_stops():
-    member = lone((1,))
+    member = start_lone_member((1,))
     with pytest.raises(InvariantViolated, match="lost"):
         member.raft.step(Heartbeat(1, 2, 1, 5, 1))
 
 
 def test_commit_index_is_persisted_only_with_the_next_entry():
-    member = lone((1,))
+    member = start_lone_member((1,))
     member.step(append((1, 1), 1))
     persists = member.persists
     member.step(Heartbeat(1, 2, 1, 2, 1))
@@ -301,23 +303,23 @@ def test_a_long_conflict_is_skipped_in_a_few_round_trips():  # R32
 # -- flow control ----------------------------------------------------------------------
 
 
-def replicating(**config):
+def make_replicating_leader(**config):
     """Return a leader whose two followers are fully caught up."""
-    member = lone(**config)
-    lead(member)
+    member = start_lone_member(**config)
+    make_leader(member)
     ack(member, 2, 3)
     member.propose(b"first")
     ack(member, 2, 3)
-    take(member)
+    take_sent(member)
     return member
 
 
 def appends_to(member, other):
-    return [m for m in take(member, AppendEntries) if m.to == other]
+    return [m for m in take_sent(member, AppendEntries) if m.to == other]
 
 
 def test_entries_are_pipelined_without_waiting_for_responses():  # thesis 10.2.1
-    member = replicating()
+    member = make_replicating_leader()
     prevs = []
     for _ in range(5):
         member.propose(b"x")
@@ -326,16 +328,16 @@ def test_entries_are_pipelined_without_waiting_for_responses():  # thesis 10.2.1
 
 
 def test_proposals_between_two_readies_share_one_append():
-    member = replicating()
+    member = make_replicating_leader()
     for _ in range(5):
         member.raft.propose([b"x"])
-    member.turn()
+    member.process_ready()
     (message,) = appends_to(member, 2)
     assert len(message.entries) == 5
 
 
 def test_followers_at_the_same_position_share_one_entry_tuple():
-    member = replicating()
+    member = make_replicating_leader()
     member.raft.propose([b"x", b"y"])
     ready = member.raft.ready()
     one, other = (m.entries for m in ready.messages if isinstance(m, AppendEntries))
@@ -344,7 +346,7 @@ def test_followers_at_the_same_position_share_one_entry_tuple():
 
 
 def test_flow_control_and_probe_recovery():  # R29
-    member = replicating(inflight_messages_max=3)
+    member = make_replicating_leader(inflight_messages_max=3)
     for _ in range(10):
         member.propose(b"x")
     assert len(appends_to(member, 2)) == 3, "the window is not bounded"
@@ -353,7 +355,7 @@ def test_flow_control_and_probe_recovery():  # R29
     last = member.log.last
     for tick in range(2):
         member.tick()
-        take(member)
+        take_sent(member)
         member.step(HeartbeatResponse(1, 2, member.raft.term, tick + 2))
     (question,) = appends_to(member, 2)
     assert question.entries == ()
@@ -370,7 +372,7 @@ def test_flow_control_and_probe_recovery():  # R29
 
 
 def test_inflight_window_is_limited_in_bytes():
-    member = replicating(inflight_bytes_max=250, append_bytes_max=100)
+    member = make_replicating_leader(inflight_bytes_max=250, append_bytes_max=100)
     for _ in range(10):
         member.propose(b"x" * 76)
     assert len(appends_to(member, 2)) == 3
@@ -379,48 +381,48 @@ def test_inflight_window_is_limited_in_bytes():
 
 
 def test_append_respects_the_byte_limit_but_carries_at_least_one_entry():
-    member = replicating(append_bytes_max=2 * (10 + ENTRY_OVERHEAD_BYTES))
+    member = make_replicating_leader(append_bytes_max=2 * (10 + ENTRY_OVERHEAD_BYTES))
     member.raft.propose([b"x" * 10] * 5 + [b"x" * 500])
-    member.turn()
+    member.process_ready()
     assert [len(m.entries) for m in appends_to(member, 2)] == [2, 2, 1, 1]
 
 
 def test_append_respects_the_entry_count_limit():
-    member = replicating()
+    member = make_replicating_leader()
     member.raft.propose([b""] * (ENTRIES_MAX + 1))
-    member.turn()
+    member.process_ready()
     assert [len(m.entries) for m in appends_to(member, 2)] == [ENTRIES_MAX, 1]
 
 
 def test_lost_probe_is_resent_after_a_heartbeat_response():  # R29
     # etcd/raft testdata: heartbeat_resp_recovers_from_probing.txt
-    member = lone((1, 1))
-    lead(member)
+    member = start_lone_member((1, 1))
+    make_leader(member)
     assert progress_of(member, 2).paused
     member.tick(2)
-    take(member)
+    take_sent(member)
     member.step(HeartbeatResponse(1, 2, member.raft.term, 1))
     assert len(appends_to(member, 2)) == 1
 
 
 def test_unreachable_follower_is_probed_when_it_responds():  # R29
-    member = replicating()
+    member = make_replicating_leader()
     member.raft.report_unreachable(2)
     member.raft.report_unreachable(99)
     member.propose(b"x")
     assert appends_to(member, 2) == [], "sent into the void again"
     member.tick()
-    take(member)
+    take_sent(member)
     member.step(HeartbeatResponse(1, 2, member.raft.term, 2))
     (probe,) = appends_to(member, 2)
     assert probe.prev_index == 2
 
 
 def test_read_heartbeats_do_not_cause_extra_probes():
-    member = replicating()
+    member = make_replicating_leader()
     member.propose(b"x")
     member.tick(2)
-    take(member)
+    take_sent(member)
     for number in range(2, 12):
         member.step(HeartbeatResponse(1, 2, member.raft.term, number))
     assert len(appends_to(member, 2)) == 1
@@ -438,13 +440,13 @@ def test_lost_final_append_is_resent_without_new_proposals():  # R29
 
 
 def test_stale_append_rejection_is_ignored():
-    member = replicating()
+    member = make_replicating_leader()
     before = progress_of(member, 2).next
     member.step(AppendResponse(1, 2, member.raft.term, 1, True, 0, 0))
     assert progress_of(member, 2).state is ProgressState.REPLICATE
     assert progress_of(member, 2).next == before
-    member = lone((1, 1, 1))
-    lead(member)
+    member = start_lone_member((1, 1, 1))
+    make_leader(member)
     member.step(AppendResponse(1, 2, member.raft.term, 2, True, 1, 1))
     assert appends_to(member, 2) == [], "not the refusal of the probe that is out"
     member.step(AppendResponse(1, 2, member.raft.term, 3, True, 1, 1))
@@ -453,11 +455,11 @@ def test_stale_append_rejection_is_ignored():
 
 
 def test_new_commit_index_is_sent_to_followers_immediately():
-    member = replicating()
+    member = make_replicating_leader()
     member.propose(b"x")
-    take(member)
+    take_sent(member)
     ack(member, 2)
-    assert [(m.to, m.commit, m.entries) for m in take(member, AppendEntries)] == [
+    assert [(m.to, m.commit, m.entries) for m in take_sent(member, AppendEntries)] == [
         (2, 3, ()),
         (3, 3, ()),
     ]
@@ -488,21 +490,21 @@ def test_lost_append_response_is_recovered_after_a_heartbeat():  # R29
 
 
 def test_slow_disk_does_not_stop_a_leaders_heartbeats():
-    member = replicating()
+    member = make_replicating_leader()
     member.saves_at_once = False
     member.propose(b"x")
     member.propose(b"y")
-    take(member)
+    take_sent(member)
     member.tick()
-    assert {m.to for m in take(member, Heartbeat)} == {2, 3}
+    assert {m.to for m in take_sent(member, Heartbeat)} == {2, 3}
     assert len(member.saving.entries) == 1
     member.saved()
     assert len(member.saving.entries) == 1, "what gathered goes in one save"
 
 
 def test_uncommitted_log_bounded_while_partitioned():  # R28
-    member = lone(uncommitted_bytes_max=1000, check_quorum=False)
-    lead(member)
+    member = start_lone_member(uncommitted_bytes_max=1000, check_quorum=False)
+    make_leader(member)
     ack(member, 2)
     taken = 0
     while member.propose(b"x" * 76):
@@ -520,22 +522,22 @@ def test_uncommitted_log_bounded_while_partitioned():  # R28
 
 
 def test_forwarded_write_never_proposed_twice():  # R26
-    member = lone(term=1)
+    member = start_lone_member(term=1)
     assert not member.propose(b"x"), "nobody to send it to"
-    follow(member, 2, term=1)
+    make_follower(member, 2, term=1)
     assert member.propose(b"x", b"y")
     forwarded = Propose(2, 1, 0, ((EntryKind.NORMAL, b"x"), (EntryKind.NORMAL, b"y")))
-    assert take(member) == [forwarded]
+    assert take_sent(member) == [forwarded]
     # The proposal is not resent, however often the leader changes.
-    follow(member, 3, term=2)
+    make_follower(member, 3, term=2)
     member.tick(200)
-    follow(member, 3, term=5)
-    assert take(member, Propose) == []
+    make_follower(member, 3, term=5)
+    assert take_sent(member, Propose) == []
     # A follower does not forward a proposal that it receives.
     member.step(Propose(1, 3, 0, ((EntryKind.NORMAL, b"z"),)))
-    assert take(member, Propose) == []
+    assert take_sent(member, Propose) == []
     member.step(TransferRequest(1, 3, 0, 2))
-    assert take(member) == []
+    assert take_sent(member) == []
 
 
 def test_accepted_proposal_is_never_reported_as_failed():  # R27
@@ -557,7 +559,7 @@ def test_accepted_proposal_is_never_reported_as_failed():  # R27
 
 
 def test_empty_proposal_batch_appends_nothing():
-    member = replicating()
+    member = make_replicating_leader()
     assert member.propose()
     assert member.log.last == 2
 
@@ -609,60 +611,60 @@ def test_slow_follower_after_compaction_gets_snapshot():  # R30, raft paper 7
 
 
 def test_snapshot_is_sent_only_to_a_responsive_follower():
-    member = lone((1, 1, 1), commit=3)
-    lead(member)
+    member = start_lone_member((1, 1, 1), commit=3)
+    make_leader(member)
     member.snapshot()
     member.step(AppendResponse(1, 2, member.raft.term, 3, True, 0, 0))
-    assert [m.meta.index for m in take(member, InstallSnapshot)] == [3]
+    assert [m.meta.index for m in take_sent(member, InstallSnapshot)] == [3]
     assert progress_of(member, 2).state is ProgressState.SNAPSHOT
     # Member 3 has never responded, so it is sent no snapshot.
     member.state.progress[3].next = 1
     member.state.progress[3].paused = False
     member.propose(b"x")
-    assert take(member, InstallSnapshot) == []
+    assert take_sent(member, InstallSnapshot) == []
     member.tick()
     member.step(HeartbeatResponse(1, 3, member.raft.term, 1))
-    assert [m.to for m in take(member, InstallSnapshot)] == [3]
+    assert [m.to for m in take_sent(member, InstallSnapshot)] == [3]
 
 
-def sending():
+def make_leader_sending_snapshot():
     """Return a leader that is sending its snapshot at index 4 to member 2."""
-    member = lone((1, 1, 1), commit=3, snapshot_retry_ticks=30)
-    lead(member)
+    member = start_lone_member((1, 1, 1), commit=3, snapshot_retry_ticks=30)
+    make_leader(member)
     ack(member, 3)
     member.snapshot()
     member.step(AppendResponse(1, 2, member.raft.term, 3, True, 0, 0))
-    take(member)
+    take_sent(member)
     return member
 
 
-def answers_heartbeats(member, *others):
+def exchange_heartbeats(member, *others):
     member.tick(2)
-    sent = take(member)
+    sent = take_sent(member)
     for other in others:
         member.step(HeartbeatResponse(1, other, member.raft.term, member.state.round))
-    return sent + take(member)
+    return sent + take_sent(member)
 
 
 def test_no_appends_are_sent_during_a_snapshot_transfer():
-    member = sending()
+    member = make_leader_sending_snapshot()
     member.propose(b"x")
-    assert [m for m in take(member, AppendEntries) if m.to == 2] == []
+    assert [m for m in take_sent(member, AppendEntries) if m.to == 2] == []
     member.step(AppendResponse(1, 2, member.raft.term, 3, True, 0, 0))
-    answers_heartbeats(member, 2, 3)
+    exchange_heartbeats(member, 2, 3)
     assert progress_of(member, 2).state is ProgressState.SNAPSHOT
 
 
 @pytest.mark.parametrize("ok", [True, False])
 def test_follower_is_probed_after_a_snapshot_transfer(ok):
-    member = sending()
+    member = make_leader_sending_snapshot()
     member.raft.report_snapshot(2, ok)
     member.raft.report_snapshot(99, ok)
     member.raft.report_snapshot(3, ok)
-    member.turn()
+    member.process_ready()
     assert progress_of(member, 2).state is ProgressState.PROBE
-    assert take(member) == [], "not before it is heard from"
-    sent = answers_heartbeats(member, 2, 3)
+    assert take_sent(member) == [], "not before it is heard from"
+    sent = exchange_heartbeats(member, 2, 3)
     if ok:
         probes = [m for m in sent if isinstance(m, AppendEntries) and m.to == 2]
         assert probes[0].prev_index == 4
@@ -671,55 +673,55 @@ def test_follower_is_probed_after_a_snapshot_transfer(ok):
 
 
 def test_replication_resumes_after_a_snapshot_is_acknowledged():
-    member = sending()
+    member = make_leader_sending_snapshot()
     member.propose(b"x")
     member.step(AppendResponse(1, 2, member.raft.term, 4, False, 0, 0))
     assert progress_of(member, 2).state is ProgressState.REPLICATE
-    (message,) = [m for m in take(member, AppendEntries) if m.to == 2]
+    (message,) = [m for m in take_sent(member, AppendEntries) if m.to == 2]
     assert (message.prev_index, len(message.entries)) == (4, 1)
 
 
 def test_unreported_snapshot_transfer_times_out_and_is_retried():
-    member = sending()
+    member = make_leader_sending_snapshot()
     sent = []
     for _ in range(16):
-        sent += answers_heartbeats(member, 2, 3)
+        sent += exchange_heartbeats(member, 2, 3)
     assert any(isinstance(m, InstallSnapshot) for m in sent)
     assert member.has_notice("snapshot_transfer_finished")
 
 
 def test_a_snapshot_behind_the_commit_index_is_not_installed():
-    member = lone((1, 1, 1), commit=2)
+    member = start_lone_member((1, 1, 1), commit=2)
     member.step(InstallSnapshot(1, 2, 1, meta(2, 1)))
-    assert take(member) == [AppendResponse(2, 1, 1, 2, False, 0, 0)]
+    assert take_sent(member) == [AppendResponse(2, 1, 1, 2, False, 0, 0)]
     assert member.disk.snapshot.index == 0
 
 
 def test_snapshot_matching_the_log_only_advances_the_commit_index():
     # Raft paper figure 13, rule 6: retain what follows.
-    member = lone((1, 1, 1))
+    member = start_lone_member((1, 1, 1))
     member.step(InstallSnapshot(1, 2, 1, meta(2, 1)))
-    assert take(member) == [AppendResponse(2, 1, 1, 2, False, 0, 0)]
+    assert take_sent(member) == [AppendResponse(2, 1, 1, 2, False, 0, 0)]
     assert (member.raft.commit, member.log.last) == (2, 3)
     assert member.disk.snapshot.index == 0
 
 
 def test_snapshot_replaces_a_conflicting_log():  # raft paper figure 13, rule 7
-    member = lone((1, 1, 1))
+    member = start_lone_member((1, 1, 1))
     member.saves_at_once = False
     member.step(InstallSnapshot(1, 2, 5, meta(2, 4, 1, 2)))
-    assert take(member) == []
+    assert take_sent(member) == []
     assert member.saving.snapshot == meta(2, 4, 1, 2)
     assert member.raft.applied_index == 0
     member.saved()
-    assert take(member) == [AppendResponse(2, 1, 5, 2, False, 0, 0)]
+    assert take_sent(member) == [AppendResponse(2, 1, 5, 2, False, 0, 0)]
     assert member.raft.status().configuration == configuration(1, 2)
     assert (member.raft.applied_index, member.log.last) == (2, 2)
     assert member.disk.entries == []
 
 
 def test_a_snapshot_is_accepted_while_older_entries_are_being_saved():
-    member = lone((1,))
+    member = start_lone_member((1,))
     member.saves_at_once = False
     member.step(append((1, 1), 1, 1))
     member.step(InstallSnapshot(1, 2, 1, meta(9, 1)))
@@ -729,11 +731,11 @@ def test_a_snapshot_is_accepted_while_older_entries_are_being_saved():
     assert member.raft.applied_index == 0
     member.saved()
     assert (member.log.stable, member.raft.applied_index) == (10, 10)
-    assert [a.index for a in take(member, AppendResponse)][-1] == 10
+    assert [a.index for a in take_sent(member, AppendResponse)][-1] == 10
 
 
 def test_a_second_snapshot_waits_until_the_first_is_installed():
-    member = lone((1,))
+    member = start_lone_member((1,))
     member.saves_at_once = False
     member.step(InstallSnapshot(1, 2, 1, meta(9, 1)))
     member.step(InstallSnapshot(1, 2, 1, meta(20, 1)))
@@ -745,7 +747,7 @@ def test_a_second_snapshot_waits_until_the_first_is_installed():
 
 
 def test_a_member_neither_applies_nor_campaigns_during_a_restore():
-    member = lone((1,))
+    member = start_lone_member((1,))
     raft = member.raft
     raft.step(InstallSnapshot(1, 2, 1, meta(9, 1)))
     assert raft.incoming == meta(9, 1), "the next save names it"
@@ -769,7 +771,7 @@ def test_a_member_neither_applies_nor_campaigns_during_a_restore():
 
 
 def test_compaction_is_limited_to_the_snapshot_index():
-    member = lone((1, 1, 1, 1), commit=3)
+    member = start_lone_member((1, 1, 1, 1), commit=3)
     member.raft.compact(2)
     assert member.log.offset == 0
     member.raft.snapshot_made(meta(2, 1))
@@ -783,8 +785,8 @@ def test_compaction_is_limited_to_the_snapshot_index():
 
 
 def test_a_log_compacted_without_a_snapshot_stops_the_member():
-    member = lone((1, 1, 1), commit=3)
-    lead(member)
+    member = start_lone_member((1, 1, 1), commit=3)
+    make_leader(member)
     member.log.compact(2)
     with pytest.raises(InvariantViolated, match="no snapshot"):
         member.step(AppendResponse(1, 2, member.raft.term, 3, True, 0, 0))
@@ -792,18 +794,18 @@ def test_a_log_compacted_without_a_snapshot_stops_the_member():
 
 @pytest.mark.parametrize("window", [0, 64])
 def test_append_from_a_compacted_index_becomes_a_snapshot(window):
-    member = lone((1, 1, 1), commit=3)
-    lead(member)
+    member = start_lone_member((1, 1, 1), commit=3)
+    make_leader(member)
     ack(member, 2, index=1)
     ack(member, 3)
     member.snapshot()
-    take(member)
+    take_sent(member)
     progress = progress_of(member, 2)
     progress.next = 2
     progress.inflight.extend([(2, 1)] * window)
     member.tick(2)
     member.step(HeartbeatResponse(1, 2, member.raft.term, 2))
-    assert len(take(member, InstallSnapshot)) == 1
+    assert len(take_sent(member, InstallSnapshot)) == 1
 
 
 # -- recovery and contract -------------------------------------------------------------
@@ -823,7 +825,7 @@ def test_committed_entries_are_redelivered_after_a_restart():
 def with_six_committed(**settings: int) -> Raft:
     """Return a restarted core with six committed entries and none applied."""
     return Raft(
-        lone((1,) * 6, commit=6, **settings).config,
+        start_lone_member((1,) * 6, commit=6, **settings).config,
         hard_state=HardState(1, 0, 6),
         snapshot=meta(0, 0),
         entries=log_of((1,) * 6),
@@ -853,7 +855,7 @@ def test_unapplied_committed_entries_are_delivered_again():
 
 
 def test_invalid_driver_reports_violate_invariants():
-    member = lone((1, 1))
+    member = start_lone_member((1, 1))
     with pytest.raises(InvariantViolated, match="not the one in progress"):
         member.raft.persisted(Persist(None, (), None, ()))
     with pytest.raises(InvariantViolated, match="handed out"):
@@ -861,10 +863,10 @@ def test_invalid_driver_reports_violate_invariants():
 
 
 def test_status_reports_indexes_and_follower_progress():
-    member = lone((1, 1))
+    member = start_lone_member((1, 1))
     status = member.raft.status()
     assert (status.last_index, status.first_index, status.progress) == (2, 1, ())
-    lead(member)
+    make_leader(member)
     ack(member, 2)
     status = member.raft.status()
     assert status.leader == status.member_id == member.raft.leader == 1
@@ -891,18 +893,18 @@ def test_leader_learns_which_followers_have_writable_disks():
 
 
 def test_follower_disk_counts_as_unwritable_until_reported():
-    member = lone()
-    lead(member)
+    member = start_lone_member()
+    make_leader(member)
     ack(member, 2)
     assert [p.writable for p in member.raft.status().progress] == [False, False]
 
 
 def test_vote_response_waits_for_unpersisted_entries():
-    member = lone((1,))
+    member = start_lone_member((1,))
     member.saves_at_once = False
     member.step(append((1, 1), 1))
     member.step(RequestVote(1, 3, 1, 9, 9, True, False))
-    assert take(member) == []
+    assert take_sent(member) == []
 
 
 def test_nothing_is_compacted_without_a_snapshot():
@@ -913,10 +915,10 @@ def test_nothing_is_compacted_without_a_snapshot():
 
 
 def test_heartbeat_interval_can_span_several_ticks():
-    member = lone(heartbeat_ticks=3)
-    lead(member)
+    member = start_lone_member(heartbeat_ticks=3)
+    make_leader(member)
     sent = []
     for _ in range(7):
         member.tick()
-        sent.append(len(take(member, Heartbeat)))
+        sent.append(len(take_sent(member, Heartbeat)))
     assert sent == [0, 0, 2, 0, 0, 2, 0]

@@ -52,7 +52,7 @@ from .network import Disk, Network, configuration, log_of
 DATA = Path(__file__).parent / "data"
 
 
-def told(message):
+def format_message(message):
     """Format a Raft message as one line of script output."""
     words = [f"{message.sender}>{message.to} {type(message).__name__}"]
     if not isinstance(
@@ -174,7 +174,7 @@ class Script:
     def tick(self, member, count="1"):
         self.network[int(member)].tick(int(count))
 
-    def of(self, pairs):
+    def inflight_between(self, pairs):
         wanted = [tuple(map(int, pair.split(">"))) for pair in pairs]
         return [
             m for m in self.network.inflight if not wanted or (m.sender, m.to) in wanted
@@ -183,22 +183,22 @@ class Script:
     def hand_over(self, message):
         self.network.inflight.remove(message)
         lost = (message.sender, message.to) in self.network.cut
-        self.say(told(message) + (" (lost)" if lost else ""))
+        self.say(format_message(message) + (" (lost)" if lost else ""))
         self.network.hand_over(message)
         self.network.check_leaders()
 
     def deliver(self, *pairs):
-        while found := self.of(pairs):
+        while found := self.inflight_between(pairs):
             self.hand_over(found[0])
 
     def step(self, *pairs):
-        for message in self.of(pairs):
+        for message in self.inflight_between(pairs):
             self.hand_over(message)
 
     def drop(self, *pairs):
-        for message in self.of(pairs):
+        for message in self.inflight_between(pairs):
             self.network.inflight.remove(message)
-            self.say(told(message) + " (dropped)")
+            self.say(format_message(message) + " (dropped)")
             if isinstance(message, InstallSnapshot):
                 self.network.report_snapshot(message, ok=False)
 

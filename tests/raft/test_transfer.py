@@ -16,14 +16,21 @@ from kvd.raft.messages import (
     TransferRequest,
 )
 
-from .network import Network, ack, follow, lead, lone, take
+from .network import (
+    Network,
+    ack,
+    make_follower,
+    make_leader,
+    start_lone_member,
+    take_sent,
+)
 
 
-def leading(**how):
-    member = lone(**how)
-    lead(member)
+def make_ready_leader(**how):
+    member = start_lone_member(**how)
+    make_leader(member)
     ack(member, 2, 3)
-    take(member)
+    take_sent(member)
     return member
 
 
@@ -41,18 +48,18 @@ def test_leader_transfer_to_an_up_to_date_member():  # M16
 
 
 def test_leader_transfer_waits_for_a_slow_target():  # M16
-    member = leading()
+    member = make_ready_leader()
     member.propose(b"x")
     assert member.transfer(2)
-    assert take(member, TimeoutNow) == []
+    assert take_sent(member, TimeoutNow) == []
     ack(member, 3)
-    assert take(member, TimeoutNow) == []
+    assert take_sent(member, TimeoutNow) == []
     ack(member, 2)
-    assert take(member, TimeoutNow) == [TimeoutNow(2, 1, member.raft.term)]
+    assert take_sent(member, TimeoutNow) == [TimeoutNow(2, 1, member.raft.term)]
 
 
 def test_leader_transfer_ends_after_an_election_timeout():  # M16
-    member = leading()
+    member = make_ready_leader()
     member.propose(b"x")
     member.transfer(2)
     for _ in range(10):
@@ -61,22 +68,22 @@ def test_leader_transfer_ends_after_an_election_timeout():  # M16
     assert member.raft.status().transferring_to == 0
     assert member.has_notice("transfer_aborted")
     ack(member, 2)
-    assert take(member, TimeoutNow) == []
+    assert take_sent(member, TimeoutNow) == []
     assert member.propose(b"y")
 
 
 def test_leader_transfer_to_a_non_voter_is_rejected():  # M16
-    member = leading(learners=(4,))
+    member = make_ready_leader(learners=(4,))
     for target in (9, 4, 1):
         assert not member.transfer(target)
     assert member.propose(b"x")
 
 
 def test_leader_transfer_ends_when_the_target_is_removed():  # M16
-    member = leading()
+    member = make_ready_leader()
     assert member.change(ChangeKind.REMOVE, 3) is None
     member.transfer(3)
-    take(member)
+    take_sent(member)
     ack(member, 2)
     assert 3 not in member.state.configuration.voters
     assert member.raft.status().transferring_to == 0
@@ -84,7 +91,7 @@ def test_leader_transfer_ends_when_the_target_is_removed():  # M16
 
 
 def test_leader_transfer_a_second_one_replaces_the_first():  # M16
-    member = leading()
+    member = make_ready_leader()
     member.propose(b"x")
     member.transfer(2)
     member.tick(5)
@@ -93,57 +100,57 @@ def test_leader_transfer_a_second_one_replaces_the_first():  # M16
     member.transfer(3)
     assert member.state.transfer_elapsed == 0
     ack(member, 2)
-    assert take(member, TimeoutNow) == []
+    assert take_sent(member, TimeoutNow) == []
     ack(member, 3)
-    assert [m.to for m in take(member, TimeoutNow)] == [3]
+    assert [m.to for m in take_sent(member, TimeoutNow)] == [3]
 
 
 def test_leader_transfer_blocks_proposals_meanwhile():  # M16
-    member = leading()
+    member = make_ready_leader()
     member.transfer(2)
     assert not member.propose(b"x")
     assert member.change(ChangeKind.REMOVE, 3) is ChangeRejection.TRANSFERRING
     member.step(Propose(1, 3, 0, ((EntryKind.NORMAL, b"z"),)))
     assert member.log.last == 1
-    assert take(member, AppendEntries) == []
+    assert take_sent(member, AppendEntries) == []
 
 
 def test_leader_transfer_is_canceled_when_the_leader_steps_down():  # M16
-    member = leading()
+    member = make_ready_leader()
     member.transfer(2)
-    take(member)
+    take_sent(member)
     member.step(Heartbeat(1, 3, member.raft.term + 1, 0, 1))
     assert member.raft.status().transferring_to == 0
-    lead(member)
+    make_leader(member)
     ack(member, 2, 3)
-    assert take(member, TimeoutNow) == []
+    assert take_sent(member, TimeoutNow) == []
     assert member.propose(b"x")
 
 
 def test_lost_timeout_now_is_resent():
-    member = leading()
+    member = make_ready_leader()
     member.transfer(2)
-    take(member)
+    take_sent(member)
     member.tick(2)
-    take(member)
+    take_sent(member)
     member.step(HeartbeatResponse(1, 2, member.raft.term, member.state.round))
-    assert take(member, TimeoutNow) == [TimeoutNow(2, 1, member.raft.term)]
+    assert take_sent(member, TimeoutNow) == [TimeoutNow(2, 1, member.raft.term)]
 
 
 def test_follower_forwards_a_transfer_request_to_the_leader():
-    member = lone()
+    member = start_lone_member()
     assert not member.transfer(2)
-    follow(member, 2, term=1)
+    make_follower(member, 2, term=1)
     assert member.transfer(3)
-    assert take(member) == [TransferRequest(2, 1, 0, 3)]
-    member = leading()
+    assert take_sent(member) == [TransferRequest(2, 1, 0, 3)]
+    member = make_ready_leader()
     member.step(TransferRequest(1, 2, 0, 2))
-    assert take(member, TimeoutNow) == [TimeoutNow(2, 1, member.raft.term)]
+    assert take_sent(member, TimeoutNow) == [TimeoutNow(2, 1, member.raft.term)]
 
 
 def test_timeout_now_is_obeyed_only_from_the_leader():
-    member = lone(term=1)
-    follow(member, 2, term=1)
+    member = start_lone_member(term=1)
+    make_follower(member, 2, term=1)
     member.step(TimeoutNow(1, 3, 1))
     assert member.raft.role is Role.FOLLOWER
     member.step(TimeoutNow(1, 3, 4))

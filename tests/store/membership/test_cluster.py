@@ -69,12 +69,12 @@ def only_writes(cluster):
     return [write for write in cluster.take_writes() if write.action != "get"]
 
 
-def refused(value: object) -> RejectionReason:
+def rejection_reason(value: object) -> RejectionReason:
     assert isinstance(value, RejectedChange)
     return value.reason
 
 
-def tell(cluster, body: bytes) -> object:
+def apply_request(cluster, body: bytes) -> object:
     return cluster.apply(index=1, time_ns=0, body=body)
 
 
@@ -98,7 +98,7 @@ def test_an_added_member_is_unstarted_until_it_publishes_itself(cluster):
     assert add(cluster, record(4)) == record(4)
     assert writes(cluster) == [("create", "/0/members/4/raftAttributes")]
     urls = ("http://h4:2379",)
-    published = tell(cluster, encode_publish(4, "four", urls))
+    published = apply_request(cluster, encode_publish(4, "four", urls))
     assert published == record(4, name="four", client_urls=urls)
     assert cluster.member(4) == published
     (write,) = only_writes(cluster)
@@ -107,9 +107,9 @@ def test_an_added_member_is_unstarted_until_it_publishes_itself(cluster):
 
 
 def test_duplicate_member_id_or_peer_url_is_rejected(cluster):
-    assert refused(add(cluster, record(1))) is RejectionReason.ID_EXISTS
+    assert rejection_reason(add(cluster, record(1))) is RejectionReason.ID_EXISTS
     taken = record(4, peer_urls=("http://new:1", "http://h1:2380"))
-    assert refused(add(cluster, taken)) is RejectionReason.PEER_URL_EXISTS
+    assert rejection_reason(add(cluster, taken)) is RejectionReason.PEER_URL_EXISTS
     assert len(cluster.members()) == 3
     assert writes(cluster) == []
 
@@ -135,9 +135,9 @@ def test_removed_member_id_cannot_be_reused(cluster):
     assert cluster.removed == {3}
     for kind in ChangeKind:
         change = ConfigChange(kind, 3, encode_record(record(3)))
-        assert refused(cluster.change(change)) is RejectionReason.REMOVED
-    told = tell(cluster, encode_publish(3, "again", ()))
-    assert refused(told) is RejectionReason.REMOVED
+        assert rejection_reason(cluster.change(change)) is RejectionReason.REMOVED
+    told = apply_request(cluster, encode_publish(3, "again", ()))
+    assert rejection_reason(told) is RejectionReason.REMOVED
     assert writes(cluster) == []
 
 
@@ -146,12 +146,12 @@ def test_last_voter_cannot_be_removed(cluster):
     cluster.change(ConfigChange(ChangeKind.REMOVE, 2))
     add(cluster, record(4), ChangeKind.ADD_LEARNER)
     last = cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
-    assert refused(last) is RejectionReason.LAST_VOTER
+    assert rejection_reason(last) is RejectionReason.LAST_VOTER
     assert cluster.change(ConfigChange(ChangeKind.REMOVE, 4)).learner
 
 
 def test_update_changes_only_the_peer_urls(cluster):
-    tell(cluster, encode_publish(1, "one", ("http://c:1",)))
+    apply_request(cluster, encode_publish(1, "one", ("http://c:1",)))
     cluster.take_writes()
     given = record(1, peer_urls=("http://new:1",), name="ignored")
     updated = add(cluster, given, ChangeKind.UPDATE)
@@ -165,9 +165,9 @@ def test_update_changes_only_the_peer_urls(cluster):
     assert own == updated  # Keeping its own URL is allowed, and consumes an index.
     assert len(writes(cluster)) == 1
     missing = add(cluster, record(9), ChangeKind.UPDATE)
-    assert refused(missing) is RejectionReason.NOT_FOUND
+    assert rejection_reason(missing) is RejectionReason.NOT_FOUND
     taken = record(1, peer_urls=("http://h2:2380",))
-    assert refused(add(cluster, taken, ChangeKind.UPDATE)) is (
+    assert rejection_reason(add(cluster, taken, ChangeKind.UPDATE)) is (
         RejectionReason.PEER_URL_EXISTS
     )
 
@@ -178,37 +178,37 @@ def test_a_learner_is_promoted_by_adding_it_as_a_voter(cluster):
     (write,) = only_writes(cluster)
     assert write.value == '{"peerURLs": ["http://h4:2380"]}'
     again = add(cluster, record(4), ChangeKind.ADD_LEARNER)
-    assert refused(again) is RejectionReason.ID_EXISTS
+    assert rejection_reason(again) is RejectionReason.ID_EXISTS
     promoted = cluster.change(ConfigChange(ChangeKind.ADD_VOTER, 4))
     assert promoted == record(4)
     assert cluster.member(4) == promoted
     assert writes(cluster) == [], "clients could tell"
 
 
-def staying(n: int) -> MemberRecord:
+def manual_learner(n: int) -> MemberRecord:
     return record(n, stays_learner=True)
 
 
 def test_only_one_learner_may_be_excluded_from_automatic_promotion(cluster):
-    learner = add(cluster, staying(4), ChangeKind.ADD_LEARNER)
+    learner = add(cluster, manual_learner(4), ChangeKind.ADD_LEARNER)
     assert (learner.learner, learner.stays_learner) == (True, True)
     assert [id_ for id_ in range(1, 6) if cluster.stays_learner(id_)] == [4]
-    second = add(cluster, staying(5), ChangeKind.ADD_LEARNER)
-    assert refused(second) is RejectionReason.TOO_MANY_LEARNERS
-    again = add(cluster, staying(4), ChangeKind.ADD_LEARNER)
-    assert refused(again) is RejectionReason.ID_EXISTS
-    same_url = attrs.evolve(staying(5), peer_urls=learner.peer_urls)
+    second = add(cluster, manual_learner(5), ChangeKind.ADD_LEARNER)
+    assert rejection_reason(second) is RejectionReason.TOO_MANY_LEARNERS
+    again = add(cluster, manual_learner(4), ChangeKind.ADD_LEARNER)
+    assert rejection_reason(again) is RejectionReason.ID_EXISTS
+    same_url = attrs.evolve(manual_learner(5), peer_urls=learner.peer_urls)
     outcome = add(cluster, same_url, ChangeKind.ADD_LEARNER)
-    assert refused(outcome) is RejectionReason.PEER_URL_EXISTS
+    assert rejection_reason(outcome) is RejectionReason.PEER_URL_EXISTS
     assert add(cluster, record(5), ChangeKind.ADD_LEARNER).learner
     promoted = cluster.change(ConfigChange(ChangeKind.ADD_VOTER, 4))
     assert promoted == record(4)
-    assert add(cluster, staying(6), ChangeKind.ADD_LEARNER).stays_learner
+    assert add(cluster, manual_learner(6), ChangeKind.ADD_LEARNER).stays_learner
 
 
 def test_learner_stays_a_learner_when_its_peer_urls_change(cluster):
     # etcd had a bug that promoted such a learner (T33).
-    learner = add(cluster, staying(4), ChangeKind.ADD_LEARNER)
+    learner = add(cluster, manual_learner(4), ChangeKind.ADD_LEARNER)
     moved = add(cluster, record(4, peer_urls=("http://new:1",)), ChangeKind.UPDATE)
     assert moved == attrs.evolve(learner, peer_urls=("http://new:1",))
 
@@ -233,7 +233,7 @@ def test_learner_stays_a_learner_when_its_peer_urls_change(cluster):
 )
 def test_malformed_member_record_is_rejected(cluster, context):
     change = ConfigChange(ChangeKind.ADD_VOTER, 4, context)
-    assert refused(cluster.change(change)) is RejectionReason.UNDECODABLE
+    assert rejection_reason(cluster.change(change)) is RejectionReason.UNDECODABLE
     assert len(cluster.members()) == 3
 
 
@@ -241,26 +241,26 @@ def test_malformed_member_record_is_rejected(cluster, context):
     "body", [b"", b"null", b'{"publish": 1}', b'{"version": 3}', b'{"x": {}}']
 )
 def test_malformed_request_returns_an_error(cluster, body):
-    assert isinstance(tell(cluster, body), RequestError)
+    assert isinstance(apply_request(cluster, body), RequestError)
     assert writes(cluster) == []
 
 
 def test_unknown_member_cannot_publish_attributes(cluster):
-    told = tell(cluster, encode_publish(9, "nine", ()))
-    assert refused(told) is RejectionReason.NOT_FOUND
+    told = apply_request(cluster, encode_publish(9, "nine", ()))
+    assert rejection_reason(told) is RejectionReason.NOT_FOUND
 
 
 def test_cluster_version_only_increases_and_each_increase_is_a_write(cluster):
     assert cluster.version == ""
-    assert tell(cluster, encode_version("3.4.0")) == "3.4.0"
+    assert apply_request(cluster, encode_version("3.4.0")) == "3.4.0"
     assert writes(cluster) == [("set", "/0/version")]
-    assert tell(cluster, encode_version("3.4.0")) == "3.4.0"
-    assert tell(cluster, encode_version("3.3.9")) == "3.4.0"
+    assert apply_request(cluster, encode_version("3.4.0")) == "3.4.0"
+    assert apply_request(cluster, encode_version("3.3.9")) == "3.4.0"
     assert writes(cluster) == []
-    assert tell(cluster, encode_version("3.10.0")) == "3.10.0"
+    assert apply_request(cluster, encode_version("3.10.0")) == "3.10.0"
     assert cluster.version == "3.10.0"
     for bad in ("", "3.4", "3.4.x", "3.4.٣", "3.4.9999999999"):
-        assert isinstance(tell(cluster, encode_version(bad)), RequestError)
+        assert isinstance(apply_request(cluster, encode_version(bad)), RequestError)
 
 
 urls = st.lists(st.text(max_size=10), max_size=3).map(tuple)
@@ -285,8 +285,8 @@ def test_member_record_round_trips(made):
 def test_a_snapshot_carries_members_removed_ids_and_version(cluster):
     cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
     add(cluster, record(2**64 - 1), ChangeKind.ADD_LEARNER)
-    tell(cluster, encode_publish(1, "one", ("http://c:1",)))
-    tell(cluster, encode_version("3.4.0"))
+    apply_request(cluster, encode_publish(1, "one", ("http://c:1",)))
+    apply_request(cluster, encode_version("3.4.0"))
     section = cluster.snapshot()
     again = ClusterMachine()
     add(again, record(8))

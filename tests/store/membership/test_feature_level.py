@@ -30,7 +30,7 @@ def publish(cluster, member_id, level):
     return cluster.apply(index=1, time_ns=0, body=body)
 
 
-def raised(cluster, level):
+def raise_level(cluster, level):
     return cluster.apply(index=1, time_ns=0, body=encode_level(level))
 
 
@@ -64,33 +64,33 @@ def test_supported_level_is_the_minimum_over_all_members(levels, due):
 
 def test_feature_level_rises_only_as_far_as_all_support_and_never_falls():
     cluster = cluster_of(3, 2, 3)
-    assert raised(cluster, 3) == 1
-    assert raised(cluster, 2) == cluster.feature_level == 2
-    assert raised(cluster, 1) == raised(cluster, 3) == 2
+    assert raise_level(cluster, 3) == 1
+    assert raise_level(cluster, 2) == cluster.feature_level == 2
+    assert raise_level(cluster, 1) == raise_level(cluster, 3) == 2
     assert publish(cluster, 1, 1).feature_level == 1
     assert (cluster.feature_level, cluster.supported_feature_level) == (2, 2)
     publish(cluster, 1, 3)
     publish(cluster, 2, 4)
-    assert raised(cluster, 3) == 3
+    assert raise_level(cluster, 3) == 3
 
 
 def test_learners_and_unstarted_members_limit_the_feature_level():
     cluster = cluster_of(2, 2)
     add(cluster, 3, ChangeKind.ADD_LEARNER)
-    assert raised(cluster, 2) == 1
+    assert raise_level(cluster, 2) == 1
     publish(cluster, 3, 2)
-    assert raised(cluster, 2) == 2
+    assert raise_level(cluster, 2) == 2
 
 
 def test_removed_member_does_not_limit_the_feature_level():
     cluster = cluster_of(2, 1)
     cluster.change(ConfigChange(ChangeKind.REMOVE, 2))
-    assert raised(cluster, 2) == 2
+    assert raise_level(cluster, 2) == 2
 
 
 def test_raising_the_feature_level_consumes_no_etcd_index():
     cluster = cluster_of(2)
-    raised(cluster, 2)
+    raise_level(cluster, 2)
     assert cluster.take_writes() == []
 
 
@@ -98,17 +98,17 @@ def test_unsupported_feature_level_stops_the_member_without_changes():
     old = cluster_of(2, 2, known=1)
     before = content(old)
     with pytest.raises(UpgradeRequired, match=r"at feature level 2, .* install"):
-        raised(old, 2)
+        raise_level(old, 2)
     assert content(old) == before
 
 
 def test_old_member_ignores_a_raise_that_its_own_record_blocks():
-    assert raised(cluster_of(2, 1, known=1), 2) == 1
+    assert raise_level(cluster_of(2, 1, known=1), 2) == 1
 
 
 def test_snapshot_keeps_feature_levels_and_older_releases_reject_it():
     cluster = cluster_of(3, 2)
-    raised(cluster, 2)
+    raise_level(cluster, 2)
     again = restored(content(cluster), known=2)
     assert again.feature_level == 2
     assert again.members() == cluster.members()

@@ -76,7 +76,7 @@ class Subject:
         assert immediate is None or immediate == found
         return [pb.KeyValue.FromString(each) for each in found.records], found
 
-    def tidy(self):
+    def collect_all_garbage(self):
         """Collect all garbage, including the history retained for slow watchers."""
         for _ in range(2):
             self.v3.release_undelivered()

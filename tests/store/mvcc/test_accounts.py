@@ -84,7 +84,7 @@ keys = st.text("abc", max_size=3).map(str.encode)
 ends = st.one_of(st.none(), keys)
 
 
-def reach(given_, key):
+def coverage_end(given_, key):
     """Return where the intervals' contiguous coverage from ``key`` ends, or None."""
     for _ in given_:
         stops = [stop for start, stop in given_ if contains((start, stop), key)]
@@ -96,7 +96,7 @@ def reach(given_, key):
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends)
 def test_key_ranges_contain_an_interval_covered_by_their_union(given_, least, end):
-    end_of_all = reach(given_, least)
+    end_of_all = coverage_end(given_, least)
     assert KeyRanges(given_).contain((least, end)) == (
         end_of_all is None
         or (end is not None and least < end_of_all and end <= end_of_all)

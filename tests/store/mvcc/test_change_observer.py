@@ -17,7 +17,7 @@ def restore(into, subject):
     )()
 
 
-def told(past):
+def summarize(past):
     """Summarize a revision as (revision, count, [(key, old value, new value)])."""
     changes = [
         (
@@ -39,7 +39,7 @@ def test_observer_receives_each_revision_with_the_previous_records(subject):
     deletion = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"a"))
     subject.txn(success=[put, deletion])
     subject.delete(b"nothing")
-    assert [told(past) for past in noted] == [
+    assert [summarize(past) for past in noted] == [
         (3, 1, [(b"a", b"1", b"2")]),
         (4, 2, [(b"b", None, b"3"), (b"a", b"2", None)]),
     ]
@@ -92,8 +92,8 @@ def test_observer_receives_only_the_first_changes_of_a_large_revision(
     subject.v3.observe_changes(noted.append)
     monkeypatch.setattr("kvd.store.mvcc.transaction.OBSERVED_CHANGES_MAX", 2)
     subject.delete(b"\0", range_end=b"\0")
-    assert [told(past)[:2] for past in noted] == [(5, 3)]
-    assert [key for key, _, _ in told(noted[0])[2]] == [b"a", b"b"]
+    assert [summarize(past)[:2] for past in noted] == [(5, 3)]
+    assert [key for key, _, _ in summarize(noted[0])[2]] == [b"a", b"b"]
 
 
 def test_restore_reports_the_last_revisions_without_timestamps(subject, monkeypatch):
@@ -103,7 +103,7 @@ def test_restore_reports_the_last_revisions_without_timestamps(subject, monkeypa
     for value in (b"1", b"2"):
         subject.put(b"a", value)
     restore(behind, subject)
-    assert [told(past) for past in noted] == [
+    assert [summarize(past) for past in noted] == [
         (2, 1, [(b"a", None, b"1")]),
         (3, 1, [(b"a", b"1", b"2")]),
     ]
@@ -115,7 +115,7 @@ def test_restore_reports_the_last_revisions_without_timestamps(subject, monkeypa
     restore(behind, subject)
     missed, past = noted
     assert missed == MissedChanges("v3", 4, 5)
-    assert told(past)[:2] == (6, 3)
+    assert summarize(past)[:2] == (6, 3)
     assert change_log.OBSERVED_CHANGES_MAX > 3
 
 
@@ -127,7 +127,7 @@ def test_the_changes_of_a_revision_stay_intact_after_its_compaction(subject):
     subject.compact(subject.put(b"z").revision)
     while subject.v3.publish():
         pass
-    subject.tidy()
+    subject.collect_all_garbage()
     assert not subject.v3.changes_at(4)
     assert [key for key, _ in changes.items()] == [b"a", b"bc"]
     assert changes.key_bytes() == 3

@@ -29,7 +29,7 @@ histories = st.lists(
 
 
 @pytest.fixture(autouse=True)
-def _no_haste(monkeypatch):
+def _disable_automatic_collection(monkeypatch):
     """Disable automatic garbage collection, so that the test controls it."""
     monkeypatch.setattr(machine, "GC_STEP_CHANGES", 0)
 
@@ -59,7 +59,7 @@ def write(subject, model, change):
     model.change([(key, (value, 0)) for key, value in puts.items()])
 
 
-def seen(subject):
+def observable_state(subject):
     """Return everything about a store that clients and peers can observe."""
     v3 = subject.v3
     revisions = range(max(1, v3.compacted_revision), v3.revision + 1)
@@ -84,12 +84,12 @@ def test_garbage_collection_steps_are_not_observable(before, after, point):
     publish(subject)
     later = iter(after)
     for _ in itertools.count():
-        expected = seen(subject)
-        assert seen(subject.restored()) == expected
+        expected = observable_state(subject)
+        assert observable_state(subject.restored()) == expected
         if not subject.v3.has_garbage:
             break
         subject.v3.collect_garbage(1)
-        assert seen(subject) == expected
+        assert observable_state(subject) == expected
         # Also overwrite keys whose history is partly freed.
         change = next(later, None)
         if change is not None:
@@ -109,7 +109,7 @@ def test_snapshot_of_a_partly_collected_deletion_can_be_restored(subject):
     publish(subject)
     subject.v3.collect_garbage(len(KEYS) + 2)  # the first of three deletions
     assert subject.v3.has_garbage
-    assert seen(subject.restored()) == seen(subject)
+    assert observable_state(subject.restored()) == observable_state(subject)
 
 
 @pytest.mark.usefixtures("_small_steps")
@@ -131,7 +131,7 @@ def test_garbage_collection_can_interleave_with_a_multi_step_write(
     for _ in applying.steps if isinstance(applying, IncrementalApply) else ():
         subject.v3.collect_garbage(1)
     publish(subject)
-    subject.tidy()
+    subject.collect_all_garbage()
     for revision in range(subject.v3.compacted_revision, model.revision + 1):
         found, _ = subject.range(b"\0", b"\0", revision=revision)
         state = model.states[revision]
@@ -155,15 +155,15 @@ def test_key_can_be_overwritten_while_its_revision_is_partly_collected(
     subject.put(b"a", b"3")
     subject.put(b"b", b"3")
     publish(subject)
-    subject.tidy()
+    subject.collect_all_garbage()
     found = subject.range(b"\0", b"\0", revision=4)[0]
     assert [kv.value for kv in found] == [b"2", b"2", b""]
-    assert seen(subject.restored()) == seen(subject)
+    assert observable_state(subject.restored()) == observable_state(subject)
     subject.delete(b"\0", b"\0")
     subject.put(b"x")
     subject.compact(subject.v3.revision)
     publish(subject)
-    subject.tidy()
+    subject.collect_all_garbage()
     assert subject.v3.size == subject.v3.live_size, "nothing else is left"
 
 
@@ -219,21 +219,21 @@ def test_deleting_all_keys_and_compacting_frees_all_space(subject):
     while subject.v3.notify_unsynced() or subject.v3.publish():
         pass
     assert len(heard) == 9, "a watcher may still begin with the deletions"
-    subject.tidy()
+    subject.collect_all_garbage()
     assert subject.v3.size == 0
     again = subject.restored()
     again.v3.publish()
-    again.tidy()
+    again.collect_all_garbage()
     assert again.v3.size == 0
     for each in (subject, again):
         each.put(b"a")
         each.compact(revision + 1)
         each.v3.publish()
-        each.tidy()
+        each.collect_all_garbage()
         assert each.v3.size == each.v3.live_size > 0
 
 
-class Reader:
+class SlowWatchClient:
     """A slow watch client that accepted revision 2 of 6 before a compaction."""
 
     def __init__(self, compacted=6, **limits):
@@ -242,14 +242,14 @@ class Reader:
         self.heard = []
         self.before = []
         self.takes = True
-        self.watcher = self.v3.watch((b"a", b"b"), position=2, callback=self.hear)
+        self.watcher = self.v3.watch((b"a", b"b"), position=2, callback=self.on_changes)
         for _ in range(5):
             self.subject.put(b"a", b"v" * 100)
             publish(self.subject)
             self.takes = False
         self.subject.compact(compacted)
 
-    def hear(self, changes, _revision):
+    def on_changes(self, changes, _revision):
         if self.takes:
             self.heard += [mod_revision_of(each) for each in changes] or ["compacted"]
             self.before += map(self.v3.record_before, changes)
@@ -266,17 +266,17 @@ class Reader:
 
 
 def test_compaction_retains_changes_for_slow_watchers():
-    reader = Reader()
+    reader = SlowWatchClient()
     reader.v3.release_undelivered()
     assert reader.take_the_rest() == [2, 3, 4, 5, 6]
-    reader.subject.tidy()
+    reader.subject.collect_all_garbage()
     assert reader.v3.size == reader.v3.live_size
 
 
 @pytest.mark.parametrize("compacted", [3, 4, 6])
 def test_compaction_retains_previous_records_for_slow_watchers(compacted):
     """A Kubernetes API server aborts its watch if a deletion has no previous record."""
-    reader = Reader(compacted)
+    reader = SlowWatchClient(compacted)
     assert reader.take_the_rest() == [2, 3, 4, 5, 6]
     first, *others = reader.before
     assert first is None
@@ -284,7 +284,7 @@ def test_compaction_retains_previous_records_for_slow_watchers(compacted):
 
 
 def test_history_for_slow_watchers_is_released_after_two_periods():
-    reader = Reader()
+    reader = SlowWatchClient()
     for _ in range(2):
         reader.v3.release_undelivered()
     assert reader.take_the_rest() == [2, "compacted"]
@@ -294,12 +294,12 @@ def test_history_for_slow_watchers_is_released_after_two_periods():
     ("limit", "heard"), [(1500, [3, 4, 5, 6]), (1000, ["compacted"])]
 )
 def test_history_for_slow_watchers_is_limited_in_bytes(limit, heard):
-    assert Reader(undelivered_bytes_max=limit).take_the_rest() == [2, *heard]
+    assert SlowWatchClient(undelivered_bytes_max=limit).take_the_rest() == [2, *heard]
 
 
 def test_history_for_slow_watchers_is_limited_in_revisions(monkeypatch):
     monkeypatch.setattr(store, "UNDELIVERED_REVISIONS_MAX", 3)
-    assert Reader().take_the_rest() == [2, "compacted"]
+    assert SlowWatchClient().take_the_rest() == [2, "compacted"]
 
 
 def test_pin_keeps_previous_records_after_a_compaction():
@@ -310,8 +310,8 @@ def test_pin_keeps_previous_records_after_a_compaction():
     hold = subject.v3.pin_before(change)
     subject.compact(4)
     subject.v3.publish()
-    subject.tidy()
+    subject.collect_all_garbage()
     assert mod_revision_of(subject.v3.record_before(change)) == 2
     del hold
-    subject.tidy()
+    subject.collect_all_garbage()
     assert subject.v3.record_before(change) is None

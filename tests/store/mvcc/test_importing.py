@@ -147,7 +147,7 @@ def test_readers_that_started_before_an_import_do_not_see_it(subject):
     import_keys(subject, kv(b"1400"), kv(b"new"))
     subject.delete(b"1401")
     publish(subject)
-    subject.tidy()
+    subject.collect_all_garbage()
     assert tuple(map(finished, readers)) == expected
     assert list(chunks) == saved
     assert len(everything(subject)) == 1500
@@ -192,7 +192,7 @@ def test_members_agree_regardless_of_garbage_collection_and_restores(seed):
             puts = [pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in keys]
             eager.txn(success=puts)
         publish(eager)
-        eager.tidy()
+        eager.collect_all_garbage()
         for body in eager.bodies[len(lazy.bodies) :]:
             lazy.apply(body)
         states = [
@@ -226,7 +226,7 @@ def test_a_watch_can_start_at_the_bumped_revision(subject, from_snapshot, writes
     finished(subject.v3.bump_revision(900))
     for _ in range(writes):
         subject.put(b"a")
-    subject.tidy()
+    subject.collect_all_garbage()
     original, noted = subject, []
     if from_snapshot:
         section, subject = original.v3.snapshot(), Subject()
@@ -244,5 +244,5 @@ def test_a_watch_can_start_at_the_bumped_revision(subject, from_snapshot, writes
     publish(subject)
     assert [len(changes) for changes in received] == [writes + 1]
     subject.compact(901)
-    subject.tidy()
+    subject.collect_all_garbage()
     assert everything(subject.restored()) == everything(subject)

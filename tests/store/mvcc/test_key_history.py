@@ -7,7 +7,7 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import value_of
 
 
-def past(subject, key=b"a", most=9):
+def key_history(subject, key=b"a", most=9):
     return [
         (revision, None if record is None else value_of(record))
         for revision, record in subject.v3.history(key, most)
@@ -15,15 +15,15 @@ def past(subject, key=b"a", most=9):
 
 
 def test_key_history_lists_values_and_deletions_newest_first(subject):
-    assert past(subject) == []
+    assert key_history(subject) == []
     for value in (b"1", b"2"):
         subject.put(b"a", value)
     subject.put(b"b", b"other")
     subject.delete(b"a")
-    assert past(subject) == [(5, None), (3, b"2"), (2, b"1")]
+    assert key_history(subject) == [(5, None), (3, b"2"), (2, b"1")]
     subject.put(b"a", b"3")
-    assert past(subject) == [(6, b"3"), (5, None), (3, b"2"), (2, b"1")]
-    assert past(subject, most=2) == [(6, b"3"), (5, None)]
+    assert key_history(subject) == [(6, b"3"), (5, None), (3, b"2"), (2, b"1")]
+    assert key_history(subject, most=2) == [(6, b"3"), (5, None)]
 
 
 def test_key_history_starts_at_the_compaction_before_and_after_collection(
@@ -40,10 +40,10 @@ def test_key_history_starts_at_the_compaction_before_and_after_collection(
         (9, [(9, b"4")]),
     ):
         subject.compact(compacted)
-        assert past(subject) == expected
-        subject.tidy()
-        assert past(subject) == expected
-    assert past(subject, b"gone") == []
+        assert key_history(subject) == expected
+        subject.collect_all_garbage()
+        assert key_history(subject) == expected
+    assert key_history(subject, b"gone") == []
 
 
 def test_key_history_excludes_an_unfinished_deletion():

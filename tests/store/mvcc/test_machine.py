@@ -17,7 +17,7 @@ EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 NOSPACE, CORRUPT = 1, 2
 
 
-def raised(subject, kind, action="ACTIVATE", member=5):
+def change_alarm(subject, kind, action="ACTIVATE", member=5):
     alarm = pb.AlarmRequest(action=action, memberID=member, alarm=kind)
     return subject.ask(alarm=alarm).value
 
@@ -42,7 +42,7 @@ def test_compaction_revision_must_increase(subject):
 def test_nospace_alarm_blocks_only_puts_and_lease_grants(subject):
     subject.grant(7)
     subject.put(b"a")
-    assert raised(subject, NOSPACE) == [(5, NOSPACE)]
+    assert change_alarm(subject, NOSPACE) == [(5, NOSPACE)]
     put = pb.RequestOp(request_put=pb.PutRequest(key=b"a"))
     deletion = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"b"))
     inner = pb.RequestOp(request_txn=pb.TxnRequest(failure=[put]))
@@ -57,13 +57,13 @@ def test_nospace_alarm_blocks_only_puts_and_lease_grants(subject):
     assert subject.delete(b"a").revision == 3
     assert subject.revoke(7).revision == 3
     assert subject.compact(2).revision == 3
-    assert raised(subject, NOSPACE, "DEACTIVATE") == [(5, NOSPACE)]
+    assert change_alarm(subject, NOSPACE, "DEACTIVATE") == [(5, NOSPACE)]
     assert subject.put(b"a").revision == 4
 
 
 def test_corrupt_alarm_blocks_writes_except_lease_checkpoints(subject):
     subject.grant(7)
-    raised(subject, CORRUPT)
+    change_alarm(subject, CORRUPT)
     for refused in (subject.delete(b"a"), subject.revoke(7), subject.compact(1)):
         assert refused is rpc_errors.CORRUPT
     checkpoints = [pb.LeaseCheckpoint(ID=each, remaining_TTL=5) for each in (6, 7)]
@@ -74,11 +74,11 @@ def test_corrupt_alarm_blocks_writes_except_lease_checkpoints(subject):
 
 def test_t36_an_alarm_is_listed_once_for_each_member(subject):
     for member in (5, 3, 5):
-        raised(subject, NOSPACE, member=member)
+        change_alarm(subject, NOSPACE, member=member)
     assert subject.v3.alarms == [(3, NOSPACE), (5, NOSPACE)]
-    assert raised(subject, 0) == []
-    raised(subject, NOSPACE, "DEACTIVATE", 3)
-    assert raised(subject, NOSPACE, "DEACTIVATE", 3) == []
+    assert change_alarm(subject, 0) == []
+    change_alarm(subject, NOSPACE, "DEACTIVATE", 3)
+    assert change_alarm(subject, NOSPACE, "DEACTIVATE", 3) == []
     assert subject.v3.alarms == [(5, NOSPACE)]
 
 
@@ -88,7 +88,7 @@ def test_t27_snapshot_preserves_leases_alarms_and_attached_keys(subject):
     subject.put(b"a", lease=-7)
     subject.put(b"b", lease=-7)
     subject.put(b"b")
-    raised(subject, NOSPACE)
+    change_alarm(subject, NOSPACE)
     other = subject.restored()
     assert other.v3.leases[-7].ttl == 100
     assert list(other.v3.leases[-7].keys.iter_from(b"")) == [b"a"]
@@ -96,7 +96,7 @@ def test_t27_snapshot_preserves_leases_alarms_and_attached_keys(subject):
     assert finished(other.v3.compute_checksum()) == finished(
         subject.v3.compute_checksum()
     )
-    raised(other, NOSPACE, "DEACTIVATE")
+    change_alarm(other, NOSPACE, "DEACTIVATE")
     assert other.revoke(-7).revision == 5
     assert [kv.key for kv in other.range(**EVERYTHING)[0]] == [b"b"]
 
@@ -116,7 +116,7 @@ def _item(kind, content=b""):
     return snapshot._encode_item(kind, content)
 
 
-def _head(revision, compacted, first):
+def _header(revision, compacted, first):
     return _item(1, snapshot._HEADER.pack(revision, compacted, first))
 
 
@@ -151,16 +151,19 @@ END = _item(7)
         (b"", "is truncated"),
         (END, "the header is missing"),
         (_item(1, b"short"), "corrupt v3 snapshot"),
-        (_head(3, 0, 1), "revisions in the header are inconsistent"),
-        (_head(3, 4, 2), "revisions in the header are inconsistent"),
-        (_head(3, 0, 5), "revisions in the header are inconsistent"),
-        (_head(3, 0, 4) + _record(b"a", 4), "revision outside the expected range"),
-        (_head(3, 0, 3) + _change(b"a", 4), "change has the wrong revision"),
-        (_head(3, 0, 3) + _deletion(b"a", 3), "deletes a key that does not exist"),
-        (_head(3, 0, 4) + _item(99), "unknown type"),
-        (_head(3, 0, 3) + END, "incomplete or has trailing bytes"),
-        (_head(3, 0, 4) + END + b"more", "incomplete or has trailing bytes"),
-        (_head(3, 0, 3) + _item(5, b"\0\0\0\2") + _change(b"a", 3) + END, "incomplete"),
+        (_header(3, 0, 1), "revisions in the header are inconsistent"),
+        (_header(3, 4, 2), "revisions in the header are inconsistent"),
+        (_header(3, 0, 5), "revisions in the header are inconsistent"),
+        (_header(3, 0, 4) + _record(b"a", 4), "revision outside the expected range"),
+        (_header(3, 0, 3) + _change(b"a", 4), "change has the wrong revision"),
+        (_header(3, 0, 3) + _deletion(b"a", 3), "deletes a key that does not exist"),
+        (_header(3, 0, 4) + _item(99), "unknown type"),
+        (_header(3, 0, 3) + END, "incomplete or has trailing bytes"),
+        (_header(3, 0, 4) + END + b"more", "incomplete or has trailing bytes"),
+        (
+            _header(3, 0, 3) + _item(5, b"\0\0\0\2") + _change(b"a", 3) + END,
+            "incomplete",
+        ),
     ],
 )
 def test_corrupt_snapshot_is_rejected(subject, data, reason):
@@ -237,7 +240,7 @@ def test_long_checksums_take_several_steps():
         subject.compact(subject.v3.revision)
         while subject.v3.publish():
             pass
-        subject.tidy()
+        subject.collect_all_garbage()
 
 
 def test_reads_stay_correct_after_collecting_a_long_history():
@@ -246,7 +249,7 @@ def test_reads_stay_correct_after_collecting_a_long_history():
         subject.put(b"%d" % (number % 7))
         subject.v3.publish()
     subject.compact(20_500)
-    subject.tidy()
+    subject.collect_all_garbage()
     for revision in (20_500, 20_750, 21_001):
         found = subject.range(**EVERYTHING, revision=revision)[0]
         newest = {kv.mod_revision for kv in found}
@@ -302,7 +305,7 @@ def test_first_watched_revision_follows_the_compaction(subject):
     for _ in range(3):
         subject.put(b"a")
     subject.compact(3)
-    subject.tidy()
+    subject.collect_all_garbage()
     assert subject.v3.first_watched_revision == 3
 
 
@@ -328,7 +331,7 @@ def test_backend_items_use_etcd_revision_keys(subject):
 
 def test_the_number_of_alarms_has_a_limit(subject, monkeypatch):
     monkeypatch.setattr(machine, "ALARMS_MAX", 1)
-    raised(subject, NOSPACE)
+    change_alarm(subject, NOSPACE)
     alarm = pb.AlarmRequest(action="ACTIVATE", memberID=6, alarm=NOSPACE)
     assert subject.ask(alarm=alarm) is rpc_errors.TOO_MANY_REQUESTS
 
@@ -344,7 +347,7 @@ def test_snapshot_preserves_sub_revisions(subject, monkeypatch):
     subject.put(b"d")
     subject.compact(3)
     subject.v3.publish()
-    subject.tidy()
+    subject.collect_all_garbage()
     right = names(subject.v3)
     assert names(subject.restored().v3) == right
     monkeypatch.setattr(snapshot, "_sub_revision_of", lambda store, record: 0)

@@ -66,7 +66,7 @@ def _steps(request):
         yield
 
 
-class Heard:
+class CheckedWatcher:
     """A watcher that records its changes and checks them against the model."""
 
     def __init__(self, subject, key, range_end, position):
@@ -75,10 +75,10 @@ class Heard:
         self.changes = []
         self.compacted = False
         self.watcher = subject.v3.watch(
-            self.within, position=position, callback=self.hear
+            self.within, position=position, callback=self.on_changes
         )
 
-    def hear(self, changes, revision):
+    def on_changes(self, changes, revision):
         if not changes:
             self.compacted = True
         assert all(mod_revision_of(each) <= revision for each in changes) or not changes
@@ -126,7 +126,7 @@ def run(subject, model, step, heard):
             subject.v3.collect_garbage(most)
         case "watch", key, range_end, position:
             position = max(position, model.compacted, 2)
-            heard.append(Heard(subject, key, range_end, position))
+            heard.append(CheckedWatcher(subject, key, range_end, position))
         case ("publish",):
             subject.v3.publish()
         case ("late",):
@@ -168,7 +168,7 @@ def test_every_revision_reads_as_in_the_model(taken):
         pass
     for each in heard:
         each.check(model, complete=True)
-    subject.tidy()
+    subject.collect_all_garbage()
     check(subject, model)
 
 
@@ -204,7 +204,7 @@ def test_hashes_follow_the_definition_and_survive_compaction_and_snapshots(taken
     assert finished(other.v3.compute_checksum()) == finished(
         subject.v3.compute_checksum()
     )
-    other.tidy()
+    other.collect_all_garbage()
     assert finished(other.v3.compute_checksum()) == finished(
         subject.v3.compute_checksum()
     )
@@ -222,7 +222,7 @@ def test_store_size_is_the_same_after_a_restore(taken):
     for each in (subject, other):
         while each.v3.publish() or each.v3.notify_unsynced():
             pass
-        each.tidy()
+        each.collect_all_garbage()
     again = other.v3
     assert (subject.v3.size, subject.v3.live_size) == (again.size, again.live_size)
 
@@ -240,5 +240,5 @@ def test_reader_continues_while_a_snapshot_replaces_the_store():
         subject.v3.collect_garbage(100)
     assert finished(reading) == expected
     del reading
-    subject.tidy()
+    subject.collect_all_garbage()
     assert not subject.v3.has_garbage

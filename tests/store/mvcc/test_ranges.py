@@ -164,7 +164,7 @@ def test_multi_step_range_sees_a_consistent_view(subject):
             subject.compact(subject.v3.revision)
             while subject.v3.publish():
                 pass
-            subject.tidy()
+            subject.collect_all_garbage()
             try:
                 next(finding)
             except StopIteration as done:

@@ -41,7 +41,7 @@ def full(subject):
     subject.put(b"z")
     subject.put(b"z")
     subject.compact(3)
-    subject.tidy()
+    subject.collect_all_garbage()
     fill(subject)
     return subject
 

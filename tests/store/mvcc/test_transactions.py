@@ -195,7 +195,7 @@ def test_t08_readable_revisions_do_not_depend_on_garbage_collection():
             pass
         member.compact(7)
     members[1].v3.collect_garbage(3)
-    members[2].tidy()
+    members[2].collect_all_garbage()
     for revision in range(5, 11):
         answers = [
             each.txn(success=[put(b"x"), get(b"a", revision=revision)])

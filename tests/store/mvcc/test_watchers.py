@@ -15,25 +15,25 @@ from kvd.store.state_machine import run_to_completion
 from .conftest import Subject
 
 
-class Heard:
+class RecordingWatcher:
     """A watcher that records the changes that it receives."""
 
     def __init__(self, subject, key, end=b"", *, position=None, takes=True):
         self.takes = takes
-        self.told = []
+        self.received = []
         self.then = lambda: None
         self.watcher = subject.v3.watch(
             interval(key, end),
             position=position or subject.v3.revision + 1,
-            callback=self.hear,
+            callback=self.on_changes,
         )
 
-    def hear(self, changes, _revision):
+    def on_changes(self, changes, _revision):
         if self.takes:
-            self.told += [
-                f"{'-' if is_deletion(each) else '+'}{key_of(each).decode()}"
-                f"{mod_revision_of(each)}"
-                for each in changes
+            self.received += [
+                f"{'-' if is_deletion(item) else '+'}{key_of(item).decode()}"
+                f"{mod_revision_of(item)}"
+                for item in changes
             ] or ["compacted"]
             self.then()
         return self.takes
@@ -44,7 +44,7 @@ def put(subject, *keys):
     subject.txn(success=puts)
 
 
-def tell(subject):
+def deliver_all(subject):
     while subject.v3.publish() or subject.v3.notify_unsynced():
         pass
 
@@ -58,18 +58,18 @@ def test_prefix_range_end_follows_all_keys_with_the_prefix(prefix, end):
 
 
 def test_key_prefix_and_range_watchers_receive_only_matching_changes(subject):
-    heard = [
-        Heard(subject, b"ab"),
-        Heard(subject, b"a", b"b"),
-        Heard(subject, b"aa", b"ab"),
-        Heard(subject, b"aa", b"az"),
-        Heard(subject, b"b", b"\0"),
-        Heard(subject, b"a", b"b"),
-        Heard(subject, b"b", b"c"),
+    recorders = [
+        RecordingWatcher(subject, b"ab"),
+        RecordingWatcher(subject, b"a", b"b"),
+        RecordingWatcher(subject, b"aa", b"ab"),
+        RecordingWatcher(subject, b"aa", b"az"),
+        RecordingWatcher(subject, b"b", b"\0"),
+        RecordingWatcher(subject, b"a", b"b"),
+        RecordingWatcher(subject, b"b", b"c"),
     ]
     put(subject, b"a", b"ab", b"aab", b"b")
-    tell(subject)
-    assert [each.told for each in heard] == [
+    deliver_all(subject)
+    assert [item.received for item in recorders] == [
         ["+ab2"],
         ["+a2", "+ab2", "+aab2"],
         ["+aab2"],
@@ -78,107 +78,113 @@ def test_key_prefix_and_range_watchers_receive_only_matching_changes(subject):
         ["+a2", "+ab2", "+aab2"],
         ["+b2"],
     ]
-    for each in heard:
-        subject.v3.cancel(each.watcher)
-        subject.v3.cancel(each.watcher)
+    for item in recorders:
+        subject.v3.cancel(item.watcher)
+        subject.v3.cancel(item.watcher)
         put(subject, b"a", b"ab", b"aab", b"b")
-        tell(subject)
-    assert [len(each.told) for each in heard] == [1, 6, 3, 8, 5, 18, 7]
+        deliver_all(subject)
+    assert [len(item.received) for item in recorders] == [1, 6, 3, 8, 5, 18, 7]
 
 
 def test_watcher_added_during_a_large_revision_gets_none_of_it():
     subject = Subject(matches_max=2)
-    first = Heard(subject, b"a", b"\0")
+    first = RecordingWatcher(subject, b"a", b"\0")
     put(subject, b"a", b"b", b"c", b"d", b"e")
     assert subject.v3.publish()
-    late = Heard(subject, b"a", b"\0")
-    old = Heard(subject, b"a", b"\0", position=2)
+    late = RecordingWatcher(subject, b"a", b"\0")
+    old = RecordingWatcher(subject, b"a", b"\0", position=2)
     put(subject, b"a", b"b")
-    tell(subject)
+    deliver_all(subject)
     everything = ["+a2", "+b2", "+c2", "+d2", "+e2", "+a3", "+b3"]
-    assert first.told == everything
-    assert late.told == everything[5:]
-    assert old.told == everything
+    assert first.received == everything
+    assert late.received == everything[5:]
+    assert old.received == everything
 
 
 def test_a_callback_may_cancel_other_watchers(subject):
-    heard = [Heard(subject, b"a") for _ in range(3)]
+    recorders = [RecordingWatcher(subject, b"a") for _ in range(3)]
 
     def cancel_all():
-        for each in heard:
-            subject.v3.cancel(each.watcher)
+        for item in recorders:
+            subject.v3.cancel(item.watcher)
 
-    for each in heard:
-        each.then = cancel_all
+    for item in recorders:
+        item.then = cancel_all
     put(subject, b"a")
-    tell(subject)
-    assert sorted(each.told for each in heard) == [[], [], ["+a2"]]
+    deliver_all(subject)
+    assert sorted(item.received for item in recorders) == [[], [], ["+a2"]]
 
 
 def test_declined_changes_are_delivered_again_on_resume(subject):
-    slow, other = Heard(subject, b"a", takes=False), Heard(subject, b"a")
+    slow, other = (
+        RecordingWatcher(subject, b"a", takes=False),
+        RecordingWatcher(subject, b"a"),
+    )
     put(subject, b"a")
     put(subject, b"a")
-    tell(subject)
+    deliver_all(subject)
     put(subject, b"a")
-    tell(subject)
+    deliver_all(subject)
     assert not subject.v3.is_synced(slow.watcher)
     slow.takes = True
     subject.v3.resume(slow.watcher)
-    tell(subject)
+    deliver_all(subject)
     assert subject.v3.is_synced(slow.watcher)
-    assert slow.told == other.told == ["+a2", "+a3", "+a4"]
+    assert slow.received == other.received == ["+a2", "+a3", "+a4"]
 
 
 def test_previous_record_is_available_until_its_revision_is_compacted(subject):
     for value in (b"1", b"2", b"3"):
         subject.put(b"a", value)
-    changes = [subject.range(b"a", revision=each)[1].records[0] for each in (2, 3, 4)]
-    before = [subject.v3.record_before(each) for each in changes]
+    changes = [subject.range(b"a", revision=item)[1].records[0] for item in (2, 3, 4)]
+    before = [subject.v3.record_before(item) for item in changes]
     assert before == [None, *changes[:2]]
     subject.compact(3)
-    tell(subject)
-    subject.tidy()
-    before = [subject.v3.record_before(each) for each in changes]
+    deliver_all(subject)
+    subject.collect_all_garbage()
+    before = [subject.v3.record_before(item) for item in changes]
     assert before == [None, None, changes[1]], "as in etcd"
     subject.compact(4)
-    subject.tidy()
+    subject.collect_all_garbage()
     assert subject.v3.record_before(changes[1]) is None
 
 
 def test_restore_cancels_watchers_that_missed_compacted_changes(subject):
     """Watchers of future revisions survive, and each watcher is notified only once."""
-    behind, future = Heard(subject, b"a"), Heard(subject, b"a", position=9)
-    ended = Heard(subject, b"a")
+    behind, future = (
+        RecordingWatcher(subject, b"a"),
+        RecordingWatcher(subject, b"a", position=9),
+    )
+    ended = RecordingWatcher(subject, b"a")
     behind.then = lambda: subject.v3.cancel(ended.watcher)
     other = type(subject)()
     for _ in range(6):
         other.put(b"a")
     other.compact(7)
-    tell(other)
-    other.tidy()
+    deliver_all(other)
+    other.collect_all_garbage()
     section = other.v3.snapshot()
     run_to_completion(
         subject.v3.prepare_restore(version=section.version, chunks=section.chunks)
     )()
     put(subject, b"a")
     put(subject, b"a")
-    tell(subject)
-    assert behind.told == ["compacted"]
-    assert future.told == ["+a9"]
-    assert ended.told == []
+    deliver_all(subject)
+    assert behind.received == ["compacted"]
+    assert future.received == ["+a9"]
+    assert ended.received == []
 
 
 def test_watcher_can_be_canceled_while_catching_up():
     subject = Subject(matches_max=1)
     for _ in range(5):
         subject.put(b"a")
-    tell(subject)
-    heard = Heard(subject, b"a", position=2)
+    deliver_all(subject)
+    recorders = RecordingWatcher(subject, b"a", position=2)
     assert subject.v3.notify_unsynced()
-    subject.v3.cancel(heard.watcher)
-    tell(subject)
-    assert heard.told == ["+a2"]
+    subject.v3.cancel(recorders.watcher)
+    deliver_all(subject)
+    assert recorders.received == ["+a2"]
 
 
 def test_large_deletion_reaches_a_thousand_watchers_in_few_steps(subject):
@@ -186,14 +192,14 @@ def test_large_deletion_reaches_a_thousand_watchers_in_few_steps(subject):
     keys = 5000
     for number in range(keys):
         subject.put(b"%d" % number)
-    tell(subject)
-    heard = []
+    deliver_all(subject)
+    recorders = []
 
     def watch():
         subject.v3.watch(
             (b"0", b"a"),
             position=subject.v3.revision + 1,
-            callback=lambda changes, _: heard.append(len(changes)) or True,
+            callback=lambda changes, _: recorders.append(len(changes)) or True,
         )
 
     for _ in range(1000):
@@ -205,19 +211,19 @@ def test_large_deletion_reaches_a_thousand_watchers_in_few_steps(subject):
         steps += 1
         watch()
     assert steps < 20
-    assert heard == [1] * 1000 + [keys] * 1000
+    assert recorders == [1] * 1000 + [keys] * 1000
 
 
 def test_many_watchers_are_notified_once_each_over_several_steps(subject, monkeypatch):
     monkeypatch.setattr(watchers, "CALLBACKS_MAX", 2)
-    heard = [Heard(subject, b"a") for _ in range(5)]
+    recorders = [RecordingWatcher(subject, b"a") for _ in range(5)]
     put(subject, b"a")
     put(subject, b"a")
     turns = 1
     while subject.v3.publish():
         turns += 1
     assert turns == 3
-    assert [each.told for each in heard] == [["+a2", "+a3"]] * 5
+    assert [item.received for item in recorders] == [["+a2", "+a3"]] * 5
 
 
 @pytest.mark.parametrize(("count", "size"), [(100, 0), (1, 100_000)])
@@ -225,14 +231,14 @@ def test_delivery_per_step_is_limited_in_changes_and_bytes(
     subject, monkeypatch, count, size
 ):
     monkeypatch.setattr(watchers, "DELIVERY_BUDGET", 190)
-    heard = [Heard(subject, b"a", b"b") for _ in range(5)]
+    recorders = [RecordingWatcher(subject, b"a", b"b") for _ in range(5)]
     puts = [pb.PutRequest(key=b"a%d" % at, value=b"x" * size) for at in range(count)]
     subject.txn(success=[pb.RequestOp(request_put=put) for put in puts])
-    told = []
+    received = []
     while subject.v3.publish():
-        told.append(sum(bool(each.told) for each in heard))
-    assert told == [2, 4]
-    assert {len(each.told) for each in heard} == {count}
+        received.append(sum(bool(item.received) for item in recorders))
+    assert received == [2, 4]
+    assert {len(item.received) for item in recorders} == {count}
 
 
 def test_delivery_iterates_over_pending_watchers_once_per_step(subject):
@@ -245,26 +251,29 @@ def test_delivery_iterates_over_pending_watchers_once_per_step(subject):
             return super().__iter__()
 
     subject.v3._live._gathered = Gathered()
-    heard = [Heard(subject, b"a") for _ in range(watchers.CALLBACKS_MAX + 1)]
+    recorders = [
+        RecordingWatcher(subject, b"a") for _ in range(watchers.CALLBACKS_MAX + 1)
+    ]
     put(subject, b"a")
-    tell(subject)
-    assert [each.told for each in heard] == [["+a2"]] * len(heard)
-    assert searches == [len(heard), 1]
+    deliver_all(subject)
+    assert [item.received for item in recorders] == [["+a2"]] * len(recorders)
+    assert searches == [len(recorders), 1]
 
 
 def test_prefix_watchers_beyond_the_length_limit_still_match(subject, monkeypatch):
     monkeypatch.setattr(watchers, "PREFIX_LENGTHS_MAX", 2)
-    heard = [
-        Heard(subject, b"a" * each, b"a" * (each - 1) + b"b") for each in (1, 2, 3)
+    recorders = [
+        RecordingWatcher(subject, b"a" * item, b"a" * (item - 1) + b"b")
+        for item in (1, 2, 3)
     ]
     put(subject, b"aa", b"aaa")
-    tell(subject)
-    assert [len(each.told) for each in heard] == [2, 2, 1]
-    for each in heard:
-        subject.v3.cancel(each.watcher)
+    deliver_all(subject)
+    assert [len(item.received) for item in recorders] == [2, 2, 1]
+    for item in recorders:
+        subject.v3.cancel(item.watcher)
     put(subject, b"aaa")
-    tell(subject)
-    assert [len(each.told) for each in heard] == [2, 2, 1]
+    deliver_all(subject)
+    assert [len(item.received) for item in recorders] == [2, 2, 1]
 
 
 def test_slightly_lagging_watcher_does_not_wait_for_far_lagging_ones(monkeypatch):
@@ -274,33 +283,33 @@ def test_slightly_lagging_watcher_does_not_wait_for_far_lagging_ones(monkeypatch
         subject.put(b"a")
     while subject.v3.publish():
         pass
-    far = [Heard(subject, b"a", position=2) for _ in range(10)]
+    far = [RecordingWatcher(subject, b"a", position=2) for _ in range(10)]
     subject.v3.notify_unsynced()
-    near = Heard(subject, b"a", position=299)
+    near = RecordingWatcher(subject, b"a", position=299)
     for _ in range(4):
         assert subject.v3.notify_unsynced()
-    assert near.told == ["+a299", "+a300", "+a301"]
-    assert len(far[0].told) < 10
+    assert near.received == ["+a299", "+a300", "+a301"]
+    assert len(far[0].received) < 10
     subject.v3.cancel(far.pop().watcher)
-    tell(subject)
-    assert {len(each.told) for each in far} == {300}
+    deliver_all(subject)
+    assert {len(item.received) for item in far} == {300}
     subject.put(b"a")
-    tell(subject)
-    assert {each.told[-1] for each in (near, *far)} == {"+a302"}
+    deliver_all(subject)
+    assert {item.received[-1] for item in (near, *far)} == {"+a302"}
 
 
 def test_compaction_waits_for_watchers_with_pending_changes(subject):
     """The watchers receive four revisions in the first step, and the rest later."""
     keys = [b"a%02d" % number for number in range(30)]
-    heard = [Heard(subject, b"a", b"b") for _ in range(20)]
+    recorders = [RecordingWatcher(subject, b"a", b"b") for _ in range(20)]
     due = []
     for _ in range(8):
         put(subject, *keys)
         due += [f"+{key.decode()}{subject.v3.revision}" for key in keys]
     subject.compact(subject.v3.revision)
-    tell(subject)
-    assert {tuple(each.told) for each in heard} == {tuple(due)}
-    subject.tidy()
+    deliver_all(subject)
+    assert {tuple(item.received) for item in recorders} == {tuple(due)}
+    subject.collect_all_garbage()
     assert subject.v3.size == subject.v3.live_size
 
 
@@ -308,23 +317,23 @@ def test_watcher_gets_previous_records_despite_a_compaction(subject):
     """This holds even for the last of many watchers to be notified."""
     before = []
 
-    def hear(changes, _revision):
-        before.extend(subject.v3.record_before(each) for each in changes)
+    def on_changes(changes, _revision):
+        before.extend(subject.v3.record_before(item) for item in changes)
         return True
 
     def watch():
-        subject.v3.watch((b"a", b"b"), position=4, callback=hear)
+        subject.v3.watch((b"a", b"b"), position=4, callback=on_changes)
 
     put(subject, b"a")
     put(subject, b"a")
-    tell(subject)
+    deliver_all(subject)
     for _ in range(2 * watchers.CALLBACKS_MAX):
         watch()
     put(subject, b"a")
     put(subject, b"a")
     subject.compact(subject.v3.revision)
-    tell(subject)
-    assert [mod_revision_of(each) for each in before] == [3, 4] * (len(before) // 2)
+    deliver_all(subject)
+    assert [mod_revision_of(item) for item in before] == [3, 4] * (len(before) // 2)
     assert len(before) == 4 * watchers.CALLBACKS_MAX
 
 
@@ -333,10 +342,10 @@ def test_exception_during_delivery_cancels_only_that_watcher_group(subject, posi
     """The failing watchers are synced at ``position`` 3, and behind at 2."""
 
     subject.put(b"a")
-    tell(subject)
+    deliver_all(subject)
     ended = []
 
-    def hear(changes, revision):
+    def on_changes(changes, revision):
         if changes:
             raise ZeroDivisionError
         ended.append(revision)
@@ -344,58 +353,58 @@ def test_exception_during_delivery_cancels_only_that_watcher_group(subject, posi
         return True
 
     others = [
-        subject.v3.watch((b"a", b"b"), position=position, callback=hear)
+        subject.v3.watch((b"a", b"b"), position=position, callback=on_changes)
         for _ in range(4)
     ]
-    unaffected = Heard(subject, b"a", position=5 - position)
+    unaffected = RecordingWatcher(subject, b"a", position=5 - position)
     subject.put(b"a")
     with pytest.raises(WatchersFailed) as raised:
-        tell(subject)
+        deliver_all(subject)
     assert isinstance(raised.value.__cause__, ZeroDivisionError)
     assert ended == [watchers.FAILED] * 2, "the others were cancelled meanwhile"
-    tell(subject)
-    later = Heard(subject, b"a")
+    deliver_all(subject)
+    later = RecordingWatcher(subject, b"a")
     subject.put(b"a")
     subject.compact(4)
-    tell(subject)
-    subject.tidy()
-    assert unaffected.told == ["+a2", "+a3", "+a4"][3 - position :]
-    assert later.told == ["+a4"]
+    deliver_all(subject)
+    subject.collect_all_garbage()
+    assert unaffected.received == ["+a2", "+a3", "+a4"][3 - position :]
+    assert later.received == ["+a4"]
     assert subject.v3.size == subject.v3.live_size
 
 
 def test_many_compacted_watchers_are_canceled_over_several_steps(subject):
     count = 2 * watchers.CALLBACKS_MAX
-    heard = [Heard(subject, b"a", takes=False) for _ in range(count)]
+    recorders = [RecordingWatcher(subject, b"a", takes=False) for _ in range(count)]
     subject.put(b"a")
     subject.put(b"a")
-    tell(subject)
+    deliver_all(subject)
     subject.compact(3)
-    subject.tidy()
-    for each in heard:
-        each.takes = True
-        subject.v3.resume(each.watcher)
+    subject.collect_all_garbage()
+    for item in recorders:
+        item.takes = True
+        subject.v3.resume(item.watcher)
     turns = 0
     while subject.v3.notify_unsynced():
         turns += 1
-        told = sum(len(each.told) for each in heard)
-        assert told <= turns * watchers.CALLBACKS_MAX
-    assert [each.told for each in heard] == [["compacted"]] * count
+        received = sum(len(item.received) for item in recorders)
+        assert received <= turns * watchers.CALLBACKS_MAX
+    assert [item.received for item in recorders] == [["compacted"]] * count
 
 
 def test_watcher_added_after_a_delivery_failure_is_unaffected(subject):
-    def hear(changes, revision):
+    def on_changes(changes, revision):
         subject.v3.cancel(first)
         return True
 
-    first = subject.v3.watch((b"a", b"b"), position=2, callback=hear)
+    first = subject.v3.watch((b"a", b"b"), position=2, callback=on_changes)
     subject.put(b"a")
     changes = {b"a": b""}
     subject.v3._live._left = iter(changes)  # This iterator raises on every use.
     changes[b"b"] = b""
     with pytest.raises(WatchersFailed):
         subject.v3.publish()
-    later = Heard(subject, b"a")
+    later = RecordingWatcher(subject, b"a")
     subject.put(b"a")
-    tell(subject)
-    assert later.told == ["+a3"]
+    deliver_all(subject)
+    assert later.received == ["+a3"]

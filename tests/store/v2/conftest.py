@@ -15,9 +15,11 @@ SECOND = 1_000_000_000
 NOW = 1_700_000_000 * SECOND
 
 
-def whole(node: NodeView) -> NodeView:
+def materialize(node: NodeView) -> NodeView:
     """Return a node with its lazy children materialized, or None if it has none."""
-    children = tuple(whole(child) for child in node.nodes or () if child is not None)
+    children = tuple(
+        materialize(child) for child in node.nodes or () if child is not None
+    )
     return node._replace(nodes=children or None)
 
 
@@ -68,7 +70,7 @@ class Subject:
 
     def get(self, path: str, *, recursive: bool = False, ordered: bool = True) -> Event:
         event = self.v2.get(path, recursive=recursive, sorted=ordered)
-        return event._replace(node=whole(event.node))
+        return event._replace(node=materialize(event.node))
 
     def keys(self, path: str = "/") -> list[str]:
         """Visible keys below a path, depth first."""
@@ -87,8 +89,8 @@ class Subject:
         recursive: bool = False,
         stream: bool = False,
         since: int = 0,
-    ) -> Seen:
-        seen = Seen()
+    ) -> ReceivedEvents:
+        seen = ReceivedEvents()
         seen.watched = self.v2.watch(
             path, recursive=recursive, stream=stream, since=since, callback=seen.append
         )
@@ -104,7 +106,7 @@ class Subject:
         return other
 
 
-class Seen(list):
+class ReceivedEvents(list):
     """The events that a watcher received. None means that it was dropped."""
 
     def steps(self) -> list[tuple[str, str, int] | None]:

@@ -44,10 +44,10 @@ class Subject:
     def role(self, name: str, *permissions, **fields):
         return self.do(PutRole(name, Permissions(*permissions), **fields))
 
-    def turn(self, on: bool):
+    def set_enabled(self, on: bool):
         return self.do(SetAuthEnabled(on))
 
-    def refused(self, value, status: int, message: str) -> None:
+    def assert_rejected(self, value, status: int, message: str) -> None:
         assert value == AuthRejection(status, message)
 
     def restarted(self) -> Auth:
@@ -73,7 +73,7 @@ def test_user_can_be_created_and_updated(subject):
     # The empty update turns null roles into [], which etcd counts as a change.
     assert subject.user("ann") == AuthResult(User("ann", "h1", (), 1))
     nothing = "auth: User not updated. Use grant/revoke/password to update the user."
-    subject.refused(subject.user("ann"), 400, nothing)
+    subject.assert_rejected(subject.user("ann"), 400, nothing)
     assert subject.user("ann", "h2") == AuthResult(User("ann", "h2", (), 3))
     granted = subject.user("ann", grant=("b", "a"))
     assert granted == AuthResult(User("ann", "h2", ("a", "b"), 3))
@@ -89,21 +89,23 @@ def test_put_with_roles_creates_a_user_or_fails(subject):
     roles = ("b", "a", "b")
     assert subject.user("ann", "h", roles=roles).account.roles == roles
     exists = "auth: User ann already exists."
-    subject.refused(subject.user("ann", "h", roles=("c",)), 409, exists)
+    subject.assert_rejected(subject.user("ann", "h", roles=("c",)), 409, exists)
     empty = "auth: Cannot create user ann with an empty password"
-    subject.refused(subject.user("ann", roles=("c",)), 400, empty)
+    subject.assert_rejected(subject.user("ann", roles=("c",)), 400, empty)
     empty = "auth: Cannot create user bob with an empty password"
-    subject.refused(subject.user("bob"), 400, empty)
+    subject.assert_rejected(subject.user("bob"), 400, empty)
 
 
 def test_grants_come_before_revokes_and_each_is_checked(subject):
     missing = "auth: User ann does not exist."
-    subject.refused(subject.user("ann", "h", grant=("a",)), 404, missing)
+    subject.assert_rejected(subject.user("ann", "h", grant=("a",)), 404, missing)
     subject.user("ann", "h", roles=("a",))
     twice = "auth: Granting duplicate role a for user ann"
-    subject.refused(subject.user("ann", grant=("a",), revoke=("a",)), 409, twice)
+    subject.assert_rejected(
+        subject.user("ann", grant=("a",), revoke=("a",)), 409, twice
+    )
     never = "auth: Revoking ungranted role b for user ann"
-    subject.refused(subject.user("ann", revoke=("b",)), 409, never)
+    subject.assert_rejected(subject.user("ann", revoke=("b",)), 409, never)
     again = subject.user("ann", grant=("b",), revoke=("b",))
     assert isinstance(again, AuthRejection)  # and nothing has changed
     assert subject.auth.index == 1
@@ -115,7 +117,7 @@ def test_root_user_always_has_the_root_role(subject):
         User("root", "h", (), 1)
     )
     assert subject.auth.user("root").roles == ("root",)
-    subject.refused(
+    subject.assert_rejected(
         subject.user("root", grant=("root",)),
         409,
         "auth: Granting duplicate role root for user root",
@@ -126,16 +128,18 @@ def test_root_user_always_has_the_root_role(subject):
 def test_root_user_can_be_removed_only_while_auth_is_disabled(subject):
     subject.user("root", "h")
     subject.user("ann", "h")
-    subject.turn(True)
-    subject.refused(
+    subject.set_enabled(True)
+    subject.assert_rejected(
         subject.do(RemoveUser("root")),
         403,
         "auth: Cannot delete root user while auth is enabled.",
     )
     assert subject.do(RemoveUser("ann")) == AuthResult()
     # This etcd message has no trailing period, unlike the others.
-    subject.refused(subject.do(RemoveUser("ann")), 404, "auth: User ann does not exist")
-    subject.turn(False)
+    subject.assert_rejected(
+        subject.do(RemoveUser("ann")), 404, "auth: User ann does not exist"
+    )
+    subject.set_enabled(False)
     assert subject.do(RemoveUser("root")) == AuthResult()
     assert subject.auth.user("root") is None
 
@@ -159,12 +163,14 @@ def test_a_role_is_stored_as_it_was_posted(subject):
     role = Role("r", Permissions(("/b", "/a", "/b"), None), empty, empty)
     assert posted == AuthResult(role, created=True)
     assert subject.auth.role("r") == role
-    subject.refused(subject.role("r"), 409, "auth: Role r already exists.")
+    subject.assert_rejected(subject.role("r"), 409, "auth: Role r already exists.")
 
 
 def test_grants_and_revokes_of_patterns_are_sorted_and_checked(subject):
     more = Permissions(("/b",), ("/w",))
-    subject.refused(subject.role("r", grant=more), 404, "auth: Role r does not exist.")
+    subject.assert_rejected(
+        subject.role("r", grant=more), 404, "auth: Role r does not exist."
+    )
     subject.role("r", ("/z", "/a", "/a"))
     granted = subject.role("r", grant=more)
     assert granted == AuthResult(Role("r", Permissions(("/a", "/b", "/z"), ("/w",))))
@@ -173,11 +179,11 @@ def test_grants_and_revokes_of_patterns_are_sorted_and_checked(subject):
         ("write", "/w", Permissions(None, ("/w",))),
     ):
         twice = f"auth: Granting duplicate {kind} permission {pattern}"
-        subject.refused(subject.role("r", grant=permissions), 409, twice)
+        subject.assert_rejected(subject.role("r", grant=permissions), 409, twice)
     # A pattern that is not there is skipped, and then nothing has changed.
     nothing = "auth: Role not updated. Use grant/revoke to update the role."
     absent = Permissions(("/never",), None)
-    subject.refused(subject.role("r", revoke=absent), 400, nothing)
+    subject.assert_rejected(subject.role("r", revoke=absent), 400, nothing)
     left = subject.role("r", revoke=Permissions(("/b", "/z"), ("/w",)))
     assert left == AuthResult(Role("r", Permissions(("/a",), ())))
     assert subject.auth.role("r") == left.account
@@ -192,10 +198,10 @@ def test_ineffective_revoke_normalizes_the_permission_lists_once(subject):
 
 def test_root_role_is_built_in_and_cannot_be_modified(subject):
     message = "auth: Cannot modify role root: is root role."
-    subject.refused(subject.role("root", ("/a",)), 403, message)
+    subject.assert_rejected(subject.role("root", ("/a",)), 403, message)
     grant = Permissions(("/a",), None)
-    subject.refused(subject.role("root", grant=grant), 403, message)
-    subject.refused(subject.do(RemoveRole("root")), 403, message)
+    subject.assert_rejected(subject.role("root", grant=grant), 403, message)
+    subject.assert_rejected(subject.do(RemoveRole("root")), 403, message)
     assert subject.auth.role("root").permissions == Permissions(("/*",), ("/*",))
     assert subject.auth.index == 0
 
@@ -204,7 +210,9 @@ def test_a_role_is_removed_and_users_keep_its_name(subject):
     subject.role("r")
     subject.user("ann", "h", roles=("r",))
     assert subject.do(RemoveRole("r")) == AuthResult()
-    subject.refused(subject.do(RemoveRole("r")), 404, "auth: Role r doesn't exist.")
+    subject.assert_rejected(
+        subject.do(RemoveRole("r")), 404, "auth: Role r doesn't exist."
+    )
     assert subject.auth.user("ann").roles == ("r",)
 
 
@@ -212,17 +220,19 @@ def test_a_role_is_removed_and_users_keep_its_name(subject):
 
 
 def test_enabling_auth_needs_a_root_user_and_creates_the_guest_role_once(subject):
-    subject.refused(
-        subject.turn(True), 409, "auth: No root user available, please create one"
+    subject.assert_rejected(
+        subject.set_enabled(True),
+        409,
+        "auth: No root user available, please create one",
     )
-    subject.refused(subject.turn(False), 409, "auth: already disabled")
+    subject.assert_rejected(subject.set_enabled(False), 409, "auth: already disabled")
     subject.user("root", "h")
-    assert subject.turn(True) == AuthResult(created=True)
+    assert subject.set_enabled(True) == AuthResult(created=True)
     assert subject.auth.enabled
     assert subject.auth.role("guest").permissions == Permissions(("/*",), ("/*",))
-    subject.refused(subject.turn(True), 409, "auth: already enabled")
-    assert subject.turn(False) == AuthResult()
-    assert subject.turn(True) == AuthResult()
+    subject.assert_rejected(subject.set_enabled(True), 409, "auth: already enabled")
+    assert subject.set_enabled(False) == AuthResult()
+    assert subject.set_enabled(True) == AuthResult()
     assert subject.do(RemoveRole("guest")) == AuthResult()
 
 
@@ -230,7 +240,7 @@ def test_only_root_can_change_accounts_while_auth_is_enabled(subject):
     subject.user("root", "h")
     subject.user("ann", "h", roles=("r",))
     subject.user("ops", "h", roles=("root",))
-    subject.turn(True)
+    subject.set_enabled(True)
     now = subject.auth.index
     changes = (
         PutUser("x", "h"),
@@ -246,7 +256,9 @@ def test_only_root_can_change_accounts_while_auth_is_enabled(subject):
         Principal("", 0),
     ):
         for change in changes:
-            subject.refused(subject.do(change, by), 401, "Insufficient credentials")
+            subject.assert_rejected(
+                subject.do(change, by), 401, "Insufficient credentials"
+            )
     assert subject.auth.index == now
     assert isinstance(subject.do(PutUser("x", "h"), Principal("ops", now)), AuthResult)
 
@@ -288,26 +300,30 @@ def test_any_role_may_grant_access_and_role_lookups_are_counted(subject):
     subject.role("a", ("/a/*",), None)
     subject.role("b", ("/b",), ("/b",))
     subject.role("guest", ("/open",), None)
-    subject.turn(True)
+    subject.set_enabled(True)
     auth = subject.auth
 
-    def judge(user: str, path: str, *, write: bool = False, recursive: bool = False):
+    def check_access(
+        user: str, path: str, *, write: bool = False, recursive: bool = False
+    ):
         by = Principal(user, auth.index)
         return auth.check_access(by, path, write=write, recursive=recursive)
 
-    assert judge("ann", "/a/k") == AccessDecision(True, 1, 1)
-    assert judge("ann", "/b") == AccessDecision(True, 2, 1)
-    assert judge("ann", "/b", write=True) == AccessDecision(True, 2, 1)
-    assert judge("ann", "/b", recursive=True) == AccessDecision(False, 2, 2)
-    assert judge("ops", "/z", write=True, recursive=True) == AccessDecision(True, 0, 1)
-    assert judge("nobody", "/open") == AccessDecision(False, 0, 0)
+    assert check_access("ann", "/a/k") == AccessDecision(True, 1, 1)
+    assert check_access("ann", "/b") == AccessDecision(True, 2, 1)
+    assert check_access("ann", "/b", write=True) == AccessDecision(True, 2, 1)
+    assert check_access("ann", "/b", recursive=True) == AccessDecision(False, 2, 2)
+    assert check_access("ops", "/z", write=True, recursive=True) == AccessDecision(
+        True, 0, 1
+    )
+    assert check_access("nobody", "/open") == AccessDecision(False, 0, 0)
     # As in etcd, a guest's recursive request is checked as if it were not recursive.
-    assert judge("", "/open", recursive=True) == AccessDecision(True, 1, 0)
-    assert judge("", "/open", write=True) == AccessDecision(False, 1, 0)
+    assert check_access("", "/open", recursive=True) == AccessDecision(True, 1, 0)
+    assert check_access("", "/open", write=True) == AccessDecision(False, 1, 0)
     subject.do(RemoveRole("guest"))
-    assert judge("", "/open") == AccessDecision(False, 0, 1)
+    assert check_access("", "/open") == AccessDecision(False, 0, 1)
     subject.user("none", "h")
-    assert judge("none", "/open") == AccessDecision(False, 0, 0)
+    assert check_access("none", "/open") == AccessDecision(False, 0, 0)
 
 
 # -- Encoding --------------------------------------------------------------------------
@@ -363,7 +379,7 @@ def test_snapshot_restores_all_accounts_from_bounded_chunks(subject):
     subject.role("r", ("/*",), None, grant=Permissions((), None))
     for number in range(300):
         subject.user(f"u{number}", "h" * 60, roles=tuple("r" * 20))
-    subject.turn(True)
+    subject.set_enabled(True)
     chunks = list(subject.auth.snapshot().chunks)
     assert len(chunks) > 1
     assert all(len(chunk) < 40_000 for chunk in chunks)
@@ -384,9 +400,9 @@ def test_size_tracks_the_stored_accounts(subject):
     subject.user("ann", grant=("r",))
     subject.user("root", "h")
     subject.user("root", "another", revoke=("r",))
-    subject.turn(True)
+    subject.set_enabled(True)
     assert auth.size == subject.restarted().size > size
-    subject.turn(False)
+    subject.set_enabled(False)
     for change in (
         *map(RemoveUser, ("ann", "root", "nobody")),
         *map(RemoveRole, ("r", "guest", "none")),

@@ -30,12 +30,14 @@ def no_event_is_lost(make_subject, make) -> None:
     """Check that a watch from any index gets the first event at or after it."""
     subject = make_subject(make)
     asked = []
-    for turn in range(20):
+    for number in range(20):
         subject.v2.apply(
-            index=turn, time_ns=0, body=encode_command(Command(Op.SET, f"/k/{turn}"))
+            index=number,
+            time_ns=0,
+            body=encode_command(Command(Op.SET, f"/k/{number}")),
         )
         # This includes watches that start between apply and publish.
-        for since in range(1, turn + 4):
+        for since in range(1, number + 4):
             asked.append((since, subject.watch("/k", recursive=True, since=since)))
         subject.v2.publish()
     subject.set("/k/20")
@@ -63,7 +65,7 @@ def test_watch_register_and_history_scan_atomic(make_subject):
 # -- W02 --
 
 
-def the_future_is_waited_for(make_subject, make) -> None:
+def check_future_index_waits(make_subject, make) -> None:
     subject = make_subject(make)
     subject.set("/k", "1")
     seen = subject.watch("/k", since=4)
@@ -87,18 +89,18 @@ class ForgetsSince(V2):
 
 
 def test_wait_index_in_future_on_lagging_follower(make_subject):
-    the_future_is_waited_for(make_subject, V2)
+    check_future_index_waits(make_subject, V2)
     with pytest.raises(AssertionError):
-        the_future_is_waited_for(make_subject, ForgetsSince)
+        check_future_index_waits(make_subject, ForgetsSince)
 
 
 # -- W03 --
 
 
-def the_window_is_a_thousand(make_subject, make) -> None:
+def check_history_keeps_1000_events(make_subject, make) -> None:
     subject = make_subject(make)
-    for turn in range(1000):
-        subject.set(f"/k/{turn % 3}", refresh=turn % 3 == 0 and turn > 2)
+    for number in range(1000):
+        subject.set(f"/k/{number % 3}", refresh=number % 3 == 0 and number > 2)
     assert subject.watch("/k", recursive=True, since=1).steps() == steps(("/k/0", 1))
     subject.set("/k/x")
     with pytest.raises(RequestError) as refusal:
@@ -111,11 +113,11 @@ def the_window_is_a_thousand(make_subject, make) -> None:
 
 
 def test_history_window_1000_then_401_with_index(make_subject):
-    the_window_is_a_thousand(make_subject, V2)
+    check_history_keeps_1000_events(make_subject, V2)
     with pytest.raises((AssertionError, pytest.fail.Exception)):
-        the_window_is_a_thousand(make_subject, lambda: V2(history_max=1001))
+        check_history_keeps_1000_events(make_subject, lambda: V2(history_max=1001))
     with pytest.raises((AssertionError, RequestError)):
-        the_window_is_a_thousand(make_subject, lambda: V2(history_max=999))
+        check_history_keeps_1000_events(make_subject, lambda: V2(history_max=999))
 
 
 # -- W04 --
@@ -152,7 +154,7 @@ def test_history_survives_restart_and_snapshot_install(make_subject):
 # -- W05 --
 
 
-def nothing_early_nothing_skipped(make_subject, make) -> None:
+def check_no_early_or_skipped_events(make_subject, make) -> None:
     leader, follower = make_subject(make), make_subject(make)
     body = encode_command(Command(Op.SET, "/k", "1"))
     leader.apply(body)
@@ -185,8 +187,8 @@ def nothing_early_nothing_skipped(make_subject, make) -> None:
     assert future == []
     assert follower.v2.stats.watchers == 3
     # If the history does not cover the gap, the watcher is dropped explicitly.
-    for turn in range(1001):
-        leader.set(f"/z/{turn}")
+    for number in range(1001):
+        leader.set(f"/z/{number}")
     late = follower.watch("/", recursive=True, since=8)
     restore(follower.v2, leader.v2)
     follower.v2.publish()
@@ -222,10 +224,10 @@ class SkipsWhatHistoryLacks(V2):
 
 
 def test_events_are_neither_early_nor_skipped_across_a_snapshot_install(make_subject):
-    nothing_early_nothing_skipped(make_subject, V2)
+    check_no_early_or_skipped_events(make_subject, V2)
     for mutant in (CallsBackAtOnce, SkipsOnSnapshot, SkipsWhatHistoryLacks):
         with pytest.raises(AssertionError):
-            nothing_early_nothing_skipped(make_subject, mutant)
+            check_no_early_or_skipped_events(make_subject, mutant)
 
 
 # -- W06 --
@@ -250,7 +252,7 @@ def test_stream_with_past_wait_index(subject):
 # -- W07 --
 
 
-def the_slow_are_closed(make_subject, make) -> None:
+def check_slow_watchers_are_dropped(make_subject, make) -> None:
     """Check that a watcher with too many pending events is dropped, and no other."""
     subject = make_subject(make)
     slow = subject.watch("/k", recursive=True, stream=True)
@@ -258,8 +260,8 @@ def the_slow_are_closed(make_subject, make) -> None:
     one = subject.watch("/k", recursive=True)
     body = encode_command(Command(Op.SET, "/k/x"))
     count = watchers.PENDING_MAX + 5
-    for turn in range(count):
-        subject.v2.apply(index=turn, time_ns=0, body=body)
+    for number in range(count):
+        subject.v2.apply(index=number, time_ns=0, body=body)
     subject.set("/other")
     assert slow.pop() is None
     assert len(slow) == watchers.PENDING_MAX
@@ -273,10 +275,10 @@ def the_slow_are_closed(make_subject, make) -> None:
 
 def test_slow_watcher_closed_never_blocks(make_subject, monkeypatch):
     monkeypatch.setattr(watchers, "PENDING_MAX", 50)
-    the_slow_are_closed(make_subject, V2)
+    check_slow_watchers_are_dropped(make_subject, V2)
     monkeypatch.setattr(watchers.WatcherHub, "_drop", lambda hub, watcher: None)
     with pytest.raises(AssertionError):
-        the_slow_are_closed(make_subject, V2)
+        check_slow_watchers_are_dropped(make_subject, V2)
 
 
 def test_mass_expiration_with_many_watchers_queues_bounded_events(subject):
@@ -323,11 +325,13 @@ def test_recursive_watch_on_deleted_and_recreated_dir(subject):
 # -- W09 --
 
 
-def order_holds_over_a_hop(make_subject, make) -> None:
+def check_order_across_failover(make_subject, make) -> None:
     log = []
-    for turn in range(30):
-        log.append(encode_command(Command(Op.SET, f"/k/{turn % 4}", str(turn))))
-        log.append(encode_command(Command(Op.SET, f"/k/{turn % 5}", "x", prev_index=9)))
+    for number in range(30):
+        log.append(encode_command(Command(Op.SET, f"/k/{number % 4}", str(number))))
+        log.append(
+            encode_command(Command(Op.SET, f"/k/{number % 5}", "x", prev_index=9))
+        )
     for hop in range(1, 60, 7):
         first, second = make_subject(make), make_subject(make)
         seen = first.watch("/k", recursive=True, stream=True)
@@ -357,10 +361,10 @@ class PublishesBackwards(V2):
 
 
 def test_watch_order_is_preserved_when_a_client_switches_members(make_subject):
-    order_holds_over_a_hop(make_subject, V2)
+    check_order_across_failover(make_subject, V2)
     for mutant in (PublishesBackwards, ForgetsSince):
         with pytest.raises(AssertionError):
-            order_holds_over_a_hop(make_subject, mutant)
+            check_order_across_failover(make_subject, mutant)
 
 
 # -- W10, the memory --

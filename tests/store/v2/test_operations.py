@@ -14,13 +14,13 @@ from kvd.store.v2.machine import V2
 from kvd.store.v2.stats import SHOWN
 from kvd.store.v2.store import STEP_NODES
 from kvd.store.v2.tree import has_value
-from tests.store.v2.conftest import whole
+from tests.store.v2.conftest import materialize
 from tests.store.v2.states import state_of
 
 FAR = 2_000_000_000_000_000_000
 
 
-def refused(value: object) -> tuple[int, str, int]:
+def error_fields(value: object) -> tuple[int, str, int]:
     assert isinstance(value, RequestError), value
     return value.code, value.cause, value.index
 
@@ -51,7 +51,7 @@ def test_key_not_found_error_names_the_first_missing_path_segment(subject):
     subject.set("/a/b", "1")
     with pytest.raises(RequestError) as refusal:
         subject.get("/a/no/way/out")
-    assert refused(refusal.value) == (100, "/a/no", 1)
+    assert error_fields(refusal.value) == (100, "/a/no", 1)
 
 
 def test_find_does_not_affect_the_statistics(subject):
@@ -65,7 +65,7 @@ def test_path_through_a_file_fails_with_not_a_directory(subject):
     subject.set("/a/b", "1")
     with pytest.raises(RequestError) as refusal:
         subject.get("/a/b/c/d")
-    assert refused(refusal.value) == (104, "/a/b", 1)
+    assert error_fields(refusal.value) == (104, "/a/b", 1)
 
 
 def test_a_directory_shows_children_but_not_grandchildren_unless_recursive(subject):
@@ -128,7 +128,7 @@ def test_frozen_listing_is_unaffected_by_later_writes(subject):
     subject.set("/d/x/a", "2")
     subject.set("/d/x/d")
     subject.delete("/d/x/b")
-    assert whole(event.node) == before.node
+    assert materialize(event.node) == before.node
     subject.delete("/d", recursive=True)
     assert subject.get("/", recursive=True).node.nodes is None
 
@@ -155,8 +155,8 @@ def test_set_over_a_file_makes_a_new_node_and_forgets_its_ttl(subject):
 
 def test_set_on_a_directory_is_rejected(subject):
     subject.set("/d", dir=True)
-    assert refused(subject.set("/d", "1")) == (102, "/d", 1)
-    assert refused(subject.set("/d", dir=True)) == (102, "/d", 1)
+    assert error_fields(subject.set("/d", "1")) == (102, "/d", 1)
+    assert error_fields(subject.set("/d", dir=True)) == (102, "/d", 1)
 
 
 def test_set_dir_over_a_file_replaces_it_and_discards_the_value(subject):
@@ -169,8 +169,8 @@ def test_set_dir_over_a_file_replaces_it_and_discards_the_value(subject):
 
 def test_set_under_a_file_or_on_the_root_is_rejected(subject):
     subject.set("/f", "1")
-    assert refused(subject.set("/f/x/y", "1")) == (104, "/f", 1)
-    assert refused(subject.set("/", "1")) == (107, "/", 1)
+    assert error_fields(subject.set("/f/x/y", "1")) == (104, "/f", 1)
+    assert error_fields(subject.set("/", "1")) == (107, "/", 1)
 
 
 # -- create and POST --
@@ -178,10 +178,10 @@ def test_set_under_a_file_or_on_the_root_is_rejected(subject):
 
 def test_create_rejects_any_existing_path(subject):
     subject.create("/d/f", "1")
-    assert refused(subject.create("/d/f", "2")) == (105, "/d/f", 1)
-    assert refused(subject.create("/d", "2")) == (105, "/d", 1)
-    assert refused(subject.create("/d/f/x", "2")) == (104, "/d/f", 1)
-    assert refused(subject.create("/", "2")) == (107, "/", 1)
+    assert error_fields(subject.create("/d/f", "2")) == (105, "/d/f", 1)
+    assert error_fields(subject.create("/d", "2")) == (105, "/d", 1)
+    assert error_fields(subject.create("/d/f/x", "2")) == (104, "/d/f", 1)
+    assert error_fields(subject.create("/", "2")) == (107, "/", 1)
 
 
 def test_create_makes_files_and_directories(subject):
@@ -194,12 +194,12 @@ def test_an_in_order_name_is_the_index_of_its_own_operation(subject):
     assert subject.post("/q", "1").node.key == "/q/00000000000000000002"
     assert subject.post("/", "1").node.key == "/00000000000000000003"
     assert subject.post("/q", dir=True).node.dir
-    assert refused(subject.post("/k", "1")) == (104, "/k", 4)
+    assert error_fields(subject.post("/k", "1")) == (104, "/k", 4)
 
 
 def test_in_order_key_that_already_exists_is_rejected(subject):
     subject.set("/q/00000000000000000002")
-    taken = refused(subject.post("/q"))
+    taken = error_fields(subject.post("/q"))
     assert taken == (105, "/q/00000000000000000002", 1)
 
 
@@ -218,7 +218,7 @@ def test_update_keeps_created_and_drops_a_ttl_that_is_not_given(subject):
 def test_update_of_a_directory_changes_only_its_ttl(subject):
     """The response shows a new modified index, but later reads show the old one."""
     subject.set("/d", dir=True)
-    assert refused(subject.update("/d", "1")) == (102, "/d", 1)
+    assert error_fields(subject.update("/d", "1")) == (102, "/d", 1)
     event = subject.update("/d", expiration_ns=FAR)
     assert event.node == node("/d", None, 2, 1, dir=True, expiration=FAR)
     assert event.prev == node("/d", None, 1, 1, dir=True)
@@ -242,8 +242,8 @@ def test_update_of_a_directory_after_a_snapshot_leaves_the_snapshot_alone(subjec
 
 
 def test_update_rejects_missing_keys_and_the_root(subject):
-    assert refused(subject.update("/no", "1")) == (100, "/no", 0)
-    assert refused(subject.update("/", "")) == (107, "/", 0)
+    assert error_fields(subject.update("/no", "1")) == (100, "/no", 0)
+    assert error_fields(subject.update("/", "")) == (107, "/", 0)
 
 
 # -- compare --
@@ -259,19 +259,23 @@ def test_compare_and_swap_keeps_the_created_index_and_replaces_the_ttl(subject):
 
 def test_compare_and_swap_rejects_the_root_missing_keys_and_directories(subject):
     subject.set("/d", dir=True)
-    assert refused(subject.cas("/", "1", prev_value="x")) == (107, "/", 1)
-    assert refused(subject.cas("/no", "1", prev_value="x")) == (100, "/no", 1)
-    assert refused(subject.cas("/d", "1", prev_index=9)) == (102, "/d", 1)
+    assert error_fields(subject.cas("/", "1", prev_value="x")) == (107, "/", 1)
+    assert error_fields(subject.cas("/no", "1", prev_value="x")) == (100, "/no", 1)
+    assert error_fields(subject.cas("/d", "1", prev_index=9)) == (102, "/d", 1)
 
 
 def test_compare_and_delete_on_the_root_is_102_without_a_cause(subject):
-    assert refused(subject.cad("/", prev_value="x")) == (102, "", 0)
+    assert error_fields(subject.cad("/", prev_value="x")) == (102, "", 0)
 
 
 def test_compare_and_delete_rejects_directories_and_missing_keys(subject):
     subject.set("/d", dir=True)
-    assert refused(subject.cad("/d", recursive=True, prev_index=1)) == (102, "/d", 1)
-    assert refused(subject.cad("/no", prev_index=1)) == (100, "/no", 1)
+    assert error_fields(subject.cad("/d", recursive=True, prev_index=1)) == (
+        102,
+        "/d",
+        1,
+    )
+    assert error_fields(subject.cad("/no", prev_index=1)) == (100, "/no", 1)
 
 
 def test_compare_and_delete_removes_a_matching_key(subject):
@@ -296,8 +300,8 @@ def test_delete_removes_a_file_whatever_the_flags(subject):
 
 def test_delete_of_a_directory_needs_dir_and_emptiness_or_recursive(subject):
     subject.set("/d/_hidden/x", "1")
-    assert refused(subject.delete("/d")) == (102, "/d", 1)
-    assert refused(subject.delete("/d", dir=True)) == (108, "/d", 1)
+    assert error_fields(subject.delete("/d")) == (102, "/d", 1)
+    assert error_fields(subject.delete("/d", dir=True)) == (108, "/d", 1)
     event = subject.delete("/d", recursive=True)
     assert event.node == node("/d", None, 2, 1, dir=True)
     assert event.prev == node("/d", None, 1, 1, dir=True)
@@ -306,8 +310,8 @@ def test_delete_of_a_directory_needs_dir_and_emptiness_or_recursive(subject):
 
 
 def test_delete_rejects_missing_keys_and_the_root(subject):
-    assert refused(subject.delete("/no", recursive=True)) == (100, "/no", 0)
-    assert refused(subject.delete("/", recursive=True)) == (107, "/", 0)
+    assert error_fields(subject.delete("/no", recursive=True)) == (100, "/no", 0)
+    assert error_fields(subject.delete("/", recursive=True)) == (107, "/", 0)
 
 
 def test_keys_deleted_with_their_directory_do_not_expire_later(subject):
@@ -331,8 +335,8 @@ def test_refresh_on_set_keeps_the_value_and_renews_created(subject):
 
 def test_refresh_on_set_needs_a_file(subject):
     subject.set("/d", dir=True)
-    assert refused(subject.set("/no", refresh=True)) == (100, "/no", 1)
-    assert refused(subject.set("/d", refresh=True)) == (102, "/d", 1)
+    assert error_fields(subject.set("/no", refresh=True)) == (100, "/no", 1)
+    assert error_fields(subject.set("/d", refresh=True)) == (102, "/d", 1)
 
 
 def test_refresh_on_update_and_compare_and_swap_keeps_value_and_created(subject):
@@ -362,7 +366,7 @@ def test_create_and_post_ignore_refresh(subject):
 
 
 def test_malformed_command_returns_an_error(subject):
-    assert refused(subject.apply(b"\xff"))[0] == 300
+    assert error_fields(subject.apply(b"\xff"))[0] == 300
 
 
 def test_statistics_reproduce_etcd_quirks(subject):

@@ -9,7 +9,7 @@ from tests.reactor_timing import count_executed_lines
 NOW = 1_700_000_000_000_000_000
 
 
-def told(seen):
+def actions_and_keys(seen):
     return [(event.action, event.node.key) for event in seen]
 
 
@@ -18,7 +18,7 @@ def test_a_path_is_matched_by_its_components(subject):
     subject.set("/prefix", "1")
     subject.set("/prefix/x", "1")
     subject.set("/pre/x", "1")
-    assert told(seen) == [("set", "/pre/x")]
+    assert actions_and_keys(seen) == [("set", "/pre/x")]
 
 
 def test_a_plain_watcher_sees_its_own_path_only(subject):
@@ -26,7 +26,7 @@ def test_a_plain_watcher_sees_its_own_path_only(subject):
     subject.set("/d/x", "1")
     assert seen == []
     subject.update("/d")
-    assert told(seen) == [("update", "/d")]
+    assert actions_and_keys(seen) == [("update", "/d")]
 
 
 def test_one_shot_watcher_fires_once_and_is_unregistered(subject):
@@ -34,7 +34,7 @@ def test_one_shot_watcher_fires_once_and_is_unregistered(subject):
     assert subject.v2.stats.watchers == 1
     subject.set("/k", "1")
     subject.set("/k", "2")
-    assert told(seen) == [("set", "/k")]
+    assert actions_and_keys(seen) == [("set", "/k")]
     assert subject.v2.stats.watchers == 0
 
 
@@ -57,7 +57,7 @@ def test_watchers_of_existing_descendants_see_a_directory_removal(subject):
         for path in ("/d/no", "/d/sub/x/below/a/file", "/dd", "/d.", "/d0")
     ]
     subject.delete("/d", recursive=True)
-    assert [told(seen) for seen in existing] == [[("delete", "/d")]] * 3
+    assert [actions_and_keys(seen) for seen in existing] == [[("delete", "/d")]] * 3
     assert missing == [[]] * 5
 
 
@@ -72,7 +72,7 @@ def test_directory_removal_is_cheap_with_many_deep_watchers(subject, shared):
         subject.set(f"{above}{'/a' * depth}/x", "1")
         seen.append(subject.watch(above + "/a" * (depth - 1)))
     assert count_executed_lines(lambda: subject.delete("/d", recursive=True)) < 20_000
-    assert all(told(each) == [("delete", "/d")] for each in seen)
+    assert all(actions_and_keys(each) == [("delete", "/d")] for each in seen)
 
 
 def test_a_removal_reaches_a_stream_at_its_own_path_twice(subject):
@@ -97,7 +97,7 @@ def test_removal_under_a_hidden_directory_is_hidden_from_outer_watchers(subject)
     beside = subject.watch("/_h", recursive=True)
     subject.delete("/_h/d", recursive=True)
     assert above == []
-    assert told(beside) == [("delete", "/_h/d")]
+    assert actions_and_keys(beside) == [("delete", "/_h/d")]
 
 
 def test_history_replay_matches_by_prefix_and_includes_hidden_keys(subject):
@@ -105,19 +105,19 @@ def test_history_replay_matches_by_prefix_and_includes_hidden_keys(subject):
     subject.set("/d/k", "2")
     subject.delete("/d", recursive=True)
     replay = subject.watch
-    assert told(replay("/d", recursive=True, since=1)) == [("set", "/d/_h")]
-    assert told(replay("/", recursive=True, since=2)) == [("set", "/d/k")]
-    assert told(replay("/d", since=1)) == [("delete", "/d")]
-    assert told(replay("/dxyz", since=1)) == [("delete", "/d")]
-    assert told(replay("/d/never/was", since=1)) == [("delete", "/d")]
-    assert told(replay("/other", since=1)) == []
-    assert told(replay("/", since=1)) == []
+    assert actions_and_keys(replay("/d", recursive=True, since=1)) == [("set", "/d/_h")]
+    assert actions_and_keys(replay("/", recursive=True, since=2)) == [("set", "/d/k")]
+    assert actions_and_keys(replay("/d", since=1)) == [("delete", "/d")]
+    assert actions_and_keys(replay("/dxyz", since=1)) == [("delete", "/d")]
+    assert actions_and_keys(replay("/d/never/was", since=1)) == [("delete", "/d")]
+    assert actions_and_keys(replay("/other", since=1)) == []
+    assert actions_and_keys(replay("/", since=1)) == []
 
 
 def test_replay_of_a_file_deletion_does_not_match_by_prefix(subject):
     subject.set("/d", "1")
     subject.delete("/d")
-    assert told(subject.watch("/dxyz", since=1)) == []
+    assert actions_and_keys(subject.watch("/dxyz", since=1)) == []
 
 
 def test_canceled_watcher_gets_no_events_from_the_current_batch(subject):
@@ -149,7 +149,7 @@ def test_a_callback_may_watch_and_cancel(subject):
     subject.set("/k", "1")
     assert later == other == []
     subject.set("/k", "2")
-    assert told(later) == [("set", "/k")]
+    assert actions_and_keys(later) == [("set", "/k")]
 
 
 def test_two_watchers_of_one_path_are_released_independently(subject):
@@ -159,7 +159,7 @@ def test_two_watchers_of_one_path_are_released_independently(subject):
     subject.set("/k/x")
     subject.delete("/k", recursive=True)
     assert first == []
-    assert told(second) == [("delete", "/k")]
+    assert actions_and_keys(second) == [("delete", "/k")]
     assert subject.v2.stats.watchers == 1
     beside.watched.cancel()
     assert subject.v2.stats.watchers == 0
@@ -169,7 +169,7 @@ def test_watch_at_a_future_index_of_an_empty_store_waits(subject):
     seen = subject.watch("/k", since=1)
     assert seen.watched.index == 0
     subject.set("/k", "1")
-    assert told(seen) == [("set", "/k")]
+    assert actions_and_keys(seen) == [("set", "/k")]
 
 
 def test_watch_fails_on_a_store_without_history(make_subject):
