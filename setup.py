@@ -68,8 +68,8 @@ COMPILED = {
     "store": "state_machine",
     "store/membership": "*",
     "store/mvcc": "accounts change_log importing interval_tree intervals leases "
-    "machine permissions put_fast_path ranges records rpc_errors results snapshot store "
-    "backend_items transaction watchers",
+    "machine permissions put_fast_path ranges records rpc_errors results snapshot "
+    "store backend_items transaction watchers",
     "store/v2": "*",
 }
 INTERPRETED = ("kvd/store/v2/accounts.py",)

@@ -48,7 +48,9 @@ slow = map(operator.mul, iter(time.monotonic, None), itertools.repeat(0.01))
 host.use_monotonic_clock = partial(host.use_monotonic_clock, monotonic=slow.__next__)
 def put_off(*_):
     from twisted.internet import reactor
-    reactor.callFromThread(lambda: [call.delay(1e6) for call in reactor.getDelayedCalls()])
+    reactor.callFromThread(
+        lambda: [call.delay(1e6) for call in reactor.getDelayedCalls()]
+    )
 signal.signal(signal.SIGUSR1, put_off)
 from kvd.cli.command import main
 main()

@@ -282,7 +282,8 @@ def main() -> int:
     print(f"longest event-loop iteration: at most {soak.longest_turn * 1e3:.0f} ms")
     if Implementation.ETCD in soak.loads and soak.loads[Implementation.ETCD].broken:
         print(
-            f"etcd was measured only until it failed: {soak.loads[Implementation.ETCD].broken}"
+            "etcd was measured only until it failed: "
+            f"{soak.loads[Implementation.ETCD].broken}"
         )
     if status == 1:
         print(f"logs and data: {folder}")

@@ -134,8 +134,8 @@ class HeardEvents:
         now = event.kv
         if now.mod_revision < self.next_revision:
             raise Violation(
-                f"{self.name} hears revision {now.mod_revision} of {now.key!r} after it "
-                f"has heard everything before {self.next_revision}"
+                f"{self.name} hears revision {now.mod_revision} of {now.key!r} after "
+                f"it has heard everything before {self.next_revision}"
             )
         before = event.prev_kv
         told = Record(before.mod_revision, before.value)
@@ -143,8 +143,8 @@ class HeardEvents:
         is_forgotten = told == ABSENT and now.mod_revision <= compacted
         if told != last and not is_forgotten:
             raise Violation(
-                f"{self.name} hears at revision {now.mod_revision} that {now.key!r} was "
-                f"{_shown(told)} before, but it has heard of {_shown(last)}"
+                f"{self.name} hears at revision {now.mod_revision} that {now.key!r} "
+                f"was {_shown(told)} before, but it has heard of {_shown(last)}"
             )
         is_deletion = event.type == pb.Event.DELETE
         self._keys[now.key] = (
@@ -177,8 +177,8 @@ class HeardEvents:
             heard = self._changes.get(revision)
             if heard != hash(write) and revision >= self._complete_from:
                 raise Violation(
-                    f"{self.name} has heard everything before {self.next_revision}, but "
-                    f"not the write of {write[0]!r} at revision {revision}"
+                    f"{self.name} has heard everything before {self.next_revision}, "
+                    f"but not the write of {write[0]!r} at revision {revision}"
                 )
         self._changes.clear()
         self._complete_from = self.next_revision

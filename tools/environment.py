@@ -87,7 +87,8 @@ def choose(wanted: str) -> str:
     if recent:
         major, minor = recent[0]["version"]
         raise Unusable(
-            f"{recent[0]['path']} cannot create virtual environments: install python3-venv "
+            f"{recent[0]['path']} cannot create virtual environments: "
+            "install python3-venv "
             f"(as root on Debian or Ubuntu: apt-get install python{major}.{minor}-venv)"
         )
     name = wanted or "python3"

@@ -31,14 +31,16 @@ PIXELS = """async ([picture, most]) => {
     const kept = colours.slice(0, most);
     const numbers = new Map(colours.map((one) => [
         one,
-        kept.reduce((best, other, at) => (far(one, other) < far(one, kept[best]) ? at : best), 0),
+        kept.reduce((best, other, at) =>
+            (far(one, other) < far(one, kept[best]) ? at : best), 0),
     ]));
     let lines = "";
     for (let at = 0; at < data.length; at += 4) {
         if (at % (4 * width) === 0) lines += "\\0";
         lines += String.fromCharCode(numbers.get(colour(at)));
     }
-    return [width, height, btoa(kept.map((one) => String.fromCharCode(...parts(one))).join("")), btoa(lines)];
+    const palette = kept.map((one) => String.fromCharCode(...parts(one))).join("");
+    return [width, height, btoa(palette), btoa(lines)];
 }"""
 
 

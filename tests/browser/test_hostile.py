@@ -98,7 +98,8 @@ def test_every_hostile_name_is_listed_and_links_to_its_value(visit, member, root
         shown = page.locator("main#keys .lines")
         expect(shown).to_have_text(re.compile(f"{root} value"))
         page.wait_for_function(
-            "known => !known.includes(document.querySelector('#keys .lines').innerText)",
+            "known => "
+            "!known.includes(document.querySelector('#keys .lines').innerText)",
             arg=list(values),
         )
         values.add(shown.inner_text())

@@ -26,7 +26,8 @@ COUNT = """async () => {
     const counts = new Map();
     for (let top = 0; top < log.scrollHeight; top += log.clientHeight / 2) {
         log.scrollTop = top;
-        await new Promise((drawn) => requestAnimationFrame(() => requestAnimationFrame(drawn)));
+        await new Promise((drawn) =>
+            requestAnimationFrame(() => requestAnimationFrame(drawn)));
         for (const row of log.querySelectorAll("[role=rowgroup] [role=row]")) {
             const folded = /([\\d,]+) events/.exec(row.innerText)?.[1].replace(",", "");
             counts.set(row.ariaRowIndex, Number(folded ?? 1));

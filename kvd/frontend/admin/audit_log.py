@@ -198,8 +198,8 @@ class AuditLog:
             self._descriptor = self._open()
         except OSError as error:
             problem = (
-                f"audit-log: cannot write to {self._output}: {error.strerror}; expected "
-                "stdout, stderr or a file"
+                f"audit-log: cannot write to {self._output}: {error.strerror}; "
+                "expected stdout, stderr or a file"
             )
             raise ConfigError([problem]) from error
 

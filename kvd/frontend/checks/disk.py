@@ -58,8 +58,8 @@ def check_fsync_latency(directory: str, seconds: Sequence[float]) -> Finding:
     """Rate a directory's disk by the p99 of measured write and fsync durations."""
     slow = sorted(seconds)[-1 - len(seconds) // PROBE_WRITES]
     return _latency_finding(
-        f"{directory}: p99 write and fsync latency is {_format_ms(slow)} ({len(seconds)} "
-        "samples)",
+        f"{directory}: p99 write and fsync latency is {_format_ms(slow)} "
+        f"({len(seconds)} samples)",
         slow,
     )
 

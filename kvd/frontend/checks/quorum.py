@@ -194,8 +194,8 @@ def _check_lag_and_disk_space(
     if free is not None and floor is not None and free < 4 * floor:
         yield warning(
             "space",
-            f"{name} has {format_bytes(free)} of free disk space and will reject writes "
-            f"below {format_bytes(floor)}",
+            f"{name} has {format_bytes(free)} of free disk space and will reject "
+            f"writes below {format_bytes(floor)}",
             "free up disk space",
         )
 
@@ -221,7 +221,8 @@ def _check_leader(answering: Sequence[Observation]) -> Iterator[Finding]:
         )
     elif len(leaders) > 1:
         views = ", ".join(
-            f"{observation.member.shown}: {names.get(observation.leader, observation.leader) or 'none'}"
+            f"{observation.member.shown}: "
+            f"{names.get(observation.leader, observation.leader) or 'none'}"
             for observation in answering
             if observation.leader is not None
         )

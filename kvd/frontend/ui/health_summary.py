@@ -139,7 +139,10 @@ def _no_leader_summary(for_seconds: float) -> HealthSummary:
 def _disk_full_summary(
     full: Sequence[MemberState], state: ClusterState, spare: int
 ) -> HealthSummary:
-    left = f"{format_size(full[0].free_bytes or 0)} free, {format_size(state.floor_bytes)} needed"
+    left = (
+        f"{format_size(full[0].free_bytes or 0)} free, "
+        f"{format_size(state.floor_bytes)} needed"
+    )
     advice = "Free up disk space. Writes resume automatically."
     if len(full) == len(state.members):
         return HealthSummary(

@@ -135,7 +135,8 @@ def test_health_accepts_several_exclude_parameters(port, query):
 ALIVE = "[+]loop ok\n[+]disk ok\n[+]serializable_read ok\nlivez check passed\n"
 OTHERS = "[+]data_corruption ok\n[+]non_learner ok\n[+]serializable_read ok\n"
 READY = (
-    f"[+]leader ok\n[+]published ok\n[+]disk_space ok\n{OTHERS}[+]linearizable_read ok\n"
+    f"[+]leader ok\n[+]published ok\n[+]disk_space ok\n{OTHERS}"
+    "[+]linearizable_read ok\n"
     "readyz check passed\n"
 )
 
@@ -171,7 +172,8 @@ def test_member_without_a_leader_passes_livez_but_fails_readyz(port):
     answer = port.request("GET", "/readyz")
     assert answer.status == 503
     assert answer.body.decode() == (
-        f"[-]leader failed: there is no leader\n[+]published ok\n[+]disk_space ok\n{OTHERS}"
+        "[-]leader failed: there is no leader\n"
+        f"[+]published ok\n[+]disk_space ok\n{OTHERS}"
         "[-]linearizable_read failed: there is no leader\nreadyz check failed\n"
     )
     assert port.request("GET", "/livez").status == 200
