@@ -76,7 +76,7 @@ class Gateway:
         """
         # A write is sent only once, so it may use the whole command timeout.
         send = partial(
-            self._post, method, message, patient=not reads, streamed=streamed
+            self._post, method, message, long_poll=not reads, streamed=streamed
         )
         try:
             if streamed or not self.cluster.transport.authorization:

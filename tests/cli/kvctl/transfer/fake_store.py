@@ -99,7 +99,7 @@ class FakeStoreTransport:
     """A thread-safe fake transport that forwards requests to a fake store."""
 
     authorization = ""
-    responses = asked = ()
+    responses = sent = ()
 
     def __init__(self, store):
         self._store = store
