@@ -56,7 +56,7 @@ def test_decreasing_event_index_is_detected(chronicle):
     do(one, Op.SET, "/k", "a")
     do(one, Op.SET, "/k", "b")
     one._store.index = 0
-    one._store.hub._at["/"].copy().popitem()[0].since = 0
+    one._store.hub._by_path["/"].copy().popitem()[0].since = 0
     with pytest.raises(Violated, match="tells index"):
         do(one, Op.SET, "/k", "c")
 
