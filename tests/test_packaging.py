@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import kvd
-from kvd.base.process.logs import release
+from kvd.base.process.logs import version_string
 
 ROOT = Path(__file__).parent.parent
 
@@ -83,11 +83,11 @@ def test_version_includes_the_commit_in_a_git_checkout(source, tmp_path, monkeyp
         [*git, "rev-parse", "HEAD"], capture_output=True, text=True, check=True
     ).stdout
     monkeypatch.setattr(kvd, "__file__", str(clone / "kvd" / "__init__.py"))
-    release.cache_clear()
+    version_string.cache_clear()
     try:
-        assert release() == f"{kvd.__version__}+g{commit[:8]}"
+        assert version_string() == f"{kvd.__version__}+g{commit[:8]}"
     finally:
-        release.cache_clear()
+        version_string.cache_clear()
 
     archive = zipfile.ZipFile(built("wheel", clone, tmp_path / "wheel"))
 

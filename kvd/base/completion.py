@@ -15,9 +15,9 @@ def completion_of(
     """
     done: Deferred[None] = Deferred()
 
-    def pass_on(result: object) -> object:
+    def notify_and_pass_through(result: object) -> object:
         done.callback(None)
         return result
 
-    deferred.addBoth(pass_on)
+    deferred.addBoth(notify_and_pass_through)
     return done

@@ -181,12 +181,12 @@ def version() -> str:
     """
     Return the ``--version`` text, including the ``etcd Version`` line that tools parse.
     """
-    from kvd.base.process.logs import release  # noqa: PLC0415 -- lazy import
+    from kvd.base.process.logs import version_string  # noqa: PLC0415 -- lazy import
     from kvd.frontend.admin.versions import SERVER_VERSION  # noqa: PLC0415 -- lazy import
 
     return (
         f"etcd Version: {SERVER_VERSION}\n"
-        f"kvd Version: {release()}\n"
+        f"kvd Version: {version_string()}\n"
         f"Twisted Version: {twisted.__version__}\n"
         f"Python Version: {platform.python_version()} "
         f"({sys.platform}/{platform.machine()})\n"

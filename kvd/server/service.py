@@ -304,7 +304,7 @@ class KvdService(PortService):
             return
         components.site.start_serving()
         self._late_imports.start()
-        self._announce()
+        self._announce_ready()
 
     def _start_failed(self, failure: Failure) -> None:
         full = failure.value

@@ -17,7 +17,7 @@ from twisted.scripts import twistd
 
 from kvd.base.gocompat.flags import FlagError
 from kvd.base.gocompat.urls import normalize_ip
-from kvd.base.process.logs import release, standard_error
+from kvd.base.process.logs import standard_error, version_string
 from kvd.cli import command, tap
 from kvd.cli.tap import Options, check_data_dir_owner, makeService, split_flags
 from kvd.errors import ConfigError
@@ -240,7 +240,7 @@ def test_version_flag_prints_etcd_kvd_twisted_and_python_versions(capsys):
     lines = out.splitlines()
     assert lines[:2] == [
         f"etcd Version: {SERVER_VERSION}",
-        f"kvd Version: {release()}",
+        f"kvd Version: {version_string()}",
     ]
     assert lines[2].startswith("Twisted Version: ")
     assert lines[3].startswith("Python Version: 3.")

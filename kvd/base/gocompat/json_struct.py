@@ -27,7 +27,7 @@ class BadDocumentError(ValueError):
     """Raised for JSON that is malformed, too complex, or of the wrong type."""
 
 
-class Object(list[tuple[str, object]]):
+class JsonObject(list[tuple[str, object]]):
     """A JSON object as a list of (name, value) pairs, which keeps duplicate names."""
 
 
@@ -42,7 +42,7 @@ def read(data: bytes, *, depth_max: int) -> object:
     Parse exactly one JSON document, like Go's ``json.Unmarshal``.
 
     :param depth_max: the maximum nesting depth of arrays and objects.
-    :returns: None, a bool, a str, a list, an :class:`Object`, or 0 for any number.
+    :returns: None, a bool, a str, a list, an :class:`JsonObject`, or 0 for any number.
     :raises BadDocumentError: the document is malformed, is nested too deeply, or has
         more than about ten thousand values.
     """
@@ -69,7 +69,7 @@ def unmarshal_struct(document: object, struct: Struct) -> Fields:
     """
     fields: Fields = {}
     if document is not None:
-        _fill(fields, document, struct, "the document")
+        _fill_struct(fields, document, struct, "the document")
     return fields
 
 
@@ -95,7 +95,7 @@ def _reject_constant(name: str) -> None:
 
 
 _READER = json.JSONDecoder(
-    object_pairs_hook=Object,
+    object_pairs_hook=JsonObject,
     # No struct has numeric fields, and long numbers are slow to parse.
     parse_int=lambda _: 0,
     parse_float=lambda _: 0,
@@ -103,8 +103,8 @@ _READER = json.JSONDecoder(
 )
 
 
-def _fill(fields: Fields, document: object, struct: Struct, path: str) -> None:
-    if not isinstance(document, Object):
+def _fill_struct(fields: Fields, document: object, struct: Struct, path: str) -> None:
+    if not isinstance(document, JsonObject):
         raise BadDocumentError(f"{path}: expected an object")
     for given, value in document:
         name = _match_field_name(given, struct)
@@ -119,7 +119,7 @@ def _fill(fields: Fields, document: object, struct: Struct, path: str) -> None:
         elif kind is list:
             fields[name] = _decode_string_list(value, fields.get(name, []), name)
         else:
-            _fill(fields.setdefault(name, {}), value, cast(Struct, kind), name)
+            _fill_struct(fields.setdefault(name, {}), value, cast(Struct, kind), name)
 
 
 def _match_field_name(given: str, struct: Struct) -> str:
@@ -145,7 +145,7 @@ def _decode_string_list(value: object, before: list[str], path: str) -> list[str
 
     An earlier item exists only if the field name appears twice in the document.
     """
-    if not isinstance(value, list) or isinstance(value, Object):
+    if not isinstance(value, list) or isinstance(value, JsonObject):
         raise BadDocumentError(f"{path}: expected a list of strings")
     kept = dict(enumerate(before))
     return [

@@ -23,7 +23,7 @@ _CLIENTS_TO_HANDSHAKES: Final = 10
 
 
 @attrs.frozen
-class Limits:
+class ResourceLimits:
     """The functions that get and set resource limits, which tests replace."""
 
     get: Callable[[int], tuple[int, int]] = resource.getrlimit
@@ -42,7 +42,7 @@ class ConnectionLimits:
     handshakes: int
 
 
-def raise_descriptor_limit(wanted: int, limits: Limits) -> int:
+def raise_descriptor_limit(wanted: int, limits: ResourceLimits) -> int:
     """
     Raise the soft file descriptor limit to ``wanted``, or to the hard limit.
 

@@ -30,7 +30,7 @@ from kvd.base.process.clock import use_monotonic_clock
 from kvd.base.process.descriptors import (
     RESERVED_DESCRIPTORS,
     ConnectionLimits,
-    Limits,
+    ResourceLimits,
     divide_descriptors,
     raise_descriptor_limit,
 )
@@ -202,7 +202,7 @@ class Standalone:
     _logs: Logs = attrs.field(factory=Logs)
     _connections_max: int = 0
     _handshakes_max: int = 0
-    _limits: Limits = attrs.field(factory=Limits)
+    _limits: ResourceLimits = attrs.field(factory=ResourceLimits)
     _notify: Callable[[str], None] | None = None
     _hang_seconds: float = 0
 

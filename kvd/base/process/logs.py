@@ -369,7 +369,7 @@ def is_compiled() -> bool:
 
 
 @cache
-def release() -> str:
+def version_string() -> str:
     """
     Return kvd's version, including the commit hash when run from a Git checkout.
 
@@ -398,7 +398,7 @@ def log_start(log: Logger, source: str, warnings: Sequence[str]) -> None:
     log.info(
         "kvd {version} on Twisted {twisted}, Python {python}{compiled}; configuration "
         "from {source}",
-        version=release(),
+        version=version_string(),
         twisted=twisted.__version__,
         python=platform.python_version(),
         compiled=", compiled" if is_compiled() else "",

@@ -69,7 +69,7 @@ def measure_iterations(
     iterations = Histogram(ITERATION_SECONDS)
     poll, ended = reactor.doIteration, 0.0
 
-    def measured(delay: float | None) -> None:
+    def timed_iteration(delay: float | None) -> None:
         nonlocal ended
         now = seconds()
         if ended:
@@ -77,5 +77,5 @@ def measure_iterations(
         ended = now
         poll(delay)
 
-    reactor.doIteration = measured
+    reactor.doIteration = timed_iteration
     return iterations

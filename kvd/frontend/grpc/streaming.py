@@ -208,7 +208,7 @@ class StreamingCall(StreamReceiver):
         if not self._input_ended:
             window = stream.receive_window + stream.credit + reader.unread
             if window < WINDOW_BYTES:
-                stream.layer.allow(stream, WINDOW_BYTES - window)
+                stream.layer.grow_receive_window(stream, WINDOW_BYTES - window)
         elif self._is_waiting:
             return
         elif reader.unread:

@@ -10,7 +10,7 @@ from prometheus_client.registry import Collector
 
 from kvd.base.histogram import Histogram
 from kvd.base.process.host import StallWatchdog
-from kvd.base.process.logs import release
+from kvd.base.process.logs import version_string
 from kvd.frontend.admin.audit_log import AuditLog
 from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.versions import cluster_version
@@ -134,7 +134,7 @@ class MemberCollector(Collector):
         if version := cluster_version(cluster, config):
             shown = version.rpartition(".")[0]
             yield Sample("etcd_cluster_version", 1, (shown,))
-        yield Sample("kvd_version", 1, (release(),))
+        yield Sample("kvd_version", 1, (version_string(),))
 
     def _request_samples(self) -> Iterator[Sample]:
         counts = self.site.counts

@@ -10,7 +10,7 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from kvd.base.process.logs import release
+from kvd.base.process.logs import version_string
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.ui.cluster_events import explain_lost_leadership
 from kvd.frontend.ui.cluster_survey import ClusterSurvey, SurveyResponse
@@ -105,7 +105,7 @@ class ClusterPage:
                 "keys": self._keys.count(),
                 "index": self._member.v2.index,
                 "revision": self._member.v3.revision,
-                "version": release(),
+                "version": version_string(),
                 "etcd_version": self._member.config.reported_etcd_version,
             },
         }

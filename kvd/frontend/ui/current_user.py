@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvd.base.process.logs import release
+from kvd.base.process.logs import version_string
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.ui.endpoints import EndpointResult, Query
 from kvd.frontend.ui.viewer import Viewer
@@ -30,7 +30,7 @@ def describe_current_user(member: ServedMember, query: Query) -> EndpointResult:
         "writes": viewer.may_write,
         "index": member.v2.index,
         "revision": member.v3.revision,
-        "version": release(),
+        "version": version_string(),
         "etcd_version": member.config.reported_etcd_version,
         "roots": ["v2"] if viewer.readable_v3_keys is None else ["v2", "v3"],
         "hidden": _hidden_v3_keys_notice(member, viewer),

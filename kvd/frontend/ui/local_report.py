@@ -9,7 +9,7 @@ from typing import Final
 import attrs
 
 from kvd.base.process.allocator import resident_bytes
-from kvd.base.process.logs import release
+from kvd.base.process.logs import version_string
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.admin.status import ALARMS
 from kvd.frontend.ui.member_report import MemberReport, Metrics
@@ -65,7 +65,7 @@ class LocalReportBuilder:
             healthy=bool(status.leader) and ALARMS[2] not in alarms,
             store_is_full=ALARMS[1] in alarms or status.out_of_space,
             version=self._member.config.reported_etcd_version,
-            release=release(),
+            release=version_string(),
             memory=memory,
             sync_ms=self._median_fsync_ms(now // 1000),
             metrics=metrics,

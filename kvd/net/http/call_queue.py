@@ -55,7 +55,7 @@ class CallQueue:
             call.reject(f"too many requests: {self._waiting_max} are already queued")
         else:
             self._waiting[call] = None
-            call.wait(self)
+            call.set_owner(self)
 
     def call_ended(self, call: Call) -> None:
         """Remove a finished call from the queue."""

@@ -161,7 +161,7 @@ class Call:
 
     # -- Called by the port and the call queue -----------------------------------------
 
-    def wait(self, owner: CallQueue | HttpPort) -> None:
+    def set_owner(self, owner: CallQueue | HttpPort) -> None:
         """Set the queue or port to notify when the call finishes."""
         self._owner = owner
 

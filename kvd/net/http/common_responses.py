@@ -74,7 +74,7 @@ def moved_permanently(method: str, redirect: Redirect) -> Response:
     return Response(301, headers, redirect.body)
 
 
-def misdirected(host: bytes) -> Response:
+def misdirected_request(host: bytes) -> Response:
     """
     Build the 421 response for a host that is not in ``host-whitelist``.
 

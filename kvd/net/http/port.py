@@ -211,7 +211,7 @@ class HttpPort(Factory):
             call.reject(f"too many requests: {len(self.calls)} are already in flight")
         else:
             self.calls[call] = None
-            call.wait(self)
+            call.set_owner(self)
             if self.is_open or call.starts_with(self.early):
                 call.begin(self)
 
@@ -319,7 +319,7 @@ class HttpPort(Factory):
     def client_stalled(self, connection: PortConnection) -> None:
         """Start timing a client that has stopped reading its responses."""
         self.stalled_clients.begin(connection)
-        self._schedule_sweep()
+        self._schedule_timeout_check()
 
     def resume_later(self, connection: LargeRequest) -> None:
         """Resume a connection in a later reactor iteration, after other clients."""
@@ -343,13 +343,15 @@ class HttpPort(Factory):
 
     def _set_deadline(self, connection: PortConnection, seconds: float) -> None:
         self.deadlines[connection] = self.clock.seconds() + seconds
-        self._schedule_sweep()
+        self._schedule_timeout_check()
 
-    def _schedule_sweep(self) -> None:
+    def _schedule_timeout_check(self) -> None:
         if self._sweep_call is None:
-            self._sweep_call = self.clock.callLater(_SWEEP_SECONDS, self._sweep)
+            self._sweep_call = self.clock.callLater(
+                _SWEEP_SECONDS, self._check_timeouts
+            )
 
-    def _sweep(self) -> None:
+    def _check_timeouts(self) -> None:
         self._sweep_call = None
         now = self.clock.seconds()
         late = [conn for conn, deadline in self.deadlines.items() if deadline <= now]
@@ -366,7 +368,7 @@ class HttpPort(Factory):
         for connection in self.stalled_clients.overdue():
             connection.abort()
         if self.deadlines or self.stalled_clients:
-            self._schedule_sweep()
+            self._schedule_timeout_check()
 
     # -- Checks that apply to every route ----------------------------------------------
 
@@ -378,7 +380,7 @@ class HttpPort(Factory):
         if self.any_host or line.secure:
             return None
         host = fields.host if line.host is None else line.host
-        return None if _host_name(host or b"") in self._hosts else _misdirected
+        return None if _host_name(host or b"") in self._hosts else _reject_misdirected
 
     def is_cross_origin(self, line: RequestLine, fields: HeaderBlock) -> bool:
         """Return whether a request comes from another origin that may not write."""
@@ -426,5 +428,5 @@ _empty_star = constant_handler(common_responses.EMPTY_STAR)
 _bad_star = constant_handler(common_responses.BAD_STAR)
 
 
-def _misdirected(request: Request) -> Response:
-    return common_responses.misdirected(request.block.host or b"")
+def _reject_misdirected(request: Request) -> Response:
+    return common_responses.misdirected_request(request.block.host or b"")

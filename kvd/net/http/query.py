@@ -90,9 +90,9 @@ def all_values(query: str) -> dict[str, list[str]]:
         fields: dict[bytes, bytes] = {}
         add_query(fields, field)
         for name, value in fields.items():
-            values.setdefault(_text(name), []).append(_text(value))
+            values.setdefault(_decode_text(name), []).append(_decode_text(value))
     return values
 
 
-def _text(data: bytes) -> str:
+def _decode_text(data: bytes) -> str:
     return data.decode("utf-8", "surrogateescape")

@@ -169,4 +169,4 @@ class Arrivals:
         stream = arrival.stream
         lacks = arrival.needed - stream.receive_window - stream.credit
         if lacks > 0:
-            stream.layer.allow(stream, lacks, now=True)
+            stream.layer.grow_receive_window(stream, lacks, now=True)

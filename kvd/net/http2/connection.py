@@ -159,7 +159,9 @@ class Http2Connection:
             return
         self._last_received_at = self._clock.seconds()
         if self._layer.has_backlog:
-            self._layer.keep(data)  # TLS can deliver buffered data while paused.
+            self._layer.buffer_input(
+                data
+            )  # TLS can deliver buffered data while paused.
         else:
             self._receive(data)
 

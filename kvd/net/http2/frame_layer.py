@@ -133,7 +133,7 @@ class FrameLayer(FrameSender):
         finally:
             self._is_busy = False
 
-    def keep(self, data: bytes) -> None:
+    def buffer_input(self, data: bytes) -> None:
         """Buffer bytes for the next :meth:`receive`, while there is a backlog."""
         self._unread += data
 
@@ -507,7 +507,7 @@ class FrameLayer(FrameSender):
     def _reject_stream(self, stream_id: int, code: int) -> None:
         """Reset a new stream without starting its request."""
         self._charge_overhead(_RESET_COST)
-        self._abandon(stream_id)
+        self._remember_closed_stream(stream_id)
         self._output.append(frames.reset(stream_id, code))
 
     def _charge_overhead(self, cost: int) -> None:

@@ -172,7 +172,7 @@ class FrameSender:
             if size:
                 self._add_data(stream.id, data, size)
         else:
-            self._put(stream, data, size)
+            self._enqueue(stream, data, size)
             self._schedule(stream)
         self._flush_if_idle(more)
 
@@ -192,7 +192,7 @@ class FrameSender:
         :param size: the total size of the chunks.
         :param more: see :meth:`send_headers`.
         """
-        self._put(stream, chunks, size)
+        self._enqueue(stream, chunks, size)
         self._schedule(stream)
         self._flush_if_idle(more)
 
@@ -216,12 +216,14 @@ class FrameSender:
     def reset(self, stream: Stream, code: int) -> None:
         """Send RST_STREAM for a stream, and notify its receiver."""
         self._drop(stream)
-        self._abandon(stream.id)
+        self._remember_closed_stream(stream.id)
         self._output.append(frames.reset(stream.id, code))
         stream.receiver.closed(stream)
         self._flush_if_idle()
 
-    def allow(self, stream: Stream, size: int, *, now: bool = False) -> None:
+    def grow_receive_window(
+        self, stream: Stream, size: int, *, now: bool = False
+    ) -> None:
         """
         Grow a stream's receive window by ``size`` bytes.
 
@@ -419,7 +421,9 @@ class FrameSender:
             self._output[self._growing_from] = head
             self._growing_id = self._growing_bytes = 0
 
-    def _put(self, stream: Stream, data: bytes | Iterator[bytes], size: int) -> None:
+    def _enqueue(
+        self, stream: Stream, data: bytes | Iterator[bytes], size: int
+    ) -> None:
         held = stream.held_bytes
         stream.put(data, size)
         self._account_held_bytes(stream.held_bytes - held, size)
@@ -442,7 +446,7 @@ class FrameSender:
         self.arrivals.leave(stream)
         if not stream.has_ended:
             # Tell the client not to send the rest of its request (RFC 9113 8.1).
-            self._abandon(stream.id)
+            self._remember_closed_stream(stream.id)
             self._output.append(frames.reset(stream.id, frames.NO_ERROR))
 
     def _drop(self, stream: Stream) -> None:
@@ -459,7 +463,7 @@ class FrameSender:
                 queue.clear()
                 queue.extend(left)
 
-    def _abandon(self, stream_id: int) -> None:
+    def _remember_closed_stream(self, stream_id: int) -> None:
         if len(self._abandoned) >= _ABANDONED_MAX:
             del self._abandoned[next(iter(self._abandoned))]
         self._abandoned[stream_id] = None

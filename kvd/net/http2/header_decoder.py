@@ -66,7 +66,7 @@ class HeaderDecoder:
         left = self._list_bytes_max
         end = len(block)
         entries = self._entries
-        at = self._resize(block)
+        at = self._apply_size_updates(block)
         while at < end:
             first = block[at]
             if first >= 0x80:  # an indexed header field
@@ -89,13 +89,13 @@ class HeaderDecoder:
                 if index == mask:
                     index, at = _decode_integer(block, at, mask)
                 if index:
-                    name = self._name(index)
+                    name = self._name_at(index)
                 else:
                     name, at = _decode_string(block, at)
                 value, at = _decode_string(block, at)
                 field = (name, value)
                 if first & 0x40:
-                    self._add(field)
+                    self._add_entry(field)
             left -= len(field[0]) + len(field[1]) + FIELD_OVERHEAD_BYTES
             if left >= 0:
                 fields.append(field)
@@ -103,22 +103,22 @@ class HeaderDecoder:
                 raise HeaderBlockError("the HTTP/2 header list is too large")
         return fields if left >= 0 else None
 
-    def _name(self, index: int) -> bytes:
+    def _name_at(self, index: int) -> bytes:
         if index <= _STATIC_COUNT:
             return _STATIC[index - 1][0]
         if index <= _STATIC_COUNT + len(self._entries):
             return self._entries[_STATIC_COUNT - index][0]
         raise HeaderBlockError("HPACK table index is out of range")
 
-    def _add(self, field: Field) -> None:
+    def _add_entry(self, field: Field) -> None:
         size = len(field[0]) + len(field[1]) + FIELD_OVERHEAD_BYTES
         self.changes += 1
-        self._shrink(max(self._table_bytes_max - size, 0))
+        self._evict_entries(max(self._table_bytes_max - size, 0))
         if size <= self._table_bytes_max:
             self._entries.append(field)
             self._table_bytes += size
 
-    def _shrink(self, table_bytes_max: int) -> None:
+    def _evict_entries(self, table_bytes_max: int) -> None:
         """Evict the oldest entries until the table fits in ``table_bytes_max``."""
         entries = self._entries
         count = 0
@@ -129,7 +129,7 @@ class HeaderDecoder:
         if count:
             del entries[:count]
 
-    def _resize(self, block: bytes) -> int:
+    def _apply_size_updates(self, block: bytes) -> int:
         """
         Apply a block's leading table size updates, and return the offset after them.
         """
@@ -147,7 +147,7 @@ class HeaderDecoder:
                 )
             self.changes += 1
             self._table_bytes_max = size
-            self._shrink(size)
+            self._evict_entries(size)
         return at
 
 

@@ -21,14 +21,16 @@ _STATUSES: Final = {
 }
 
 
-def _length(size: int) -> bytes:
+def _encode_length(size: int) -> bytes:
     """Encode the length prefix of a string literal that is not Huffman-coded."""
     return bytes((size,)) if size < 0x7F else bytes(encode_integer(size, 7))
 
 
 def field(name: bytes, value: bytes) -> bytes:
     """Encode a literal header field without indexing. The name must be lowercase."""
-    return b"".join((b"\0", _length(len(name)), name, _length(len(value)), value))
+    return b"".join(
+        (b"\0", _encode_length(len(name)), name, _encode_length(len(value)), value)
+    )
 
 
 def status(code: int) -> bytes:

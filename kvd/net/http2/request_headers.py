@@ -141,7 +141,7 @@ def parse_request_headers(fields: list[Field]) -> RequestHeaders:
     for name, value in rest:
         size += len(name) + len(value) + FIELD_OVERHEAD_BYTES
         if name == b"content-length":
-            declared = _length(value)
+            declared = _parse_content_length(value)
             if length not in {-1, declared}:
                 raise MalformedRequestError
             length = declared
@@ -162,7 +162,7 @@ def parse_request_headers(fields: list[Field]) -> RequestHeaders:
     )
 
 
-def _length(value: bytes) -> int:
+def _parse_content_length(value: bytes) -> int:
     if not value.isdigit() or len(value) > _LENGTH_DIGITS_MAX:
         raise MalformedRequestError
     return int(value)

@@ -102,7 +102,7 @@ class PortService(MultiService):
         """Log the data directory and the listen URLs."""
         raise NotImplementedError
 
-    def _announce(self) -> None:
+    def _announce_ready(self) -> None:
         """
         Announce readiness to the supervisor, the log and any embedding application.
         """

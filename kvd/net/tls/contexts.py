@@ -39,7 +39,7 @@ def inbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context
 
     :raises ConfigError: OpenSSL rejects the certificate, the key or the cipher suites.
     """
-    context = _context(settings, material)
+    context = _base_context(settings, material)
     context.set_session_id(b"kvd")
     context.set_session_cache_mode(SSL.SESS_CACHE_SERVER)
     context.set_timeout(_SESSION_SECONDS)
@@ -61,7 +61,7 @@ def outbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Contex
     none is configured. ``auto-tls`` certificates have no common CA, so those
     connections are encrypted but not authenticated, as in etcd.
     """
-    context = _context(settings, material)
+    context = _base_context(settings, material)
     if settings.auto_tls_dir:
         context.set_verify(SSL.VERIFY_NONE)
         return context
@@ -71,7 +71,7 @@ def outbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Contex
     return context
 
 
-def _context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
+def _base_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
     context = SSL.Context(SSL.TLS_METHOD)
     oldest, newest = settings.versions
     if settings.cipher_suites and SUITES_1_3.issuperset(settings.cipher_suites):
@@ -100,11 +100,11 @@ def _context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
     store = context.get_cert_store()
     if store is not None:
         for authority in material.authorities:
-            _trust(store, authority, settings)
+            _add_trusted_ca(store, authority, settings)
     return context
 
 
-def _trust(
+def _add_trusted_ca(
     store: crypto.X509Store, authority: x509.Certificate, settings: TlsSettings
 ) -> None:
     try:

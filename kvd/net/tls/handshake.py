@@ -175,19 +175,19 @@ class Handshake(PendingConnection):
 
     def abort_handshake(self, why: str) -> None:
         self._why = self._why or why
-        self._secured.abortConnection()  # type: ignore[no-untyped-call]
+        self._tls_transport.abortConnection()  # type: ignore[no-untyped-call]
 
     def stop(self) -> None:
         self._quiet = True
-        self._secured.abortConnection()  # type: ignore[no-untyped-call]
+        self._tls_transport.abortConnection()  # type: ignore[no-untyped-call]
 
     @property
-    def _secured(self) -> TLSMemoryBIOProtocol:
+    def _tls_transport(self) -> TLSMemoryBIOProtocol:
         return cast(TLSMemoryBIOProtocol, self.transport)
 
     @property
     def _connection(self) -> SSL.Connection:
-        return cast(SSL.Connection, self._secured.getHandle())  # type: ignore[no-untyped-call]
+        return cast(SSL.Connection, self._tls_transport.getHandle())  # type: ignore[no-untyped-call]
 
     def handshakeCompleted(self) -> None:
         self._remove_from_pending()
@@ -199,11 +199,11 @@ class Handshake(PendingConnection):
         inner = self._factory.inner.buildProtocol(self._address)
         if inner is None:  # the inner factory is not accepting connections
             self._quiet = True
-            self._secured.loseConnection()  # type: ignore[no-untyped-call]
-            cast(TLSMemoryBIOProtocol, self._secured.transport).loseConnection()  # type: ignore[no-untyped-call]
+            self._tls_transport.loseConnection()  # type: ignore[no-untyped-call]
+            cast(TLSMemoryBIOProtocol, self._tls_transport.transport).loseConnection()  # type: ignore[no-untyped-call]
             return
-        self._secured.wrappedProtocol = inner
-        inner.makeConnection(self._secured)
+        self._tls_transport.wrappedProtocol = inner
+        inner.makeConnection(self._tls_transport)
         self._factory.rules.on_success(inner)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:

@@ -119,7 +119,7 @@ class TlsPort:
     @property
     def material(self) -> TlsMaterial:
         """The contents of the TLS files when they were last loaded."""
-        return self._loaded().material
+        return self._loaded_contexts().material
 
     def files(self) -> list[tuple[str, list[datetime]]]:
         """
@@ -138,7 +138,7 @@ class TlsPort:
             if certificates
         ]
 
-    def _loaded(self) -> _LoadedContexts:
+    def _loaded_contexts(self) -> _LoadedContexts:
         if self._current is None:
             self.load()
         assert self._current is not None  # noqa: S101 -- for the type checker
@@ -198,7 +198,7 @@ class TlsPort:
         )
 
     def _inbound_connection(self, speaks_http2: bool) -> SSL.Connection:
-        context = self._loaded().inbound
+        context = self._loaded_contexts().inbound
         assert context is not None  # noqa: S101 -- ensured by option validation
         connection = VerifiedConnection(context, speaks_http2=speaks_http2)
         connection.set_accept_state()
@@ -256,7 +256,7 @@ class TlsPort:
         """
         Create the OpenSSL object for an outbound connection, with SNI for host names.
         """
-        connection = VerifiedConnection(self._loaded().outbound)
+        connection = VerifiedConnection(self._loaded_contexts().outbound)
         connection.set_connect_state()
         if not _is_address(host):
             connection.set_tlsext_host_name(host.encode("idna"))
@@ -266,8 +266,8 @@ class TlsPort:
         self,
         host: str,
         *,
-        ended: Callable[[str, str], None],
-        done: Callable[[IProtocol], None],
+        on_failure: Callable[[str, str], None],
+        on_success: Callable[[IProtocol], None],
     ) -> HandshakePolicy:
         """Return the handshake policy for an outbound connection to this host."""
 
@@ -280,8 +280,8 @@ class TlsPort:
             seconds=self._handshake_seconds,
             pending_max=1,
             check=check,
-            on_failure=ended,
-            on_success=done,
+            on_failure=on_failure,
+            on_success=on_success,
         )
 
 
@@ -307,15 +307,17 @@ class TlsEndpoint:
 
         secured: Deferred[IProtocol] = Deferred(cancel)
 
-        def ended(_address: str, why: str) -> None:
+        def on_failure(_address: str, why: str) -> None:
             if not secured.called:
                 secured.errback(HandshakeError(f"TLS handshake failed: {why}"))
 
-        def done(protocol: IProtocol) -> None:
+        def on_success(protocol: IProtocol) -> None:
             if not secured.called:
                 secured.callback(protocol)
 
-        rules = self._port.outbound_policy(self._host, ended=ended, done=done)
+        rules = self._port.outbound_policy(
+            self._host, on_failure=on_failure, on_success=on_success
+        )
         # The cast is needed because mypy cannot match a zope interface to InnerFactory.
         handshakes = HandshakeFactory(cast(InnerFactory, protocolFactory), rules)
         factory = _tls_factory(

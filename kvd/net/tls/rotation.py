@@ -57,13 +57,13 @@ class CertificateReloader:
         """
         Check for expiring certificates now, and start polling the files for changes.
         """
-        self._timers.every(_DAY_SECONDS, self._daily, now=True)
+        self._timers.every(_DAY_SECONDS, self._renew_and_warn, now=True)
         self._timers.every(self._interval_seconds, self.reload)
 
     def stop(self) -> None:
         self._timers.stop()
 
-    def _daily(self) -> None:
+    def _renew_and_warn(self) -> None:
         if self._renew():
             self.reload()
         self.warn()

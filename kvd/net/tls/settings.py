@@ -67,12 +67,15 @@ def tls_settings(config: Config) -> tuple[TlsSettings, TlsSettings]:
 
 
 def _settings_of(port: str, prefix: str, config: Config) -> TlsSettings:
-    def given(name: str) -> Any:  # noqa: ANN401 -- options of the same name have one type
+    def option_value(name: str) -> Any:  # noqa: ANN401 -- options of the same name have one type
         return getattr(config, name.replace("-", "_"))
 
-    cert_file, key_file = given(f"{prefix}cert-file"), given(f"{prefix}key-file")
-    old_ca_file, auto_tls_dir = given(f"{prefix}ca-file"), ""
-    if given(f"{prefix}auto-tls") and not (cert_file or key_file):
+    cert_file, key_file = (
+        option_value(f"{prefix}cert-file"),
+        option_value(f"{prefix}key-file"),
+    )
+    old_ca_file, auto_tls_dir = option_value(f"{prefix}ca-file"), ""
+    if option_value(f"{prefix}auto-tls") and not (cert_file or key_file):
         auto_tls_dir = os.path.join(os.path.abspath(config.data_dir), _FIXTURES, port)
         cert_file = os.path.join(auto_tls_dir, "cert.pem")
         key_file = os.path.join(auto_tls_dir, "key.pem")
@@ -80,12 +83,12 @@ def _settings_of(port: str, prefix: str, config: Config) -> TlsSettings:
         prefix=prefix,
         cert_file=cert_file,
         key_file=key_file,
-        trusted_ca_file=given(f"{prefix}trusted-ca-file") or old_ca_file,
-        crl_file=given(f"{port}-crl-file"),
+        trusted_ca_file=option_value(f"{prefix}trusted-ca-file") or old_ca_file,
+        crl_file=option_value(f"{port}-crl-file"),
         auto_tls_dir=auto_tls_dir,
-        client_cert_auth=given(f"{prefix}client-cert-auth") or bool(old_ca_file),
-        allowed_cn=given(f"{port}-cert-allowed-cn"),
-        allowed_hostname=given(f"{port}-cert-allowed-hostname"),
+        client_cert_auth=option_value(f"{prefix}client-cert-auth") or bool(old_ca_file),
+        allowed_cn=option_value(f"{port}-cert-allowed-cn"),
+        allowed_hostname=option_value(f"{port}-cert-allowed-hostname"),
         cipher_suites=config.cipher_suites,
         versions=(config.tls_min_version, config.tls_max_version),
     )

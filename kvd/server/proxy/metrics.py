@@ -10,7 +10,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from kvd.base.process.host import StallWatchdog
-from kvd.base.process.logs import release
+from kvd.base.process.logs import version_string
 from kvd.frontend.metrics.exposition import (
     Sample,
     group_into_families,
@@ -55,7 +55,7 @@ class ProxyCollector(Collector):
             yield Sample("etcd_proxy_dropped_total", count, (method, why.value))
         for method, taken in sorted(counts.latency_seconds.items()):
             yield Sample("etcd_proxy_handling_duration_seconds", taken, (method,))
-        yield Sample("kvd_version", 1, (release(),))
+        yield Sample("kvd_version", 1, (version_string(),))
         yield from unlabeled_samples(
             kvd_proxy_endpoints=len(endpoints.urls),
             kvd_proxy_endpoints_available=len(endpoints.available()),

@@ -173,7 +173,7 @@ class ProxyService(PortService):
             return
         self._ports.accept(self._port)
         self._port.start_serving()
-        self._announce()
+        self._announce_ready()
 
     def _log_configuration(self) -> None:
         if self.config.listen_metrics_urls:

@@ -8,7 +8,7 @@ import pytest
 
 from kvd.base.process.descriptors import (
     ConnectionLimits,
-    Limits,
+    ResourceLimits,
     divide_descriptors,
     raise_descriptor_limit,
 )
@@ -20,7 +20,7 @@ class Descriptors:
     def __init__(self, soft, hard, *, refusal=None):
         self.now = (soft, hard)
         self.refusal = refusal
-        self.limits = Limits(self.get, self.set)
+        self.limits = ResourceLimits(self.get, self.set)
 
     def get(self, number):
         assert number == resource.RLIMIT_NOFILE
@@ -64,10 +64,10 @@ def test_limit_is_unchanged_if_setrlimit_fails(refusal):
 
 
 def test_limits_default_to_the_real_rlimit_functions():
-    assert Limits().get(resource.RLIMIT_NOFILE) == resource.getrlimit(
+    assert ResourceLimits().get(resource.RLIMIT_NOFILE) == resource.getrlimit(
         resource.RLIMIT_NOFILE
     )
-    assert Limits().set is resource.setrlimit
+    assert ResourceLimits().set is resource.setrlimit
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from twisted.internet.error import ReactorNotRunning
 from twisted.internet.task import Clock
 from twisted.logger import Logger, LogLevel, LogPublisher, globalLogPublisher
 
-from kvd.base.process.descriptors import ConnectionLimits, Limits
+from kvd.base.process.descriptors import ConnectionLimits, ResourceLimits
 from kvd.base.process.host import Embedded, StallWatchdog, Standalone
 from kvd.base.process.logs import Logs, Outputs
 from kvd.base.process.systemd import EXIT_NO_RESTART
@@ -171,7 +171,9 @@ def test_sighup_reopens_logs_and_runs_registered_callbacks():
 def test_second_prepare_as_proxy_only_raises_descriptor_limit():
     reactor = FakeReactor()
     soft = []
-    limits = Limits(get=lambda _: (10, 5000), set=lambda _, both: soft.append(both[0]))
+    limits = ResourceLimits(
+        get=lambda _: (10, 5000), set=lambda _, both: soft.append(both[0])
+    )
     process = Standalone(reactor, connections_max=1000, limits=limits)
     assert process.prepare() is None
     observers = list(globalLogPublisher._observers)

@@ -43,7 +43,7 @@ class RecordingReceiver(StreamReceiver):
         if ended:
             self.ended.append(stream.id)
         elif data:
-            stream.layer.allow(stream, len(data), now=True)
+            stream.layer.grow_receive_window(stream, len(data), now=True)
 
     def closed(self, stream: Stream) -> None:
         self.lost.append(stream.id)

@@ -573,5 +573,5 @@ def test_canceling_a_connection_attempt_aborts_its_handshake(certificates):
 def test_idle_connections_release_their_openssl_buffers(certificates):
     port = certificates.port(certificates.settings("server"), Clock())
     port.load()
-    for context in (port._loaded().inbound, port._loaded().outbound):
+    for context in (port._loaded_contexts().inbound, port._loaded_contexts().outbound):
         assert context.set_mode(0) & SSL.MODE_RELEASE_BUFFERS
