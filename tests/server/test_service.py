@@ -526,7 +526,7 @@ def test_largest_request_fits_into_a_peer_message():
     settings = node_settings(
         Config(request_bytes_max=longest),
         Identity(member_id=1, cluster_id=2),
-        folder_id=3,
+        directory_id=3,
     )
     body = bytes(settings.request_bytes_max)
     data = encode_request(Request("x" * 255, RequestId(1, 1), 0, body))
@@ -537,7 +537,9 @@ def test_largest_request_fits_into_a_peer_message():
 
 def test_a_huge_snapshot_count_does_not_let_the_log_grow_without_bound():
     config = Config(snapshot_count=BY_NAME["snapshot-count"].kind.maximum)
-    settings = node_settings(config, Identity(member_id=1, cluster_id=2), folder_id=3)
+    settings = node_settings(
+        config, Identity(member_id=1, cluster_id=2), directory_id=3
+    )
     assert settings.snapshot_log_bytes == 256 << 20
 
 
