@@ -332,11 +332,11 @@ def test_user_list_rechecks_credentials_after_the_read_index(cluster):
 
 def test_lock_requires_permission_for_the_callers_lock_key(cluster):
     cluster.become("ann")
-    refusal = cluster.call("Lock", pb.LockRequest(name=b"/x", lease=5))
-    assert refusal.text == rpc_errors.PERMISSION_DENIED.text
+    rejection = cluster.call("Lock", pb.LockRequest(name=b"/x", lease=5))
+    assert rejection.text == rpc_errors.PERMISSION_DENIED.text
     cluster.become("")
-    refusal = cluster.call("Lock", pb.LockRequest(name=b"/w/l", lease=5))
-    assert refusal.text == rpc_errors.USER_EMPTY.text
+    rejection = cluster.call("Lock", pb.LockRequest(name=b"/w/l", lease=5))
+    assert rejection.text == rpc_errors.USER_EMPTY.text
 
 
 def test_lagging_member_catches_up_before_denying_a_request(cluster):
@@ -397,8 +397,8 @@ class Outlet:
     def send(self, response):
         self.responses.append(pb.WatchResponse.FromString(response))
 
-    def end(self, refusal=None):
-        self.ended.append(refusal)
+    def end(self, rejection=None):
+        self.ended.append(rejection)
 
 
 def watch(cluster, key, end=b""):
@@ -653,7 +653,7 @@ def test_expired_tokens_are_evicted_when_new_ones_are_issued(cluster):
 
 
 @pytest.mark.parametrize(
-    ("user", "operations", "refusal"),
+    ("user", "operations", "rejection"),
     [
         ("", 2, rpc_errors.DUPLICATE_KEY),
         ("", 100, rpc_errors.USER_EMPTY),
@@ -661,8 +661,8 @@ def test_expired_tokens_are_evicted_when_new_ones_are_issued(cluster):
     ],
 )
 def test_a_large_transaction_is_not_validated_for_an_anonymous_client(
-    no_auth, user, operations, refusal
+    no_auth, user, operations, rejection
 ):
     no_auth.enable_auth().become(user)
     put = pb.RequestOp(request_put=pb.PutRequest(key=b"/w/" + bytes(30)))
-    assert no_auth.call("Txn", pb.TxnRequest(success=[put] * operations)) == refusal
+    assert no_auth.call("Txn", pb.TxnRequest(success=[put] * operations)) == rejection

@@ -42,8 +42,8 @@ class Outlet:
     def send(self, response):
         self.sent.append(response)
 
-    def end(self, refusal=None):
-        self.ends.append(refusal)
+    def end(self, rejection=None):
+        self.ends.append(rejection)
 
 
 class Requests:

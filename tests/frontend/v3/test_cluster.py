@@ -75,7 +75,7 @@ def test_member_can_be_updated_promoted_and_removed(harness):
 
 
 @pytest.mark.parametrize(
-    ("method", "request_", "refusal"),
+    ("method", "request_", "rejection"),
     [
         ("MemberAdd", pb.MemberAddRequest(), rpc_errors.MEMBER_BAD_URLS),
         (
@@ -104,8 +104,8 @@ def test_member_can_be_updated_promoted_and_removed(harness):
         ("MemberPromote", pb.MemberPromoteRequest(ID=1), rpc_errors.MEMBER_NOT_LEARNER),
     ],
 )
-def test_invalid_membership_change_is_rejected(harness, method, request_, refusal):
-    assert harness.call(method, request_) == refusal
+def test_invalid_membership_change_is_rejected(harness, method, request_, rejection):
+    assert harness.call(method, request_) == rejection
 
 
 def test_membership_change_rejected_by_the_leader_returns_etcds_error(harness):

@@ -16,7 +16,7 @@ from kvd.store.mvcc.rpc_errors import RequestRejected, Status
 
 
 @pytest.mark.parametrize(
-    ("reason", "refusal"),
+    ("reason", "rejection"),
     [
         (UnavailableReason.TIMED_OUT, rpc_errors.TIMEOUT),
         (UnavailableReason.LEADER_FAILURE, rpc_errors.TIMEOUT_DUE_TO_LEADER_FAIL),
@@ -28,8 +28,8 @@ from kvd.store.mvcc.rpc_errors import RequestRejected, Status
         (UnavailableReason.FEATURE_LEVEL, rpc_errors.NOT_CAPABLE),
     ],
 )
-def test_unavailable_reasons_map_to_etcds_errors(reason, refusal):
-    assert translate_error(Unavailable(reason, may_take_effect=True)) == refusal
+def test_unavailable_reasons_map_to_etcds_errors(reason, rejection):
+    assert translate_error(Unavailable(reason, may_take_effect=True)) == rejection
 
 
 def test_every_unavailable_reason_has_an_rpc_error():
@@ -39,10 +39,10 @@ def test_every_unavailable_reason_has_an_rpc_error():
 
 def test_transient_membership_rejection_has_a_retryable_status():
     for reason in ChangeRejection:
-        refusal = translate_error(ReconfigurationRejected(reason.value))
-        assert refusal.text.startswith("etcdserver: ")
-        if reason.value in refusal.text:
-            assert refusal.status == Status.UNAVAILABLE
+        rejection = translate_error(ReconfigurationRejected(reason.value))
+        assert rejection.text.startswith("etcdserver: ")
+        if reason.value in rejection.text:
+            assert rejection.status == Status.UNAVAILABLE
     unhealthy = ReconfigurationRejected(ChangeRejection.UNHEALTHY.value)
     assert translate_error(unhealthy) == rpc_errors.UNHEALTHY
 

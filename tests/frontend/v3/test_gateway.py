@@ -90,11 +90,11 @@ class FakeStreamHandler:
     def __init__(self):
         self.opened = []
         self.settings = {}
-        self.refusal = None
+        self.rejection = None
 
     def __call__(self, caller, outlet):
-        if self.refusal is not None:
-            raise RequestRejected(self.refusal)
+        if self.rejection is not None:
+            raise RequestRejected(self.rejection)
         stream = FakeStream(caller, outlet)
         stream.__dict__.update(self.settings)
         self.opened.append(stream)
@@ -182,21 +182,21 @@ def test_disabled_gateway_returns_404(make_port, service):
 
 
 @pytest.mark.parametrize(
-    ("refusal", "status", "code"),
+    ("rejection", "status", "code"),
     [(COMPACTED, 400, 11), (LEASE_EXIST, 400, 9), (TIMEOUT, 503, 14)],
 )
 @pytest.mark.parametrize("later", [False, True])
 def test_rpc_error_has_three_json_fields_and_an_http_status(
-    port, service, refusal, status, code, later
+    port, service, rejection, status, code, later
 ):
     if later:
         waiting = service.wait()
-        port.clock.callLater(0, waiting.errback, RequestRejected(refusal))
+        port.clock.callLater(0, waiting.errback, RequestRejected(rejection))
     else:
-        service.result = RequestRejected(refusal)
+        service.result = RequestRejected(rejection)
     response = call(port, "/v3/kv/put", "{}")
     assert response.status == status
-    text = refusal.text
+    text = rejection.text
     assert response.body == (
         f'{{"error":"{text}","message":"{text}","code":{code}}}'.encode()
     )
@@ -525,7 +525,7 @@ ERROR = (
 
 
 def test_stream_error_before_the_first_response_sets_the_http_status(port, streams):
-    streams.refusal = LEASE_NOT_FOUND
+    streams.rejection = LEASE_NOT_FOUND
     response = call(port, "/v3/watch", CREATE)
     assert (response.status, response.body) == (404, ERROR)
 

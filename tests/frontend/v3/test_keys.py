@@ -255,8 +255,8 @@ def test_transaction_response_over_the_size_limit_is_rejected(harness, monkeypat
     monkeypatch.setattr(keys, "TXN_BYTES_MAX", size)
     assert len(read_all_keys_in_txn(harness, 5)) == size
     monkeypatch.setattr(keys, "TXN_BYTES_MAX", size - 1)
-    refusal = read_all_keys_in_txn(harness, 5).value.rejection
-    assert refusal.status == rpc_errors.Status.RESOURCE_EXHAUSTED
+    rejection = read_all_keys_in_txn(harness, 5).value.rejection
+    assert rejection.status == rpc_errors.Status.RESOURCE_EXHAUSTED
 
 
 @pytest.mark.usefixtures("_small_steps")

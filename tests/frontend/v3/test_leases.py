@@ -37,8 +37,8 @@ class Outlet:
     def send(self, response):
         self.responses.append(self.read(response))
 
-    def end(self, refusal=None):
-        self.ends.append(refusal)
+    def end(self, rejection=None):
+        self.ends.append(rejection)
 
     @property
     def ttls(self):
@@ -54,7 +54,7 @@ class LeaseHarness:
         self.machine = self.member.machine
         self.ids = iter([4, 4, 5])
         self.caller = Caller()
-        self.refusal = None
+        self.rejection = None
         self.is_full = False
         self.context = service_context(
             self.member,
@@ -79,9 +79,9 @@ class LeaseHarness:
             raise RequestRejected(rpc_errors.NO_SPACE)
 
     def authorize(self, caller, _request):
-        if self.refusal is not None:
+        if self.rejection is not None:
             assert caller is self.caller
-            raise RequestRejected(self.refusal)
+            raise RequestRejected(self.rejection)
 
     def call(self, method, request):
         """Call a method, and return its decoded response or its error."""
@@ -382,7 +382,7 @@ def test_leases_are_listed_in_deadline_order(service):
 
 def test_listing_a_leases_keys_requires_read_permission(service):
     service.grant(60, 7)
-    service.refusal = rpc_errors.PERMISSION_DENIED
+    service.rejection = rpc_errors.PERMISSION_DENIED
     asked = LeaseTimeToLiveRequest(ID=7, keys=True)
     assert service.call("LeaseTimeToLive", asked) is rpc_errors.PERMISSION_DENIED
 

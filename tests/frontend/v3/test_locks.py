@@ -68,13 +68,13 @@ class LockHarness:
 
 class Outcome:
     result = None
-    refusal = None
+    rejection = None
 
     def ended(self, result):
         self.result = result
 
     def failed(self, failure):
-        self.refusal = failure.value.rejection
+        self.rejection = failure.value.rejection
 
 
 class Observer:
@@ -83,13 +83,13 @@ class Observer:
     def __init__(self):
         self.told = []
         self.blocked = False
-        self.refusal = None
+        self.rejection = None
 
     def send(self, response):
         self.told.append(pb.LeaderResponse.FromString(response).kv.value)
 
-    def end(self, refusal=None):
-        self.refusal = refusal
+    def end(self, rejection=None):
+        self.rejection = rejection
 
 
 @pytest.fixture
@@ -134,9 +134,9 @@ def test_lock_waits_only_for_older_keys_under_its_own_prefix(calls):
 
 
 def test_lock_with_unknown_lease_fails_with_status_unknown(calls):
-    refusal = calls.lock(99).refusal
-    assert refusal.text == LEASE_NOT_FOUND.text
-    assert refusal.status == Status.UNKNOWN
+    rejection = calls.lock(99).rejection
+    assert rejection.text == LEASE_NOT_FOUND.text
+    assert rejection.status == Status.UNKNOWN
 
 
 def test_lock_fails_if_its_lease_expires_while_waiting(calls):
@@ -145,14 +145,14 @@ def test_lock_fails_if_its_lease_expires_while_waiting(calls):
     calls.store.delete(b"a/8")
     calls.store.delete(b"a/7")
     calls.clock.advance(0)
-    assert waiting.refusal.text == LOCK_SESSION_EXPIRED.text
+    assert waiting.rejection.text == LOCK_SESSION_EXPIRED.text
 
 
 def test_canceled_lock_request_leaves_the_queue(calls):
     calls.lock(7)
     second, third = calls.lock(8), calls.lock(9)
     second.calling.cancel()
-    assert second.refusal.status == Status.CANCELLED
+    assert second.rejection.status == Status.CANCELLED
     assert list(calls.store.records) == [b"a/7", b"a/9"]
     calls.store.delete(b"a/7")
     calls.clock.advance(0)
@@ -182,7 +182,7 @@ def test_lock_fails_if_its_watch_fails(calls, end):
     else:
         watch.outlet.end(NO_LEADER)
     calls.clock.advance(0)
-    assert second.refusal.text in {"no", NO_LEADER.text}
+    assert second.rejection.text in {"no", NO_LEADER.text}
     assert list(calls.store.records) == [b"a/7"]
 
 
@@ -198,7 +198,7 @@ def test_unlock_deletes_the_key(calls):
     for _ in range(2):
         unlocked = calls.begin(path, pb.UnlockRequest(key=b"a/7"))
         assert unlocked.result.header.revision == 3
-    assert calls.begin(path, pb.UnlockRequest()).refusal.status == Status.UNKNOWN
+    assert calls.begin(path, pb.UnlockRequest()).rejection.status == Status.UNKNOWN
 
 
 # -- elections -------------------------------------------------------------------------
@@ -226,14 +226,14 @@ def test_only_the_leader_proclaims(calls):
     assert calls.ask("Proclaim", leader=leader, value=b"2").result.header.revision == 3
     calls.store.delete(b"e/7")
     refused = calls.ask("Proclaim", leader=leader, value=b"3")
-    assert refused.refusal == ELECTION_NOT_LEADER
+    assert refused.rejection == ELECTION_NOT_LEADER
     assert calls.ask("Resign", leader=leader).result
-    assert calls.ask("Leader", name=b"e").refusal == ELECTION_NO_LEADER
+    assert calls.ask("Leader", name=b"e").rejection == ELECTION_NO_LEADER
 
 
 @pytest.mark.parametrize("name", ["Proclaim", "Resign"])
 def test_proclaim_and_resign_require_a_leader_key(calls, name):
-    assert calls.ask(name).refusal == ELECTION_NO_KEY
+    assert calls.ask(name).rejection == ELECTION_NO_KEY
 
 
 def test_observer_receives_every_leader_and_value(calls):
@@ -286,10 +286,10 @@ def test_observe_call_ends_with_the_underlying_error(calls, logged_failures):
     (watch,) = calls.store.watches
     watch.outlet.end(NO_LEADER)
     calls.clock.advance(0)
-    assert observer.refusal.text == NO_LEADER.text
+    assert observer.rejection.text == NO_LEADER.text
     calls.store.rpcs.clear()
     observer = calls.observe()
-    assert observer.refusal.status == Status.INTERNAL
+    assert observer.rejection.status == Status.INTERNAL
     assert [failure.type for failure in logged_failures] == [KeyError]
     logged_failures.clear()
 
@@ -300,5 +300,5 @@ def test_lock_canceled_while_joining_makes_no_further_calls(calls):
     assert isinstance(joining.calling, Deferred)
     joining.calling.cancel()
     calls.store.turn()
-    assert joining.refusal.status == Status.CANCELLED
+    assert joining.rejection.status == Status.CANCELLED
     assert not calls.store.waiting

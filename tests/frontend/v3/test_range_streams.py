@@ -21,8 +21,8 @@ class Outlet:
     def send(self, response):
         self.chunks.append(pb.RangeStreamResponse.FromString(response).range_response)
 
-    def end(self, refusal=None):
-        self.ends.append(refusal)
+    def end(self, rejection=None):
+        self.ends.append(rejection)
 
 
 @pytest.fixture
@@ -99,17 +99,17 @@ def test_all_chunks_show_one_revision_despite_concurrent_writes(harness):
 
 
 @pytest.mark.parametrize(
-    ("request_", "refusal"),
+    ("request_", "rejection"),
     [
         ({"sort_target": pb.RangeRequest.MOD}, rpc_errors.STREAM_SORT),
         ({"sort_order": pb.RangeRequest.DESCEND}, rpc_errors.STREAM_SORT),
         ({"min_mod_revision": 5}, rpc_errors.STREAM_FILTER),
     ],
 )
-def test_sorted_or_filtered_range_stream_is_rejected(harness, request_, refusal):
+def test_sorted_or_filtered_range_stream_is_rejected(harness, request_, rejection):
     with pytest.raises(RequestRejected) as refused:
         stream(harness, Outlet(), **request_)
-    assert refused.value.rejection == refusal
+    assert refused.value.rejection == rejection
 
 
 def test_future_revision_fails_the_range_stream(harness):

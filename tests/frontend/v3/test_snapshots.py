@@ -86,8 +86,8 @@ class Outlet:
     def send(self, response):
         self.responses.append(pb.SnapshotResponse.FromString(response))
 
-    def end(self, refusal=None):
-        self.ended.append(refusal)
+    def end(self, rejection=None):
+        self.ended.append(rejection)
 
 
 @pytest.fixture
@@ -226,8 +226,8 @@ def test_slow_snapshot_times_out(harness):
     quick, _ = start_snapshot(harness)
     finish_snapshot(harness, quick)
     harness.clock.advance(snapshot_stream.SECONDS_MAX)
-    (refusal,) = slow.ended
-    assert refusal.text.endswith("took more than an hour")
+    (rejection,) = slow.ended
+    assert rejection.text.endswith("took more than an hour")
     assert quick.ended == [None]
     apply(harness, compaction=pb.CompactionRequest(revision=2))
     put(harness, b"a")

@@ -36,8 +36,8 @@ class Outlet:
             raise ZeroDivisionError
         self.told.append(pb.WatchResponse.FromString(join_chunks(response)))
 
-    def end(self, refusal=None):
-        self.ended.append(refusal)
+    def end(self, rejection=None):
+        self.ended.append(rejection)
 
 
 class WatchHarness:
