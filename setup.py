@@ -15,7 +15,7 @@ from setuptools.command.build_py import build_py
 HERE = Path(__file__).parent
 
 
-def commit() -> str:
+def version_suffix() -> str:
     """
     Return a local version suffix with the commit's time and hash, except for releases.
     """
@@ -36,7 +36,7 @@ VERSION = (
         (HERE / "kvd" / "__init__.py").read_text(encoding="utf-8"),
         re.MULTILINE,
     )[1]
-    + commit()
+    + version_suffix()
 )
 
 # With KVD_COMPILE=1, mypyc compiles these hot-path modules to native code.
@@ -77,7 +77,7 @@ INTERPRETED = ("kvd/store/v2/accounts.py",)
 C_FILES = 16
 
 
-def compiled() -> list[object]:
+def native_extensions() -> list[object]:
     """Return the mypyc extension modules, if a native build was requested."""
     # pip runs this file three times per wheel, twice only for the metadata.
     if os.environ.get("KVD_COMPILE") != "1" or "bdist_wheel" not in sys.argv:
@@ -86,9 +86,9 @@ def compiled() -> list[object]:
 
     sources = {
         module.relative_to(HERE).as_posix()
-        for room, names in COMPILED.items()
+        for package, names in COMPILED.items()
         for name in names.split()
-        for module in (HERE / "kvd" / room).glob(f"{name}.py")
+        for module in (HERE / "kvd" / package).glob(f"{name}.py")
         if module.name != "__init__.py"
     }
     optimise = os.environ.get("KVD_OPTIMISE", "2")
@@ -107,11 +107,11 @@ def compiled() -> list[object]:
         # Avoid the dynamic linker's indirection for calls between modules.
         library.extra_compile_args += ["-fvisibility=hidden", "-fno-plt"]
     if optimise == "0":
-        library.sources = joined(library.sources)
+        library.sources = merge_c_files(library.sources)
     return [library, *modules]
 
 
-def joined(sources: list[str]) -> list[str]:
+def merge_c_files(sources: list[str]) -> list[str]:
     """
     Merge many C files into a few.
 
@@ -176,7 +176,7 @@ setup(
         "kvd.frontend.ui": ["page/**/*"],
     },
     include_package_data=False,
-    ext_modules=compiled(),
+    ext_modules=native_extensions(),
     cmdclass={"build_py": BuildWithVersion, "build_ext": BuildInParallel},
     zip_safe=False,
 )

@@ -48,7 +48,7 @@ def basic(user: str, password: str = "pw") -> str:
     return b64encode(f"{user}:{password}".encode()).decode()
 
 
-def ask(
+def send_request(
     server: Server, method: str, target: str, body: object = None, user: str = ""
 ) -> int:
     """Send one request and return the response status."""
@@ -56,24 +56,24 @@ def ask(
     headers = {"Authorization": f"Basic {basic(user)}"} if user else {}
     data = None if body is None else json.dumps(body)
     connection.request(method, target, data, headers)
-    answer = connection.getresponse()
-    answer.read()
+    response = connection.getresponse()
+    response.read()
     connection.close()
-    return answer.status
+    return response.status
 
 
-def turn_on(server: Server, users: int) -> None:
+def enable_authentication(server: Server, users: int) -> None:
     """Create users with a read-only role, and enable authentication."""
     permissions = {"kv": {"read": ["/other/*", "/bench/*"], "write": []}}
     role = {"role": "reader", "permissions": permissions}
-    ask(server, "PUT", "/v2/auth/roles/reader", role)
+    send_request(server, "PUT", "/v2/auth/roles/reader", role)
     for name in ["root", "ann", *(f"u{number}" for number in range(users))]:
         user = {"user": name, "password": "pw", "roles": ["reader"]}
-        ask(server, "PUT", f"/v2/auth/users/{name}", user)
-    assert ask(server, "PUT", "/v2/auth/enable") == 200
+        send_request(server, "PUT", f"/v2/auth/users/{name}", user)
+    assert send_request(server, "PUT", "/v2/auth/enable") == 200
 
 
-def guess(port: int, stop: object) -> None:
+def guess_passwords(port: int, stop: object) -> None:
     """Send distinct wrong passwords for one user as fast as the server responds."""
 
     class Place:
@@ -95,7 +95,7 @@ def guess(port: int, stop: object) -> None:
 
     for client in clients.sockets:
         client.sendall(next_guess())
-    for client, data in clients.answers():
+    for client, data in clients.receive_chunks():
         if stop.is_set():
             break
         assert data.startswith((b"HTTP/1.1 401", b"HTTP/1.1 500")), data
@@ -103,38 +103,40 @@ def guess(port: int, stop: object) -> None:
     clients.close()
 
 
-class Flood:
+class PasswordFlood:
     """A context manager for a password-guessing process that can be paused."""
 
     def __init__(self, server: Server) -> None:
         context = multiprocessing.get_context("spawn")
         self._stop = context.Event()
-        self._process = context.Process(target=guess, args=(server.port, self._stop))
+        self._process = context.Process(
+            target=guess_passwords, args=(server.port, self._stop)
+        )
 
     def __enter__(self) -> Self:
         self._process.start()
         time.sleep(2)
-        self.rest()
+        self.pause()
         return self
 
-    def rest(self) -> None:
+    def pause(self) -> None:
         os.kill(self._process.pid or 0, signal.SIGSTOP)
         time.sleep(SETTLE_SECONDS)
 
-    def rage(self) -> None:
+    def resume(self) -> None:
         os.kill(self._process.pid or 0, signal.SIGCONT)
         time.sleep(SETTLE_SECONDS)
 
     def __exit__(self, *_: object) -> None:
         self._stop.set()
-        self.rage()
+        self.resume()
         self._process.join(30)
 
 
-def first_look(server: Server, user: str) -> float:
+def time_first_login(server: Server, user: str) -> float:
     """Return the seconds taken to accept a correct password that is not yet cached."""
     began = time.perf_counter()
-    assert ask(server, "GET", "/v2/keys/bench/1/1", user=user) in {200, 404}
+    assert send_request(server, "GET", "/v2/keys/bench/1/1", user=user) in {200, 404}
     return time.perf_counter() - began
 
 
@@ -143,22 +145,22 @@ def row(name: str, ratios: list[float]) -> str:
     return f"{name:57}  {statistics.median(ratios):5.2f}  {spread}"
 
 
-def measure(rounds: int, seconds: int, folder: Path) -> list[str]:
+def measure(rounds: int, seconds: int, directory: Path) -> list[str]:
     off, on = (
-        single_member(Implementation.KVD, folder / name) for name in ("off", "on")
+        single_member(Implementation.KVD, directory / name) for name in ("off", "on")
     )
     try:
         for server in (off, on):
             start_all([server])
             load_keys(server, KEYS)
-        turn_on(on, 2 * rounds)
-        first_look(on, "ann")
+        enable_authentication(on, 2 * rounds)
+        time_first_login(on, "ann")
 
         def rate(server: Server, user: str = "", *, processor: bool = False) -> float:
             began = server.cpu_seconds()
             load = wrk(
                 server,
-                folder,
+                directory,
                 "GET",
                 connections=CONNECTIONS,
                 seconds=seconds,
@@ -175,13 +177,16 @@ def measure(rounds: int, seconds: int, folder: Path) -> list[str]:
             cost.append(got[on] / got[off])
         flooded: list[float] = []
         first: list[float] = []
-        with Flood(on) as flood:
+        with PasswordFlood(on) as flood:
             for number in range(rounds):
-                calm, calm_first = rate(on, "ann"), first_look(on, f"u{2 * number}")
-                flood.rage()
+                calm, calm_first = (
+                    rate(on, "ann"),
+                    time_first_login(on, f"u{2 * number}"),
+                )
+                flood.resume()
                 flooded.append(rate(on, "ann") / calm)
-                first.append(first_look(on, f"u{2 * number + 1}") / calm_first)
-                flood.rest()
+                first.append(time_first_login(on, f"u{2 * number + 1}") / calm_first)
+                flood.pause()
     finally:
         kill_all([off, on])
     return [
@@ -200,8 +205,8 @@ def main() -> int:
     if missing:
         print(f"not installed: {', '.join(missing)}", file=sys.stderr)
         return 2
-    with tempfile.TemporaryDirectory() as folder:
-        rows = measure(arguments.rounds, arguments.seconds, Path(folder))
+    with tempfile.TemporaryDirectory() as directory:
+        rows = measure(arguments.rounds, arguments.seconds, Path(directory))
     print("\n".join(rows))
     return 0
 

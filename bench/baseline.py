@@ -35,9 +35,9 @@ class Baseline:
         text = json.dumps(builds, indent=2, sort_keys=True)
         file.write_text(text + "\n", encoding="utf-8")
 
-    def refusal(self, build: str) -> str:
+    def missing_baseline_message(self, build: str) -> str:
         """Return the error message for a build that has no baseline."""
-        have = "".join(f"\n  {each}" for each in self.builds) or " nothing"
+        have = "".join(f"\n  {name}" for name in self.builds) or " nothing"
         return (
             f"cannot compare {build}; there is a baseline for:{have}\n"
             "bench/instructions.py --write records one"
@@ -52,7 +52,7 @@ class Comparison:
     now: Mapping[str, int]
 
     @property
-    def dearer(self) -> list[str]:
+    def regressions(self) -> list[str]:
         """The request types whose instruction count grew by more than the tolerance."""
         return [
             path
@@ -65,6 +65,6 @@ class Comparison:
         for path, count in self.now.items():
             before = self.before.get(path)
             change = "new" if before is None else f"{count / before - 1:+.1%}"
-            mark = "  REGRESSION" if path in self.dearer else ""
+            mark = "  REGRESSION" if path in self.regressions else ""
             lines.append(f"{path:14}{before or '':>12}{count:>10}  {change:>6}{mark}")
         return "\n".join(lines)

@@ -16,7 +16,9 @@ from typing import Self
 import attrs
 
 QUIET_SHARE = 0.1
-_TURNS = re.compile(rb'kvd_event_loop_iteration_seconds_bucket{le="(\S+)"} (\S+)')
+_ITERATION_BUCKET = re.compile(
+    rb'kvd_event_loop_iteration_seconds_bucket{le="(\S+)"} (\S+)'
+)
 # Prints the build's properties. value_class is compiled in every native build.
 PROBE = """
 import json, platform, sys, sysconfig
@@ -59,25 +61,27 @@ class Build:
         )
 
 
-def use_build(folder: str) -> Build:
+def use_build(directory: str) -> Build:
     """
     Make all servers that start from now on run the given build of kvd.
 
     Bytecode caching is enabled, so that restart times do not include compilation.
 
-    :param folder: the build's directory, or an empty string for this source tree.
+    :param directory: the build's directory, or an empty string for this source tree.
     """
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    if folder:
-        os.environ["PYTHONPATH"] = str(Path(folder).resolve())
+    if directory:
+        os.environ["PYTHONPATH"] = str(Path(directory).resolve())
     # Run in /, because the current directory takes precedence over PYTHONPATH.
     command = [sys.executable, "-c", PROBE]
-    said = subprocess.run(command, cwd="/", capture_output=True, text=True, check=True)
-    return Build(**json.loads(said.stdout))
+    result = subprocess.run(
+        command, cwd="/", capture_output=True, text=True, check=True
+    )
+    return Build(**json.loads(result.stdout))
 
 
 @attrs.frozen
-class ProcessorTime:
+class CpuTime:
     """
     CPU seconds since boot, summed over all cores.
 
@@ -99,11 +103,11 @@ class ProcessorTime:
     @classmethod
     def read(cls, line: str, own: float, ticks: int) -> Self:
         """Parse the first line of ``/proc/stat``."""
-        each = [int(field) / ticks for field in line.split()[1:9]]
-        idle, waiting_for_disk = each[3:5]
-        return cls(sum(each), sum(each) - idle - waiting_for_disk, own)
+        seconds = [int(field) / ticks for field in line.split()[1:9]]
+        idle, waiting_for_disk = seconds[3:5]
+        return cls(sum(seconds), sum(seconds) - idle - waiting_for_disk, own)
 
-    def others_share(self, before: ProcessorTime) -> float:
+    def others_share(self, before: CpuTime) -> float:
         """Return the share of CPU time that other processes used since ``before``."""
         busy, own = self.busy - before.busy, self.own - before.own
         return max(0.0, busy - own) / max(self.passed - before.passed, 1e-9)
@@ -136,7 +140,7 @@ class Machine:
         )
 
 
-def turn_counts(metrics: bytes) -> Counter[float]:
+def iteration_counts(metrics: bytes) -> Counter[float]:
     """
     Return kvd's event-loop iteration counts per histogram bucket, non-cumulative.
 
@@ -145,12 +149,12 @@ def turn_counts(metrics: bytes) -> Counter[float]:
     :param metrics: the body of ``/metrics``. etcd has no such histogram.
     """
     counts, shorter = Counter(), 0
-    for bound, count in _TURNS.findall(metrics):
+    for bound, count in _ITERATION_BUCKET.findall(metrics):
         counts[float(bound)] = int(float(count)) - shorter
         shorter = int(float(count))
     return counts
 
 
-def longest_turn(counts: Counter[float]) -> float:
+def longest_iteration(counts: Counter[float]) -> float:
     """Return the upper bound of the highest non-empty bucket, or 0 if all are empty."""
     return max((bound for bound, count in counts.items() if count), default=0.0)

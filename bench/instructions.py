@@ -32,7 +32,7 @@ from tests.servers import Implementation, Server, missing_tools, single_member
 
 BASELINE = Path(__file__).parent / "baseline.json"
 CONNECTIONS = 50
-TURNS = 40  # requests per connection, for 2,000 in total
+ROUNDS = 40  # requests per connection, for 2,000 in total
 PASSES = 3
 START_SECONDS = 600.0  # valgrind is slow, more so on a busy machine
 TOTAL = re.compile(r"^(?:summary|totals): (\d+)", re.MULTILINE)
@@ -72,57 +72,59 @@ class CountedServer(Server):
     def _dumps(self) -> Path:
         return self.location.directory / "instructions"
 
-    def begin(self) -> None:
+    def start_counting(self) -> None:
         os.kill(self.pid, signal.SIGUSR1)
-        self._tell("instrumentation", "on")
+        self._vgdb("instrumentation", "on")
         self.count()
 
     def count(self) -> int:
         """Return the number of instructions executed since the last call."""
         before = set(self.location.directory.glob("instructions.*"))
-        self._tell("dump")
+        self._vgdb("dump")
         (dump,) = set(self.location.directory.glob("instructions.*")) - before
         found = TOTAL.search(dump.read_text(encoding="utf-8"))
         if found is None:
             raise ServerFailed(f"valgrind wrote no total into {dump}")
         return int(found[1])
 
-    def _tell(self, *command: str) -> None:
+    def _vgdb(self, *command: str) -> None:
         subprocess.run(
             ["vgdb", f"--pid={self.pid}", *command], capture_output=True, check=True
         )
 
 
-def in_step(server: Server, method: str, query: str = "", body: str = "") -> None:
+def send_in_lockstep(
+    server: Server, method: str, query: str = "", body: str = ""
+) -> None:
     """Send requests in lockstep: one per connection, then wait for all responses."""
     clients = Clients(server, CONNECTIONS)
     form = "Content-Type: application/x-www-form-urlencoded\r\n" if body else ""
     try:
-        for turn in range(TURNS):
+        for round_number in range(ROUNDS):
             for number, client in enumerate(clients.sockets):
-                path = path_of(turn * CONNECTIONS + number)
+                path = path_of(round_number * CONNECTIONS + number)
                 client.sendall(
                     (
                         f"{method} {path}{query} HTTP/1.1\r\nHost: bench\r\n{form}"
                         f"Content-Length: {len(body)}\r\n\r\n{body}"
                     ).encode()
                 )
-            clients.until_each(b"}\n", count=1)
+            clients.read_until_all_contain(b"}\n", count=1)
     finally:
         clients.close()
 
 
 PATHS: dict[str, Callable[[Server], object]] = {
-    "PUT": lambda server: in_step(server, "PUT", body=f"value={VALUE}"),
-    "GET": lambda server: in_step(server, "GET"),
-    "quorum GET": lambda server: in_step(server, "GET", "?quorum=true"),
-    "event": lambda server: fan_out(server, CONNECTIONS, TURNS),
+    "PUT": lambda server: send_in_lockstep(server, "PUT", body=f"value={VALUE}"),
+    "GET": lambda server: send_in_lockstep(server, "GET"),
+    "quorum GET": lambda server: send_in_lockstep(server, "GET", "?quorum=true"),
+    "event": lambda server: fan_out(server, CONNECTIONS, ROUNDS),
 }
 
 
-def measure(folder: Path) -> dict[str, int]:
+def measure(directory: Path) -> dict[str, int]:
     """Return the lowest instruction count per request type over several passes."""
-    plain = single_member(Implementation.KVD, folder, **OPTIONS)
+    plain = single_member(Implementation.KVD, directory, **OPTIONS)
     server = CountedServer(plain.make, plain.location, plain.options)
     counts: dict[str, list[int]] = {path: [] for path in PATHS}
     try:
@@ -130,15 +132,15 @@ def measure(folder: Path) -> dict[str, int]:
         server.wait_ready()
         for load in PATHS.values():
             load(server)
-        server.begin()
+        server.start_counting()
         for number in range(PASSES):
             for path, load in PATHS.items():
                 load(server)
-                counts[path].append(server.count() // (CONNECTIONS * TURNS))
+                counts[path].append(server.count() // (CONNECTIONS * ROUNDS))
                 print(f"  {number + 1}. {path}: {counts[path][-1]}", file=sys.stderr)
     finally:
         server.kill()
-    return {path: min(each) for path, each in counts.items()}
+    return {path: min(values) for path, values in counts.items()}
 
 
 def main() -> int:
@@ -158,11 +160,11 @@ def main() -> int:
     build = str(use_build(arguments.build))
     baseline = Baseline.load(BASELINE)
     if not arguments.write and build not in baseline.builds:
-        print(baseline.refusal(build), file=sys.stderr)
+        print(baseline.missing_baseline_message(build), file=sys.stderr)
         return 2
     servers.START_SECONDS = START_SECONDS
-    with tempfile.TemporaryDirectory() as folder:
-        counts = measure(Path(folder))
+    with tempfile.TemporaryDirectory() as directory:
+        counts = measure(Path(directory))
     if arguments.write:
         baseline.write(BASELINE, build, counts)
         return 0

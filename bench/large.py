@@ -18,8 +18,8 @@ from typing import TypeAlias
 
 import attrs
 import grpc
-from conditions import longest_turn, turn_counts
-from table import Load
+from conditions import iteration_counts, longest_iteration
+from table import Measurement
 from v3_loads import PREFIX_END, V3Client, key_of, load_keys, new_put
 
 from kvd.store.mvcc import messages as pb
@@ -27,7 +27,7 @@ from tests.servers import Server
 
 PROBE_SECONDS = 0.02
 TIMES_MIN = 20  # phases with fewer latency samples report no latency
-PATIENCE_SECONDS = 300.0
+TIMEOUT_SECONDS = 300.0
 SETTLE_SECONDS = 2.0
 PAGES, PAGE_KEYS = 40, 500
 LEASES_END_AFTER_SECONDS = 30  # from the first grant; granting all takes some seconds
@@ -61,14 +61,14 @@ def _load(server: Server, scale: Scale) -> Iterator[None]:
     load_keys(server, scale.keys)
 
 
-def _rest(server: Server, scale: Scale) -> Iterator[float | None]:
+def _idle_cpu_time(server: Server, scale: Scale) -> Iterator[float | None]:
     began = server.cpu_seconds()
     yield None
     time.sleep(scale.rest_seconds)
     yield server.cpu_seconds() - began
 
 
-def _work_so_far(server: Server, _scale: Scale) -> Iterator[float | None]:
+def _total_cpu_time(server: Server, _scale: Scale) -> Iterator[float | None]:
     """Report total CPU time, since etcd persists during a load and kvd after it."""
     yield None
     yield server.cpu_seconds()
@@ -77,11 +77,11 @@ def _work_so_far(server: Server, _scale: Scale) -> Iterator[float | None]:
 def _list(server: Server, scale: Scale) -> Iterator[None]:
     """Read pages from all over the key space, at one fixed revision."""
     with V3Client(server.port) as client:
-        ask = client.call("KV/Range")
-        first = pb.RangeResponse.FromString(ask(pb.RangeRequest(key=key_of(0))))
+        call_range = client.call("KV/Range")
+        first = pb.RangeResponse.FromString(call_range(pb.RangeRequest(key=key_of(0))))
         yield
         for begin in range(0, scale.keys, scale.keys // PAGES):
-            ask(
+            call_range(
                 pb.RangeRequest(
                     key=key_of(begin),
                     range_end=PREFIX_END,
@@ -102,7 +102,7 @@ def _compact(server: Server, scale: Scale) -> Iterator[None]:
         compact(pb.CompactionRequest(revision=revision, physical=True))
 
 
-def _end_leases(server: Server, scale: Scale) -> Iterator[None]:
+def _expire_leases(server: Server, scale: Scale) -> Iterator[None]:
     """Measure the time from a mass lease expiry until all leased keys are deleted."""
     end = time.monotonic() + LEASES_END_AFTER_SECONDS
     with V3Client(server.port) as client:
@@ -144,70 +144,70 @@ def _memory(server: Server, _scale: Scale) -> Iterator[float | None]:
 
 PHASES: dict[str, tuple[str, Phase]] = {
     "load": ("s", _load),
-    "CPU time, minute after load": ("s", _rest),
-    "CPU time, total so far": ("s", _work_so_far),
+    "CPU time, minute after load": ("s", _idle_cpu_time),
+    "CPU time, total so far": ("s", _total_cpu_time),
     "memory": ("bytes", _memory),
     "paginated list": ("s", _list),
     "compaction": ("s", _compact),
-    "mass lease expiry": ("s", _end_leases),
+    "mass lease expiry": ("s", _expire_leases),
     "restart after kill -9": ("s", _restart),
     "memory after restart": ("bytes", _memory),
 }
 
 
-def measure(server: Server, scale: Scale) -> Iterator[tuple[str, Load, float]]:
+def measure(server: Server, scale: Scale) -> Iterator[tuple[str, Measurement, float]]:
     """
     Run all phases on a freshly started server.
 
     :returns: for each phase, its name, its result with the probe's put latencies, and
         kvd's longest event-loop iteration including setup (0 for etcd).
     """
-    with _probing(server) as ask_times:
+    with _latency_probe(server) as take_latencies:
         for name, (_, phase) in PHASES.items():
-            before, pid = _turns(server), server.pid
+            before, pid = _read_iteration_counts(server), server.pid
             steps = phase(server, scale)
             next(steps)
-            ask_times()
+            take_latencies()
             began = time.monotonic()
             own = next(steps, None)
             took = time.monotonic() - began
-            times = sorted(ask_times())
+            times = sorted(take_latencies())
             if len(times) < TIMES_MIN:
                 times = [0.0]  # not measured
             p50, p99 = (times[len(times) * part // 100] * 1e3 for part in (50, 99))
-            turns = _turns(server)
+            iterations = _read_iteration_counts(server)
             if server.pid == pid:
-                turns -= before
+                iterations -= before
             yield (
                 name,
-                Load(took if own is None else own, p50, p99),
-                longest_turn(turns),
+                Measurement(took if own is None else own, p50, p99),
+                longest_iteration(iterations),
             )
 
 
-def _turns(server: Server) -> Counter[float]:
+def _read_iteration_counts(server: Server) -> Counter[float]:
     # Metrics need modules that a member imports only after it starts serving.
     time.sleep(SETTLE_SECONDS)
     status = 0
     while status != 200:
         status, _, metrics = server.ask("/metrics")
-    return turn_counts(metrics)
+    return iteration_counts(metrics)
 
 
 @contextmanager
-def _probing(server: Server) -> Iterator[Callable[[], list[float]]]:
+def _latency_probe(server: Server) -> Iterator[Callable[[], list[float]]]:
     """Put a key every 20 ms, and yield a function that collects the new latencies."""
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe()
     probe = context.Process(target=_probe, args=(server.port, theirs), daemon=True)
     probe.start()
 
-    def ask_times() -> list[float]:
+    def take_latencies() -> list[float]:
         ours.send(None)
         return ours.recv()
 
     try:
-        yield ask_times
+        yield take_latencies
     finally:
         probe.kill()
         probe.join()
@@ -224,11 +224,11 @@ def _probe(port: int, pipe: Connection) -> None:
                 times, due = [], time.monotonic()
                 continue
             # Send puts without waiting for responses, as independent clients would.
-            answer = put.future(request, timeout=PATIENCE_SECONDS, wait_for_ready=True)
-            answer.add_done_callback(partial(_note, times, due))
+            future = put.future(request, timeout=TIMEOUT_SECONDS, wait_for_ready=True)
+            future.add_done_callback(partial(_record_latency, times, due))
             due += PROBE_SECONDS
 
 
-def _note(times: list[float], due: float, answer: grpc.Future) -> None:
-    if answer.code() is grpc.StatusCode.OK:  # fails if the server was killed
+def _record_latency(times: list[float], due: float, future: grpc.Future) -> None:
+    if future.code() is grpc.StatusCode.OK:  # fails if the server was killed
         times.append(time.monotonic() - due)

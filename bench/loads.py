@@ -11,13 +11,13 @@ import subprocess
 import time
 from pathlib import Path
 
-from table import BenchFailed, Load, read_wrk
+from table import BenchFailed, Measurement, read_wrk
 
 from tests.servers import HOST, Server
 
 KEYS = 10_000
 VALUE = "v" * 64
-PATIENCE_SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 # The wrk script builds all requests up front, so that this is not measured.
 SCRIPT = """
 local method, keys, value, query = "{method}", {keys}, "{value}", "{query}"
@@ -52,7 +52,7 @@ def path_of(key: int) -> str:
 
 def wrk(
     server: Server,
-    folder: Path,
+    directory: Path,
     method: str,
     *,
     connections: int,
@@ -60,16 +60,18 @@ def wrk(
     query: str = "",
     credentials: str = "",
     url: str = "",
-    anew: bool = False,
-) -> Load:
+    reconnect: bool = False,
+) -> Measurement:
     """
     Run wrk against random keys at the highest rate that the server sustains.
 
     :param credentials: base64-encoded user name and password.
     :param url: overrides the server's default URL.
-    :param anew: open a new connection for each request.
+    :param reconnect: open a new connection for each request.
     """
-    script = folder / f"{method.lower()}{len(query)}{len(credentials)}{anew}.lua"
+    script = (
+        directory / f"{method.lower()}{len(query)}{len(credentials)}{reconnect}.lua"
+    )
     script.write_text(
         SCRIPT.format(
             method=method,
@@ -77,7 +79,7 @@ def wrk(
             value=VALUE,
             query=query,
             credentials=credentials,
-            connection="close" if anew else "",
+            connection="close" if reconnect else "",
         ),
         encoding="ascii",
     )
@@ -112,7 +114,7 @@ def load_keys(server: Server, count: int, connections: int = 64) -> None:
         for client in clients.sockets:
             client.sendall(next(requests))
         left = count
-        for client, data in clients.answers():
+        for client, data in clients.receive_chunks():
             if not data.startswith((b"HTTP/1.1 201", b"HTTP/1.1 200")):
                 raise BenchFailed(f"a key was refused: {data!r}")
             left -= 1
@@ -125,7 +127,7 @@ def load_keys(server: Server, count: int, connections: int = 64) -> None:
         clients.close()
 
 
-def fan_out(server: Server, watchers: int, sets: int) -> Load:
+def fan_out(server: Server, watchers: int, sets: int) -> Measurement:
     """
     Measure events per second delivered to long-polls that all watch one key.
 
@@ -139,23 +141,23 @@ def fan_out(server: Server, watchers: int, sets: int) -> Load:
         b"Content-Length: 7\r\n\r\nvalue=1"
     )
     clients = Clients(server, watchers)
-    writer = socket.create_connection((HOST, server.port), PATIENCE_SECONDS)
+    writer = socket.create_connection((HOST, server.port), TIMEOUT_SECONDS)
     spent = used = 0.0
     try:
         for _ in range(sets):
             for client in clients.sockets:
                 client.sendall(poll)
-            clients.until_each(b"\r\n\r\n", count=1)
+            clients.read_until_all_contain(b"\r\n\r\n", count=1)
             begin, busy_before = time.perf_counter(), time.process_time()
             writer.sendall(change)
-            clients.until_each(b"0\r\n\r\n", count=1)
+            clients.read_until_all_contain(b"0\r\n\r\n", count=1)
             spent += time.perf_counter() - begin
             used += time.process_time() - busy_before
             writer.recv(65536)
     finally:
         clients.close()
         writer.close()
-    return Load(watchers * sets / spent, busy=used / spent)
+    return Measurement(watchers * sets / spent, busy=used / spent)
 
 
 class Clients:
@@ -166,7 +168,7 @@ class Clients:
         self.sockets: list[socket.socket] = []
         for _ in range(count):
             client = socket.create_connection(
-                (HOST, server.port), PATIENCE_SECONDS, (source, 0)
+                (HOST, server.port), TIMEOUT_SECONDS, (source, 0)
             )
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._selector.register(client, selectors.EVENT_READ)
@@ -177,10 +179,10 @@ class Clients:
         for client in self.sockets:
             client.close()
 
-    def answers(self):
+    def receive_chunks(self):
         """Yield (socket, data) for each chunk received, indefinitely."""
         while True:
-            ready = self._selector.select(PATIENCE_SECONDS)
+            ready = self._selector.select(TIMEOUT_SECONDS)
             if not ready:
                 raise BenchFailed("no answer came")
             for key, _ in ready:
@@ -189,11 +191,11 @@ class Clients:
                     raise BenchFailed("a connection was closed")
                 yield key.fileobj, data
 
-    def until_each(self, end: bytes, count: int) -> None:
+    def read_until_all_contain(self, end: bytes, count: int) -> None:
         """Read until every connection has received ``end`` at least ``count`` times."""
         seen = dict.fromkeys(self.sockets, b"")
         left = len(seen)
-        for client, data in self.answers():
+        for client, data in self.receive_chunks():
             before = seen[client].count(end) >= count
             seen[client] += data
             if not before and seen[client].count(end) >= count:

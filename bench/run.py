@@ -35,9 +35,9 @@ from pathlib import Path
 import attrs
 import large
 import v3_loads
-from conditions import Machine, ProcessorTime, use_build
+from conditions import CpuTime, Machine, use_build
 from loads import KEYS, fan_out, load_keys, wrk
-from table import BenchFailed, Figure, Load, table
+from table import BenchFailed, BenchResult, Measurement, table
 
 from kvd.net.tls.generate import generate
 from kvd.testing import ServerFailed
@@ -94,7 +94,7 @@ class Bench:
     Runs the selected benchmarks and collects their results.
 
     :param etcds: the etcd binaries to compare with, by version.
-    :ivar longest_turns: kvd's longest event-loop iteration in seconds, per phase of the
+    :ivar longest_iterations: kvd's longest event-loop iteration in seconds, per phase of the
         large-store benchmark.
     """
 
@@ -104,15 +104,15 @@ class Bench:
         only: str,
         etcds: Mapping[str, str],
         subject: Implementation,
-        folder: Path,
+        directory: Path,
     ) -> None:
         self._size = size
         self._only = only.lower()
         self._etcds = etcds
         self._subject = subject
-        self._folder = folder
-        self.figures: list[Figure] = []
-        self.longest_turns: dict[str, float] = {}
+        self._directory = directory
+        self.figures: list[BenchResult] = []
+        self.longest_iterations: dict[str, float] = {}
 
     def _wanted(self, name: str) -> bool:
         return self._only in name.lower()
@@ -120,28 +120,28 @@ class Bench:
     def run(self) -> None:
         for members in NAMES:
             self._requests(members)
-        self._secured()
+        self._run_tls()
         self._fan_out()
-        self._much_data()
+        self._run_memory_and_restart()
         self._v3_calls()
-        self._much_data(
+        self._run_memory_and_restart(
             v3_loads.load_keys, api="v3 ", keys_in_entry=v3_loads.PUTS_IN_TXN
         )
 
     def run_large(self, scale: large.Scale) -> None:
         """Run the large-store benchmark on one server at a time."""
-        loads: dict[str, dict[str, Load]] = {}
+        loads: dict[str, dict[str, Measurement]] = {}
         for who in (*self._etcds, "kvd"):
             loads[who] = {}
             with self._servers(1, only=who) as servers:
-                for name, load, turn in large.measure(servers[who], scale):
+                for name, load, iteration in large.measure(servers[who], scale):
                     loads[who][name] = load
-                    if turn:
-                        self.longest_turns[name] = turn
-                    _say(f"{who}: {name}: {load}")
+                    if iteration:
+                        self.longest_iterations[name] = iteration
+                    _log(f"{who}: {name}: {load}")
         for name, (unit, _) in large.PHASES.items():
             each = {who: [phases[name]] for who, phases in loads.items()}
-            self.figures += self._compared(name, unit, each, less_is_better=True)
+            self.figures += self._pair_with_etcd(name, unit, each, less_is_better=True)
 
     def _requests(self, members: int) -> None:
         rows = [
@@ -163,10 +163,10 @@ class Bench:
                     method: str = method,
                     query: str = query,
                     count: int = count,
-                ) -> Load:
+                ) -> Measurement:
                     return wrk(
                         server,
-                        self._folder,
+                        self._directory,
                         method,
                         connections=count,
                         seconds=self._size.seconds,
@@ -175,12 +175,12 @@ class Bench:
 
                 self._rounds(name, "requests/s", servers, measure)
 
-    def _secured(self) -> None:
+    def _run_tls(self) -> None:
         """Measure TLS requests, and handshakes with a new connection per request."""
         count = 64
         rows = [
-            (f"TLS {what}, {count} at a time", unit, method, anew)
-            for what, unit, method, anew in (
+            (f"TLS {what}, {count} at a time", unit, method, reconnect)
+            for what, unit, method, reconnect in (
                 ("PUT", "requests/s", "PUT", False),
                 ("GET", "requests/s", "GET", False),
                 ("handshakes and GET", "handshakes/s", "GET", True),
@@ -189,24 +189,24 @@ class Bench:
         rows = [row for row in rows if self._wanted(row[0])]
         if not rows:
             return
-        certificates = self._folder / "certificates"
+        certificates = self._directory / "certificates"
         generate(str(certificates), now=datetime.now(UTC))
         with self._servers(1, certificates) as servers:
             for server in servers.values():
                 load_keys(server, KEYS)
-            for name, unit, method, anew in rows:
+            for name, unit, method, reconnect in rows:
 
                 def measure(
-                    server: Server, method: str = method, anew: bool = anew
-                ) -> Load:
+                    server: Server, method: str = method, reconnect: bool = reconnect
+                ) -> Measurement:
                     return wrk(
                         server,
-                        self._folder,
+                        self._directory,
                         method,
                         connections=count,
                         seconds=self._size.seconds,
                         url=str(server.options["listen-client-urls"]).partition(",")[0],
-                        anew=anew,
+                        reconnect=reconnect,
                     )
 
                 self._rounds(name, unit, servers, measure)
@@ -223,7 +223,7 @@ class Bench:
                 lambda server: fan_out(server, self._size.watchers, self._size.sets),
             )
 
-    def _much_data(
+    def _run_memory_and_restart(
         self,
         load: Callable[[Server, int], None] = load_keys,
         *,
@@ -249,7 +249,7 @@ class Bench:
                 memory,
                 "bytes",
                 servers,
-                lambda server: Load(resident[server]),
+                lambda server: Measurement(resident[server]),
                 less_is_better=True,
                 rounds=1,
             )
@@ -273,10 +273,10 @@ class Bench:
 
                 def measure(
                     server: Server, call: str = call, streams: int = streams
-                ) -> Load:
+                ) -> Measurement:
                     return v3_loads.h2load(
                         server,
-                        self._folder,
+                        self._directory,
                         call,
                         streams=streams,
                         seconds=self._size.seconds,
@@ -298,39 +298,41 @@ class Bench:
         name: str,
         unit: str,
         servers: dict[str, Server],
-        measure: Callable[[Server], Load],
+        measure: Callable[[Server], Measurement],
         *,
         less_is_better: bool = False,
         rounds: int | None = None,
     ) -> None:
-        loads: dict[str, list[Load]] = {who: [] for who in servers}
+        loads: dict[str, list[Measurement]] = {who: [] for who in servers}
 
-        def run(numbers: range) -> list[Figure]:
+        def run(numbers: range) -> list[BenchResult]:
             for number in numbers:
                 # Alternate the order, because the second server finds a warmer machine.
                 for who in sorted(servers, reverse=bool(number % 2)):
                     loads[who].append(measure(servers[who]))
-            return self._compared(name, unit, loads, less_is_better=less_is_better)
+            return self._pair_with_etcd(
+                name, unit, loads, less_is_better=less_is_better
+            )
 
         first = rounds or self._size.rounds
         figures = run(range(first))
         if any(figure.is_wide for figure in figures):
             figures = run(range(first, self._size.rounds_max))
         self.figures += figures
-        _say(f"{name}: {' '.join(f'{figure.ratio:.2f}' for figure in figures)}")
+        _log(f"{name}: {' '.join(f'{figure.ratio:.2f}' for figure in figures)}")
 
-    def _compared(
+    def _pair_with_etcd(
         self,
         name: str,
         unit: str,
-        loads: Mapping[str, Sequence[Load]],
+        loads: Mapping[str, Sequence[Measurement]],
         *,
         less_is_better: bool,
-    ) -> list[Figure]:
+    ) -> list[BenchResult]:
         """Pair kvd's measurements with those of each etcd release."""
         kvd = tuple(loads["kvd"])
         return [
-            Figure(name, unit, tuple(loads[etcd]), kvd, less_is_better, etcd)
+            BenchResult(name, unit, tuple(loads[etcd]), kvd, less_is_better, etcd)
             for etcd in self._etcds
         ]
 
@@ -354,14 +356,16 @@ class Bench:
         try:
             for who in [only] if only else [*self._etcds, "kvd"]:
                 make = Implementation.ETCD if who in self._etcds else self._subject
-                folder = Path(tempfile.mkdtemp(prefix=f"{who}-", dir=self._folder))
+                directory = Path(
+                    tempfile.mkdtemp(prefix=f"{who}-", dir=self._directory)
+                )
                 servers = (
-                    [single_member(make, folder, **options)]
+                    [single_member(make, directory, **options)]
                     if members == 1
-                    else cluster(make, folder, members)
+                    else cluster(make, directory, members)
                 )
                 if certificates is not None:
-                    _secure(servers[0], certificates)
+                    _enable_tls(servers[0], certificates)
                 for server in servers:
                     server.program = self._etcds.get(who, server.program)
                 started.extend(servers)
@@ -375,7 +379,7 @@ class Bench:
                 shutil.rmtree(server.location.directory, ignore_errors=True)
 
 
-def _secure(server: Server, certificates: Path) -> None:
+def _enable_tls(server: Server, certificates: Path) -> None:
     (port,) = free_ports(1)
     plain = server.options["listen-client-urls"]
     server.options |= {
@@ -387,32 +391,32 @@ def _secure(server: Server, certificates: Path) -> None:
     }
 
 
-def _find_etcds(folders: Sequence[str]) -> dict[str, str]:
+def _find_etcds(directories: Sequence[str]) -> dict[str, str]:
     """
     Return the etcd binaries to compare with, keyed by their reported version.
 
-    :param folders: directories that contain etcd. If empty, ``PATH`` is searched.
+    :param directories: directories that contain etcd. If empty, ``PATH`` is searched.
     :raises OSError: a binary is missing.
     :raises subprocess.CalledProcessError: ``etcd --version`` failed.
     """
     etcds = {}
-    for program in [f"{folder}/etcd" for folder in folders] or ["etcd"]:
-        said = subprocess.check_output([program, "--version"], text=True)
-        etcds[said.partition("\n")[0].removeprefix("etcd Version: ")] = program
+    for program in [f"{directory}/etcd" for directory in directories] or ["etcd"]:
+        output = subprocess.check_output([program, "--version"], text=True)
+        etcds[output.partition("\n")[0].removeprefix("etcd Version: ")] = program
     return etcds
 
 
-def _say(text: str) -> None:
+def _log(text: str) -> None:
     print(f"  {text}", file=sys.stderr, flush=True)
 
 
-def _restart(server: Server) -> Load:
+def _restart(server: Server) -> Measurement:
     index = server.etcd_index()
     server.stop()
     begin = time.perf_counter()
     server.start()
     server.wait_ready(index)
-    return Load(time.perf_counter() - begin)
+    return Measurement(time.perf_counter() - begin)
 
 
 def _arguments() -> argparse.Namespace:
@@ -479,10 +483,10 @@ def main() -> int:
     if arguments.rounds:
         size = attrs.evolve(size, rounds=arguments.rounds, rounds_max=arguments.rounds)
     build = use_build(arguments.build)
-    load, before = os.getloadavg()[0], ProcessorTime.now()
+    load, before = os.getloadavg()[0], CpuTime.now()
     arguments.data_dir.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=arguments.data_dir) as folder:
-        place = Path(folder).resolve()
+    with tempfile.TemporaryDirectory(dir=arguments.data_dir) as directory:
+        place = Path(directory).resolve()
         bench = Bench(size, arguments.only, etcds, arguments.subject, place)
         try:
             if arguments.large:
@@ -495,7 +499,7 @@ def main() -> int:
     if not bench.figures:
         print(f"no row name contains {arguments.only!r}", file=sys.stderr)
         return 2
-    others = ProcessorTime.now().others_share(before)
+    others = CpuTime.now().others_share(before)
     machine = Machine(os.cpu_count() or 1, load, others)
     arguments.json.parent.mkdir(parents=True, exist_ok=True)
     result = {
@@ -503,12 +507,12 @@ def main() -> int:
         "build": attrs.asdict(build),
         "size": attrs.asdict(size),
         "subject": arguments.subject.value,
-        "longest_turns": bench.longest_turns,
+        "longest_turns": bench.longest_iterations,
         "figures": [figure.as_json() for figure in bench.figures],
     }
     arguments.json.write_text(json.dumps(result, indent=1) + "\n", encoding="utf-8")
     print(f"machine  {machine}\nkvd      {build}\n\n{table(bench.figures)}")
-    for name, seconds in bench.longest_turns.items():
+    for name, seconds in bench.longest_iterations.items():
         print(f"Longest event-loop iteration ({name}): under {seconds * 1e3:g} ms")
     return 0
 

@@ -29,7 +29,7 @@ from kvd.store.v2.tree import Directory, make_file
 KEYS_MAX = 5_000_000
 VALUE_BYTES = 32
 # At 10,000 writes per second, ten writes arrive during each 1 ms slice.
-WRITES_A_SLICE = 10
+WRITES_PER_SLICE = 10
 
 
 def resident_bytes() -> int:
@@ -42,16 +42,16 @@ class Pauses:
     """Times many short calls, and reports their maximum, p99 and median."""
 
     def __init__(self) -> None:
-        self.each: list[float] = []
+        self.durations: list[float] = []
 
     def run(self, work: Callable[[], object]) -> object:
         begin = time.thread_time()
         result = work()
-        self.each.append(time.thread_time() - begin)
+        self.durations.append(time.thread_time() - begin)
         return result
 
     def __str__(self) -> str:
-        ordered = sorted(self.each)
+        ordered = sorted(self.durations)
         p99 = ordered[int(len(ordered) * 0.99)]
         return (
             f"longest {ordered[-1] * 1e3:8.2f} ms   p99 {p99 * 1e3:7.3f} ms   "
@@ -65,9 +65,9 @@ class CollectorPauses:
     def __init__(self) -> None:
         self.longest = [0.0, 0.0, 0.0]
         self._begun = 0.0
-        gc.callbacks.append(self._seen)
+        gc.callbacks.append(self._on_gc)
 
-    def _seen(self, phase: str, info: dict[str, int]) -> None:
+    def _on_gc(self, phase: str, info: dict[str, int]) -> None:
         if phase == "start":
             self._begun = time.thread_time()
         else:
@@ -102,7 +102,7 @@ def load(keys: int, collector: CollectorPauses) -> V2:
         body = set_body(number, 0)
         applied.run(lambda body=body: store.apply(index=1, time_ns=0, body=body))
     took = time.thread_time() - begin
-    del applied.each[:1000]  # discard the warm-up
+    del applied.durations[:1000]  # discard the warm-up
     print(f"load      {keys / took:10.0f} keys/s")
     print(f"  apply     {applied}")
     print(f"  collector {collector}")
@@ -123,7 +123,7 @@ def snapshot(store: V2, keys: int, collector: CollectorPauses) -> list[bytes]:
         if chunk is None:
             break
         chunks.append(chunk)
-        for _ in range(WRITES_A_SLICE):
+        for _ in range(WRITES_PER_SLICE):
             number = (number + 7919) % keys
             body = set_body(number, 1)
             writes.run(lambda body=body: store.apply(index=1, time_ns=0, body=body))
@@ -171,8 +171,8 @@ def collect(name: str) -> None:
 def timed(name: str, work: Iterator[object]) -> None:
     begin = time.thread_time()
     count = sum(1 for _ in work)
-    each = (time.thread_time() - begin) / count
-    print(f"  {name:38} {each * 1e6:7.2f} us")
+    durations = (time.thread_time() - begin) / count
+    print(f"  {name:38} {durations * 1e6:7.2f} us")
 
 
 def compare(keys: int) -> None:

@@ -32,15 +32,15 @@ from contextlib import suppress
 from pathlib import Path
 
 from conditions import (
+    CpuTime,
     Machine,
-    ProcessorTime,
-    longest_turn,
-    turn_counts,
+    iteration_counts,
+    longest_iteration,
     use_build,
 )
 from soak_checker import Violation
 from soak_load import ControlPlane
-from table import aligned
+from table import align_columns
 
 from kvd.testing import ServerFailed
 from tests.servers import (
@@ -58,9 +58,9 @@ PARTS = {Implementation.KVD: 0.75, Implementation.ETCD: 0.25}  # share of each r
 FAULT_SECONDS = 8.0
 AFTER_SECONDS = 4.0  # time for clients to reconnect after a fault
 SAMPLE_SECONDS = 5.0
-TURN_MAX_SECONDS = 0.1
+ITERATION_MAX_SECONDS = 0.1
 # Memory growth is checked only in runs this long, ignoring their first third.
-JUDGED_MINUTES = 30
+LEAK_CHECK_MINUTES = 30
 GROWTH_MAX = 0.1  # tolerated memory growth per hour, as a fraction
 OPTIONS: dict[str, object] = {"snapshot-count": 10_000}  # kubeadm's setting
 
@@ -69,7 +69,7 @@ SYNCS = {"x86_64": {"74", "75"}, "aarch64": {"82", "83"}}
 _SEIZE, _INTERRUPT, _DETACH, _ANY_THREAD = 0x4206, 0x4207, 17, 0x40000000
 
 
-def stop_disk(pid: int, seconds: float) -> None:
+def stall_disk(pid: int, seconds: float) -> None:
     """
     Simulate a hung disk by blocking a process's fsync calls for some seconds.
 
@@ -108,21 +108,21 @@ class Soak:
     """
     Runs the soak test's rounds on a kvd cluster and an etcd cluster.
 
-    :ivar longest_turn: an upper bound in seconds on any member's longest event-loop
+    :ivar longest_iteration: an upper bound in seconds on any member's longest event-loop
         iteration.
     :ivar memory: (time, resident bytes) samples of the first member, which is never
         killed.
     """
 
-    def __init__(self, folder: Path, *, minutes: float, seed: int) -> None:
+    def __init__(self, directory: Path, *, minutes: float, seed: int) -> None:
         self._rounds = max(2, round(minutes * 60 / ROUND_SECONDS))  # one per fault
         self._round_seconds = minutes * 60 / self._rounds
         self._seed = seed
         self.servers = {
-            make: cluster(make, folder / make.value, 3, **OPTIONS) for make in PARTS
+            make: cluster(make, directory / make.value, 3, **OPTIONS) for make in PARTS
         }
         self.loads: dict[Implementation, ControlPlane] = {}
-        self.longest_turn = 0.0
+        self.longest_iteration = 0.0
         self.memory: list[tuple[float, int]] = []
 
     async def run(self) -> None:
@@ -148,24 +148,26 @@ class Soak:
         loads = {make: load for make, load in self.loads.items() if not load.broken}
         for make, load in loads.items():
             seconds = PARTS[make] / sum(map(PARTS.get, loads)) * self._round_seconds
-            await load.run(self._disturb(make, number, seconds))
+            await load.run(self._inject_fault(make, number, seconds))
             memory = f"{self.servers[make][0].resident_bytes() / 2**20:.0f} MiB"
-            say(f"round {number + 1} of {self._rounds}: {make.value}: {memory}, {load}")
+            log(f"round {number + 1} of {self._rounds}: {make.value}: {memory}, {load}")
             if load.broken:
-                say(f"{make.value} is excluded from further rounds: {load.broken}")
+                log(f"{make.value} is excluded from further rounds: {load.broken}")
 
-    async def _disturb(self, make: Implementation, number: int, seconds: float) -> None:
+    async def _inject_fault(
+        self, make: Implementation, number: int, seconds: float
+    ) -> None:
         """Wait for most of the round, then kill the leader or stall a member's disk."""
         load, servers = self.loads[make], self.servers[make]
         victim = random.Random(f"{self._seed} {number}").choice(servers[1:])
         await asyncio.sleep(seconds - FAULT_SECONDS - AFTER_SECONDS)
         load.disturbed = True
         if number % 2:
-            say(f"{make.value}: stalling the disk of {victim.name}")
-            await asyncio.to_thread(stop_disk, victim.pid, FAULT_SECONDS)
+            log(f"{make.value}: stalling the disk of {victim.name}")
+            await asyncio.to_thread(stall_disk, victim.pid, FAULT_SECONDS)
         else:
-            await load.hand_over(servers.index(victim))
-            say(f"{make.value}: killing the leader {victim.name}")
+            await load.transfer_leadership(servers.index(victim))
+            log(f"{make.value}: killing the leader {victim.name}")
             await asyncio.to_thread(kill, victim, FAULT_SECONDS / 2)
         await asyncio.sleep(AFTER_SECONDS)
         load.disturbed = False
@@ -179,25 +181,25 @@ class Soak:
                     if server.pid and not server.running:
                         raise Violation(f"{server.name} ended:\n{server.log_tail()}")
                 _, _, metrics = await asyncio.to_thread(server.ask, "/metrics")
-                self._judge_turns(server, metrics)
+                self._check_iteration_time(server, metrics)
             await asyncio.sleep(SAMPLE_SECONDS)
 
-    def _judge_turns(self, server: Server, metrics: bytes) -> None:
+    def _check_iteration_time(self, server: Server, metrics: bytes) -> None:
         """
         Raise ``Violation`` if an event-loop iteration of the member took too long.
         """
-        longest = longest_turn(turn_counts(metrics))
-        self.longest_turn = max(self.longest_turn, longest)
-        if longest > TURN_MAX_SECONDS:
+        longest = longest_iteration(iteration_counts(metrics))
+        self.longest_iteration = max(self.longest_iteration, longest)
+        if longest > ITERATION_MAX_SECONDS:
             raise Violation(
                 f"an event-loop iteration of {server.name} used more than "
-                f"{TURN_MAX_SECONDS} s of CPU time: up to {longest} s"
+                f"{ITERATION_MAX_SECONDS} s of CPU time: up to {longest} s"
             )
 
     def growth(self) -> str:
         """Describe the first member's memory trend, raising ``Violation`` on a leak."""
         times, sizes = zip(*self.memory[len(self.memory) // 3 :], strict=True)
-        if times[-1] - self.memory[0][0] < JUDGED_MINUTES * 60:
+        if times[-1] - self.memory[0][0] < LEAK_CHECK_MINUTES * 60:
             return "not checked, because the run was too short"
         growth = statistics.linear_regression(times, sizes).slope * 3600
         mean = statistics.fmean(sizes)
@@ -224,22 +226,22 @@ class Soak:
                 *(
                     cell
                     for load in self.loads.values()
-                    for cell in _times(sorted(load.seconds[name, disturbed]))
+                    for cell in _latency_cells(sorted(load.seconds[name, disturbed]))
                 ),
             )
             for name, disturbed in sorted(kinds, key=lambda kind: (kind[1], kind[0]))
         ]
-        return "\n".join(aligned([headings, *rows]))
+        return "\n".join(align_columns([headings, *rows]))
 
 
-def _times(ordered: Sequence[float]) -> list[str]:
+def _latency_cells(ordered: Sequence[float]) -> list[str]:
     last = len(ordered) - 1
     if last < 0:
         return [""] * 3
     return [f"{ordered[at] * 1e3:.1f}" for at in (last // 2, last * 99 // 100, last)]
 
 
-def say(text: str) -> None:
+def log(text: str) -> None:
     print(f"{time.strftime('%H:%M:%S')}  {text}", flush=True)
 
 
@@ -254,21 +256,21 @@ def main() -> int:
     if missing := missing_tools("etcd"):
         parser.error(f"not installed: {', '.join(missing)}")
     RESULTS.mkdir(parents=True, exist_ok=True)
-    folder = Path(tempfile.mkdtemp(prefix="soak-", dir=RESULTS))
+    directory = Path(tempfile.mkdtemp(prefix="soak-", dir=RESULTS))
     build = use_build(arguments.build)
-    say(f"seed {arguments.seed}, kvd: {build}, logs and data: {folder}")
-    soak = Soak(folder, minutes=arguments.minutes, seed=arguments.seed)
-    load, before = os.getloadavg()[0], ProcessorTime.now()
+    log(f"seed {arguments.seed}, kvd: {build}, logs and data: {directory}")
+    soak = Soak(directory, minutes=arguments.minutes, seed=arguments.seed)
+    load, before = os.getloadavg()[0], CpuTime.now()
     # Shells start background jobs with SIGINT ignored.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     status = 0
     try:
         asyncio.run(soak.run())
-        say(f"memory of the first member: {soak.growth()}")
+        log(f"memory of the first member: {soak.growth()}")
     except* (Violation, ServerFailed) as broken:
         status = 1
-        for each in broken.exceptions:
-            say(f"BROKEN: {each}")
+        for error in broken.exceptions:
+            log(f"BROKEN: {error}")
     except* KeyboardInterrupt:
         status = 130
     except* Exception:  # noqa: BLE001 -- of the load itself: the table is printed all the same
@@ -277,18 +279,20 @@ def main() -> int:
     finally:
         for servers in soak.servers.values():
             kill_all(servers)
-    others = ProcessorTime.now().others_share(before)
+    others = CpuTime.now().others_share(before)
     print(f"machine {Machine(os.cpu_count() or 1, load, others)}\n\n{soak.table()}\n")
-    print(f"longest event-loop iteration: at most {soak.longest_turn * 1e3:.0f} ms")
+    print(
+        f"longest event-loop iteration: at most {soak.longest_iteration * 1e3:.0f} ms"
+    )
     if Implementation.ETCD in soak.loads and soak.loads[Implementation.ETCD].broken:
         print(
             "etcd was measured only until it failed: "
             f"{soak.loads[Implementation.ETCD].broken}"
         )
     if status == 1:
-        print(f"logs and data: {folder}")
+        print(f"logs and data: {directory}")
     else:
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
     return status
 
 

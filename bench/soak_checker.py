@@ -24,9 +24,9 @@ class Record(NamedTuple):
 ABSENT: Final = Record(0, b"")
 
 
-def record_of(found: Sequence[pb.KeyValue]) -> Record:
+def record_of(kvs: Sequence[pb.KeyValue]) -> Record:
     """Extract a key's state from the result of a single-key range request."""
-    return Record(found[0].mod_revision, found[0].value) if found else ABSENT
+    return Record(kvs[0].mod_revision, kvs[0].value) if kvs else ABSENT
 
 
 @attrs.define
@@ -35,7 +35,7 @@ class GuardedKey:
     Tracks a key that a single client writes with compare-and-swap transactions.
 
     :ivar known: the state according to the last response.
-    :ivar unanswered: writes without a response, each as the mod revision that it
+    :ivar unacknowledged: writes without a response, each as the mod revision that it
         compares and its value (empty for a deletion). Such a write can take effect only
         while the key has that revision. A create can take effect whenever the key is
         absent.
@@ -43,30 +43,30 @@ class GuardedKey:
 
     name: bytes
     known: Record = ABSENT
-    unanswered: list[Record] = attrs.Factory(list)
+    unacknowledged: list[Record] = attrs.Factory(list)
 
-    def ask(self, value: bytes) -> Record:
+    def record_sent(self, value: bytes) -> Record:
         """Record a write that is about to be sent."""
-        self.unanswered.append(Record(self.known.mod_revision, value))
-        return self.unanswered[-1]
+        self.unacknowledged.append(Record(self.known.mod_revision, value))
+        return self.unacknowledged[-1]
 
-    def wrote(self, write: Record, revision: int) -> None:
+    def record_acknowledged(self, write: Record, revision: int) -> None:
         """Record that a write was acknowledged."""
-        self.unanswered.remove(write)
-        self._become(Record(revision, write.value) if write.value else ABSENT)
+        self.unacknowledged.remove(write)
+        self._set_known_state(Record(revision, write.value) if write.value else ABSENT)
 
-    def held_off(self, write: Record, record: Record) -> None:
+    def record_compare_failed(self, write: Record, record: Record) -> None:
         """
         Record that a write's compare failed, and the state that the server returned.
 
         :raises Violation: the key cannot have been in that state.
         """
-        self.unanswered.remove(write)
+        self.unacknowledged.remove(write)
         if record == self.known:
             raise Violation(f"a write was held off, but {self.name!r} is as it was")
-        self.found(record)
+        self.record_read(record)
 
-    def found(self, record: Record) -> None:
+    def record_read(self, record: Record) -> None:
         """
         Check and record the state that a linearizable read returned.
 
@@ -74,19 +74,21 @@ class GuardedKey:
         """
         if record == self.known:
             return
-        if (self.known.mod_revision, record.value) not in self.unanswered:
+        if (self.known.mod_revision, record.value) not in self.unacknowledged:
             raise Violation(
-                f"{self.name!r} is {_shown(record)}, but {_shown(self.known)} was "
-                f"acknowledged; {len(self.unanswered)} writes have no answer"
+                f"{self.name!r} is {_format_record(record)}, but {_format_record(self.known)} was "
+                f"acknowledged; {len(self.unacknowledged)} writes have no answer"
             )
-        self._become(record)
+        self._set_known_state(record)
 
-    def _become(self, record: Record) -> None:
+    def _set_known_state(self, record: Record) -> None:
         self.known = record
-        self.unanswered = [each for each in self.unanswered if not each.mod_revision]
+        self.unacknowledged = [
+            each for each in self.unacknowledged if not each.mod_revision
+        ]
 
 
-def judge_list(
+def check_range_result(
     before: Mapping[bytes, Record],
     keys: Mapping[bytes, GuardedKey],
     listed: Sequence[pb.KeyValue],
@@ -97,18 +99,20 @@ def judge_list(
     :param before: the keys' known states when the first page was requested.
     :raises Violation: a key is missing, duplicated or in the wrong state.
     """
-    found = {each.key: Record(each.mod_revision, each.value) for each in listed}
-    if len(found) != len(listed):
+    listed_records = {
+        each.key: Record(each.mod_revision, each.value) for each in listed
+    }
+    if len(listed_records) != len(listed):
         raise Violation("a list in pages has a key twice")
     for name, record in before.items():
-        key, shown = keys[name], found.get(name, ABSENT)
-        if shown != record and key.known == record and not key.unanswered:
+        key, shown = keys[name], listed_records.get(name, ABSENT)
+        if shown != record and key.known == record and not key.unacknowledged:
             raise Violation(
-                f"{name!r} is listed as {_shown(shown)}, not {_shown(record)}"
+                f"{name!r} is listed as {_format_record(shown)}, not {_format_record(record)}"
             )
 
 
-class HeardEvents:
+class WatchChecker:
     """
     Checks the events that one watcher receives, across reconnections.
 
@@ -122,7 +126,7 @@ class HeardEvents:
         self._changes: dict[int, int] = {}  # hashes of keys and values, by revision
         self._keys: dict[bytes, Record] = {}
 
-    def hear(self, event: pb.Event, *, compacted: int = 0) -> None:
+    def record_event(self, event: pb.Event, *, compacted: int = 0) -> None:
         """
         Check and record one watch event.
 
@@ -138,13 +142,13 @@ class HeardEvents:
                 f"it has heard everything before {self.next_revision}"
             )
         before = event.prev_kv
-        told = Record(before.mod_revision, before.value)
-        last = self._keys.get(now.key, told)
-        is_forgotten = told == ABSENT and now.mod_revision <= compacted
-        if told != last and not is_forgotten:
+        previous = Record(before.mod_revision, before.value)
+        last = self._keys.get(now.key, previous)
+        is_forgotten = previous == ABSENT and now.mod_revision <= compacted
+        if previous != last and not is_forgotten:
             raise Violation(
                 f"{self.name} hears at revision {now.mod_revision} that {now.key!r} "
-                f"was {_shown(told)} before, but it has heard of {_shown(last)}"
+                f"was {_format_record(previous)} before, but it has heard of {_format_record(last)}"
             )
         is_deletion = event.type == pb.Event.DELETE
         self._keys[now.key] = (
@@ -153,7 +157,7 @@ class HeardEvents:
         self._changes[now.mod_revision] = hash((now.key, now.value))
         self.next_revision = now.mod_revision + 1
 
-    def promised(self, revision: int) -> None:
+    def record_progress(self, revision: int) -> None:
         """
         Record a progress notification, which promises all events up to a revision.
         """
@@ -166,7 +170,7 @@ class HeardEvents:
         self.next_revision = self._complete_from = revision + 1
         self._keys.clear()
 
-    def settle(self, acknowledged: Mapping[int, tuple[bytes, bytes]]) -> None:
+    def check_complete(self, acknowledged: Mapping[int, tuple[bytes, bytes]]) -> None:
         """
         Check that every acknowledged write was delivered, then reset the record.
 
@@ -184,7 +188,7 @@ class HeardEvents:
         self._complete_from = self.next_revision
 
 
-def _shown(record: Record) -> str:
+def _format_record(record: Record) -> str:
     if record == ABSENT:
         return "absent"
     return f"{record.value[:40]!r} of revision {record.mod_revision}"

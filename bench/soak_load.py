@@ -17,7 +17,13 @@ from contextlib import suppress
 from typing import Any, Final
 
 import grpc
-from soak_checker import GuardedKey, HeardEvents, Violation, judge_list, record_of
+from soak_checker import (
+    GuardedKey,
+    Violation,
+    WatchChecker,
+    check_range_result,
+    record_of,
+)
 
 from kvd.store.mvcc import messages as pb
 from kvd.testing import ServerFailed
@@ -31,11 +37,13 @@ PADDING: Final = b" " * 1000  # appended to each value
 # Rates per second.
 WRITES, READS, LISTS, RENEWALS, PROGRESS_REQUESTS, COMPACTIONS = 50, 50, 2, 20, 20, 0.25
 DELETIONS: Final = 0.15  # share of writes to an existing key that delete it
-LEAVING: Final = 1 / 800  # probability that a watcher switches members after a response
+RECONNECT_PROBABILITY: Final = (
+    1 / 800
+)  # probability that a watcher switches members after a response
 CALL_SECONDS: Final = 5.0
 SETTLE_SECONDS: Final = 60.0
 # Status codes after which a call may or may not have taken effect.
-_UNANSWERED: Final = {
+_UNKNOWN_OUTCOME_CODES: Final = {
     grpc.StatusCode.CANCELLED,
     grpc.StatusCode.DEADLINE_EXCEEDED,
     grpc.StatusCode.UNAVAILABLE,
@@ -54,7 +62,7 @@ def channel_to(servers: Sequence[Server]) -> grpc.aio.Channel:
     return grpc.aio.insecure_channel(f"ipv4:{ends}", [*options.items()])
 
 
-class Kind:
+class ResourceKind:
     """
     The objects of one Kubernetes resource kind, with their own client and watchers.
 
@@ -70,7 +78,7 @@ class Kind:
         self.acknowledged: dict[int, tuple[bytes, bytes]] = {}
         make = servers[0].make.value
         self.watchers = [
-            HeardEvents(f"{make}'s watcher {number} of {name}", 1)
+            WatchChecker(f"{make}'s watcher {number} of {name}", 1)
             for number in range(WATCHERS_EACH)
         ]
         self.channel = channel_to(servers)
@@ -86,12 +94,12 @@ class ControlPlane:
     """
 
     def __init__(self, servers: Sequence[Server], seed: int) -> None:
-        self._chance = random.Random(seed)
-        self._kinds = [Kind(name, servers) for name in KINDS]
+        self._random = random.Random(seed)
+        self._kinds = [ResourceKind(name, servers) for name in KINDS]
         self._members = [channel_to([server]) for server in servers]
         self._is_kvd = servers[0].make is Implementation.KVD
         # etcd 3.4.23 returns UNKNOWN when it times out waiting for a leader or disk.
-        self._unanswered = _UNANSWERED | (
+        self._unanswered = _UNKNOWN_OUTCOME_CODES | (
             set() if self._is_kvd else {grpc.StatusCode.UNKNOWN}
         )
         self.disturbed = False
@@ -101,7 +109,7 @@ class ControlPlane:
         self._counts: dict[str, int] = defaultdict(int)
         self._tasks: asyncio.TaskGroup
         self._busy = asyncio.Event()
-        self._under_way: set[asyncio.Task[object]] = set()
+        self._in_flight: set[asyncio.Task[object]] = set()
         self._newest = self._compacted = 1
         self._needed: dict[object, int] = {}  # revisions that must not be compacted yet
         self.broken = ""  # etcd's first violation
@@ -111,7 +119,7 @@ class ControlPlane:
         counts = (f"{count} {name}" for name, count in sorted(self._counts.items()))
         return f"{sum(map(len, self.seconds.values()))} answers, {', '.join(counts)}"
 
-    async def _ask(self, client: grpc.aio.Channel, path: str, **fields: object) -> Any:
+    async def _call(self, client: grpc.aio.Channel, path: str, **fields: object) -> Any:
         """Make one unary call. Return None if its outcome is unknown."""
         method = pb.METHODS[f"/etcdserverpb.{path}"]
         request = method.request(**fields).SerializeToString()
@@ -132,42 +140,46 @@ class ControlPlane:
         self._newest = max(self._newest, response.header.revision)
         return response
 
-    async def _insist(self, client: grpc.aio.Channel, path: str, **fields: Any) -> Any:
+    async def _call_with_retries(
+        self, client: grpc.aio.Channel, path: str, **fields: Any
+    ) -> Any:
         """
         Retry a call until it gets a response, or raise ``Violation`` at the deadline.
         """
         end = time.monotonic() + SETTLE_SECONDS
-        while (response := await self._ask(client, path, **fields)) is None:
+        while (response := await self._call(client, path, **fields)) is None:
             if time.monotonic() > end:
                 raise Violation(f"{path}: no answer in {SETTLE_SECONDS} s")
         return response
 
-    async def _time(self, name: str, kind: Kind, path: str, **fields: object) -> Any:
+    async def _timed_call(
+        self, name: str, kind: ResourceKind, path: str, **fields: object
+    ) -> Any:
         """Make a call and record its latency."""
         disturbed, begin = self.disturbed, time.perf_counter()
-        response = await self._ask(kind.channel, path, **fields)
+        response = await self._call(kind.channel, path, **fields)
         if response is not None:
             self.seconds[name, disturbed].append(time.perf_counter() - begin)
         return response
 
     # -- objects ----------------------------------------------------------------------
 
-    async def _write(self, kind: Kind, name: bytes | None = None) -> int:
+    async def _write(self, kind: ResourceKind, name: bytes | None = None) -> int:
         """
         Create, update or delete a key, comparing its last known revision.
 
         :return: the write's revision, or 0 if the outcome is unknown or the compare
             failed.
         """
-        name = name or self._take(kind)
+        name = name or self._take_idle_key(kind)
         key = kind.keys[name]
         guard, value = key.known.mod_revision, b""
-        if guard and self._chance.random() < DELETIONS:
+        if guard and self._random.random() < DELETIONS:
             what = "delete"
             change = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=name))
         else:
             what = "update" if guard else "create"
-            value = b"%.6f %x" % (time.perf_counter(), self._chance.getrandbits(60))
+            value = b"%.6f %x" % (time.perf_counter(), self._random.getrandbits(60))
             value += PADDING
             put = pb.PutRequest(
                 key=name, value=value, lease=1 + int(name[-5:]) % LEASES
@@ -175,66 +187,70 @@ class ControlPlane:
             change = pb.RequestOp(request_put=put)
         compare = pb.Compare(target=pb.Compare.MOD, key=name, mod_revision=guard)
         get = pb.RequestOp(request_range=pb.RangeRequest(key=name))
-        sent = key.ask(value)
-        done = await self._time(
+        sent = key.record_sent(value)
+        done = await self._timed_call(
             what, kind, "KV/Txn", compare=[compare], success=[change], failure=[get]
         )
         kind.idle.append(name)
         if done is None:
             return 0
         if not done.succeeded:
-            key.held_off(sent, record_of(done.responses[0].response_range.kvs))
+            key.record_compare_failed(
+                sent, record_of(done.responses[0].response_range.kvs)
+            )
             return 0
         revision: int = done.header.revision
-        key.wrote(sent, revision)
+        key.record_acknowledged(sent, revision)
         kind.acknowledged[revision] = name, value
         return revision
 
-    def _take(self, kind: Kind) -> bytes:
-        return kind.idle.pop(self._chance.randrange(len(kind.idle)))
+    def _take_idle_key(self, kind: ResourceKind) -> bytes:
+        return kind.idle.pop(self._random.randrange(len(kind.idle)))
 
-    async def _read(self, kind: Kind) -> None:
-        name = self._take(kind)
-        found = await self._time("get", kind, "KV/Range", key=name)
+    async def _read(self, kind: ResourceKind) -> None:
+        name = self._take_idle_key(kind)
+        found = await self._timed_call("get", kind, "KV/Range", key=name)
         kind.idle.append(name)
         if found is not None:
-            kind.keys[name].found(record_of(found.kvs))
+            kind.keys[name].record_read(record_of(found.kvs))
 
-    async def _list(self, kind: Kind) -> None:
+    async def _list(self, kind: ResourceKind) -> None:
         """Read all keys of a kind in pages, at the revision of the first page."""
         before = {name: key.known for name, key in kind.keys.items()}
         listed: list[pb.KeyValue] = []
         fields = {"key": kind.prefix, "range_end": kind.end, "limit": PAGE}
         token = object()
         self._needed[token] = self._newest
-        while page := await self._time("list a page", kind, "KV/Range", **fields):
+        while page := await self._timed_call("list a page", kind, "KV/Range", **fields):
             listed += page.kvs
             if not page.more:
-                judge_list(before, kind.keys, listed)
+                check_range_result(before, kind.keys, listed)
                 break
             fields["revision"] = fields.get("revision", page.header.revision)
             fields["key"] = listed[-1].key + b"\0"
         del self._needed[token]
 
-    async def _compact(self, kind: Kind) -> None:
+    async def _compact(self, kind: ResourceKind) -> None:
         """Compact up to the newest revision that no client still needs."""
         revision = min([self._newest, *self._needed.values()])
         if revision > self._compacted:
             self._compacted = revision
-            await self._time("compact", kind, "KV/Compact", revision=revision)
+            await self._timed_call("compact", kind, "KV/Compact", revision=revision)
 
-    async def _renew(self, kind: Kind) -> None:
+    async def _renew(self, kind: ResourceKind) -> None:
         """Keep the next lease alive."""
         self._counts["renewals"] += 1
         lease = 1 + self._counts["renewals"] % LEASES
         # On the wire, one message in each direction is the same as a unary call.
-        kept = await self._time("renew a lease", kind, "Lease/LeaseKeepAlive", ID=lease)
+        kept = await self._timed_call(
+            "renew a lease", kind, "Lease/LeaseKeepAlive", ID=lease
+        )
         if kept is not None and kept.TTL <= 0:
             raise Violation(f"lease {lease} has ended, although it was kept alive")
 
     # -- watchers ---------------------------------------------------------------------
 
-    async def _watch(self, kind: Kind, heard: HeardEvents) -> None:
+    async def _watch(self, kind: ResourceKind, watcher: WatchChecker) -> None:
         """Watch all keys of a kind, reconnecting whenever the stream ends."""
         method = pb.METHODS["/etcdserverpb.Watch/Watch"]
         open_stream = kind.channel.stream_stream(
@@ -243,25 +259,25 @@ class ControlPlane:
         create = {"key": kind.prefix, "range_end": kind.end, "prev_kv": True}
         while True:
             stream = open_stream()
-            create["start_revision"] = heard.next_revision
+            create["start_revision"] = watcher.next_revision
             try:
                 await stream.write(pb.WatchRequest(create_request=create))
-                await self._hear(stream, heard)
+                await self._consume_stream(stream, watcher)
             except grpc.aio.AioRpcError as error:
                 # grpcio reports this for a progress request on a broken connection.
                 is_unsent = error.details() == "Internal error from Core"
                 if not is_unsent and error.code() not in self._unanswered:
-                    raise Violation(f"{heard.name} was ended: {error}") from error
+                    raise Violation(f"{watcher.name} was ended: {error}") from error
                 await asyncio.sleep(0.1)
             stream.cancel()
             self._counts["streams continued"] += 1
 
-    async def _hear(self, stream: Any, heard: HeardEvents) -> None:
+    async def _consume_stream(self, stream: Any, watcher: WatchChecker) -> None:
         """
         Check the events of one stream until it ends or the watcher leaves at random.
         """
         is_up_to_date = False
-        while self._chance.random() >= LEAVING:
+        while self._random.random() >= RECONNECT_PROBABILITY:
             response = await stream.read()
             if response is grpc.aio.EOF:
                 return
@@ -269,34 +285,34 @@ class ControlPlane:
                 self._streams.append(stream)
             elif response.canceled:
                 compacted = response.compact_revision
-                expected = heard.next_revision <= compacted <= self._compacted
+                expected = watcher.next_revision <= compacted <= self._compacted
                 if is_up_to_date or not expected:
-                    raise Violation(f"{heard.name} was ended: {response}")
-                heard.compacted(compacted)
+                    raise Violation(f"{watcher.name} was ended: {response}")
+                watcher.compacted(compacted)
                 self._counts["streams begun behind a compaction"] += 1
                 return
             # etcd 3.4.23 may send a progress response ahead of pending events.
             elif response.events or self._is_kvd:
                 is_up_to_date = True
-                self._needed.pop(heard, None)
-                self._hear_events(response.events, heard)
+                self._needed.pop(watcher, None)
+                self._record_events(response.events, watcher)
                 if not response.events:
-                    heard.promised(response.header.revision)
-        self._needed[heard] = heard.next_revision - 1
+                    watcher.record_progress(response.header.revision)
+        self._needed[watcher] = watcher.next_revision - 1
 
-    def _hear_events(self, events: Sequence[pb.Event], heard: HeardEvents) -> None:
+    def _record_events(self, events: Sequence[pb.Event], watcher: WatchChecker) -> None:
         now = time.perf_counter()
         for event in events:
-            heard.hear(event, compacted=self._compacted)
+            watcher.record_event(event, compacted=self._compacted)
             if event.type == pb.Event.PUT:
                 taken = now - float(event.kv.value.partition(b" ")[0])
                 self.seconds["write to event", self.disturbed].append(taken)
 
-    async def _ask_progress(self, _kind: Kind) -> None:
+    async def _request_progress(self, _kind: ResourceKind) -> None:
         """Send a progress request on a random watch stream."""
         if self._streams:
             # Remove the stream while writing, so that writes do not overlap.
-            stream = self._streams.pop(self._chance.randrange(len(self._streams)))
+            stream = self._streams.pop(self._random.randrange(len(self._streams)))
             request = pb.WatchRequest(progress_request=pb.WatchProgressRequest())
             with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):  # closed
                 await stream.write(request)
@@ -309,11 +325,11 @@ class ControlPlane:
         self._tasks = tasks
         for lease in range(1, LEASES + 1):
             member = self._members[lease % len(self._members)]
-            await self._ask(member, "Lease/LeaseGrant", ID=lease, TTL=LEASE_SECONDS)
-        always = {self._renew: RENEWALS, self._ask_progress: PROGRESS_REQUESTS}
+            await self._call(member, "Lease/LeaseGrant", ID=lease, TTL=LEASE_SECONDS)
+        always = {self._renew: RENEWALS, self._request_progress: PROGRESS_REQUESTS}
         for kind in self._kinds:
-            for heard in kind.watchers:
-                self._spawn(self._watch(kind, heard))
+            for watcher in kind.watchers:
+                self._spawn(self._watch(kind, watcher))
         for do, rate in always.items():
             self._spawn(self._pace(rate, do))
         for kind in self._kinds:
@@ -323,7 +339,7 @@ class ControlPlane:
                     self._write(kind, name) for name in names[first : first + 50]
                 )
                 await asyncio.gather(*created)
-            await self._settle(kind)
+            await self._check_watchers(kind)
         self.seconds.clear()
         busy = {
             self._write: WRITES,
@@ -335,11 +351,11 @@ class ControlPlane:
             self._spawn(self._pace(rate, do, self._busy))
 
     def _spawn(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[None]:
-        task = self._tasks.create_task(self._judged(work))
+        task = self._tasks.create_task(self._catch_violations(work))
         task.add_done_callback(lambda _: work.close())  # may never have started
         return task
 
-    async def _judged(self, work: Awaitable[object]) -> None:
+    async def _catch_violations(self, work: Awaitable[object]) -> None:
         """
         Await work, raising kvd's violations but only recording etcd's in ``broken``.
         """
@@ -353,42 +369,44 @@ class ControlPlane:
     async def _pace(
         self,
         rate: float,
-        do: Callable[[Kind], Coroutine[Any, Any, object]],
+        do: Callable[[ResourceKind], Coroutine[Any, Any, object]],
         wanted: asyncio.Event | None = None,
     ) -> None:
         """
         Start an operation at a mean rate per second, without waiting for it to finish.
         """
         while True:
-            await asyncio.sleep(self._chance.expovariate(rate))
+            await asyncio.sleep(self._random.expovariate(rate))
             if wanted is not None:
                 await wanted.wait()
-            task = self._spawn(do(self._chance.choice(self._kinds)))
+            task = self._spawn(do(self._random.choice(self._kinds)))
             if wanted is not None:
-                self._under_way.add(task)
-                task.add_done_callback(self._under_way.discard)
+                self._in_flight.add(task)
+                task.add_done_callback(self._in_flight.discard)
 
     async def run(self, during: Awaitable[object]) -> None:
         """Run the load until ``during`` completes, then check the cluster's state."""
         self._busy.set()
-        await self._judged(during)
+        await self._catch_violations(during)
         self._busy.clear()
-        await self._judged(self._judge_all())
+        await self._catch_violations(self._check_cluster())
 
-    async def _judge_all(self) -> None:
-        await asyncio.gather(*self._under_way)
+    async def _check_cluster(self) -> None:
+        await asyncio.gather(*self._in_flight)
         for kind in self._kinds:
-            await self._settle(kind)
+            await self._check_watchers(kind)
         revision, hashes = self._newest, set()
         for member in self._members:
             # A linearizable read ensures that the member has applied all writes.
-            await self._insist(member, "KV/Range", key=b"0")
+            await self._call_with_retries(member, "KV/Range", key=b"0")
             path = "Maintenance/HashKV"
-            hashes.add((await self._insist(member, path, revision=revision)).hash)
+            hashes.add(
+                (await self._call_with_retries(member, path, revision=revision)).hash
+            )
         if len(hashes) != 1:
             raise Violation(f"members differ at revision {revision}: hashes {hashes}")
 
-    async def _settle(self, kind: Kind) -> None:
+    async def _check_watchers(self, kind: ResourceKind) -> None:
         """
         Write once more, wait until every watcher receives it, then check all watchers.
         """
@@ -402,21 +420,24 @@ class ControlPlane:
             if time.monotonic() > end:
                 raise Violation(f"not told of revision {last}: {', '.join(late)}")
             await asyncio.sleep(0.05)
-        for heard in kind.watchers:
-            heard.settle(kind.acknowledged)
+        for watcher in kind.watchers:
+            watcher.check_complete(kind.acknowledged)
         kind.acknowledged.clear()
 
-    async def hand_over(self, to: int) -> None:
+    async def transfer_leadership(self, to: int) -> None:
         """
         Transfer leadership to the member at index ``to``, unless it is the leader.
         """
         for each in self._members:
-            await self._insist(each, "KV/Range", key=b"0")  # waits for a leader
+            await self._call_with_retries(
+                each, "KV/Range", key=b"0"
+            )  # waits for a leader
         found = [
-            await self._insist(each, "Maintenance/Status") for each in self._members
+            await self._call_with_retries(each, "Maintenance/Status")
+            for each in self._members
         ]
         ids = [each.header.member_id for each in found]
         leader = ids.index(found[to].leader)
         if leader != to:
             path = "Maintenance/MoveLeader"
-            await self._ask(self._members[leader], path, targetID=ids[to])
+            await self._call(self._members[leader], path, targetID=ids[to])

@@ -27,7 +27,7 @@ class BenchFailed(Exception):
 
 
 @attrs.frozen
-class Load:
+class Measurement:
     """
     The measurement of one server in one round.
 
@@ -43,7 +43,7 @@ class Load:
     busy: float = 0.0
 
 
-def read_wrk(output: str, busy: float = 0.0) -> Load:
+def read_wrk(output: str, busy: float = 0.0) -> Measurement:
     """Parse wrk's output, raising ``BenchFailed`` if it has errors or no results."""
     rate = RATE.search(output)
     times = {
@@ -57,11 +57,11 @@ def read_wrk(output: str, busy: float = 0.0) -> Load:
     refused, broken = REFUSED.search(output), BROKEN.search(output)
     if refused is not None or broken is not None:
         raise BenchFailed(f"some requests failed:\n{output}")
-    return Load(float(rate[1]), times["50"], times["99"], busy)
+    return Measurement(float(rate[1]), times["50"], times["99"], busy)
 
 
 @attrs.frozen
-class Figure:
+class BenchResult:
     """
     One row of the table: a measurement of kvd and of etcd in each round.
 
@@ -71,8 +71,8 @@ class Figure:
 
     name: str
     unit: str
-    etcd: tuple[Load, ...]
-    kvd: tuple[Load, ...]
+    etcd: tuple[Measurement, ...]
+    kvd: tuple[Measurement, ...]
     less_is_better: bool = False
     release: str = ""
 
@@ -132,7 +132,7 @@ class Figure:
         return statistics.median(self._ratios(field))
 
 
-def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
+def align_columns(rows: Sequence[Sequence[str]]) -> list[str]:
     """
     Format rows under a header, left-aligning the first column and right-aligning
     others.
@@ -149,7 +149,7 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
     return lines
 
 
-def table(figures: Sequence[Figure]) -> str:
+def table(figures: Sequence[BenchResult]) -> str:
     """
     Format the kvd/etcd ratios as a table, with one column group per etcd release.
 
@@ -161,7 +161,7 @@ def table(figures: Sequence[Figure]) -> str:
             headings += [figure.release, "spread", "p50", "p99", "ahead"]
         name = f"{figure.name}{' (lower is better)' * figure.less_is_better}"
         rows.setdefault(name, [name]).extend(_cells(figure))
-    lines = aligned([headings, *rows.values()])
+    lines = align_columns([headings, *rows.values()])
     limited = (
         f"The load generator was the bottleneck for {' and '.join(figure.limited)}: "
         f"{figure.name}"
@@ -171,15 +171,15 @@ def table(figures: Sequence[Figure]) -> str:
     return "\n".join([*lines, *dict.fromkeys(limited)])
 
 
-def _cells(figure: Figure) -> tuple[str, ...]:
+def _cells(figure: BenchResult) -> tuple[str, ...]:
     ratios = figure.ratios
     spread = f"{min(ratios):.2f} .. {max(ratios):.2f}"
     times = (figure.median_time_ratio, figure.slowest_time_ratio)
     shown = ("" if ratio is None else f"{ratio:.2f}" for ratio in times)
-    return f"{figure.ratio:.2f}", spread, *shown, _ahead(figure)
+    return f"{figure.ratio:.2f}", spread, *shown, _better_server(figure)
 
 
-def _ahead(figure: Figure) -> str:
+def _better_server(figure: BenchResult) -> str:
     """Name the server that was better in every round, or return ``-``."""
     better = [(ratio < 1) == figure.less_is_better for ratio in figure.ratios]
     if all(better):

@@ -15,8 +15,8 @@ from typing import Any, Self
 
 import grpc
 from hpack import Encoder
-from loads import PATIENCE_SECONDS, VALUE, Clients
-from table import BenchFailed, Load
+from loads import TIMEOUT_SECONDS, VALUE, Clients
+from table import BenchFailed, Measurement
 
 from kvd.frontend.grpc.messages import prefix
 from kvd.net.http2 import frames
@@ -66,8 +66,8 @@ CALLS: dict[str, tuple[str, pb.Message]] = {
 
 
 def h2load(
-    server: Server, folder: Path, call: str, *, streams: int, seconds: int
-) -> Load:
+    server: Server, directory: Path, call: str, *, streams: int, seconds: int
+) -> Measurement:
     """
     Run h2load to repeat one gRPC call at the highest rate that the server sustains.
 
@@ -75,7 +75,7 @@ def h2load(
     """
     path, request = CALLS[call]
     data = request.SerializeToString()
-    body = folder / f"{call.replace(' ', '-')}.grpc"
+    body = directory / f"{call.replace(' ', '-')}.grpc"
     body.write_bytes(b"\0" + len(data).to_bytes(4) + data)
     connections = min(streams, 8)
     command = [
@@ -94,7 +94,7 @@ def h2load(
     if rate is None or outcome is None or outcome[2] != "0":
         raise BenchFailed(f"h2load failed:\n{done.stdout}{done.stderr}")
     used = sum(after[2:4]) - sum(before[2:4])
-    return Load(float(rate[1]), busy=used / spent)
+    return Measurement(float(rate[1]), busy=used / spent)
 
 
 class V3Client:
@@ -131,9 +131,9 @@ class V3Client:
         for request in requests:
             waiting.append(call.future(request))
             if len(waiting) == _CALLS_IN_FLIGHT:
-                waiting.popleft().result(PATIENCE_SECONDS)
-        for answer in waiting:
-            answer.result(PATIENCE_SECONDS)
+                waiting.popleft().result(TIMEOUT_SECONDS)
+        for future in waiting:
+            future.result(TIMEOUT_SECONDS)
 
 
 def _encoded(request: pb.Message | bytes) -> bytes:
@@ -163,7 +163,9 @@ def load_keys(server: Server, count: int) -> None:
         client.call_each("KV/Txn", txns)
 
 
-def fan_out(server: Server, watchers: int, puts: int, *, connections: int = 10) -> Load:
+def fan_out(
+    server: Server, watchers: int, puts: int, *, connections: int = 10
+) -> Measurement:
     """
     Measure events per second delivered to watchers of one key, on ten connections.
 
@@ -174,28 +176,28 @@ def fan_out(server: Server, watchers: int, puts: int, *, connections: int = 10) 
     create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=key_of(0)))
     # The progress response arrives once all earlier watchers have been created.
     progress = pb.WatchRequest(progress_request=pb.WatchProgressRequest())
-    begin = _opened("Watch/Watch") + b"".join(
-        [_sent(create)] * each + [_sent(progress)]
+    begin = _call_preface("Watch/Watch") + b"".join(
+        [_data_frame(create)] * each + [_data_frame(progress)]
     )
     clients = Clients(server, connections)
     try:
         for client in clients.sockets:
             client.sendall(begin)
-        clients.until_each(_OF_ALL_WATCHERS, count=1)
+        clients.read_until_all_contain(_OF_ALL_WATCHERS, count=1)
         with V3Client(server.port) as writer:
             put = writer.call("KV/Put")
             before, began = time.process_time(), time.perf_counter()
             for _ in range(puts):
                 put(new_put(key_of(0)))
-                clients.until_each(key_of(0), count=each)
+                clients.read_until_all_contain(key_of(0), count=each)
             spent = time.perf_counter() - began
             busy = (time.process_time() - before) / spent
-        return Load(each * connections * puts / spent, busy=busy)
+        return Measurement(each * connections * puts / spent, busy=busy)
     finally:
         clients.close()
 
 
-def _opened(path: str) -> bytes:
+def _call_preface(path: str) -> bytes:
     """Return the HTTP/2 preface and headers that start a gRPC call on stream 1."""
     head = [
         (":method", "POST"),
@@ -215,7 +217,7 @@ def _opened(path: str) -> bytes:
     )
 
 
-def _sent(request: pb.Message) -> bytes:
+def _data_frame(request: pb.Message) -> bytes:
     """Encode a gRPC message as a DATA frame on stream 1."""
     data = request.SerializeToString()
     return frames.frame(frames.DATA, 0, 1, prefix(len(data)) + data)

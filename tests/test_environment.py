@@ -42,31 +42,33 @@ def test_an_optimised_interpreter_is_preferred(installed):
     interpreter(installed, "first", "3.12")
     best = interpreter(installed, "second", "3.11", optimised=True)
     interpreter(installed, "third", "3.10", optimised=True)
-    assert environment.choose("") == best
+    assert environment.choose_interpreter("") == best
 
 
 def test_first_of_equally_good_interpreters_is_chosen(installed):
     first = interpreter(installed, "first", "3.11")
     interpreter(installed, "second", "3.13")
-    assert environment.choose("") == first
+    assert environment.choose_interpreter("") == first
 
 
 def test_explicitly_named_interpreter_is_used(installed):
     interpreter(installed, "first", "3.11", optimised=True)
     wanted = interpreter(installed, "mine", "3.12")
-    assert environment.choose(wanted) == wanted
+    assert environment.choose_interpreter(wanted) == wanted
 
 
 def test_error_names_the_missing_venv_package(installed):
     interpreter(installed, "first", "3.12", complete=False)
-    with pytest.raises(environment.Unusable, match=r"apt-get install python3\.12-venv"):
-        environment.choose("")
+    with pytest.raises(
+        environment.SetupError, match=r"apt-get install python3\.12-venv"
+    ):
+        environment.choose_interpreter("")
 
 
 def test_interpreter_with_venv_support_is_preferred(installed):
     interpreter(installed, "first", "3.12", complete=False, optimised=True)
     whole = interpreter(installed, "second", "3.11")
-    assert environment.choose("") == whole
+    assert environment.choose_interpreter("") == whole
 
 
 @pytest.mark.parametrize(
@@ -75,8 +77,8 @@ def test_interpreter_with_venv_support_is_preferred(installed):
 def test_old_or_missing_interpreter_error_says_how_to_fix_it(installed, version, said):
     if version:
         interpreter(installed, "first", version)
-    with pytest.raises(environment.Unusable) as refused:
-        environment.choose("")
+    with pytest.raises(environment.SetupError) as refused:
+        environment.choose_interpreter("")
     assert said in str(refused.value)
     assert "make run PYTHON=" in str(refused.value)
 

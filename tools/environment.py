@@ -1,14 +1,14 @@
 """
-Creates the virtual environment in which ``make`` runs kvd and its tests.
+Creates the virtual environment in which ``create_environment`` runs kvd and its tests.
 
-``make`` runs this script with any available Python, even one that is too old for kvd::
+``create_environment`` runs this script with any available Python, even one that is too old for kvd::
 
     python3 tools/environment.py .venv [--tests]
 
 The ``PYTHON`` environment variable selects the interpreter. An existing environment is
 recreated if it is incomplete, has been moved, or its interpreter is missing or too old.
 Finally, the script writes the environment's path and interpreter to the file ``made``,
-which ``make`` checks to decide whether to run it again.
+which ``create_environment`` checks to decide whether to run it again.
 """
 
 from __future__ import annotations
@@ -52,41 +52,47 @@ print(json.dumps({
 """
 
 
-class Unusable(Exception):
+class SetupError(Exception):
     """The environment cannot be created. The message says what to install."""
 
 
-def probe(python: str) -> dict[str, Any] | None:
+def probe_interpreter(python: str) -> dict[str, Any] | None:
     """
     Return an interpreter's path, version and features, or None if it does not run.
     """
     try:
-        said = subprocess.run(
+        output_text = subprocess.run(
             [python, "-c", PROBE],
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             check=False,
         ).stdout
-        about: dict[str, Any] = json.loads(said.decode())
+        about: dict[str, Any] = json.loads(output_text.decode())
     except (OSError, ValueError):
         return None
     return about
 
 
-def choose(wanted: str) -> str:
+def choose_interpreter(wanted: str) -> str:
     """
     Return the interpreter for a new environment: ``wanted``, or the best one installed.
 
     :raises Unusable: no Python 3.11 or newer can create virtual environments.
     """
-    found = [each for each in map(probe, [wanted] if wanted else CANDIDATES) if each]
-    recent = [each for each in found if tuple(each["version"]) >= OLDEST]
-    complete = [each for each in recent if each["complete"]]
+    found = [
+        candidate
+        for candidate in map(probe_interpreter, [wanted] if wanted else CANDIDATES)
+        if candidate
+    ]
+    recent = [candidate for candidate in found if tuple(candidate["version"]) >= OLDEST]
+    complete = [candidate for candidate in recent if candidate["complete"]]
     if complete:
-        return str(max(complete, key=lambda each: bool(each["optimised"]))["path"])
+        return str(
+            max(complete, key=lambda candidate: bool(candidate["optimised"]))["path"]
+        )
     if recent:
         major, minor = recent[0]["version"]
-        raise Unusable(
+        raise SetupError(
             f"{recent[0]['path']} cannot create virtual environments: "
             "install python3-venv "
             f"(as root on Debian or Ubuntu: apt-get install python{major}.{minor}-venv)"
@@ -96,24 +102,24 @@ def choose(wanted: str) -> str:
     if found:
         major, minor = found[0]["version"]
         have = f"{found[0]['path']} is {major}.{minor}"
-    raise Unusable(
+    raise SetupError(
         f"kvd needs Python 3.11 or newer, but {have}; install a newer Python and "
         "select it: make run PYTHON=python3.13"
     )
 
 
-def is_usable(folder: str, wanted: str) -> bool:
+def is_usable(directory: str, wanted: str) -> bool:
     """Return whether an environment is complete, unmoved and has a suitable Python."""
-    python = os.path.join(folder, "bin", "python")
-    own = probe(python)
+    python = os.path.join(directory, "bin", "python")
+    own = probe_interpreter(python)
     if own is None or tuple(own["version"]) < OLDEST:
         return False
     if wanted and not os.path.samefile(shutil.which(wanted) or os.devnull, python):
         return False
     try:
         # venv writes this file last, so it is missing after an interruption.
-        with open(os.path.join(folder, "bin", "activate")) as file:
-            made_here = os.path.realpath(folder) in file.read()
+        with open(os.path.join(directory, "bin", "activate")) as file:
+            made_here = os.path.realpath(directory) in file.read()
     except FileNotFoundError:
         return False
     return made_here and run([python, "-m", "pip", "--version"], os.devnull)
@@ -130,7 +136,7 @@ def run(command: list[str], log: str) -> bool:
     return done.returncode == 0
 
 
-def make(folder: str, wanted: str, for_tests: bool) -> None:
+def create_environment(directory: str, wanted: str, for_tests: bool) -> None:
     """
     Create or repair the environment, and install kvd in editable mode.
 
@@ -138,42 +144,46 @@ def make(folder: str, wanted: str, for_tests: bool) -> None:
 
     :raises Unusable: there is no suitable interpreter, or pip failed.
     """
-    made = os.path.join(folder, "made")
+    made = os.path.join(directory, "made")
     if os.path.exists(made):
         os.remove(made)
-    if not is_usable(folder, wanted):
-        interpreter = choose(wanted)
-        print(f"creating a virtual environment in {folder} with {interpreter}")
-        shutil.rmtree(folder, ignore_errors=True)
+    if not is_usable(directory, wanted):
+        interpreter = choose_interpreter(wanted)
+        print(f"creating a virtual environment in {directory} with {interpreter}")
+        shutil.rmtree(directory, ignore_errors=True)
         done = subprocess.run(
-            [interpreter, "-m", "venv", folder],
+            [interpreter, "-m", "venv", directory],
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             check=False,
         )
         if done.returncode:
-            said = done.stdout.decode(errors="replace")
-            raise Unusable(f"{said}\ncannot create {folder}; see the output above")
+            output_text = done.stdout.decode(errors="replace")
+            raise SetupError(
+                f"{output_text}\ncannot create {directory}; see the output above"
+            )
     what = "kvd and its test dependencies" if for_tests else "kvd"
-    print(f"installing {what} into {folder} ...", flush=True)
-    python = os.path.join(folder, "bin", "python")
-    log = os.path.join(folder, "install.log")
+    print(f"installing {what} into {directory} ...", flush=True)
+    python = os.path.join(directory, "bin", "python")
+    log = os.path.join(directory, "install.log")
     pip = [python, "-m", "pip", "install", "-q", "--no-compile", "-c", CONSTRAINTS]
     kvd = ["--no-build-isolation", "-e", ".[test]" if for_tests else "."]
     if not (run([*pip, "setuptools>=77"], log) and run([*pip, *kvd], log)):
         with open(log, errors="replace") as file:
-            raise Unusable(f"{file.read()}\ncannot install kvd; see the output above")
+            raise SetupError(f"{file.read()}\ncannot install kvd; see the output above")
     # Precompile on all cores, which pip cannot. Failures for some files are harmless.
     compileall = [python, "-m", "compileall", "-q", "-j", "0", "-x", NEVER_IMPORTED]
-    run([*compileall, os.path.join(folder, "lib")], log)
+    run([*compileall, os.path.join(directory, "lib")], log)
     with open(made, "w") as file:
-        file.write(f"{os.path.realpath(folder)} {os.path.realpath(python)}")
+        file.write(f"{os.path.realpath(directory)} {os.path.realpath(python)}")
 
 
 if __name__ == "__main__":
     try:
-        make(sys.argv[1], os.environ.get("PYTHON", ""), "--tests" in sys.argv)
+        create_environment(
+            sys.argv[1], os.environ.get("PYTHON", ""), "--tests" in sys.argv
+        )
     except KeyboardInterrupt:
         sys.exit("interrupted; run make again to resume")
-    except (Unusable, subprocess.CalledProcessError) as error:
+    except (SetupError, subprocess.CalledProcessError) as error:
         sys.exit(str(error))

@@ -7,10 +7,10 @@ import math
 import pytest
 from conditions import (
     Build,
+    CpuTime,
     Machine,
-    ProcessorTime,
-    longest_turn,
-    turn_counts,
+    iteration_counts,
+    longest_iteration,
     use_build,
 )
 
@@ -26,16 +26,16 @@ AFTER = "cpu  1600 100 700 8800 600 50 50 100 77 0\n"
 
 
 def test_cpu_share_of_other_processes_excludes_the_benchmark() -> None:
-    before = ProcessorTime.read(BEFORE, own=1.0, ticks=100)
-    after = ProcessorTime.read(AFTER, own=6.0, ticks=100)
+    before = CpuTime.read(BEFORE, own=1.0, ticks=100)
+    after = CpuTime.read(AFTER, own=6.0, ticks=100)
     assert after.passed - before.passed == pytest.approx(20.0)
     assert after.busy - before.busy == pytest.approx(11.0)
     assert after.others_share(before) == pytest.approx(0.3)
 
 
 def test_cpu_share_of_other_processes_is_never_negative() -> None:
-    before = ProcessorTime.read(BEFORE, own=1.0, ticks=100)
-    assert ProcessorTime.read(AFTER, own=90.0, ticks=100).others_share(before) == 0
+    before = CpuTime.read(BEFORE, own=1.0, ticks=100)
+    assert CpuTime.read(AFTER, own=90.0, ticks=100).others_share(before) == 0
 
 
 @pytest.mark.parametrize(("others", "verdict"), [(0.04, "quiet"), (0.4, "NOT QUIET")])
@@ -76,10 +76,12 @@ def test_build_directory_takes_precedence_over_the_source_tree(
     ],
 )
 def test_longest_iteration_is_computed_from_histogram_deltas(now, longest) -> None:
-    before = turn_counts((TURNS % (7, 10, 10)).encode())
-    assert longest_turn(before) == 0.1
-    assert longest_turn(turn_counts((TURNS % now).encode()) - before) == longest
+    before = iteration_counts((TURNS % (7, 10, 10)).encode())
+    assert longest_iteration(before) == 0.1
+    assert (
+        longest_iteration(iteration_counts((TURNS % now).encode()) - before) == longest
+    )
 
 
 def test_longest_iteration_is_zero_for_etcd() -> None:
-    assert longest_turn(turn_counts(b"etcd_server_has_leader 1\n")) == 0
+    assert longest_iteration(iteration_counts(b"etcd_server_has_leader 1\n")) == 0

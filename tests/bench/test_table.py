@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from table import BenchFailed, Figure, Load, read_wrk, table
+from table import BenchFailed, BenchResult, Measurement, read_wrk, table
 
 WRK = """\
 Running 1s test @ http://127.0.0.1:40000
@@ -37,7 +37,7 @@ def test_throughput_and_latency_are_parsed_from_wrk_output(
     slowest, milliseconds
 ) -> None:
     load = read_wrk(WRK.format(slowest=slowest, more=""), busy=0.5)
-    assert load == Load(8931.48, 6.62, pytest.approx(milliseconds), 0.5)
+    assert load == Measurement(8931.48, 6.62, pytest.approx(milliseconds), 0.5)
 
 
 @pytest.mark.parametrize(
@@ -64,13 +64,13 @@ def test_wrk_run_with_zero_throughput_is_rejected() -> None:
         read_wrk(silent)
 
 
-def loads(*values, **more) -> tuple[Load, ...]:
-    return tuple(Load(value, **more) for value in values)
+def loads(*values, **more) -> tuple[Measurement, ...]:
+    return tuple(Measurement(value, **more) for value in values)
 
 
 def test_a_ratio_is_the_median_of_the_rounds() -> None:
     etcd, kvd = loads(100.0, 200.0, 100.0), loads(90.0, 100.0, 120.0)
-    figure = Figure("PUT", "requests/s", etcd, kvd)
+    figure = BenchResult("PUT", "requests/s", etcd, kvd)
     assert figure.ratios == [0.9, 0.5, 1.2]
     assert figure.ratio == 0.9
     assert figure.as_json()["ratio"] == 0.9
@@ -81,21 +81,21 @@ def test_a_ratio_is_the_median_of_the_rounds() -> None:
     ("kvd", "wide"), [((0.9, 1.0, 1.09), False), ((0.9, 1.0, 1.11), True)]
 )
 def test_spread_above_20_percent_is_flagged_as_wide(kvd, wide) -> None:
-    assert Figure("x", "s", loads(1.0, 1.0, 1.0), loads(*kvd)).is_wide is wide
+    assert BenchResult("x", "s", loads(1.0, 1.0, 1.0), loads(*kvd)).is_wide is wide
 
 
 def test_latency_ratios_exist_only_where_latency_was_measured() -> None:
     etcd = loads(1.0, 1.0, median_ms=2.0, slowest_ms=10.0)
     kvd = loads(1.0, 1.0, median_ms=1.0, slowest_ms=20.0)
-    figure = Figure("GET", "requests/s", etcd, kvd)
+    figure = BenchResult("GET", "requests/s", etcd, kvd)
     assert (figure.median_time_ratio, figure.slowest_time_ratio) == (0.5, 2.0)
-    assert Figure("x", "s", etcd, loads(1.0, 1.0)).median_time_ratio is None
+    assert BenchResult("x", "s", etcd, loads(1.0, 1.0)).median_time_ratio is None
 
 
 def test_saturated_load_generator_is_reported_as_the_bottleneck() -> None:
     busy, idle = loads(1.0, 1.0, 1.0, busy=0.97), loads(1.0, 1.0, 1.0, busy=0.7)
-    assert Figure("GET", "requests/s", idle, idle).limited == []
-    figure = Figure("GET", "requests/s", idle, busy)
+    assert BenchResult("GET", "requests/s", idle, idle).limited == []
+    figure = BenchResult("GET", "requests/s", idle, busy)
     assert figure.limited == ["kvd"]
     last = table([figure]).splitlines()[-1]
     assert last == "The load generator was the bottleneck for kvd: GET"
@@ -115,7 +115,7 @@ def test_saturated_load_generator_is_reported_as_the_bottleneck() -> None:
 def test_a_server_is_ahead_if_it_is_better_in_every_round(
     etcd, kvd, less_is_better, ahead
 ) -> None:
-    text = table([Figure("x", "s", loads(*etcd), loads(*kvd), less_is_better)])
+    text = table([BenchResult("x", "s", loads(*etcd), loads(*kvd), less_is_better)])
     assert text.splitlines()[-1].split()[-1] == ahead
 
 
@@ -126,10 +126,10 @@ def test_table_shows_ratios_and_spreads_but_no_absolute_values() -> None:
     restart = ("restart", "s")
     text = table(
         [
-            Figure(*put, loads(1000.0, 2000.0, **times), slower, release="3.4.23"),
-            Figure(*put, loads(500.0, 500.0), slower, release="3.5.30"),
-            Figure(*restart, loads(1.0, 1.0), loads(3.0, 3.0), True, "3.4.23"),
-            Figure(*restart, loads(3.0, 4.0), loads(3.0, 3.0), True, "3.5.30"),
+            BenchResult(*put, loads(1000.0, 2000.0, **times), slower, release="3.4.23"),
+            BenchResult(*put, loads(500.0, 500.0), slower, release="3.5.30"),
+            BenchResult(*restart, loads(1.0, 1.0), loads(3.0, 3.0), True, "3.4.23"),
+            BenchResult(*restart, loads(3.0, 4.0), loads(3.0, 3.0), True, "3.5.30"),
         ]
     )
     assert text == TABLE

@@ -46,11 +46,11 @@ class PrefixProxy:
                 data += piece
             head, _, body = data.partition(_HEAD_END)
             with socket.create_connection((HOST, self._port)) as member:
-                member.sendall(self._passed_on(head) + _HEAD_END + body)
+                member.sendall(self._rewrite_request(head) + _HEAD_END + body)
                 Thread(target=_copy, args=(client, member), daemon=True).start()
                 _copy(member, client)
 
-    def _passed_on(self, head: bytes) -> bytes:
+    def _rewrite_request(self, head: bytes) -> bytes:
         line, *fields = head.split(b"\r\n")
         method, target, version = line.split(b" ")
         assert target.startswith(self._prefix), target

@@ -31,18 +31,20 @@ class Visit:
         self.may_write = False
         self.expected: list[str] = []
         self.requests: list[Request] = []
-        self.complaints: list[str] = []
+        self.console_errors: list[str] = []
         context.on("request", self.requests.append)
-        context.on("console", self._heard)
-        context.on("weberror", lambda error: self.complaints.append(f"{error.error}"))
+        context.on("console", self._on_console_message)
+        context.on(
+            "weberror", lambda error: self.console_errors.append(f"{error.error}")
+        )
         self._context = context
         self.page: Page = context.new_page()
         self.page.set_default_timeout(WAIT_MS)
 
-    def _heard(self, message: ConsoleMessage) -> None:
+    def _on_console_message(self, message: ConsoleMessage) -> None:
         if message.type == "error":
             at = message.location.get("url", "")
-            self.complaints.append(f"{message.text} ({at})")
+            self.console_errors.append(f"{message.text} ({at})")
 
     def go(self, hash: str = "") -> Page:
         """Load the web UI afresh at a URL fragment, as if from a bookmark."""
@@ -50,7 +52,7 @@ class Visit:
         self.page.goto(f"{self.url}/ui/{hash}")
         return self.page
 
-    def foreign(self) -> list[str]:
+    def external_requests(self) -> list[str]:
         """Return the URLs of requests to other hosts."""
         own = urlsplit(self.url).netloc
         return [
@@ -72,14 +74,14 @@ class Visit:
         """Return the console errors that the test did not declare as expected."""
         return [
             each
-            for each in self.complaints
+            for each in self.console_errors
             if not any(re.search(pattern, each) for pattern in self.expected)
         ]
 
     def problem(self) -> str:
         """Describe any external requests, unexpected writes and console errors."""
         found = {
-            "asked elsewhere": self.foreign(),
+            "asked elsewhere": self.external_requests(),
             "changes without leave": [] if self.may_write else self.writes(),
             "complaints of the browser": self.unexpected(),
         }

@@ -10,7 +10,7 @@ from twisted.internet.defer import CancelledError
 
 from kvd.base.process.late_imports import LATE_MODULES, RELEASED_MAX, LateImports
 from tests.client_port import FakeImports
-from tests.frontend.ui.page import Page
+from tests.frontend.ui.page import UiPort
 
 # These imports together once took a quarter of the startup time.
 HEAVY = [
@@ -155,7 +155,7 @@ def test_waiter_can_be_canceled_while_others_are_resuming():
 )
 def test_klein_routes_wait_for_late_imports_and_keys_do_not(target, status):
     imports = FakeImports()
-    port = Page(imports=imports)
+    port = UiPort(imports=imports)
     client = port.connect().send(f"GET {target} HTTP/1.1\r\nHost: h\r\n\r\n")
     assert port.get("/v2/keys").status == 200
     assert client.said == b""

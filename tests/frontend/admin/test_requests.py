@@ -24,10 +24,10 @@ LOG = "/config/local/log"
 
 @pytest.mark.parametrize("method", ["GET", "POST", "PUT", "DELETE", "PATCH"])
 def test_metrics_are_text_for_any_method(port, method):
-    answer = port.request(method, "/metrics")
-    assert answer.status == 200
-    assert answer["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
-    assert answer.body == b"# TYPE a gauge\na 1.0\n"
+    response = port.request(method, "/metrics")
+    assert response.status == 200
+    assert response["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
+    assert response.body == b"# TYPE a gauge\na 1.0\n"
 
 
 # -- Key request counters --------------------------------------------------------------
@@ -143,35 +143,35 @@ READY = (
 
 def test_probe_returns_ok_and_lists_its_checks_when_verbose(port):
     for name, all_ in (("livez", ALIVE), ("readyz", READY)):
-        answer = port.request("GET", f"/{name}")
-        assert (answer.status, answer.body) == (200, b"ok\n")
-        assert answer["X-Content-Type-Options"] == "nosniff"
-        answer = port.request("GET", f"/{name}?verbose")
-        assert (answer.status, answer.body.decode()) == (200, all_)
+        response = port.request("GET", f"/{name}")
+        assert (response.status, response.body) == (200, b"ok\n")
+        assert response["X-Content-Type-Options"] == "nosniff"
+        response = port.request("GET", f"/{name}?verbose")
+        assert (response.status, response.body.decode()) == (200, all_)
         assert port.request("HEAD", f"/{name}").status == 200
-        answer = port.request("PUT", f"/{name}")
-        assert (answer.status, answer["Allow"]) == (405, "GET,HEAD")
+        response = port.request("PUT", f"/{name}")
+        assert (response.status, response["Allow"]) == (405, "GET,HEAD")
 
 
 def test_stuck_disk_fails_livez(port):
     port.diagnostics.problem = "busy for 9 s"
-    answer = port.request("GET", "/livez")
-    assert answer.status == 503
-    assert answer.body.decode() == (
+    response = port.request("GET", "/livez")
+    assert response.status == 503
+    assert response.body.decode() == (
         "[+]loop ok\n[-]disk failed: busy for 9 s\n[+]serializable_read ok\n"
         "livez check failed\n"
     )
-    answer = port.request("GET", "/livez?verbose&exclude=disk&exclude=x")
-    assert answer.status == 200
-    assert b"[+]disk excluded: ok\n" in answer.body
+    response = port.request("GET", "/livez?verbose&exclude=disk&exclude=x")
+    assert response.status == 200
+    assert b"[+]disk excluded: ok\n" in response.body
     assert port.request("GET", "/readyz").status == 200
 
 
 def test_member_without_a_leader_passes_livez_but_fails_readyz(port):
     port.member.leader = 0
-    answer = port.request("GET", "/readyz")
-    assert answer.status == 503
-    assert answer.body.decode() == (
+    response = port.request("GET", "/readyz")
+    assert response.status == 503
+    assert response.body.decode() == (
         "[-]leader failed: there is no leader\n"
         f"[+]published ok\n[+]disk_space ok\n{OTHERS}"
         "[-]linearizable_read failed: there is no leader\nreadyz check failed\n"
@@ -185,9 +185,9 @@ def test_each_probe_check_has_its_own_url(port):
     port.member.leader = 0
     assert port.request("GET", "/livez/serializable_read").body == b"ok\n"
     assert port.request("GET", "/readyz/non_learner").status == 200
-    answer = port.request("GET", "/readyz/linearizable_read")
-    assert answer.status == 503
-    assert answer.body.decode() == (
+    response = port.request("GET", "/readyz/linearizable_read")
+    assert response.status == 503
+    assert response.body.decode() == (
         "[-]linearizable_read failed: there is no leader\n"
         "linearizable_read check failed\n"
     )
@@ -223,9 +223,9 @@ def test_a_learner_is_not_ready(port):
 )
 def test_readyz_fails_if_unpublished_or_out_of_disk_space(port, name, value, line):
     setattr(port.member, name, value)
-    answer = port.request("GET", "/readyz")
-    assert answer.status == 503
-    assert line in answer.body.decode().split("\n")
+    response = port.request("GET", "/readyz")
+    assert response.status == 503
+    assert line in response.body.decode().split("\n")
 
 
 def test_readyz_waits_for_a_quorum_as_long_as_a_request_may(port, read):
@@ -254,15 +254,15 @@ def test_readiness_says_why_a_read_failed(port, read, logged_failures):
 
 
 def test_debug_vars_is_a_json_object_with_one_variable_per_line(port):
-    answer = port.request("GET", "/debug/vars")
-    assert answer["Content-Type"] == "application/json; charset=utf-8"
-    assert answer.body.decode().split("\n")[:4] == [
+    response = port.request("GET", "/debug/vars")
+    assert response["Content-Type"] == "application/json; charset=utf-8"
+    assert response.body.decode().split("\n")[:4] == [
         "{",
         '"cmdline": ["kvd","--name","\\u003ca\\u003e"],',
         '"file_descriptor_limit": 1024,',
         '"memstats": {"Sys":5,"EnableGC":true},',
     ]
-    assert json.loads(answer.body)["raft.status"] == {
+    assert json.loads(response.body)["raft.status"] == {
         "id": "d15cd804f6de6aaf",
         "term": 2,
         "vote": "d15cd804f6de6aaf",
@@ -337,22 +337,22 @@ def test_put_changes_the_log_level(port, body, level):
 
 @pytest.mark.parametrize(("body", "message"), REFUSED)
 def test_invalid_log_level_returns_400(port, read, body, message):
-    (answer,) = read(put(port, body)[0])
-    assert (answer.status, answer["Content-Type"]) == (400, "application/json")
-    assert json.loads(answer.body) == {"message": message}
+    (response,) = read(put(port, body)[0])
+    assert (response.status, response["Content-Type"]) == (400, "application/json")
+    assert json.loads(response.body) == {"message": message}
     assert port.diagnostics.levels == []
 
 
 def test_oversized_log_level_body_is_rejected(port, read):
-    (answer,) = read(put(port, " " * 5000 + '{"Level":"DEBUG"}')[0])
-    assert json.loads(answer.body) == {"message": "Invalid json body"}
+    (response,) = read(put(port, " " * 5000 + '{"Level":"DEBUG"}')[0])
+    assert json.loads(response.body) == {"message": "Invalid json body"}
 
 
 def test_log_level_of_an_embedding_application_cannot_be_changed(port, read):
     port.diagnostics.owns_log = False
-    (answer,) = read(put(port, '{"Level":"DEBUG"}')[0])
-    assert answer.status == 501
-    assert b"controlled by the application" in answer.body
+    (response,) = read(put(port, '{"Level":"DEBUG"}')[0])
+    assert response.status == 501
+    assert b"controlled by the application" in response.body
 
 
 @pytest.mark.parametrize(
@@ -366,8 +366,8 @@ def test_unsupported_methods_on_admin_endpoints_return_405(
     port, target, allow, methods
 ):
     for method in methods:
-        answer = port.request(method, target)
-        assert (answer.status, answer["Allow"]) == (405, allow)
+        response = port.request(method, target)
+        assert (response.status, response["Allow"]) == (405, allow)
 
 
 # -- The metrics port ------------------------------------------------------------------
@@ -398,9 +398,9 @@ def test_metrics_port_limits_connections_and_skips_host_and_cors_checks():
 
 @pytest.mark.parametrize("path", ["/metrics", "/health", "/livez", "/readyz"])
 def test_metrics_port_serves_before_the_client_port_opens(metrics_port, path):
-    answer = metrics_port.request("GET", path)
-    assert answer.status == 200
-    assert answer["Access-Control-Allow-Origin"] is None
+    response = metrics_port.request("GET", path)
+    assert response.status == 200
+    assert response["Access-Control-Allow-Origin"] is None
 
 
 @pytest.mark.parametrize(
@@ -408,13 +408,13 @@ def test_metrics_port_serves_before_the_client_port_opens(metrics_port, path):
 )
 def test_metrics_port_returns_404_for_other_paths(metrics_port, path):
     for method in ("GET", "PUT"):
-        answer = metrics_port.request(method, path)
-        assert (answer.status, answer.body) == (404, b"404 page not found\n")
+        response = metrics_port.request(method, path)
+        assert (response.status, response.body) == (404, b"404 page not found\n")
 
 
 def test_metrics_port_redirects_unclean_paths_and_rejects_options(metrics_port):
-    answer = metrics_port.request("GET", "//metrics?a=b")
-    assert (answer.status, answer["Location"]) == (301, "/metrics?a=b")
+    response = metrics_port.request("GET", "//metrics?a=b")
+    assert (response.status, response["Location"]) == (301, "/metrics?a=b")
     assert metrics_port.request("OPTIONS", "/health").status == 405
 
 

@@ -55,18 +55,18 @@ def levels(**members):
     return [each.level for each in check_clocks(members)]
 
 
-def told(**members):
+def messages(**members):
     return " | ".join(each.seen for each in check_clocks(members))
 
 
 def test_synchronized_clocks_are_reported_with_the_measurement_precision():
-    found = told(m1=samples(0.0), m2=samples(0.1))
+    found = messages(m1=samples(0.0), m2=samples(0.1))
     assert levels(m1=samples(0.0), m2=samples(0.1)) == [Level.OK, Level.OK]
     assert "no clock skew between members (measured to within 0.2 s)" in found
 
 
 def test_skew_is_reported_between_members_and_against_the_local_clock():
-    found = told(m1=samples(10.0), m2=samples(8.0), m3=samples(9.0))
+    found = messages(m1=samples(10.0), m2=samples(8.0), m3=samples(9.0))
     assert "m2 and m1 are at least 1.9 s apart" in found
     assert "m1 and this machine are at least 10.0 s apart" in found
     assert levels(m1=samples(10.0), m2=samples(8.0)) == [Level.WARNING, Level.PROBLEM]

@@ -29,7 +29,7 @@ tmpfs /srv/twice tmpfs rw 0 0
 """
 
 
-class Ticks:
+class SteppingClock:
     """A fake clock that advances by a fixed amount on every call."""
 
     def __init__(self, seconds):
@@ -42,13 +42,13 @@ class Ticks:
 
 
 def test_fsync_probe_makes_100_writes_and_removes_its_file(tmp_path):
-    probed = measure_fsync_latency(str(tmp_path), Ticks(0.001))
+    probed = measure_fsync_latency(str(tmp_path), SteppingClock(0.001))
     assert len(probed) == PROBE_WRITES
     assert os.listdir(tmp_path) == []
 
 
 def test_fsync_probe_stops_at_its_deadline(tmp_path):
-    assert len(measure_fsync_latency(str(tmp_path), Ticks(1.0))) < 5
+    assert len(measure_fsync_latency(str(tmp_path), SteppingClock(1.0))) < 5
 
 
 def test_fsync_probe_removes_its_file_after_an_error(tmp_path, monkeypatch):
@@ -57,20 +57,20 @@ def test_fsync_probe_removes_its_file_after_an_error(tmp_path, monkeypatch):
 
     monkeypatch.setattr(os, "fdatasync", full)
     with pytest.raises(OSError, match="No space"):
-        measure_fsync_latency(str(tmp_path), Ticks(0.001))
+        measure_fsync_latency(str(tmp_path), SteppingClock(0.001))
     assert os.listdir(tmp_path) == []
 
 
 def test_fsync_probe_file_has_a_tmp_suffix(tmp_path, monkeypatch):
     names = []
     monkeypatch.setattr(os, "fdatasync", lambda _: names.extend(os.listdir(tmp_path)))
-    measure_fsync_latency(str(tmp_path), Ticks(0.001))
+    measure_fsync_latency(str(tmp_path), SteppingClock(0.001))
     assert all(name.endswith(".tmp") for name in names)
 
 
 def test_fsync_probe_of_a_missing_directory_raises(tmp_path):
     with pytest.raises(FileNotFoundError):
-        measure_fsync_latency(str(tmp_path / "none"), Ticks(0.001))
+        measure_fsync_latency(str(tmp_path / "none"), SteppingClock(0.001))
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ def test_few_fsync_samples_are_rated_by_the_slowest():
 
 
 @pytest.mark.parametrize(
-    ("folder", "kind"),
+    ("directory", "kind"),
     [
         ("/var/lib", "ext4"),
         ("/run", "tmpfs"),
@@ -99,13 +99,13 @@ def test_few_fsync_samples_are_rated_by_the_slowest():
         ("/srv/twice/x", "ext4"),
     ],
 )
-def test_file_system_type_is_found_from_the_mount_table(folder, kind):
-    assert file_system_type(folder, MOUNTS) == kind
-    assert file_system_type(folder, "") == ""
+def test_file_system_type_is_found_from_the_mount_table(directory, kind):
+    assert file_system_type(directory, MOUNTS) == kind
+    assert file_system_type(directory, "") == ""
 
 
 @pytest.mark.parametrize(
-    ("folder", "free", "levels"),
+    ("directory", "free", "levels"),
     [
         ("/var/lib/kvd", 1 << 40, []),
         ("/run/kvd", 1 << 40, [Level.PROBLEM]),
@@ -113,8 +113,8 @@ def test_file_system_type_is_found_from_the_mount_table(folder, kind):
         ("/var/lib/kvd", 1 << 20, [Level.WARNING]),
     ],
 )
-def test_tmpfs_is_a_problem_and_nfs_or_low_space_is_a_warning(folder, free, levels):
-    assert [each.level for each in check_data_dir(folder, MOUNTS, free)] == levels
+def test_tmpfs_is_a_problem_and_nfs_or_low_space_is_a_warning(directory, free, levels):
+    assert [each.level for each in check_data_dir(directory, MOUNTS, free)] == levels
 
 
 def fsyncs(*counts):

@@ -15,20 +15,22 @@ from tests.cli.kvctl.observations import (
 LEADER = healthy_observation("m1", state="leader")
 
 
-def levels(*looks):
-    return {(each.about, each.level) for each in check_quorum(looks)}
+def levels(*observations):
+    return {(each.about, each.level) for each in check_quorum(observations)}
 
 
-def told(*looks):
+def messages_by_topic(*observations):
     return {
         each.about: each.seen
-        for each in check_quorum(looks)
+        for each in check_quorum(observations)
         if each.level is not Level.OK
     }
 
 
-def bad(*looks):
-    return {each.about for each in check_quorum(looks) if each.level is Level.PROBLEM}
+def problem_topics(*observations):
+    return {
+        each.about for each in check_quorum(observations) if each.level is Level.PROBLEM
+    }
 
 
 def test_three_healthy_members_pass_all_checks():
@@ -44,12 +46,12 @@ def test_three_healthy_members_pass_all_checks():
 
 
 def test_unreachable_member_warns_with_the_remaining_fault_tolerance():
-    found = told(
+    found = messages_by_topic(
         LEADER, healthy_observation("m2"), unreachable_observation("m3", "refused")
     )
     assert "another failure would lose the quorum" in found["quorum"]
     assert found["members"] == "m3 is unreachable: refused"
-    five = told(
+    five = messages_by_topic(
         LEADER,
         healthy_observation("m2"),
         healthy_observation("m3"),
@@ -57,32 +59,36 @@ def test_unreachable_member_warns_with_the_remaining_fault_tolerance():
         unreachable_observation("m5"),
     )
     assert "1 more can fail" in five["quorum"]
-    assert not bad(LEADER, healthy_observation("m2"), unreachable_observation("m3"))
+    assert not problem_topics(
+        LEADER, healthy_observation("m2"), unreachable_observation("m3")
+    )
 
 
 def test_lost_quorum_is_a_problem_that_states_the_member_counts():
-    found = told(LEADER, unreachable_observation("m2"), unreachable_observation("m3"))
+    found = messages_by_topic(
+        LEADER, unreachable_observation("m2"), unreachable_observation("m3")
+    )
     assert found["quorum"] == ("1 of 3 voting members are healthy; a quorum needs 2")
-    assert "quorum" in bad(
+    assert "quorum" in problem_topics(
         LEADER, unreachable_observation("m2"), unreachable_observation("m3")
     )
 
 
 def test_unhealthy_member_is_reported_as_a_problem():
     sick = healthy_observation("m3", healthy=False, leader="")
-    assert told(LEADER, healthy_observation("m2"), sick)["members"] == (
+    assert messages_by_topic(LEADER, healthy_observation("m2"), sick)["members"] == (
         "m3 reports that it is unhealthy and has no leader"
     )
-    assert bad(LEADER, healthy_observation("m2"), sick) == {"members"}
+    assert problem_topics(LEADER, healthy_observation("m2"), sick) == {"members"}
 
 
 def test_quota_alarm_is_reported_once_and_does_not_affect_quorum():
-    looks = [
+    observations = [
         LEADER,
         *(healthy_observation(name, store_is_full=True) for name in ("m2", "m3")),
     ]
-    assert bad(*looks) == {"space"}
-    assert told(*looks) == {
+    assert problem_topics(*observations) == {"space"}
+    assert messages_by_topic(*observations) == {
         "space": "the v3 API rejects puts: the store has reached quota-backend-bytes"
     }
 
@@ -117,22 +123,26 @@ def test_authentication_on_only_one_api_is_reported_once(v2, v3, said):
         for api, on in (("v2", v2), ("v3", v3))
         if on is not None
     }
-    looks = [healthy_observation(name, metrics=metrics) for name in ("m1", "m2", "m3")]
-    found = [each.seen for each in check_quorum(looks) if each.about == "users"]
+    observations = [
+        healthy_observation(name, metrics=metrics) for name in ("m1", "m2", "m3")
+    ]
+    found = [each.seen for each in check_quorum(observations) if each.about == "users"]
     assert found == ([said] if said else [])
 
 
 def test_unstarted_voter_counts_toward_the_quorum_size():
     unstarted = unreachable_observation(member=make_member("", member_id="beef"))
-    found = told(LEADER, unstarted)
+    found = messages_by_topic(LEADER, unstarted)
     assert "beef was added and has never been started" in found["members"]
-    assert "quorum" in bad(LEADER, unstarted)
+    assert "quorum" in problem_topics(LEADER, unstarted)
 
 
 def test_learner_does_not_count_toward_the_quorum():
     learner = healthy_observation("m4", metrics={"etcd_server_is_learner": 1})
     assert (
-        told(LEADER, healthy_observation("m2"), healthy_observation("m3"), learner)
+        messages_by_topic(
+            LEADER, healthy_observation("m2"), healthy_observation("m3"), learner
+        )
         == {}
     )
 
@@ -140,11 +150,13 @@ def test_learner_does_not_count_toward_the_quorum():
 def test_unreachable_learner_does_not_count_toward_the_quorum():
     three = (LEADER, healthy_observation("m2"), healthy_observation("m3"))
     down = unreachable_observation(member=make_member("m4", learner=True))
-    assert told(*three, down) == {"members": "m4 is unreachable: connection refused"}
+    assert messages_by_topic(*three, down) == {
+        "members": "m4 is unreachable: connection refused"
+    }
     unstarted = unreachable_observation(
         member=make_member("", member_id="beef", learner=True)
     )
-    assert told(*three, unstarted) == {
+    assert messages_by_topic(*three, unstarted) == {
         "members": "beef was added and has never been started (http://10.0.0.1:2)"
     }
 
@@ -154,7 +166,7 @@ def test_quorum_warning_is_qualified_if_a_member_might_be_a_learner():
     unstarted = unreachable_observation(
         member=make_member("", member_id="beef", learner=None)
     )
-    assert told(*three, unstarted) == {
+    assert messages_by_topic(*three, unstarted) == {
         "quorum": (
             "3 of 4 members are healthy; another failure would lose the quorum, "
             "assuming none is a learner"
@@ -167,12 +179,12 @@ def test_quorum_warning_is_qualified_if_a_member_might_be_a_learner():
     ("size", "about"), [(1, "the cluster has 1 voting"), (2, "2 voting"), (4, "4")]
 )
 def test_single_member_and_even_cluster_sizes_are_warnings(size, about):
-    looks = [
+    observations = [
         LEADER,
         *(healthy_observation(f"m{number}") for number in range(2, size + 1)),
     ]
-    assert told(*looks)["size"].startswith(about)
-    assert not bad(*looks)
+    assert messages_by_topic(*observations)["size"].startswith(about)
+    assert not problem_topics(*observations)
 
 
 def test_missing_leader_is_a_problem():
@@ -180,17 +192,17 @@ def test_missing_leader_is_a_problem():
         healthy_observation(f"m{number}", leader="", healthy=True)
         for number in (1, 2, 3)
     ]
-    assert bad(*lost) == {"leader"}
+    assert problem_topics(*lost) == {"leader"}
 
 
 def test_disagreement_about_the_leader_is_a_warning():
-    found = told(
+    found = messages_by_topic(
         LEADER, healthy_observation("m2"), healthy_observation("m3", leader="")
     )
     assert found["leader"] == (
         "members disagree about the leader (m1: m1, m2: m1, m3: none)"
     )
-    assert not bad(
+    assert not problem_topics(
         LEADER, healthy_observation("m2"), healthy_observation("m3", leader="")
     )
 
@@ -208,17 +220,17 @@ def test_unlisted_leader_is_shown_by_its_id():
 
 
 def test_endpoints_of_two_clusters_are_a_problem():
-    assert "cluster" in bad(
+    assert "cluster" in problem_topics(
         LEADER, healthy_observation("m2"), healthy_observation("m3", cluster_id="other")
     )
 
 
 def test_mixed_versions_are_reported():
-    mixed = told(
+    mixed = messages_by_topic(
         LEADER, healthy_observation("m2", version="3.3.0"), healthy_observation("m3")
     )
     assert mixed["version"] == "members run different versions: 3.3.0 and 3.4.23"
-    own = told(
+    own = messages_by_topic(
         healthy_observation("m1", own_version="0.1"),
         healthy_observation("m2", own_version="0.2"),
         healthy_observation("m3"),
@@ -230,39 +242,40 @@ def test_lagging_follower_is_reported():
     leader = healthy_observation(
         "m1", state="leader", lags={"am2": LAG_ENTRIES_MAX + 1, "am3": 5}
     )
-    assert told(leader, healthy_observation("m2"), healthy_observation("m3"))[
-        "members"
-    ] == (f"m2 is {LAG_ENTRIES_MAX + 1} log entries behind")
+    assert messages_by_topic(
+        leader, healthy_observation("m2"), healthy_observation("m3")
+    )["members"] == (f"m2 is {LAG_ENTRIES_MAX + 1} log entries behind")
 
 
 def test_full_disk_is_a_problem_and_low_space_is_a_warning():
     full = healthy_observation("m2", metrics={"kvd_out_of_space": 1})
-    assert bad(LEADER, full, healthy_observation("m3")) == {"space"}
+    assert problem_topics(LEADER, full, healthy_observation("m3")) == {"space"}
     behind = healthy_observation("m2", metrics={"kvd_snapshot_lacks_room": 1})
     assert (
         "lacks the disk space for a snapshot"
-        in told(LEADER, behind, healthy_observation("m3"))["space"]
+        in messages_by_topic(LEADER, behind, healthy_observation("m3"))["space"]
     )
-    assert bad(LEADER, behind, healthy_observation("m3")) == {"space"}
+    assert problem_topics(LEADER, behind, healthy_observation("m3")) == {"space"}
     fuller = healthy_observation(
         "m2", metrics={"kvd_disk_free_bytes": 2e8, "kvd_disk_floor_bytes": 6e7}
     )
     assert (
-        "190.7 MiB of free" in told(LEADER, fuller, healthy_observation("m3"))["space"]
+        "190.7 MiB of free"
+        in messages_by_topic(LEADER, fuller, healthy_observation("m3"))["space"]
     )
-    assert not bad(LEADER, fuller, healthy_observation("m3"))
+    assert not problem_topics(LEADER, fuller, healthy_observation("m3"))
 
 
 def test_incomplete_member_status_is_reported():
     partly = healthy_observation("m2", trouble="http://m2/metrics: status 404")
     assert (
         "incomplete status"
-        in told(LEADER, partly, healthy_observation("m3"))["members"]
+        in messages_by_topic(LEADER, partly, healthy_observation("m3"))["members"]
     )
 
 
 def test_all_members_unreachable_is_reported_as_lost_quorum():
-    assert "quorum" in bad(
+    assert "quorum" in problem_topics(
         unreachable_observation("m1"),
         unreachable_observation("m2"),
         unreachable_observation("m3"),
@@ -284,10 +297,10 @@ def test_member_whose_data_diverges_from_the_majority_is_named():
         unreachable_observation("m3"),
         healthy_observation("m3", metrics=differs("m1", "m2")),
     ):
-        assert told(*accusers, odd)["state"] == (
+        assert messages_by_topic(*accusers, odd)["state"] == (
             "the data of m3 has diverged from the majority"
         )
-        assert "state" in bad(*accusers, odd)
+        assert "state" in problem_topics(*accusers, odd)
 
 
 def test_divergence_without_a_majority_names_all_differing_members():
@@ -295,4 +308,7 @@ def test_divergence_without_a_majority_names_all_differing_members():
         healthy_observation("m1", metrics=differs("m2")),
         healthy_observation("m2", metrics=differs("m1")),
     )
-    assert "(m1, m2), and no majority agrees on which" in told(one, two)["state"]
+    assert (
+        "(m1, m2), and no majority agrees on which"
+        in messages_by_topic(one, two)["state"]
+    )

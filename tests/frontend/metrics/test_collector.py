@@ -120,19 +120,19 @@ def test_every_shared_limit_is_exported_with_its_usage():
     house.run()
     found = metrics_of(house)
     house.stop()
-    told = {
+    exported = {
         option for name, *labels in found if name == "kvd_limit" for option in labels
     }
     limits = {option.name for option in OPTIONS if option.reached}
-    assert limits == told | OF_EACH_CLIENT | OTHERWISE | {"quota-backend-bytes"}
-    for option in told:
+    assert limits == exported | OF_EACH_CLIENT | OTHERWISE | {"quota-backend-bytes"}
+    for option in exported:
         assert 0 <= found["kvd_limit_used", option] < found["kvd_limit", option]
     assert found["kvd_limit_used", "connections-max"] == 1
     assert found["kvd_limit", "connections-max"] == Config().connections_max
 
 
 def test_v3_store_size_and_quota_use_etcd_metric_names():
-    def told():
+    def exported():
         found = metrics_of(house)
         return [
             found[(name,)]
@@ -146,18 +146,18 @@ def test_v3_store_size_and_quota_use_etcd_metric_names():
     house = MemberHarness()
     house.start()
     house.run()
-    assert told() == [0, 0, 2 << 30]
+    assert exported() == [0, 0, 2 << 30]
     house.stop()
     house.start(attrs.evolve(house.config, quota_backend_bytes=1 << 20))
     house.run()
     for _ in range(2):
         call(house, b"put", key=b"a", value=b"x" * 300_000)
-    size, in_use, quota = told()
+    size, in_use, quota = exported()
     assert (600_000 < size < 601_000, 300_000 < in_use < 301_000) == (True, True)
     assert size / quota > 0.5
     call(house, b"compaction", revision=3)
     house.run()
-    assert told() == [in_use, in_use, quota]
+    assert exported() == [in_use, in_use, quota]
     house.stop()
 
 

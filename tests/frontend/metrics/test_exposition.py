@@ -30,7 +30,7 @@ TABLE = (
 )
 
 
-class Collected:
+class FakeCollector:
     def __init__(self, *samples):
         self.samples = samples
 
@@ -40,7 +40,7 @@ class Collected:
 
 def page(*samples):
     exposition = MetricsPage(Clock())
-    exposition.add(Collected(*samples))
+    exposition.add(FakeCollector(*samples))
     return exposition.page().decode()
 
 
@@ -84,14 +84,14 @@ def test_an_undescribed_metric_is_a_bug():
 
 def test_members_in_one_process_have_separate_registries():
     one, other = MetricsPage(Clock()), MetricsPage(Clock())
-    one.add(Collected(Sample("b_total", 1)))
-    other.add(Collected(Sample("b_total", 2)))
+    one.add(FakeCollector(Sample("b_total", 1)))
+    other.add(FakeCollector(Sample("b_total", 2)))
     assert b"b_total 1.0" in one.page()
     assert b"b_total 2.0" in other.page()
 
 
 def test_metrics_page_is_cached_for_one_reactor_iteration():
-    clock, collected = Clock(), Collected(Sample("b_total", 1))
+    clock, collected = Clock(), FakeCollector(Sample("b_total", 1))
     exposition = MetricsPage(clock)
     exposition.add(collected)
     page = exposition.page()
@@ -128,7 +128,9 @@ def test_metric_table_has_unique_and_well_formed_names():
 
 def test_values_returns_selected_metrics_by_name_and_labels():
     exposition = MetricsPage(Clock())
-    exposition.add(Collected(Sample("a_total", 2, ("p", "q")), Sample("b_total", 1)))
+    exposition.add(
+        FakeCollector(Sample("a_total", 2, ("p", "q")), Sample("b_total", 1))
+    )
     assert exposition.values({"a_total"}) == {("a_total", (("x", "p"), ("y", "q"))): 2}
 
 

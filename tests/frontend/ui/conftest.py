@@ -1,8 +1,8 @@
 import pytest
 
-from tests.frontend.ui.page import Page
+from tests.frontend.ui.page import UiPort
 
 
 @pytest.fixture
 def page():
-    return Page()
+    return UiPort()

@@ -41,19 +41,19 @@ class Stores:
             return v3_machine.run_to_completion(value.steps)
         return value
 
-    def do(self, op: Op, path: str, **fields: object) -> object:
+    def apply_v2(self, op: Op, path: str, **fields: object) -> object:
         return self._apply(self.v2, encode_command(Command(op, path, **fields)))
 
     def set(self, path: str, value: str | bytes = "", **fields: object) -> object:
-        return self.do(Op.SET, path, value=value, **fields)
+        return self.apply_v2(Op.SET, path, value=value, **fields)
 
     def delete(self, path: str, **fields: object) -> object:
-        return self.do(Op.DELETE, path, **fields)
+        return self.apply_v2(Op.DELETE, path, **fields)
 
     def put(self, key: bytes, value: bytes = b"") -> object:
-        return self.ask(put=pb.PutRequest(key=key, value=value))
+        return self.apply_v3(put=pb.PutRequest(key=key, value=value))
 
-    def ask(self, **request: object) -> object:
+    def apply_v3(self, **request: object) -> object:
         return self._apply(self.v3, pb.Request(**request).SerializeToString())
 
     def restore_from(self, other: Stores) -> None:

@@ -17,7 +17,7 @@ from tests.replica.node.fakes import World
 START_SECONDS = 1_700_000_000
 
 
-class Pages:
+class UiCluster:
     """
     A cluster whose members exchange status reports, except those in ``older``.
 
@@ -82,7 +82,7 @@ class Pages:
             command = Command(Op.SET, f"/{number}", value="x")
             leader.propose("v2", encode_command(command)).addErrback(lambda _: None)
 
-    def ask(self, member_id, **params):
+    def get_cluster_page(self, member_id, **params):
         """Call a member's ``cluster`` endpoint and return the result."""
         texts = {name.rstrip("_"): str(value) for name, value in params.items()}
         page = self.pages[member_id]

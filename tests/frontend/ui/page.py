@@ -19,13 +19,13 @@ from kvd.store.v2.events import Event
 from tests.client_port import NOW_NS, ParsedResponse, Port
 
 
-def messages(body: bytes) -> list[tuple[str, object]]:
+def parse_events(body: bytes) -> list[tuple[str, object]]:
     """Parse a server-sent event stream into (event type, JSON value) pairs."""
-    told = []
+    events = []
     for message in body.decode().split("\n\n")[:-1]:
         fields = dict(line.split(": ", 1) for line in message.split("\n"))
-        told.append((fields["event"], json.loads(fields["data"])))
-    return told
+        events.append((fields["event"], json.loads(fields["data"])))
+    return events
 
 
 def add_page(port: Port) -> ChangeHistory:
@@ -47,7 +47,7 @@ def add_page(port: Port) -> ChangeHistory:
     return page.changes
 
 
-class Page(Port):
+class UiPort(Port):
     """An in-memory client port with a web UI. Accepts any ``Config`` option."""
 
     def __init__(self, *, is_open: bool = True, **options: object) -> None:
@@ -62,10 +62,10 @@ class Page(Port):
     def put(self, path: str, value: str | bytes, ttl: int | None = None) -> None:
         """Write a v2 key through the HTTP API."""
         fields = {"value": value} | ({} if ttl is None else {"ttl": ttl})
-        said = self.request(
+        response = self.request(
             "PUT", f"/v2/keys{quote(path, errors='surrogateescape')}", urlencode(fields)
         )
-        assert said.status in {200, 201}, said
+        assert response.status in {200, 201}, response
 
     def put_v3(self, key: str, value: str | bytes, lease: int = 0) -> None:
         """Write a key of the v3 store."""
@@ -91,7 +91,7 @@ class Page(Port):
         event = self.v2.apply(index=1, time_ns=self.wall_time_ns(), body=body)
         assert isinstance(event, Event)
 
-    def ask_api(
+    def request_api(
         self, name: str, *, headers: str = "", **params: object
     ) -> ParsedResponse:
         """Request an API endpoint. Pass the ``for`` parameter as ``for_``."""
@@ -104,6 +104,6 @@ class Page(Port):
 
     def api(self, name: str, *, headers: str = "", **params: object) -> object:
         """Request an API endpoint, assert status 200, and return the parsed JSON."""
-        said = self.ask_api(name, headers=headers, **params)
-        assert said.status == 200, said
-        return json.loads(said.body)
+        response = self.request_api(name, headers=headers, **params)
+        assert response.status == 200, response
+        return json.loads(response.body)

@@ -20,7 +20,7 @@ def stores():
     return Stores()
 
 
-def seen(memory, root="v2", **asked):
+def recorded_changes(memory, root="v2", **asked):
     """Return the (index, path) of each recorded change, newest first."""
     asked.setdefault("below", "/" if root == "v2" else "")
     return [
@@ -78,12 +78,12 @@ def test_key_history_is_limited_to_the_newest_changes(stores):
 def test_v3_history_is_separate_from_v2_history(stores):
     stores.put(b"a/b", b"1")
     stores.put(b"a/b", b"2")
-    stores.ask(delete_range=pb.DeleteRangeRequest(key=b"a/b"))
-    told = [
+    stores.apply_v3(delete_range=pb.DeleteRangeRequest(key=b"a/b"))
+    received = [
         (change["index"], change["action"], change.get("old"), change.get("new"))
         for change in stores.memory.recent_changes("v3", "a/b")
     ]
-    assert told == [
+    assert received == [
         (4, "delete", "2", None),
         (3, "put", "1", "2"),
         (2, "put", None, "1"),
@@ -105,12 +105,12 @@ def test_binary_and_large_values_are_reported_by_size_only(stores):
 
 def test_ttl_refresh_is_not_recorded_as_a_change(stores):
     stores.set("/a", "1")
-    stores.do(Op.UPDATE, "/a", refresh=True)
+    stores.apply_v2(Op.UPDATE, "/a", refresh=True)
     assert [each["index"] for each in stores.memory.recent_changes("v2", "/a")] == [1]
     past = stores.memory.store_history("v2")
     assert past.index == 2
     assert past.rates.by_second(NOW_MS // 1000) == [(NOW_MS // 1000, 1)]
-    stores.do(Op.UPDATE, "/a", refresh=True)
+    stores.apply_v2(Op.UPDATE, "/a", refresh=True)
     assert stores.memory.store_history("v2").index == 3
 
 
@@ -131,33 +131,35 @@ def test_number_of_counted_directories_is_limited(stores):
 def test_changes_below_a_path_are_listed_newest_first(stores):
     for path in ("/a/1", "/b/1", "/top", "/a/b/2", "/ab/3", "/b/1"):
         stores.set(path)
-    stores.do(Op.SET, "/dir", dir=True)
+    stores.apply_v2(Op.SET, "/dir", dir=True)
     memory = stores.memory
-    assert [index for index, _ in seen(memory)] == [7, 6, 5, 4, 3, 2, 1]
-    assert seen(memory, below="/a") == [(4, "/a/b/2"), (1, "/a/1")]
-    assert seen(memory, below="/a/b") == [(4, "/a/b/2")]
-    assert seen(memory, below="/top") == [(3, "/top")]
-    assert seen(memory, below="/dir") == [(7, "/dir")]
-    assert seen(memory, below="/none") == []
-    assert [index for index, _ in seen(memory, before=5, after=2)] == [4, 3]
+    assert [index for index, _ in recorded_changes(memory)] == [7, 6, 5, 4, 3, 2, 1]
+    assert recorded_changes(memory, below="/a") == [(4, "/a/b/2"), (1, "/a/1")]
+    assert recorded_changes(memory, below="/a/b") == [(4, "/a/b/2")]
+    assert recorded_changes(memory, below="/top") == [(3, "/top")]
+    assert recorded_changes(memory, below="/dir") == [(7, "/dir")]
+    assert recorded_changes(memory, below="/none") == []
+    assert [index for index, _ in recorded_changes(memory, before=5, after=2)] == [4, 3]
 
 
 def test_v3_path_is_a_prefix_only_if_it_ends_with_a_slash(stores):
     for key in (b"a", b"a/b", b"a/b/c", b"/r/s", b"\xff/x"):
         stores.put(key)
     memory = stores.memory
-    assert len(seen(memory, "v3")) == 5
-    assert seen(memory, "v3", below="a") == [(2, "a")]
-    assert seen(memory, "v3", below="a/") == [(4, "a/b/c"), (3, "a/b")]
-    assert seen(memory, "v3", below="a/b") == [(3, "a/b")]
-    assert seen(memory, "v3", below="/") == [(5, "/r/s")]
-    assert seen(memory, "v3", below="\udcff/") == [(6, "\udcff/x")]
+    assert len(recorded_changes(memory, "v3")) == 5
+    assert recorded_changes(memory, "v3", below="a") == [(2, "a")]
+    assert recorded_changes(memory, "v3", below="a/") == [(4, "a/b/c"), (3, "a/b")]
+    assert recorded_changes(memory, "v3", below="a/b") == [(3, "a/b")]
+    assert recorded_changes(memory, "v3", below="/") == [(5, "/r/s")]
+    assert recorded_changes(memory, "v3", below="\udcff/") == [(6, "\udcff/x")]
 
 
 def test_changes_in_different_directories_are_merged_in_index_order(stores):
     for number in range(1000):
         stores.set(f"/{'abcdefg'[number * number % 7]}/{number}")
-    assert [index for index, _ in seen(stores.memory)] == list(range(1000, 0, -1))
+    assert [index for index, _ in recorded_changes(stores.memory)] == list(
+        range(1000, 0, -1)
+    )
 
 
 def paths_of(random):
@@ -165,7 +167,7 @@ def paths_of(random):
     return "/".join(random.choices(names, k=random.randint(1, 4)))
 
 
-def brute(changes, root, below, before, after):
+def reference_query(changes, root, below, before, after):
     """Run a history query against a plain list, as a reference model."""
     prefix = below if root == "v3" else f"{below.rstrip('/')}/"
     is_key = root == "v3" and below and not below.endswith("/")
@@ -196,8 +198,8 @@ def test_random_history_queries_match_a_reference_model(seed):
             ("v2", v2, random.choice(["/", f"/{below}"])),
             ("v3", v3, random.choice(["", below, f"{below}/"])),
         ):
-            found = seen(stores.memory, root, below=path, **asked)
-            assert found == brute(changes, root, path, before, after), path
+            found = recorded_changes(stores.memory, root, below=path, **asked)
+            assert found == reference_query(changes, root, path, before, after), path
 
 
 def test_busy_directory_does_not_evict_the_history_of_quiet_ones():
@@ -208,12 +210,12 @@ def test_busy_directory_does_not_evict_the_history_of_quiet_ones():
         if not number % 1000:
             stores.set(f"/service/{number}", "x")
     memory = stores.memory
-    queue = seen(memory, below="/queue")
+    queue = recorded_changes(memory, below="/queue")
     assert memory.bytes <= 100_000
     assert 150 < len(queue) < 300
     assert queue[0][1] == "/queue/4999"
-    assert len(seen(memory, below="/service")) == 5
-    assert seen(memory, below="/config") == [(1, "/config/a")]
+    assert len(recorded_changes(memory, below="/service")) == 5
+    assert recorded_changes(memory, below="/config") == [(1, "/config/a")]
     assert memory.since("v2", "/config/a") is None
     assert memory.since("v2", "/queue/1") > NOW_MS + 4500
 
@@ -223,7 +225,7 @@ def test_history_of_many_small_directories_stays_within_the_byte_limit():
     for number in range(1000):
         stores.set(f"/{number}/a")
     memory = stores.memory
-    found = seen(memory)
+    found = recorded_changes(memory)
     assert 30 < len(found) < 130
     assert found[0][1] == "/999/a"
     assert memory.bytes <= 200_000  # the limit can be exceeded briefly
@@ -238,10 +240,10 @@ def test_history_does_not_depend_on_when_the_feed_is_drained():
             stores.put(b"c/%d" % number)
             if not number % 50:
                 everything = pb.DeleteRangeRequest(key=b"c", range_end=b"d")
-                stores.ask(delete_range=everything)
+                stores.apply_v3(delete_range=everything)
             if number % 7 < take:
                 stores.memory.store_history("v2")
-        return seen(stores.memory), seen(stores.memory, "v3")
+        return recorded_changes(stores.memory), recorded_changes(stores.memory, "v3")
 
     assert run(0) == run(5)
 
@@ -285,7 +287,7 @@ def test_restoring_a_leader_snapshot_leaves_a_gap_in_the_history():
     stores.restore_from(leader)
     memory = stores.memory
     assert memory.store_history("v2").missed == memory.store_history("v3").missed == 100
-    assert seen(memory)[-2:] == [(102, "/b/100"), (1, "/a/1")]
+    assert recorded_changes(memory)[-2:] == [(102, "/b/100"), (1, "/a/1")]
     assert memory.since("v2", "/a/1") == leader.time_ms - 1999
     assert memory.recent_changes("v3", "b/1099")[0]["time"] is None
 
@@ -304,7 +306,7 @@ def test_huge_revision_is_recorded_partly_and_the_rest_counted_as_missed(
     for key in (b"a", b"b", b"c"):
         stores.put(key)
     monkeypatch.setattr("kvd.store.mvcc.transaction.OBSERVED_CHANGES_MAX", 2)
-    stores.ask(delete_range=pb.DeleteRangeRequest(key=b"a", range_end=b"z"))
+    stores.apply_v3(delete_range=pb.DeleteRangeRequest(key=b"a", range_end=b"z"))
     past = stores.memory.store_history("v3")
     assert (past.index, past.missed) == (5, 1)
 
@@ -319,26 +321,26 @@ def test_large_revisions_are_drained_over_several_reactor_iterations(stores):
         prefix = pb.DeleteRangeRequest(
             key=b"%c" % directory, range_end=b"%c" % (directory + 1)
         )
-        stores.ask(delete_range=prefix)
+        stores.apply_v3(delete_range=prefix)
     memory._drain_feed()
     assert len(memory.feed) == 2
 
 
 def test_listener_receives_changes_ten_times_a_second(stores, monkeypatch):
-    told = []
+    received = []
     memory = stores.memory
     memory.start()
     stores.set("/unheard")
     stores.clock.advance(0.1)
-    memory.set_listener(lambda root, changes, _: told.append((root, len(changes))))
+    memory.set_listener(lambda root, changes, _: received.append((root, len(changes))))
     stores.clock.advance(0.1)
-    assert told == []
+    assert received == []
     monkeypatch.setattr(change_history, "DRAIN_CHANGES_MAX", 2)
     for _ in range(3):
         stores.set("/a")
     stores.put(b"a")
     stores.clock.advance(0.1)
-    assert told == [("v2", 3), ("v3", 1)]
+    assert received == [("v2", 3), ("v3", 1)]
     memory.stop()
     memory.stop()
     assert not stores.clock.getDelayedCalls()

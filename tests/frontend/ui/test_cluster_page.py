@@ -12,174 +12,174 @@ from kvd.frontend.ui.overview import ClusterOverview, address_of, name_of
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
-from tests.frontend.ui.metric_helpers import Pages
+from tests.frontend.ui.metric_helpers import UiCluster
 from tests.frontend.ui.reports import NOW, report
 
 
-def states(shown):
-    return {row["name"]: row["state"] for row in shown["members"]}
+def states(result):
+    return {row["name"]: row["state"] for row in result["members"]}
 
 
-def whats(shown, name):
-    (lane,) = (each for each in shown["lanes"] if each["name"] == name)
+def timeline_states(result, name):
+    (lane,) = (each for each in result["lanes"] if each["name"] == name)
     return [each["what"] for each in lane["spans"]]
 
 
-def verdict(shown):
-    return f"{shown['verdict']['state']}: {shown['verdict']['title']}"
+def verdict(result):
+    return f"{result['verdict']['state']}: {result['verdict']['title']}"
 
 
-def titles(shown):
-    return [each["title"] for each in shown["findings"]]
+def titles(result):
+    return [each["title"] for each in result["findings"]]
 
 
-def texts(shown):
-    return [each["text"] for each in shown["happened"]]
+def texts(result):
+    return [each["text"] for each in result["happened"]]
 
 
 def test_healthy_cluster_is_reported_by_every_member():
-    pages = Pages()
+    pages = UiCluster()
     leader = pages.world.leader.member_id
     pages.syncs[2].observe(0.0034)
     pages.write(30)
     pages.world.run(2)
     for member_id in pages.pages:
-        shown = pages.ask(member_id)
-        json.dumps(shown, allow_nan=False)
-        assert verdict(shown) == ("well: All 3 members are healthy.")
-        assert shown["leader"]["name"] == f"m{leader}"
-        assert sorted(states(shown).values()) == ["follows", "follows", "leads"]
-        assert titles(shown) == []
-        rows = {int(row["id"], 16): row for row in shown["members"]}
+        result = pages.get_cluster_page(member_id)
+        json.dumps(result, allow_nan=False)
+        assert verdict(result) == ("well: All 3 members are healthy.")
+        assert result["leader"]["name"] == f"m{leader}"
+        assert sorted(states(result).values()) == ["follows", "follows", "leads"]
+        assert titles(result) == []
+        rows = {int(row["id"], 16): row for row in result["members"]}
         assert rows[2]["sync_ms"] == 3.4
         assert rows[leader]["round_trip_ms"] is None
         (follower,) = {1, 2, 3} - {leader, 2} or {3}
         assert (rows[follower]["round_trip_ms"], rows[follower]["behind"]) == (0.5, 0)
-        series = shown["series"]
+        series = result["series"]
         assert sum(each or 0 for each in series["writes"]) * 10 >= 30
         assert series["peaks"]["sync_ms"]["member"] == "m2"
-        assert whats(shown, f"m{leader}")[-1] == "leads"
+        assert timeline_states(result, f"m{leader}")[-1] == "leads"
 
 
 def test_member_outage_and_recovery_appear_in_timeline_and_events():
-    pages = Pages()
+    pages = UiCluster()
     gone, one = (each.member_id for each in pages.world.followers)
     pages.stop(gone)
     pages.write(50)
     pages.world.run(10)
-    shown = pages.ask(one)
-    assert verdict(shown) == f"watch: m{gone} is unreachable."
-    assert states(shown)[f"m{gone}"] == "silent"
-    assert whats(shown, f"m{gone}")[-2:] == ["follows", "silent"]
-    assert titles(shown) == [
+    result = pages.get_cluster_page(one)
+    assert verdict(result) == f"watch: m{gone} is unreachable."
+    assert states(result)[f"m{gone}"] == "silent"
+    assert timeline_states(result, f"m{gone}")[-2:] == ["follows", "silent"]
+    assert titles(result) == [
         "2 of 3 voting members are healthy; another failure would lose the quorum"
     ]
     pages.restart(gone)
     pages.world.run(5)
-    shown = pages.ask(gone)
-    assert shown["verdict"]["state"] == "well"
-    assert whats(shown, f"m{gone}")[-3:] == ["follows", "silent", "follows"]
-    assert f"m{gone} became unreachable." in texts(shown)
-    assert any(each.startswith(f"m{gone} is reachable again") for each in texts(shown))
+    result = pages.get_cluster_page(gone)
+    assert result["verdict"]["state"] == "well"
+    assert timeline_states(result, f"m{gone}")[-3:] == ["follows", "silent", "follows"]
+    assert f"m{gone} became unreachable." in texts(result)
+    assert any(each.startswith(f"m{gone} is reachable again") for each in texts(result))
 
 
 def test_lost_quorum_is_reported_with_recovery_advice():
-    pages = Pages()
+    pages = UiCluster()
     leader = pages.world.leader.member_id
     other, one = (each.member_id for each in pages.world.followers)
-    before = pages.ask(one)
+    before = pages.get_cluster_page(one)
     pages.stop(other)
     pages.stop(leader)
     pages.world.run(10)
-    shown = pages.ask(one)
-    assert verdict(shown) == "broken: Quorum lost: 2 of 3 members are unreachable."
-    assert shown["leader"] is None
-    assert 8_000 < shown["now"] - shown["verdict"]["since"] <= 10_100
-    assert states(shown) == {
+    result = pages.get_cluster_page(one)
+    assert verdict(result) == "broken: Quorum lost: 2 of 3 members are unreachable."
+    assert result["leader"] is None
+    assert 8_000 < result["now"] - result["verdict"]["since"] <= 10_100
+    assert states(result) == {
         f"m{one}": "waits",
         f"m{leader}": "silent",
         f"m{other}": "silent",
     }
-    rows = {row["name"]: row for row in shown["members"]}
+    rows = {row["name"]: row for row in result["members"]}
     assert rows[f"m{leader}"]["applied"] == before["members"][0]["applied"]
-    assert titles(shown) == [
+    assert titles(result) == [
         f"Check m{leader} first",
         "If the missing members' data is permanently lost",
     ]
-    assert f"m{one} is campaigning but receives no votes." in texts(shown)
+    assert f"m{one} is campaigning but receives no votes." in texts(result)
     assert pages.pages[one].status_summary()["verdict"]["state"] == "broken"
 
 
 def test_single_member_cluster_is_healthy_with_a_size_warning():
-    shown = Pages(1).ask(1)
-    assert verdict(shown) == "well: The only member is healthy."
-    assert titles(shown) == [
+    result = UiCluster(1).get_cluster_page(1)
+    assert verdict(result) == "well: The only member is healthy."
+    assert titles(result) == [
         "The cluster has 1 voting member and cannot tolerate a failure"
     ]
-    assert whats(shown, "m1")[-1] == "leads"
+    assert timeline_states(result, "m1")[-1] == "leads"
 
 
 def test_member_of_an_older_release_has_an_unknown_timeline():
-    pages = Pages(older={3})
-    shown = pages.ask(1)
-    assert shown["verdict"]["state"] == "well"
-    assert set(whats(shown, "m3")) <= {"unknown", "leads"}
-    assert states(shown)["m3"] in {"follows", "leads"}
-    assert titles(shown) == [
+    pages = UiCluster(older={3})
+    result = pages.get_cluster_page(1)
+    assert result["verdict"]["state"] == "well"
+    assert set(timeline_states(result, "m3")) <= {"unknown", "leads"}
+    assert states(result)["m3"] in {"follows", "leads"}
+    assert titles(result) == [
         "m3 returned an incomplete status: its kvd version is too old for this web UI"
     ]
 
 
 def test_hanging_member_delays_the_cluster_page_by_two_seconds_at_most():
-    pages = Pages()
+    pages = UiCluster()
     hanging, one = (each.member_id for each in pages.world.followers)
     pages.world[hanging].node.register_peer_rpc("page-report", lambda _: Deferred())
     began = pages.world.clock.seconds()
-    assert states(pages.ask(one))[f"m{hanging}"] == "silent"
+    assert states(pages.get_cluster_page(one))[f"m{hanging}"] == "silent"
     assert pages.world.clock.seconds() - began < 2.1
     pages.world.run(2)
     began = pages.world.clock.seconds()
-    assert states(pages.ask(one))[f"m{hanging}"] == "silent"
+    assert states(pages.get_cluster_page(one))[f"m{hanging}"] == "silent"
     assert pages.world.clock.seconds() - began < 0.1
 
 
 def test_full_disk_appears_in_health_summary_and_events():
-    pages = Pages(1, disk_floor_bytes=64_000_000, disk_check_seconds=1)
+    pages = UiCluster(1, disk_floor_bytes=64_000_000, disk_check_seconds=1)
     pages.world[1].disk.free = 61_000_000
     pages.world.run(5)
-    shown = pages.ask(1)
-    assert shown["verdict"]["title"].startswith(
+    result = pages.get_cluster_page(1)
+    assert result["verdict"]["title"].startswith(
         "Out of disk space, rejecting writes: 61 MB free"
     )
-    assert "m1 is rejecting writes: only 61 MB of disk space is free." in texts(shown)
+    assert "m1 is rejecting writes: only 61 MB of disk space is free." in texts(result)
 
 
 def test_peer_timestamps_are_corrected_for_clock_skew():
-    pages = Pages(ahead_seconds={2: 7200})
+    pages = UiCluster(ahead_seconds={2: 7200})
     pages.syncs[2].observe(0.5)
     pages.world.run(2)
-    shown = pages.ask(1)
-    peak = shown["series"]["peaks"]["sync_ms"]
+    result = pages.get_cluster_page(1)
+    peak = result["series"]["peaks"]["sync_ms"]
     assert (peak["member"], peak["value"]) == ("m2", 500)
-    assert abs(shown["now"] - peak["time"]) < 20_000
-    assert all(each["time"] <= shown["now"] for each in shown["happened"])
+    assert abs(result["now"] - peak["time"]) < 20_000
+    assert all(each["time"] <= result["now"] for each in result["happened"])
 
 
 @pytest.mark.parametrize(
     ("minutes", "step"), [(10, 1), (60, 10), (360, 60), (1440, 60), (14400, 60)]
 )
 def test_wider_time_ranges_use_coarser_samples(minutes, step):
-    pages = Pages(1)
+    pages = UiCluster(1)
     end = pages.now_ns() // 1_000_000
-    shown = pages.ask(1, from_=end - minutes * 60_000, to=end)
-    times = shown["series"]["times"]
+    result = pages.get_cluster_page(1, from_=end - minutes * 60_000, to=end)
+    times = result["series"]["times"]
     assert times[1] - times[0] == step * 1000
     assert len(times) <= 1440
-    assert shown["from"] == end - minutes * 60_000
+    assert result["from"] == end - minutes * 60_000
 
 
 def test_status_summary_polls_peers_only_every_five_seconds():
-    pages = Pages()
+    pages = UiCluster()
     leader = pages.world.leader
     one = pages.world.followers[0].member_id
     asked = []
@@ -200,7 +200,7 @@ def test_status_summary_polls_peers_only_every_five_seconds():
 
 
 def test_events_after_returns_only_newer_cluster_events():
-    pages = Pages()
+    pages = UiCluster()
     leader = pages.world.leader
     one = pages.world.followers[0].member_id
     page = pages.pages[one]
@@ -216,7 +216,7 @@ def test_events_after_returns_only_newer_cluster_events():
 
 
 def test_unstarted_learner_does_not_count_toward_fault_tolerance():
-    pages = Pages(2)
+    pages = UiCluster(2)
     world = pages.world
     change = ConfigChange(
         ChangeKind.ADD_LEARNER,
@@ -224,11 +224,11 @@ def test_unstarted_learner_does_not_count_toward_fault_tolerance():
         encode_record(MemberRecord(9, "", ("http://p9:1",), ())),
     )
     world.result(world.leader.node.reconfigure(change))
-    shown = pages.ask(1)
-    assert verdict(shown) == "watch: p9:1 has never been started."
-    assert states(shown)["p9:1"] == "silent"
-    assert shown["verdict"]["spare"] == 0
-    assert titles(shown) == [
+    result = pages.get_cluster_page(1)
+    assert verdict(result) == "watch: p9:1 has never been started."
+    assert states(result)["p9:1"] == "silent"
+    assert result["verdict"]["spare"] == 0
+    assert titles(result) == [
         "9 was added and has never been started (http://p9:1)",
         "2 voting members tolerate no more failures than 1",
     ]
@@ -277,11 +277,11 @@ def test_member_table_shows_restoring_learner_and_lagging_states():
 
 
 def test_failed_check_degrades_an_otherwise_healthy_summary():
-    pages = Pages()
+    pages = UiCluster()
     full = ("kvd_snapshot_lacks_room", ())
     pages.more_metrics[2] = {full: 1.0}
-    shown = pages.ask(1)
-    assert verdict(shown) == (
+    result = pages.get_cluster_page(1)
+    assert verdict(result) == (
         "watch: m2 lacks the disk space for a snapshot, which it may need to catch "
         "up with the leader."
     )

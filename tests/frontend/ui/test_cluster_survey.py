@@ -41,9 +41,9 @@ class Surveys:
 
 
 def test_long_sample_windows_are_fetched_in_chunks():
-    told = Surveys().poll_members(SampleWindow(1, 0, CHUNK_SAMPLES_MAX + 50))
+    responses = Surveys().poll_members(SampleWindow(1, 0, CHUNK_SAMPLES_MAX + 50))
     for member_id in (1, 2, 3):
-        syncs = told[member_id].samples.column(SampledMetric.SYNC_MS)
+        syncs = responses[member_id].samples.column(SampledMetric.SYNC_MS)
         assert list(syncs) == [member_id] * (CHUNK_SAMPLES_MAX + 50)
 
 
@@ -64,12 +64,12 @@ def test_concurrent_polls_share_one_survey():
         Deferred.fromCoroutine(surveys.surveys[1].poll_members(window))
         for _ in range(2)
     )
-    told = surveys.world.result(first)
-    assert surveys.world.result(second) is told
-    assert surveys.poll_members(SampleWindow()) is told  # needs no samples
-    assert surveys.poll_members(SampleWindow(1, 5, 10)) is not told
+    responses = surveys.world.result(first)
+    assert surveys.world.result(second) is responses
+    assert surveys.poll_members(SampleWindow()) is responses  # needs no samples
+    assert surveys.poll_members(SampleWindow(1, 5, 10)) is not responses
     surveys.world.run(2)
-    assert surveys.poll_members(SampleWindow(1, 5, 10)) is not told
+    assert surveys.poll_members(SampleWindow(1, 5, 10)) is not responses
 
 
 def test_canceled_poll_releases_the_survey_lock():
@@ -82,7 +82,7 @@ def test_canceled_poll_releases_the_survey_lock():
 
 
 @pytest.mark.parametrize(
-    "question",
+    "request_body",
     [
         b"{",
         b"[]",
@@ -91,9 +91,13 @@ def test_canceled_poll_releases_the_survey_lock():
         {"step_seconds": 1, "first": 0, "count": CHUNK_SAMPLES_MAX + 1},
     ],
 )
-def test_invalid_sample_request_fails_with_peer_error(question):
+def test_invalid_sample_request_fails_with_peer_error(request_body):
     surveys = Surveys()
-    body = question if isinstance(question, bytes) else json.dumps(question).encode()
+    body = (
+        request_body
+        if isinstance(request_body, bytes)
+        else json.dumps(request_body).encode()
+    )
     answer = surveys.world[1].node.call_peer(2, SAMPLES, body)
     assert isinstance(surveys.world.result(answer), PeerError)
 
@@ -101,6 +105,6 @@ def test_invalid_sample_request_fails_with_peer_error(question):
 def test_malformed_peer_report_is_treated_as_declined():
     surveys = Surveys()
     surveys.world[2].node.register_peer_rpc(REPORT, lambda _: succeed(b"?"))
-    told = surveys.poll_members(SampleWindow())
-    assert told[2].declined
-    assert told[3].report is not None
+    responses = surveys.poll_members(SampleWindow())
+    assert responses[2].declined
+    assert responses[3].report is not None

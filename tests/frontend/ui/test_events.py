@@ -12,12 +12,12 @@ from tests.frontend.v2.accounts import HASH, apply_auth_change, basic_auth_heade
 NOW_MS = NOW_NS // 10**6
 
 
-def seen(answer):
+def event_paths(result):
     return [
         (apply_auth_change["path"], apply_auth_change["count"])
         if "folded" in apply_auth_change
         else apply_auth_change["path"]
-        for apply_auth_change in answer["changes"]
+        for apply_auth_change in result["changes"]
     ]
 
 
@@ -36,8 +36,8 @@ def test_events_are_listed_newest_first_with_old_and_new_values(page):
     page.put("/a/b", "1")
     page.put("/a/b", "2")
     page.delete_now("/a/b")
-    answer = page.api("events", below="/a")
-    assert answer["index"] == 3
+    result = page.api("events", below="/a")
+    assert result["index"] == 3
     assert [
         (
             apply_auth_change["index"],
@@ -45,19 +45,22 @@ def test_events_are_listed_newest_first_with_old_and_new_values(page):
             apply_auth_change.get("old"),
             apply_auth_change.get("new"),
         )
-        for apply_auth_change in answer["changes"]
+        for apply_auth_change in result["changes"]
     ] == [(3, "deleted", "2", None), (2, "set", "1", "2"), (1, "created", None, "1")]
-    assert answer["rate"] == [[NOW_MS, 3]]
-    assert answer["busiest"] == [{"path": "/a", "count": 3}]
-    assert answer["back"] == [{"path": "/a", "since": NOW_MS}]
+    assert result["rate"] == [[NOW_MS, 3]]
+    assert result["busiest"] == [{"path": "/a", "count": 3}]
+    assert result["back"] == [{"path": "/a", "since": NOW_MS}]
 
 
 def test_events_can_be_filtered_by_kind_and_path(page):
     for path in ("/a/1", "/b/1", "/a/1", "/a/2"):
         page.put_now(path, "x")
     page.delete_now("/a/1")
-    assert seen(page.api("events", below="/a", kinds="created")) == ["/a/2", "/a/1"]
-    assert seen(page.api("events", kinds="deleted,set")) == ["/a/1", "/a/1"]
+    assert event_paths(page.api("events", below="/a", kinds="created")) == [
+        "/a/2",
+        "/a/1",
+    ]
+    assert event_paths(page.api("events", kinds="deleted,set")) == ["/a/1", "/a/1"]
     assert page.api("events", below="/a")["rate"] == [[NOW_MS, 4]]
     assert page.api("events", below="/b")["busiest"] == [{"path": "/b", "count": 1}]
 
@@ -66,13 +69,13 @@ def test_burst_of_events_is_folded_and_can_be_expanded_by_index_range(page):
     page.put_now("/config/a", "x")
     for number in range(300):
         page.put_now(f"/queue/{number}", "x")
-    answer = page.api("events", below="/")
-    assert seen(answer) == [("/queue", 300), "/config/a"]
-    fold = answer["changes"][0]
+    result = page.api("events", below="/")
+    assert event_paths(result) == [("/queue", 300), "/config/a"]
+    fold = result["changes"][0]
     inner = {"below": fold["path"], "from_": fold["from"], "to": fold["to"]}
     opened = page.api("events", limit=100, **inner)
     assert opened["more"]
-    assert seen(opened) == [f"/queue/{number}" for number in range(299, 199, -1)]
+    assert event_paths(opened) == [f"/queue/{number}" for number in range(299, 199, -1)]
     rest = page.api("events", before=opened["changes"][-1]["index"], **inner)
     assert (len(rest["changes"]), rest["more"]) == (200, False)
 
@@ -84,11 +87,11 @@ def test_event_pages_end_on_a_second_boundary(page):
         page.clock.advance(1)
     found, before = [], {}
     while True:
-        answer = page.api("events", limit=15, **before)
-        found += answer["changes"]
-        if not answer["more"]:
+        result = page.api("events", limit=15, **before)
+        found += result["changes"]
+        if not result["more"]:
             break
-        assert len(answer["changes"]) == 16
+        assert len(result["changes"]) == 16
         before = {"before": found[-1]["index"]}
     assert [apply_auth_change["index"] for apply_auth_change in found] == list(
         range(120, 0, -1)
@@ -99,9 +102,9 @@ def test_at_most_eight_busiest_directories_are_listed(page):
     for number in range(20):
         for key in range(number):
             page.put_now(f"/{number}/{key}", "x")
-    answer = page.api("events", limit=1)
-    assert answer["busiest"][0] == {"path": "/19", "count": 19}
-    assert len(answer["busiest"]) == len(answer["back"]) == 8
+    result = page.api("events", limit=1)
+    assert result["busiest"][0] == {"path": "/19", "count": 19}
+    assert len(result["busiest"]) == len(result["back"]) == 8
 
 
 def test_events_include_large_values_that_fit_the_response_limit(page):
@@ -114,15 +117,15 @@ def test_events_include_large_values_that_fit_the_response_limit(page):
 def test_v3_events_are_filtered_by_prefix(page):
     for key in ("a", "a/b", "a/b/c", "/r/s/t"):
         page.put_v3(key, "x")
-    answer = page.api("events", root="v3", below="a/")
-    assert seen(answer) == ["a/b/c", "a/b"]
-    assert answer["busiest"] == [
+    result = page.api("events", root="v3", below="a/")
+    assert event_paths(result) == ["a/b/c", "a/b"]
+    assert result["busiest"] == [
         {"path": "a/", "count": 1},
         {"path": "a/b/", "count": 1},
     ]
-    answer = page.api("events", root="v3", below="")
-    assert len(answer["changes"]) == 4
-    assert {each["path"] for each in answer["back"]} == {"", "a/", "/r/"}
+    result = page.api("events", root="v3", below="")
+    assert len(result["changes"]) == 4
+    assert {each["path"] for each in result["back"]} == {"", "a/", "/r/"}
 
 
 def test_events_include_only_keys_that_the_user_may_read(page):
@@ -133,12 +136,12 @@ def test_events_include_only_keys_that_the_user_may_read(page):
     for path in ("/web/a", "/no/a", "/one", "/one-more", "/web/b"):
         page.put_now(path, "x")
     ann = {"headers": f"{basic_auth_header('ann')}\r\n"}
-    answer = page.api("events", **ann)
-    assert seen(answer) == ["/web/b", "/one", "/web/a"]
-    assert answer["rate"] == [[NOW_MS, 3]]
-    assert [each["path"] for each in answer["busiest"]] == ["/web"]
-    assert [each["path"] for each in answer["back"]] == ["/", "/web"]
-    assert page.ask_api("events", below="/no", **ann).status == 403
-    assert page.ask_api("events", root="v3", **ann).status == 403
+    result = page.api("events", **ann)
+    assert event_paths(result) == ["/web/b", "/one", "/web/a"]
+    assert result["rate"] == [[NOW_MS, 3]]
+    assert [each["path"] for each in result["busiest"]] == ["/web"]
+    assert [each["path"] for each in result["back"]] == ["/", "/web"]
+    assert page.request_api("events", below="/no", **ann).status == 403
+    assert page.request_api("events", root="v3", **ann).status == 403
     root = {"headers": f"{basic_auth_header('root')}\r\n"}
     assert len(page.api("events", **root)["changes"]) == 5

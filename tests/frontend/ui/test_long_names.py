@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.frontend.ui.page import messages
+from tests.frontend.ui.page import parse_events
 from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
 ANSWER_MAX = 5 << 20  # JSON takes up to six bytes per character
@@ -11,7 +11,7 @@ DEEP = "a/" * 500_000
 
 
 def rows_of(page, name, **params):
-    said = page.ask_api(name, **params)
+    said = page.request_api(name, **params)
     assert len(said.body) < ANSWER_MAX
     return page.api(name, **params)
 
@@ -58,7 +58,7 @@ def test_long_name_shortens_the_history_of_its_key(page):
 
 def test_download_file_name_is_truncated_and_keeps_its_extension(page):
     page.put_v3(f"{LONG}.pem", "v")
-    said = page.ask_api("value", root="v3", path=f"{LONG}.pem")
+    said = page.request_api("value", root="v3", path=f"{LONG}.pem")
     assert (
         said["Content-Disposition"] == f"attachment; filename*=UTF-8''{'%01' * 96}.pem"
     )
@@ -67,9 +67,9 @@ def test_download_file_name_is_truncated_and_keeps_its_extension(page):
 def test_long_names_reduce_the_number_of_search_results(page):
     for number in range(50):
         page.put_v3(f"{number:03}{LONG}", "v")
-    said = page.ask_api("search", root="v3", for_="0")
+    said = page.request_api("search", root="v3", for_="0")
     assert len(said.body) < 2 * ANSWER_MAX
-    event, end = messages(said.body)[-1]
+    event, end = parse_events(said.body)[-1]
     assert (event, end["more"]) == ("end", True)
 
 

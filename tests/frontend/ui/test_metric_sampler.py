@@ -14,7 +14,7 @@ from kvd.raft.messages import Configuration, Role
 NOON = 1_766_188_800
 
 
-class Sampled:
+class FakeSampledMember:
     """A fake leader with two followers, whose state the test sets directly."""
 
     member_id = 1
@@ -86,7 +86,7 @@ class Sampled:
 
 @pytest.fixture
 def sampled():
-    return Sampled()
+    return FakeSampledMember()
 
 
 def test_sample_contains_writes_fsync_loop_lag_and_follower_lag(sampled):

@@ -28,7 +28,7 @@ from kvd.store.v2.auth_codec import SetAuthEnabled
 from kvd.store.v2.permissions import Permissions
 from tests.audit_lines import AuditLines
 from tests.client_port import NOW_NS
-from tests.frontend.ui.page import Page, messages
+from tests.frontend.ui.page import UiPort, parse_events
 from tests.frontend.ui.test_site import with_endpoint
 from tests.frontend.v2.accounts import (
     HASH,
@@ -85,7 +85,7 @@ def test_value_of_a_key_above_a_readable_path_is_not_revealed(guarded):
     top = guarded.api("children", **ann)
     assert {"name": "no"} in top["children"]
     for name in ("key", "value"):
-        assert guarded.ask_api(name, path="/no", **ann).status == 403
+        assert guarded.request_api(name, path="/no", **ann).status == 403
 
 
 def test_ancestor_directory_does_not_reveal_its_history_as_a_key(guarded):
@@ -103,8 +103,8 @@ def test_ancestor_directory_does_not_reveal_its_history_as_a_key(guarded):
 
 def test_busiest_directories_include_only_fully_readable_ones(guarded):
     def busiest(user):
-        told = guarded.api("events", **as_user(user))["busiest"]
-        return {each["path"] for each in told}
+        reported = guarded.api("events", **as_user(user))["busiest"]
+        return {each["path"] for each in reported}
 
     assert busiest("root") == {"/", "/web", "/web/b", "/deep/er", "/sl"}
     assert busiest("ann") == {"/web", "/web/b"}
@@ -112,9 +112,9 @@ def test_busiest_directories_include_only_fully_readable_ones(guarded):
 
 def test_forbidden_path_error_lists_the_readable_patterns(guarded):
     for name, parameter in (("children", "of"), ("key", "path"), ("value", "path")):
-        said = guarded.ask_api(name, **{parameter: "/beg"}, **as_user("ann"))
-        assert said.status == 403
-        assert json.loads(said.body) == {
+        response = guarded.request_api(name, **{parameter: "/beg"}, **as_user("ann"))
+        assert response.status == 403
+        assert json.loads(response.body) == {
             "code": "forbidden",
             "error": "ann does not have permission to read /beg.",
             "user": "ann",
@@ -124,27 +124,29 @@ def test_forbidden_path_error_lists_the_readable_patterns(guarded):
 
 def test_a_guest_is_asked_to_sign_in(guarded):
     assert names(guarded.api("children")) == ["one"]
-    said = guarded.ask_api("key", path="/web/a")
-    assert said.status == 401
-    assert json.loads(said.body)["code"] == "sign-in"
-    assert said["WWW-Authenticate"] is None
+    response = guarded.request_api("key", path="/web/a")
+    assert response.status == 401
+    assert json.loads(response.body)["code"] == "sign-in"
+    assert response["WWW-Authenticate"] is None
 
 
 def test_wrong_password_returns_401(guarded):
-    said = guarded.ask_api("me", headers=f"{basic_auth_header('ann', 'wrong')}\r\n")
-    assert said.status == 401
-    assert json.loads(said.body)["code"] == "sign-in"
+    response = guarded.request_api(
+        "me", headers=f"{basic_auth_header('ann', 'wrong')}\r\n"
+    )
+    assert response.status == 401
+    assert json.loads(response.body)["code"] == "sign-in"
 
 
 def test_wrong_password_in_the_web_ui_is_audited(tmp_path):
     lines = AuditLines(tmp_path)
-    page = Page(audit=Audit(lines.log))
+    page = UiPort(audit=Audit(lines.log))
     enable_auth(page)
-    assert page.ask_api("me", **as_user("ann")).status == 200
-    assert page.ask_api("me", **as_user("ann:wrong")).status == 401
+    assert page.request_api("me", **as_user("ann")).status == 200
+    assert page.request_api("me", **as_user("ann:wrong")).status == 401
     (refused,) = lines.take()
-    told = [refused[name] for name in ("what", "name", "user", "result")]
-    assert told == ["GET /ui/api/me", "ann", "", "refused"]
+    reported = [refused[name] for name in ("what", "name", "user", "result")]
+    assert reported == ["GET /ui/api/me", "ann", "", "refused"]
 
 
 def test_password_is_ignored_when_authentication_is_disabled(guarded):
@@ -167,13 +169,15 @@ def test_me_endpoint_reports_the_user_and_permissions(guarded):
 def test_only_v2_root_sees_v3_keys_while_v3_auth_is_disabled(guarded):
     assert guarded.api("key", root="v3", path="k", **as_user("root"))["value"] == "v"
     for name in ("children", "key", "value", "search"):
-        said = guarded.ask_api(name, root="v3", for_="k", **as_user("ann"))
-        assert said.status == 403
+        response = guarded.request_api(name, root="v3", for_="k", **as_user("ann"))
+        assert response.status == 403
 
 
 def test_search_returns_only_readable_keys(guarded):
-    said = guarded.ask_api("search", for_="e", **as_user("ann"))
-    paths = [value["path"] for event, value in messages(said.body) if event == "hit"]
+    response = guarded.request_api("search", for_="e", **as_user("ann"))
+    paths = [
+        value["path"] for event, value in parse_events(response.body) if event == "hit"
+    ]
     assert sorted(paths) == [
         "/beginning",
         "/deep",
@@ -185,10 +189,12 @@ def test_search_returns_only_readable_keys(guarded):
 
 
 def test_search_count_excludes_unreadable_keys(guarded):
-    said = guarded.ask_api("search", for_="x", below="/deep", **as_user("ann"))
-    assert messages(said.body) == [("end", {"searched": 2, "found": 0, "more": False})]
-    said = guarded.ask_api("search", for_="x", below="/no", **as_user("ann"))
-    assert said.status == 403
+    response = guarded.request_api("search", for_="x", below="/deep", **as_user("ann"))
+    assert parse_events(response.body) == [
+        ("end", {"searched": 2, "found": 0, "more": False})
+    ]
+    response = guarded.request_api("search", for_="x", below="/no", **as_user("ann"))
+    assert response.status == 403
 
 
 @pytest.fixture
@@ -233,13 +239,13 @@ def test_v3_user_sees_only_keys_that_its_roles_may_read(users):
     assert users.api("key", path="b/x/1", **bob)["value"] == "of b/x/1"
     for path in ("b/1", "b/x/2", "c/", "gone"):
         for name in ("key", "value"):
-            said = users.ask_api(name, path=path, **bob)
-            assert said.status == 403
-            assert b"bob does not have permission to read" in said.body
-            assert b"of gone" not in said.body
+            response = users.request_api(name, path=path, **bob)
+            assert response.status == 403
+            assert b"bob does not have permission to read" in response.body
+            assert b"of gone" not in response.body
     paths = [each["path"] for each in users.api("events", **bob)["changes"]]
     assert paths == ["b/x/1", "b/2", "a"]
-    found = messages(users.ask_api("search", for_="1", **bob).body)
+    found = parse_events(users.request_api("search", for_="1", **bob).body)
     assert found == [
         ("hit", {"path": "b/x/1", "dir": False}),
         ("end", {"searched": 3, "found": 1, "more": False}),
@@ -253,15 +259,15 @@ def test_v3_user_sees_only_keys_that_its_roles_may_read(users):
 def test_only_root_sees_which_client_made_a_change(users):
     users.clients[2] = "ann from ::1"
 
-    def told(**more):
+    def reported(**more):
         return users.api("key", root="v3", path="a", **more)["changes"][0].get("by")
 
-    assert told(**as_user("cat")) == "ann from ::1"
-    assert told(**as_user("bob")) is None
+    assert reported(**as_user("cat")) == "ann from ::1"
+    assert reported(**as_user("bob")) is None
     root = Principal("root", users.v3.accounts.revision).entry_field()
     off = Request(auth_disable=AuthDisableRequest()).SerializeToString() + root
     users.v3.apply(index=1, time_ns=NOW_NS, body=off)
-    assert told() == "ann from ::1"
+    assert reported() == "ann from ::1"
 
 
 def test_guest_stream_closes_when_v3_authentication_is_enabled(users):
@@ -286,21 +292,21 @@ def test_guest_stream_closes_when_v3_authentication_is_enabled(users):
 
 
 def test_me_endpoint_explains_why_v3_keys_are_hidden(users):
-    def told(**more):
+    def reported(**more):
         me = users.api("me", **more)
         return me["user"], me["roots"], me["writes"], me["hidden"].partition(": ")[2]
 
-    assert told() == ("", ["v2"], False, "sign in as a v3 user to see them.")
-    assert told(**as_user("dan")) == (
+    assert reported() == ("", ["v2"], False, "sign in as a v3 user to see them.")
+    assert reported(**as_user("dan")) == (
         "dan",
         ["v2"],
         False,
         "dan does not have permission to read them.",
     )
-    assert told(**as_user("bob")) == ("bob", ["v2", "v3"], False, "")
-    assert told(**as_user("cat")) == ("cat", ["v2", "v3"], True, "")
-    assert users.ask_api("me", **as_user("bob:wrong")).status == 401
-    assert users.ask_api("key", root="v3", path="a").status == 401
+    assert reported(**as_user("bob")) == ("bob", ["v2", "v3"], False, "")
+    assert reported(**as_user("cat")) == ("cat", ["v2", "v3"], True, "")
+    assert users.request_api("me", **as_user("bob:wrong")).status == 401
+    assert users.request_api("key", root="v3", path="a").status == 401
     assert users.api("key", path="/v2")["value"] == "1"  # v2 auth is disabled
 
 
@@ -310,11 +316,16 @@ def test_one_login_authenticates_against_both_v2_and_v3_users(users):
     apply_auth_change(users, PutRole("guest", Permissions(("/one",), None)))
     apply_auth_change(users, PutUser("ann", HASH, roles=("reader",)))
     apply_auth_change(users, SetAuthEnabled(True))
-    told = {name: users.api("me", **as_user(name)) for name in ("ann", "bob", "root")}
-    assert [each["roots"] for each in told.values()] == [["v2"], *[["v2", "v3"]] * 2]
-    assert [each["read"] for each in told.values()] == [["/v2"], ["/one"], ["/*"]]
+    reported = {
+        name: users.api("me", **as_user(name)) for name in ("ann", "bob", "root")
+    }
+    assert [each["roots"] for each in reported.values()] == [
+        ["v2"],
+        *[["v2", "v3"]] * 2,
+    ]
+    assert [each["read"] for each in reported.values()] == [["/v2"], ["/one"], ["/*"]]
     assert users.api("key", root="v3", path="a", **as_user("bob"))["value"] == "of a"
-    assert users.ask_api("key", path="/v2", **as_user("bob")).status == 403
+    assert users.request_api("key", path="/v2", **as_user("bob")).status == 403
 
 
 def test_hidden_v3_keys_notice_names_v2_root_if_only_v2_auth_is_enabled(guarded):
@@ -333,8 +344,8 @@ def test_quorum_read_checks_permissions_after_the_read_index(guarded):
     guarded.threads.turn()
     apply_auth_change(guarded, PutUser("ann", revoke=("reader",)))
     guarded.settle()
-    (said,) = guarded.read(client.said)
-    assert said.status == 403
+    (response,) = guarded.read(client.said)
+    assert response.status == 403
 
 
 def test_web_ui_requests_do_not_change_v2_store_stats(guarded):
@@ -379,8 +390,8 @@ def test_filtering_by_many_permission_patterns_is_fast():
 
 def test_client_certificate_authenticates_the_viewer(guarded):
     guarded.site._names_of = lambda _transport: ("nobody", "ann")
-    told = guarded.api("me")
-    assert (told["user"], told["by"]) == ("ann", "certificate")
+    reported = guarded.api("me")
+    assert (reported["user"], reported["by"]) == ("ann", "certificate")
 
 
 def test_password_change_revokes_an_authenticated_viewer(guarded):

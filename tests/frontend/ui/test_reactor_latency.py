@@ -16,7 +16,7 @@ from kvd.store.mvcc.records import encode_record
 from kvd.store.v2.machine import V2
 from kvd.store.v2.permissions import Permissions
 from kvd.store.v2.tree import Directory, make_file
-from tests.frontend.ui.page import Page
+from tests.frontend.ui.page import UiPort
 from tests.reactor_timing import longest_iteration_ms
 
 NAMES = [f"key-{number * 7919 % 100_000:05}" for number in range(100_000)]
@@ -89,7 +89,7 @@ def test_searching_a_large_store_does_not_block_the_reactor(v2, v3, wanted):
 
 
 def test_folding_a_burst_of_changes_does_not_block_the_reactor():
-    page = Page()
+    page = UiPort()
     for number in range(20_000):
         page.put_now(f"/{number % 300}/{number}/x", "v")
     page.changes.store_history("v2")

@@ -5,14 +5,14 @@ import json
 import pytest
 
 from kvd.frontend.v2.key_responses import FROZEN_BYTES
-from tests.frontend.ui.page import messages
+from tests.frontend.ui.page import parse_events
 
 
 def search(page, **params):
     """Run a search, and return the matching paths and the ``end`` event."""
-    said = page.ask_api("search", **params)
+    said = page.request_api("search", **params)
     assert said["Content-Type"] == "text/event-stream"
-    told = messages(said.body)
+    told = parse_events(said.body)
     hits = [value for event, value in told if event == "hit"]
     assert told[-1][0] == "end"
     paths = [hit["path"] + ("/" if hit["dir"] else "") for hit in hits]
@@ -62,8 +62,8 @@ def test_unread_search_response_is_charged_for_its_frozen_tree(page):
 
 
 def test_empty_search_text_is_rejected(tree):
-    assert tree.ask_api("search").status == 400
-    assert tree.ask_api("search", for_="/").status == 400
+    assert tree.request_api("search").status == 400
+    assert tree.request_api("search", for_="/").status == 400
 
 
 def test_search_returns_at_most_200_results(page):
@@ -79,7 +79,7 @@ def test_search_returns_at_most_200_results(page):
 def test_long_search_reports_progress(page):
     for number in range(60_000):
         page.put_now(f"/d/{number}", "v")
-    told = messages(page.ask_api("search", for_="none").body)
+    told = parse_events(page.request_api("search", for_="none").body)
     (progress,) = [value for event, value in told if event == "progress"]
     assert 50_000 <= progress["searched"] < 60_000
 
@@ -118,4 +118,4 @@ def test_search_stops_when_the_client_disconnects(page):
     client.lose()
     page.settle()
     assert b"end" not in client.said
-    assert json.loads(page.ask_api("me").body)
+    assert json.loads(page.request_api("me").body)

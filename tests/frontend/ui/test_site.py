@@ -15,7 +15,7 @@ from kvd.frontend.ui.endpoints import (
     encode_sse_event,
 )
 from kvd.server.web_ui import EARLY_REQUEST_PREFIXES
-from tests.frontend.ui.page import Page
+from tests.frontend.ui.page import UiPort
 
 BROWSER = "Accept: text/html,application/xhtml+xml,*/*;q=0.8\r\n"
 POLICY = (
@@ -25,14 +25,14 @@ POLICY = (
 )
 
 
-def with_endpoint(page, answer):
-    page.ui.api._events = SimpleNamespace(handle=answer)
+def with_endpoint(page, response):
+    page.ui.api._events = SimpleNamespace(handle=response)
     return page
 
 
 def test_browser_is_redirected_to_the_web_ui(page):
-    answer = page.get("/", BROWSER)
-    assert (answer.status, answer["Location"]) == (302, "ui/")
+    response = page.get("/", BROWSER)
+    assert (response.status, response["Location"]) == (302, "ui/")
     assert page.get("/ui").status == 302
 
 
@@ -42,7 +42,7 @@ def test_non_browser_clients_get_404_at_the_root(page):
 
 
 def test_disabled_web_ui_returns_404():
-    page = Page()
+    page = UiPort()
     page.ui = None
     assert page.get("/ui/").status == 404
     assert page.get("/", BROWSER).status == 404
@@ -50,14 +50,14 @@ def test_disabled_web_ui_returns_404():
 
 @pytest.mark.parametrize("target", ["/ui/", "/ui/index.html", "/ui/api/me"])
 def test_ui_responses_have_security_headers_and_no_cors(page, target):
-    answer = page.get(target, "Origin: http://elsewhere\r\n")
-    assert answer.status == 200
-    assert answer["Content-Security-Policy"] == POLICY
-    assert answer["X-Content-Type-Options"] == "nosniff"
-    assert answer["Referrer-Policy"] == "no-referrer"
-    assert answer["Cross-Origin-Opener-Policy"] == "same-origin"
-    assert answer["Cross-Origin-Resource-Policy"] == "same-origin"
-    assert not [name for name, _ in answer.headers if name.startswith("Access-")]
+    response = page.get(target, "Origin: http://elsewhere\r\n")
+    assert response.status == 200
+    assert response["Content-Security-Policy"] == POLICY
+    assert response["X-Content-Type-Options"] == "nosniff"
+    assert response["Referrer-Policy"] == "no-referrer"
+    assert response["Cross-Origin-Opener-Policy"] == "same-origin"
+    assert response["Cross-Origin-Resource-Policy"] == "same-origin"
+    assert not [name for name, _ in response.headers if name.startswith("Access-")]
 
 
 def test_static_files_support_gzip_and_etags(page):
@@ -66,8 +66,8 @@ def test_static_files_support_gzip_and_etags(page):
     assert plain["Content-Type"] == "text/html; charset=utf-8"
     assert packed["Content-Encoding"] == "gzip"
     assert gzip.decompress(packed.body) == plain.body
-    for answer in (plain, packed):
-        again = page.get("/ui/", f"If-None-Match: {answer['ETag']}\r\n")
+    for response in (plain, packed):
+        again = page.get("/ui/", f"If-None-Match: {response['ETag']}\r\n")
         assert (again.status, again.body) == (304, b"")
 
 
@@ -78,21 +78,21 @@ def test_unknown_ui_paths_are_not_served(page, name):
 
 def test_post_to_the_web_ui_returns_405(page):
     for target in ("/ui/", "/ui/api/me"):
-        answer = page.request("POST", target, form="a=b")
-        assert (answer.status, answer["Allow"]) == (405, "GET")
+        response = page.request("POST", target, form="a=b")
+        assert (response.status, response["Allow"]) == (405, "GET")
 
 
 def test_invalid_utf8_in_a_query_is_returned_as_lone_surrogates(page):
     with_endpoint(page, lambda query: query.params["path"])
-    answer = page.get("/ui/api/events?path=/%ff%C3%A9")
-    assert answer.body == b'"/\\udcff\\u00e9"'
+    response = page.get("/ui/api/events?path=/%ff%C3%A9")
+    assert response.body == b'"/\\udcff\\u00e9"'
 
 
 def test_invalid_query_string_returns_400(page):
     for query in ("path=%zz", "root=v4"):
-        answer = page.get(f"/ui/api/me?{query}")
-        assert answer.status == 400
-        assert json.loads(answer.body)["code"] == "bad-request"
+        response = page.get(f"/ui/api/me?{query}")
+        assert response.status == 400
+        assert json.loads(response.body)["code"] == "bad-request"
 
 
 def test_numeric_query_parameters_are_validated_and_capped(page):
@@ -101,16 +101,16 @@ def test_numeric_query_parameters_are_validated_and_capped(page):
     assert page.api("events", n=12) == 12
     assert page.api("events", n=10**18) == 200
     for text in ("-1", "x", "9" * 5000, "\u0663"):
-        assert page.ask_api("events", n=text).status == 400
+        assert page.request_api("events", n=text).status == 400
 
 
 def test_query_error_response_includes_its_details(page):
-    def answer(_query):
+    def response(_query):
         raise QueryError(404, "not-found", "It does not exist.", nearest="/a")
 
-    said = with_endpoint(page, answer).ask_api("events")
-    assert said.status == 404
-    assert json.loads(said.body) == {
+    raw_response = with_endpoint(page, response).request_api("events")
+    assert raw_response.status == 404
+    assert json.loads(raw_response.body) == {
         "code": "not-found",
         "error": "It does not exist.",
         "nearest": "/a",
@@ -125,9 +125,12 @@ def test_deferred_results_and_errors_are_rendered_as_json(page):
     waiting.callback({"a": None})
     assert client.said.endswith(b'{"a":null}')
     error = Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False)
-    said = with_endpoint(page, lambda _: fail(error)).ask_api("events")
-    assert said.status == 503
-    assert json.loads(said.body) == {"code": "unavailable", "error": "no leader"}
+    raw_response = with_endpoint(page, lambda _: fail(error)).request_api("events")
+    assert raw_response.status == 503
+    assert json.loads(raw_response.body) == {
+        "code": "unavailable",
+        "error": "no leader",
+    }
 
 
 def test_pipelined_requests_are_spread_over_reactor_iterations(page):
@@ -151,20 +154,22 @@ def test_unread_large_response_is_charged_to_its_client(page, query):
     assert len(client.wire.written) < 100_000
     client.wire.client_reads()
     page.settle()
-    (said,) = page.read(client.said)
-    assert json.loads(said.body)
+    (raw_response,) = page.read(client.said)
+    assert json.loads(raw_response.body)
 
 
 def test_values_are_served_as_sandboxed_attachments(page):
     with_endpoint(page, lambda _: Attachment('a"\r\n\udcff', b"<script>"))
-    answer = page.ask_api("events")
-    assert answer.body == b"<script>"
-    assert answer["Content-Type"] == "application/octet-stream"
-    assert answer["Content-Disposition"] == "attachment; filename*=UTF-8''a%22%0D%0A%FF"
-    assert answer["Content-Security-Policy"] == "default-src 'none'; sandbox"
+    response = page.request_api("events")
+    assert response.body == b"<script>"
+    assert response["Content-Type"] == "application/octet-stream"
+    assert (
+        response["Content-Disposition"] == "attachment; filename*=UTF-8''a%22%0D%0A%FF"
+    )
+    assert response["Content-Security-Policy"] == "default-src 'none'; sandbox"
 
 
-class Quiet:
+class FakeStream:
     """A fake stream that sends one event and records the calls that it receives."""
 
     is_idle = True
@@ -187,19 +192,21 @@ class Quiet:
 
 
 def test_event_stream_has_server_sent_event_format_and_headers(page):
-    answer = with_endpoint(page, lambda _: EventStream(Quiet)).ask_api("events")
-    assert answer.body == b'id: 7\nevent: figures\ndata: {"text":"a\\nb"}\n\n'
-    assert answer["Content-Type"] == "text/event-stream"
-    assert answer["Cache-Control"] == "no-store, no-transform"
-    assert answer["X-Accel-Buffering"] == "no"
-    assert answer["Access-Control-Allow-Origin"] is None
+    response = with_endpoint(page, lambda _: EventStream(FakeStream)).request_api(
+        "events"
+    )
+    assert response.body == b'id: 7\nevent: figures\ndata: {"text":"a\\nb"}\n\n'
+    assert response["Content-Type"] == "text/event-stream"
+    assert response["Cache-Control"] == "no-store, no-transform"
+    assert response["X-Accel-Buffering"] == "no"
+    assert response["Access-Control-Allow-Origin"] is None
 
 
 def test_unexpected_exception_is_logged_and_returns_500(page, logged_failures):
     with_endpoint(page, lambda _: 1 / 0)
-    said = page.ask_api("events")
-    assert said.status == 500
-    assert json.loads(said.body)["code"] == "unavailable"
+    raw_response = page.request_api("events")
+    assert raw_response.status == 500
+    assert json.loads(raw_response.body)["code"] == "unavailable"
     assert logged_failures.pop().check(ZeroDivisionError)
 
 
@@ -209,18 +216,18 @@ def test_me_endpoint_reports_the_address_of_a_reverse_proxy(page):
     client.send(
         "GET /ui/api/me HTTP/1.1\r\nHost: k\r\nX-Forwarded-For: 198.51.100.1\r\n\r\n"
     )
-    (said,) = page.read(client.said)
-    assert json.loads(said.body)["through"] == "192.0.2.7"
+    (raw_response,) = page.read(client.said)
+    assert json.loads(raw_response.body)["through"] == "192.0.2.7"
 
 
 def test_ui_serves_cluster_status_but_no_keys_before_a_leader_is_elected():
-    page = Page(is_open=False)
+    page = UiPort(is_open=False)
     page.site.early = EARLY_REQUEST_PREFIXES
     assert page.get("/ui/").status == 200
     assert page.get("/", BROWSER).status == 302
     assert page.api("me")["member"] == "default"
     assert page.api("cluster")["members"]
-    assert page.ask_api("stream").status == 200
+    assert page.request_api("stream").status == 200
     for name, params in (
         ("children", {}),
         ("key", {"path": "/a"}),
@@ -228,8 +235,8 @@ def test_ui_serves_cluster_status_but_no_keys_before_a_leader_is_elected():
         ("stream", {"below": "/"}),
         ("stream", {"key": "/a"}),
     ):
-        said = page.ask_api(name, **params)
-        assert said.status == 503
-        assert json.loads(said.body)["code"] == "unavailable"
+        raw_response = page.request_api(name, **params)
+        assert raw_response.status == 503
+        assert json.loads(raw_response.body)["code"] == "unavailable"
     page.site.start_serving()
     assert page.api("children")["children"] == []

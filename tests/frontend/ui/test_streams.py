@@ -13,7 +13,7 @@ from kvd.store.v2.auth_codec import SetAuthEnabled
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.permissions import Permissions
 from tests.client_port import NOW_NS
-from tests.frontend.ui.page import Page
+from tests.frontend.ui.page import UiPort
 from tests.frontend.v2.accounts import HASH, apply_auth_change, basic_auth_header
 from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
@@ -195,7 +195,7 @@ def open_page(page, address=""):
 
 
 def test_streams_beyond_the_limit_are_rejected_with_429():
-    page = Page(ui_streams_max=2)
+    page = UiPort(ui_streams_max=2)
     client, _ = open_page(page)
     assert open_page(page)[1] == b"200"
     assert open_page(page)[1] == b"429"
@@ -204,7 +204,7 @@ def test_streams_beyond_the_limit_are_rejected_with_429():
 
 
 def test_one_address_cannot_occupy_all_stream_slots():
-    page = Page(ui_streams_max=3)
+    page = UiPort(ui_streams_max=3)
     greedy = [open_page(page, "10.0.0.1")[0] for _ in range(3)]
     assert open_page(page, "10.0.0.1")[1] == b"429"
     assert open_page(page, "10.0.0.2")[1] == b"200"
@@ -215,7 +215,7 @@ def test_one_address_cannot_occupy_all_stream_slots():
 
 
 def test_streams_on_unchanged_paths_cost_little_cpu():
-    page = Page(ui_streams_max=1000)
+    page = UiPort(ui_streams_max=1000)
     for number in range(1000):
         Tab(page, f"below=/elsewhere/{number}")
     for number in range(3000):

@@ -6,7 +6,7 @@ import pytest
 
 from kvd.config import Config
 from tests.client_port import NOW_NS
-from tests.frontend.ui.page import Page
+from tests.frontend.ui.page import UiPort
 
 
 @pytest.fixture
@@ -80,8 +80,8 @@ def test_large_listing_is_consistent_despite_concurrent_writes(page, options):
     page.put_now("/d/key-0", "new")
     page.delete_now("/d/key-00000")
     page.settle()
-    (said,) = page.read(client.said)
-    listing = json.loads(said.body)
+    (response,) = page.read(client.said)
+    listing = json.loads(response.body)
     matching = [name for name in everything if options.get("match", "") in name]
     behind = [name for name in matching if name > options.get("after", "")]
     assert names(listing) == behind[:200]
@@ -97,8 +97,8 @@ def test_key_deleted_during_a_listing_is_still_listed(page):
     assert client.said == b""  # still running
     page.delete_now("/d/0000-x")
     page.settle()
-    (said,) = page.read(client.said)
-    assert names(json.loads(said.body))[0] == "0000-x"
+    (response,) = page.read(client.said)
+    assert names(json.loads(response.body))[0] == "0000-x"
 
 
 @pytest.mark.parametrize("limit", ["201", "1000000"])
@@ -114,22 +114,22 @@ def test_listing_page_has_at_most_200_names(page, limit):
 )
 def test_missing_v2_path_reports_the_nearest_existing_directory(tree, path, nearest):
     for name, parameter in (("children", "of"), ("key", "path"), ("value", "path")):
-        said = tree.ask_api(name, **{parameter: path})
-        assert said.status == 404
-        told = json.loads(said.body)
-        assert (told["code"], told["nearest"]) == ("not-found", nearest)
+        response = tree.request_api(name, **{parameter: path})
+        assert response.status == 404
+        result = json.loads(response.body)
+        assert (result["code"], result["nearest"]) == ("not-found", nearest)
 
 
 def test_listing_a_key_fails_with_not_a_directory(tree):
-    said = tree.ask_api("children", of="/b")
-    assert said.status == 400
-    assert json.loads(said.body)["code"] == "not-a-directory"
+    response = tree.request_api("children", of="/b")
+    assert response.status == 400
+    assert json.loads(response.body)["code"] == "not-a-directory"
 
 
 def test_key_endpoint_describes_a_v2_key(tree):
-    told = tree.api("key", path="/a/two")
-    assert [change["index"] for change in told.pop("changes")] == [2]
-    assert told == {
+    result = tree.api("key", path="/a/two")
+    assert [change["index"] for change in result.pop("changes")] == [2]
+    assert result == {
         "path": "/a/two",
         "index": 6,
         "asked_majority": False,
@@ -146,9 +146,9 @@ def test_key_endpoint_describes_a_v2_key(tree):
 
 
 def test_key_endpoint_describes_a_v2_directory(tree):
-    told = tree.api("key", path="/a/")
-    assert (told["path"], told["dir"], told["count"]) == ("/a", True, 4)
-    assert "value" not in told
+    result = tree.api("key", path="/a/")
+    assert (result["path"], result["dir"], result["count"]) == ("/a", True, 4)
+    assert "value" not in result
 
 
 def test_quorum_parameter_makes_the_key_read_linearizable(tree):
@@ -156,18 +156,18 @@ def test_quorum_parameter_makes_the_key_read_linearizable(tree):
     client.send("GET /ui/api/key?path=/b&quorum=true HTTP/1.1\r\nHost: k\r\n\r\n")
     assert client.said == b""
     tree.settle()
-    (said,) = tree.read(client.said)
-    assert json.loads(said.body)["asked_majority"] is True
+    (response,) = tree.read(client.said)
+    assert json.loads(response.body)["asked_majority"] is True
 
 
 def test_value_endpoint_downloads_the_full_value(tree):
     value = bytes(range(256)) * 1000
     tree.put("/a/bytes", value)
-    said = tree.ask_api("value", path="/a/bytes")
-    assert said.body == value
-    assert said["Content-Length"] == "256000"
-    assert said["Content-Disposition"] == "attachment; filename*=UTF-8''bytes"
-    assert tree.ask_api("value", path="/a").status == 400
+    response = tree.request_api("value", path="/a/bytes")
+    assert response.body == value
+    assert response["Content-Length"] == "256000"
+    assert response["Content-Disposition"] == "attachment; filename*=UTF-8''bytes"
+    assert tree.request_api("value", path="/a").status == 400
 
 
 @pytest.mark.parametrize(
@@ -188,11 +188,11 @@ def test_value_endpoint_downloads_the_full_value(tree):
 )
 def test_values_are_shown_as_text_or_as_a_hex_prefix(page, value, shown):
     page.put("/k", value)
-    told = page.api("key", path="/k")
-    assert shown.items() <= told.items()
-    assert ("value" in told) != ("head" in told)
+    result = page.api("key", path="/k")
+    assert shown.items() <= result.items()
+    assert ("value" in result) != ("head" in result)
     (row,) = page.api("children")["children"]
-    assert (row["size"], row["text"]) == (told["size"], told["text"])
+    assert (row["size"], row["text"]) == (result["size"], result["text"])
     assert ("value" in row) == row["text"]
 
 
@@ -237,11 +237,11 @@ def test_deeply_nested_v2_keys_can_be_browsed(page):
 
 
 def test_me_endpoint_reports_the_title_and_ui_mode():
-    page = Page(ui_title="orders, <production>", ui="edit")
-    told = page.api("me")
-    assert (told["title"], told["ui"]) == ("orders, <production>", "edit")
-    assert told["member"] == Config().name
-    assert told["time"] == NOW_NS // 10**6
-    assert (told["user"], told["by"], told["root"]) == ("", "nobody", True)
-    assert told["read"] == ["/*"]
-    assert told["roots"] == ["v2", "v3"]
+    page = UiPort(ui_title="orders, <production>", ui="edit")
+    result = page.api("me")
+    assert (result["title"], result["ui"]) == ("orders, <production>", "edit")
+    assert result["member"] == Config().name
+    assert result["time"] == NOW_NS // 10**6
+    assert (result["user"], result["by"], result["root"]) == ("", "nobody", True)
+    assert result["read"] == ["/*"]
+    assert result["roots"] == ["v2", "v3"]

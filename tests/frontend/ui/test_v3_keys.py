@@ -16,7 +16,7 @@ from kvd.store.mvcc.messages import (
     Request,
 )
 from tests.client_port import NOW_NS
-from tests.frontend.ui.page import Page
+from tests.frontend.ui.page import UiPort
 
 
 @pytest.fixture
@@ -42,46 +42,46 @@ def rows(listing):
     ]
 
 
-def ask(page, name, **params):
+def get_v3(page, name, **params):
     return page.api(name, root="v3", **params)
 
 
 def test_common_prefix_up_to_a_slash_is_listed_as_a_directory(tree):
-    listing = ask(tree, "children")
+    listing = get_v3(tree, "children")
     assert rows(listing) == ["/", "a", "a-b", "a/", "b/"]
     assert listing["count"] == 5
     assert listing["index"] == 9
     assert listing["children"][0] == {"name": "", "dir": True, "count": 2}
     assert listing["children"][3] == {"name": "a", "dir": True, "count": 3}
-    assert rows(ask(tree, "children", of="a/")) == ["x", "y/"]
-    assert rows(ask(tree, "children", of="a/y/")) == ["z", "zz"]
-    assert rows(ask(tree, "children", of="/")) == ["registry/"]
+    assert rows(get_v3(tree, "children", of="a/")) == ["x", "y/"]
+    assert rows(get_v3(tree, "children", of="a/y/")) == ["z", "zz"]
+    assert rows(get_v3(tree, "children", of="/")) == ["registry/"]
 
 
 def test_listing_resumes_after_a_key_or_a_directory(tree):
-    assert rows(ask(tree, "children", after="a", limit=1)) == ["a-b"]
-    assert rows(ask(tree, "children", after="a/")) == ["b/"]
-    first = ask(tree, "children", limit=2)
+    assert rows(get_v3(tree, "children", after="a", limit=1)) == ["a-b"]
+    assert rows(get_v3(tree, "children", after="a/")) == ["b/"]
+    first = get_v3(tree, "children", limit=2)
     assert (rows(first), first["more"], first["count"]) == (["/", "a"], True, 5)
 
 
 def test_v3_listing_filter_is_case_insensitive(tree):
-    found = ask(tree, "children", match="B")
+    found = get_v3(tree, "children", match="B")
     assert (rows(found), found["count"]) == (["a-b", "b/"], 2)
 
 
 def test_key_ending_in_a_slash_is_a_key_until_it_has_children(tree):
-    assert ask(tree, "key", path="b/")["value"] == "value of b/"
-    assert rows(ask(tree, "children", of="b/")) == [""]
+    assert get_v3(tree, "key", path="b/")["value"] == "value of b/"
+    assert rows(get_v3(tree, "children", of="b/")) == [""]
     tree.put_v3("b/c", "1")
-    assert ask(tree, "key", path="b/")["dir"] is True
+    assert get_v3(tree, "key", path="b/")["dir"] is True
 
 
 def test_key_endpoint_describes_a_v3_key(tree):
     tree.put_v3("a", "new")
-    told = ask(tree, "key", path="a")
-    assert [change["index"] for change in told.pop("changes")] == [10, 2]
-    assert told == {
+    result = get_v3(tree, "key", path="a")
+    assert [change["index"] for change in result.pop("changes")] == [10, 2]
+    assert result == {
         "path": "a",
         "index": 10,
         "asked_majority": False,
@@ -97,10 +97,10 @@ def test_key_endpoint_describes_a_v3_key(tree):
     }
 
 
-def past(told):
+def key_history(result):
     return [
         (each["index"], each.get("version"), each.get("old"), each.get("new"))
-        for each in told["changes"]
+        for each in result["changes"]
     ]
 
 
@@ -111,24 +111,24 @@ def test_key_history_reaches_back_to_the_last_compaction(page):
     page.changes.store_history("v3").queues.clear()
     page.put_v3("a", "4")
     shown = [(5, 4, "3", "4"), (4, 3, "2", "3"), (3, 2, "1", "2"), (2, 1, None, "1")]
-    assert past(ask(page, "key", path="a")) == shown
+    assert key_history(get_v3(page, "key", path="a")) == shown
     compaction = Request(compaction=CompactionRequest(revision=3)).SerializeToString()
     page.v3.apply(index=1, time_ns=NOW_NS, body=compaction)
-    told = ask(page, "key", path="a")
-    assert past(told) == [*shown[:2], (3, 2, None, "2")]
+    result = get_v3(page, "key", path="a")
+    assert key_history(result) == [*shown[:2], (3, 2, None, "2")]
 
 
 def test_not_found_error_includes_the_history_of_a_deleted_key(page):
     page.put_v3("a", "1")
     deletion = Request(delete_range=DeleteRangeRequest(key=b"a")).SerializeToString()
     page.v3.apply(index=1, time_ns=NOW_NS, body=deletion)
-    told = json.loads(page.ask_api("key", root="v3", path="a").body)
-    assert told["code"] == "not-found"
-    assert past(told) == [(3, None, "1", None), (2, 1, None, "1")]
+    result = json.loads(page.request_api("key", root="v3", path="a").body)
+    assert result["code"] == "not-found"
+    assert key_history(result) == [(3, None, "1", None), (2, 1, None, "1")]
     page.put("/b", "1")
     page.delete_now("/b")
-    told = json.loads(page.ask_api("key", path="/b").body)
-    assert [change["action"] for change in told["changes"]] == ["delete", "set"]
+    result = json.loads(page.request_api("key", path="/b").body)
+    assert [change["action"] for change in result["changes"]] == ["delete", "set"]
 
 
 def test_leased_key_shows_its_lease_id_and_ttl(page):
@@ -138,11 +138,11 @@ def test_leased_key_shows_its_lease_id_and_ttl(page):
         body=Request(lease_grant=LeaseGrantRequest(TTL=60, ID=255)).SerializeToString(),
     )
     page.put_v3("k", "v", lease=255)
-    assert ask(page, "children")["children"][0]["lease"] == "ff"
-    told = ask(page, "key", path="k")
-    assert (told["lease"], told["ttl"]) == ("ff", 30)
+    assert get_v3(page, "children")["children"][0]["lease"] == "ff"
+    result = get_v3(page, "key", path="k")
+    assert (result["lease"], result["ttl"]) == ("ff", 30)
     page.lease = succeed(UNKNOWN)
-    assert "ttl" not in ask(page, "key", path="k")
+    assert "ttl" not in get_v3(page, "key", path="k")
 
 
 def test_lease_ttl_is_omitted_without_a_leader(page):
@@ -152,7 +152,7 @@ def test_lease_ttl_is_omitted_without_a_leader(page):
     )
     page.put_v3("k", "v", lease=255)
     page.lease = fail(Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False))
-    assert "ttl" not in ask(page, "key", path="k")
+    assert "ttl" not in get_v3(page, "key", path="k")
     page.lease = Deferred()
     client = page.connect()
     client.send("GET /ui/api/key?root=v3&path=k HTTP/1.1\r\nHost: k\r\n\r\n")
@@ -162,8 +162,8 @@ def test_lease_ttl_is_omitted_without_a_leader(page):
 
 
 def test_directory_count_includes_all_nested_keys(tree):
-    assert ask(tree, "key", path="a/")["count"] == 3
-    assert ask(tree, "key")["count"] == 8
+    assert get_v3(tree, "key", path="a/")["count"] == 3
+    assert get_v3(tree, "key")["count"] == 8
 
 
 @pytest.mark.parametrize(
@@ -171,9 +171,9 @@ def test_directory_count_includes_all_nested_keys(tree):
     [("a/none", "a/"), ("a/y/none/x/", "a/y/"), ("none", ""), ("/none/x", "/")],
 )
 def test_missing_v3_path_reports_the_nearest_existing_directory(tree, path, nearest):
-    said = tree.ask_api("key", root="v3", path=path)
-    assert said.status == 404
-    assert json.loads(said.body)["nearest"] == nearest
+    response = tree.request_api("key", root="v3", path=path)
+    assert response.status == 404
+    assert json.loads(response.body)["nearest"] == nearest
 
 
 @given(
@@ -181,25 +181,25 @@ def test_missing_v3_path_reports_the_nearest_existing_directory(tree, path, near
     st.text("a/", min_size=1, max_size=10),
 )
 def test_nearest_directory_is_the_longest_existing_prefix(keys, path):
-    page = Page()
+    page = UiPort()
     for key in filter(None, keys):
         page.put_v3(key, "v")
-    said = page.ask_api("key", root="v3", path=path)
+    response = page.request_api("key", root="v3", path=path)
     above = [path[:end] for end in range(len(path)) if path[:end].endswith("/")]
     there = [each for each in above if any(key.startswith(each) for key in keys)]
-    if said.status == 404:
-        assert json.loads(said.body)["nearest"] == max(there, key=len, default="")
+    if response.status == 404:
+        assert json.loads(response.body)["nearest"] == max(there, key=len, default="")
 
 
 def test_listing_a_missing_directory_returns_404(tree):
-    assert tree.ask_api("children", root="v3", of="none/").status == 404
+    assert tree.request_api("children", root="v3", of="none/").status == 404
 
 
 def test_large_v3_directory_is_listed_correctly_across_batches(page):
     for number in range(9000):
         page.put_v3(f"d/{number:05}", "v")
     page.put_v3("d/04000/below", "v")
-    listing = ask(page, "children", of="d/", after="03998", limit=3)
+    listing = get_v3(page, "children", of="d/", after="03998", limit=3)
     assert rows(listing) == ["03999", "04000", "04000/"]
     assert listing["count"] == 9001
     assert listing["more"]
@@ -207,19 +207,19 @@ def test_large_v3_directory_is_listed_correctly_across_batches(page):
 
 def test_value_endpoint_downloads_a_binary_v3_value(page):
     page.put_v3("x/\udcff", b"\0\xff")
-    said = page.ask_api("value", root="v3", path="x/\udcff")
-    assert said.body == b"\0\xff"
-    assert said["Content-Disposition"] == "attachment; filename*=UTF-8''%FF"
-    assert page.ask_api("value", root="v3", path="x").status == 404
+    response = page.request_api("value", root="v3", path="x/\udcff")
+    assert response.body == b"\0\xff"
+    assert response["Content-Disposition"] == "attachment; filename*=UTF-8''%FF"
+    assert page.request_api("value", root="v3", path="x").status == 404
 
 
 def test_unusual_v3_keys_round_trip(page):
     for key in ("\udcff/\udc80", "//", "\0", "<b>", "a//b"):
         page.put_v3(key, "v")
-        assert ask(page, "key", path=key)["path"] == key
-    assert rows(ask(page, "children", of="/")) == ["/"]
+        assert get_v3(page, "key", path=key)["path"] == key
+    assert rows(get_v3(page, "children", of="/")) == ["/"]
 
 
 def test_empty_v3_store_has_an_empty_listing(page):
-    assert ask(page, "children")["children"] == []
-    assert ask(page, "key")["count"] == 0
+    assert get_v3(page, "children")["children"] == []
+    assert get_v3(page, "key")["count"] == 0
