@@ -81,12 +81,12 @@ def test_long_member_list_is_sent_in_chunks_of_one_consistent_version():
     records = (MemberRecord(1, "one", urls, ()),)
     world = cluster_with_records(records)
     one = world.members[0]
-    raw = RawPeerClient(world, one).write(question())
+    raw = RawPeerClient(world, one).write(members_request())
     one.records = RECORDS
     first = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
     assert len(first["piece"]) == PIECE_BYTES_MAX < first["size"]
     raw.received.clear()
-    raw.write(question(start=PIECE_BYTES_MAX))
+    raw.write(members_request(start=PIECE_BYTES_MAX))
     second = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
     assert second["size"] == first["size"]
     assert MemberQuery(world, "http://m2:2380").result.members == records
@@ -150,9 +150,9 @@ def test_member_query_connection_cannot_deliver_raft_messages():
     # P02: a connection that queried the member list never carries Raft data.
     world = cluster_with_records()
     one = world.members[0]
-    assert not RawPeerClient(world, one).write(question()).closed
-    assert RawPeerClient(world, one).write(question()).write(vote_box()).closed
-    assert RawPeerClient(world, one).write(question()).hello().closed
+    assert not RawPeerClient(world, one).write(members_request()).closed
+    assert RawPeerClient(world, one).write(members_request()).write(vote_box()).closed
+    assert RawPeerClient(world, one).write(members_request()).hello().closed
     assert RawPeerClient(world, one).write(vote_box()).closed
     assert one.messages == []
 
@@ -171,7 +171,7 @@ def test_planted_bug_admitting_a_querying_process_is_caught(monkeypatch):
 
 def test_member_query_connection_times_out():
     world = cluster_with_records()
-    raw = RawPeerClient(world, world.members[0]).write(question())
+    raw = RawPeerClient(world, world.members[0]).write(members_request())
     world.run(PeerSettings().hello_seconds - 0.1)
     assert not raw.closed
     world.run(0.1)
@@ -181,9 +181,9 @@ def test_member_query_connection_times_out():
 def test_member_query_connections_are_limited():
     world = cluster_with_records()
     one = world.members[0]
-    first = RawPeerClient(world, one).write(question())
+    first = RawPeerClient(world, one).write(members_request())
     for _ in range(PeerSettings().pending_handshakes_max):
-        RawPeerClient(world, one).write(question())
+        RawPeerClient(world, one).write(members_request())
     assert first.closed
     assert one.transport.connected() == {2}
 
@@ -191,13 +191,15 @@ def test_member_query_connections_are_limited():
 def test_malformed_member_query_closes_the_connection():
     world = cluster_with_records()
     one = world.members[0]
-    assert RawPeerClient(world, one).write(question(start=1 << 63)).closed
+    assert RawPeerClient(world, one).write(members_request(start=1 << 63)).closed
     assert RawPeerClient(world, one).write(b"\0\x08_command\0\x07Members\0\0").closed
 
 
 def test_member_query_with_no_common_version_gets_an_empty_response():
     world = cluster_with_records()
-    raw = RawPeerClient(world, world.members[0]).write(question(newest=9, oldest=9))
+    raw = RawPeerClient(world, world.members[0]).write(
+        members_request(newest=9, oldest=9)
+    )
     values = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
     assert values == {"version": PROTOCOL_VERSION, "size": 0, "piece": b""}
     assert raw.closed
@@ -230,7 +232,7 @@ def test_command_in_place_of_a_member_list_response_is_rejected(monkeypatch):
     world = cluster_with_records()
 
     def dispatch(self, box):
-        self.transport.write(question())
+        self.transport.write(members_request())
 
     monkeypatch.setattr(InboundConnection, "dispatch", dispatch)
     assert (
