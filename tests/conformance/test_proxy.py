@@ -92,12 +92,7 @@ def stands(oracle, tmp_path_factory) -> Iterator[list[ProxySetup]]:
 
 
 def pair_of(stands, name: str) -> Iterator[ServerPair]:
-    pair = ServerPair(
-        *(
-            start_proxy_setup.side(getattr(start_proxy_setup, name))
-            for start_proxy_setup in stands
-        )
-    )
+    pair = ServerPair(*(setup.side(getattr(setup, name)) for setup in stands))
     yield pair
     pair.close()
 
@@ -303,14 +298,9 @@ def test_proxy_without_known_members_matches_etcd(alone) -> None:
 
 def test_proxy_with_a_dead_member_matches_etcd(stands) -> None:
     # This test must run last, because it kills the member.
-    for start_proxy_setup in stands:
-        start_proxy_setup.member.kill()
-    pair = ServerPair(
-        *(
-            start_proxy_setup.side(start_proxy_setup.forwarding)
-            for start_proxy_setup in stands
-        )
-    )
+    for setup in stands:
+        setup.member.kill()
+    pair = ServerPair(*(setup.side(setup.forwarding) for setup in stands))
     try:
         # After the first failure, the endpoint is skipped for five seconds.
         steps = ("PUT /v2/keys/a value=1", "PUT /v2/keys/a value=1", "GET /v2/keys/a")

@@ -252,11 +252,9 @@ class MemberHarness:
         return transport.value()
 
     def line(self, *, level, text):
-        skip_bootstrap_agreement = [
-            line for line in self.lines if line[0] == level and text in line[1]
-        ]
-        assert len(skip_bootstrap_agreement) == 1, (text, self.lines)
-        return skip_bootstrap_agreement[0][1]
+        matches = [line for line in self.lines if line[0] == level and text in line[1]]
+        assert len(matches) == 1, (text, self.lines)
+        return matches[0][1]
 
 
 class Transport(StringTransport):

@@ -360,9 +360,9 @@ class Bootstrap:
         port.start()
         self._peer_ports.accept(port.factory)
 
-        async def persist(initial_member_records: InitialMembers) -> None:
-            await persistence.save_initial_members(initial_member_records)
-            port.announce(initial_member_records)
+        async def persist(bootstrap_list: InitialMembers) -> None:
+            await persistence.save_initial_members(bootstrap_list)
+            port.announce(bootstrap_list)
 
         agreement = BootstrapAgreement(
             bootstrap_list=own_list,

@@ -388,10 +388,8 @@ def test_backup_contains_every_write_acknowledged_before_it_started(harness, see
     for directory, (least, most) in begun.items():
         harness.start(attrs.evolve(RESTORED, data_dir=directory))
         harness.run()
-        skip_bootstrap_agreement = int(
-            re.search(rb'"value":"(\d+)"', harness.ask(GET))[1]
-        )
-        assert least <= skip_bootstrap_agreement <= most
+        value = int(re.search(rb'"value":"(\d+)"', harness.ask(GET))[1])
+        assert least <= value <= most
         harness.stop()
 
 
@@ -595,13 +593,13 @@ def test_force_survives_a_power_failure_at_any_point(start, snapshot):
                 machine.disk.power_cut(seeded(seed))
             else:
                 machine.disk.restart()
-            skip_bootstrap_agreement = machine.recover()
+            recovered = machine.recover()
             old = before.entries
-            assert skip_bootstrap_agreement.entries[: len(old)] == old
+            assert recovered.entries[: len(old)] == old
             ends.add(
                 (
-                    len(skip_bootstrap_agreement.entries) - len(old),
-                    skip_bootstrap_agreement.backup_of is None,
+                    len(recovered.entries) - len(old),
+                    recovered.backup_of is None,
                 )
             )
             # Wherever it was interrupted, a second attempt completes it exactly once.
@@ -609,10 +607,7 @@ def test_force_survives_a_power_failure_at_any_point(start, snapshot):
             machine.disk.restart()
             last = machine.recover()
             assert last.backup_of is None
-            assert (
-                last.entries[: len(skip_bootstrap_agreement.entries)]
-                == skip_bootstrap_agreement.entries
-            )
+            assert last.entries[: len(recovered.entries)] == recovered.entries
             assert final_member_ids(machine) == [last.identity.member_id]
             assert last.hard_state.commit == last.entries[-1].index
     added = max(count for count, _ in ends)
