@@ -71,7 +71,7 @@ def if_changed(option: UnsupportedOption) -> str:
     """Return how kvd reacts if an unsupported option is set to a non-default value."""
     if option.harmless:
         return "notice"
-    return "error" if option.refused else "warning"
+    return "error" if option.is_fatal else "warning"
 
 
 def sentence(text: str) -> str:

@@ -39,7 +39,7 @@ def option(unit: str, end: str = "") -> bytes:
 # The worst-case inputs for each pattern. They either fail to match only at the very
 # end, or match as many times as possible. They are decoded for str patterns.
 WORST = {
-    "kvd.cli.backup._DATED": [fill("0")],
+    "kvd.cli.backup._TIMESTAMP_NAME": [fill("0")],
     "kvd.server.discovery.registry._DIGITS": [fill("0")],
     "kvd.base.gocompat.strings._BAD_ESCAPE": [fill("%41"), fill("%4", "1")],
     "kvd.base.gocompat.strings._MEDIA_PARAMETER": [

@@ -72,7 +72,7 @@ def test_ordinary_klein_route_reads_and_writes_its_request(example):
 )
 def test_path_variables_keep_their_bytes(example, sent, name):
     assert Port().request("GET", f"/echo/{sent}").body == name
-    (response,) = parse_responses(MountedMember().below("GET", f"/echo/{sent}"))
+    (response,) = parse_responses(MountedMember().request_site("GET", f"/echo/{sent}"))
     assert response.body == name
 
 
@@ -119,7 +119,7 @@ def test_mounted_route_gets_the_sites_own_request(example, host):
 
     outer = MountedMember()
     outer.web.requestFactory = SiteRequest
-    said = outer.below("GET", "/echo/a", f"Host: {host}\r\n")
+    said = outer.request_site("GET", "/echo/a", f"Host: {host}\r\n")
     assert said.startswith(b"HTTP/1.1 200 ")
     (request,) = example.requests
     assert isinstance(request, SiteRequest)
@@ -129,7 +129,7 @@ def test_mounted_route_gets_the_sites_own_request(example, host):
 @pytest.mark.parametrize("path", ["/v2/keys/a", "/v3/kv/range"])
 def test_only_the_listener_takes_the_fast_path(example, path):
     outer = MountedMember(rpcs=service_rpcs("grpc.health.v1.Health", Health()))
-    own, site = outer.both("GET", path)
+    own, site = outer.request_both("GET", path)
     assert b"404 page not found" not in own
     assert b"404 page not found" in site  # The example application has no such route.
 
@@ -137,9 +137,9 @@ def test_only_the_listener_takes_the_fast_path(example, path):
 def test_mounted_requests_are_audited_once(tmp_path):
     lines = AuditLines(tmp_path)
     outer = MountedMember(audit=Audit(lines.log))
-    outer.below("PUT", "/v2/keys/a?value=1")
-    outer.below("DELETE", "/v2/keys/none")
-    outer.below("DELETE", "/v2/auth/roles/none")
+    outer.request_site("PUT", "/v2/keys/a?value=1")
+    outer.request_site("DELETE", "/v2/keys/none")
+    outer.request_site("DELETE", "/v2/auth/roles/none")
     assert [(line["what"], line["result"]) for line in lines.take()] == [
         ("PUT /v2/keys", "ok"),
         ("DELETE /v2/keys", "failed"),

@@ -131,7 +131,8 @@ ROWS: dict[str, tuple[str, str, str]] = {
         f"HEAD /v2//keys HTTP/1.1\r\n{HOST}\r\n",
         (
             f"HTTP/1.1 301 Moved Permanently\r\n{CORS}"
-            f"Content-Type: text/html; charset=utf-8\r\nLocation: /v2/keys\r\n{DATE}\r\n"
+            "Content-Type: text/html; charset=utf-8\r\n"
+            f"Location: /v2/keys\r\n{DATE}\r\n"
         ),
         "open",
     ),
