@@ -118,7 +118,7 @@ def test_backup_accepts_etcdctl_flags(shell, running_member):
 
 
 def test_separate_wal_dir_must_be_passed_with_wal_dir_flag(shell, tmp_path):
-    persistence, _, worker = opened(tmp_path, wal_folder=shell.path("w"))
+    persistence, _, worker = opened(tmp_path, wal_dir=shell.path("w"))
     worker.finish(persistence.save(state(), entries(1, 2), None))
     assert shell.backup() == 1
     assert shell.err == (

@@ -56,7 +56,7 @@ def test_survey_falls_back_to_v3_member_list():
 
 def test_member_list_comes_from_first_responding_endpoint():
     seen = observe(member_responses(M2, "a2"), M1, M2)
-    assert [item.answers for item in seen] == [False, True, False]
+    assert [item.is_reachable for item in seen] == [False, True, False]
     assert seen[0].trouble == f"{M1}/debug/vars: connection refused"
 
 
