@@ -168,7 +168,9 @@ class Gateway:
         send: Callable[[Request], Awaitable[T]],
         may_renew: Callable[[RequestRejected], bool] = is_token_error,
     ) -> T:
-        """Send a request, and once more if it was refused for its token."""
+        """
+        Send a request with the auth token, and retry once if the token is rejected.
+        """
         if self._auth is None:
             return await send(request)
         token = await self._tokens.get()

@@ -1,6 +1,4 @@
-"""
-Hosts, ports and TCP connections in memory, and a reactor for the program under test.
-"""
+"""An in-memory TCP network, and the reactor for the application under test."""
 
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls

@@ -232,7 +232,7 @@ def test_watch_canceled_by_the_server_raises_its_reason(gateway):
         "rpc error: code = PermissionDenied desc = etcdserver: permission denied",
     ],
 )
-def test_a_refused_token_is_renewed_once(gateway, text):
+def test_rejected_watch_token_is_renewed_once(gateway, text):
     change = gateway.client(auth=("ann", "secret")).watch(KEYS, after=4).next()
     for token in ("t.1", "t.2"):
         assert gateway.methods[-1] == "auth/authenticate"
