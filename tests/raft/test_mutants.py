@@ -530,7 +530,7 @@ PLANTED = [
     (
         "R27",
         losing_leadership_says_that_proposals_failed,
-        A.test_lost_proposal_is_reported_as_unknown_outcome,
+        A.test_accepted_proposal_is_never_reported_as_failed,
     ),
     (
         "M01",
