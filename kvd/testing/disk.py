@@ -10,7 +10,7 @@ from random import Random
 from kvd.replica.storage.tail import SECTOR_BYTES
 from kvd.testing.clock import SimulatedCrash
 from kvd.testing.files import Directory, Inode, apply_changes
-from kvd.testing.handles import SimulatedFile, SimulatedHeldFile, SimulatedLock
+from kvd.testing.handles import SimulatedFile, SimulatedLock, SimulatedOpenFile
 
 _ZEROS_IN_8 = 1  # out of 8 torn writes, this many end in zeros
 _FREE_BYTES = 1 << 40
@@ -86,8 +86,8 @@ class SimulatedDisk:
     def read(self, path: str, offset: int, size: int) -> bytes:
         return self.read_from(self._inode(path), offset, size)
 
-    def open_for_reading(self, path: str) -> SimulatedHeldFile:
-        return SimulatedHeldFile(self, self._inode(path))
+    def open_for_reading(self, path: str) -> SimulatedOpenFile:
+        return SimulatedOpenFile(self, self._inode(path))
 
     def read_from(self, inode: Inode, offset: int, size: int) -> bytes:
         self._check_alive()
@@ -102,7 +102,7 @@ class SimulatedDisk:
     def drop_cache(self, path: str) -> None:
         inode = self._inode(path)
         if inode.unsyncable:
-            self._tear(inode)
+            self._tear_unsynced_data(inode)
         self._mark_durable(inode)
 
     def rename(self, old: str, new: str) -> None:
@@ -255,7 +255,7 @@ class SimulatedDisk:
                 directory.names = dict(directory.durable)
                 directory.steps.clear()
         self.undone += undone
-        tears = list(map(self._tear, self._inodes()))
+        tears = list(map(self._tear_unsynced_data, self._inodes()))
         self.torn += any(tears)
         self._restart()
 
@@ -284,7 +284,7 @@ class SimulatedDisk:
         self._dead = False
         self.crash_after = -1
 
-    def _tear(self, inode: Inode) -> bool:
+    def _tear_unsynced_data(self, inode: Inode) -> bool:
         """
         Discard a random part of a file's unsynced bytes. Return True if it is torn.
         """

@@ -48,7 +48,7 @@ class SimulatedFile:
 
 
 @attrs.define(eq=False, repr=False)
-class SimulatedHeldFile:
+class SimulatedOpenFile:
     """Provides :class:`kvd.replica.storage.disk.OpenFile`."""
 
     _disk: SimulatedDisk

@@ -96,13 +96,13 @@ class Counter:
 
     async def _value(self) -> int:
         until = self._client.clock.seconds() + self._retry_seconds
-        return _CounterState.read((await self._register.read(until)).value).number
+        return _CounterState.parse((await self._register.parse(until)).value).number
 
     async def _add(self, amount: int, operation: str) -> int:
         until = self._client.clock.seconds() + self._retry_seconds
         while True:
-            seen = await self._register.read(until)
-            before = _CounterState.read(seen.value)
+            seen = await self._register.parse(until)
+            before = _CounterState.parse(seen.value)
             if operation in before.operations:
                 return before.number
             after = before.with_addition(amount, operation, self._history_max)
@@ -112,7 +112,7 @@ class Counter:
                 )
             except AmbiguousWrite as ambiguous:
                 try:
-                    now = _CounterState.read((await self._register.read(until)).value)
+                    now = _CounterState.parse((await self._register.parse(until)).value)
                 except ClientError as problem:
                     raise ambiguous from problem
                 if operation in now.operations:
@@ -138,7 +138,7 @@ class _CounterState:
     operations: tuple[str, ...] = ()
 
     @classmethod
-    def read(cls, value: str | None) -> _CounterState:
+    def parse(cls, value: str | None) -> _CounterState:
         if value is None:
             return cls()
         number, *rest = value.split() or [""]

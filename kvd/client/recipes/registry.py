@@ -76,7 +76,7 @@ class Instance:
         factory=dict, converter=_validate_metadata
     )
 
-    def written(self, session: str) -> str:
+    def encode(self, session: str) -> str:
         """
         Return the value of the instance's key for one registration session.
 
@@ -255,7 +255,7 @@ class Registration:
         The write is conditional on the preceding read, so a delayed write cannot
         overwrite a newer registration.
         """
-        seen = await Register(self._client, self._key).read()
+        seen = await Register(self._client, self._key).parse()
         if seen.value not in {None, self._value} and not replaces:
             raise Replaced(f"another instance is registered as {self._key}")
         return await self._renewed_key.create(self._key, seen) is not None
@@ -371,7 +371,7 @@ class ServiceRegistry(RenewedDirectory):
         """
         key = f"{self._service_path(service)}/{instance_id}"
         instance = Instance(instance_id, address, metadata or {})
-        value = instance.written(self._unique())
+        value = instance.encode(self._unique())
         registration = Registration(self._client, key, instance, value, self._times)
         entered = Deferred.fromCoroutine(registration.enter())
         return entered.addCallback(lambda _: registration)

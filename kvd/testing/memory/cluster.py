@@ -312,7 +312,7 @@ class InMemoryCluster(InMemory, Faults):
         """Partition the given members from the others until :meth:`heal` is called."""
         names = {member.name for member in members}
         for host in self._world.hosts:
-            for other, line in self._world.peer_lines(host).items():
+            for other, line in self._world.peer_links(host).items():
                 if (host.name in names) is not (other.name in names):
                     line.cut = True
 

@@ -157,10 +157,10 @@ class Member(Faults):
         """
         if members:
             self._host.is_isolated = True
-            for line in self._world.peer_lines(self._host).values():
+            for line in self._world.peer_links(self._host).values():
                 line.cut = True
         if clients:
-            self._world.clients_line(self._host).cut = True
+            self._world.client_link(self._host).cut = True
 
     def heal(self) -> None:
         """
@@ -170,10 +170,10 @@ class Member(Faults):
         isolated.
         """
         self._host.is_isolated = False
-        for other, line in self._world.peer_lines(self._host).items():
+        for other, line in self._world.peer_links(self._host).items():
             if not other.is_isolated:
                 line.heal()
-        self._world.clients_line(self._host).heal()
+        self._world.client_link(self._host).heal()
         self._host.disk.heal()
         if self._host.process is not None:
             self._host.process.resume()

@@ -57,11 +57,11 @@ class World:
         ]
         return max(leading, key=lambda item: item[0], default=(0, None))[1]
 
-    def clients_line(self, host: Host) -> OrderedLink:
+    def client_link(self, host: Host) -> OrderedLink:
         """Return the link between a member and its clients."""
         return self.net.line(LOCALHOST, host.address)
 
-    def peer_lines(self, host: Host) -> dict[Host, OrderedLink]:
+    def peer_links(self, host: Host) -> dict[Host, OrderedLink]:
         """Return the links from a member to each of its peers."""
         return {
             other: self.net.line(host.address, other.address)
@@ -163,7 +163,7 @@ class World:
         return [
             f"{held} packets between the clients and {host.name}"
             for host in self.hosts
-            if (held := self.clients_line(host).held)
+            if (held := self.client_link(host).held)
         ]
 
     def _describe_host(self, host: Host) -> str:
@@ -172,10 +172,10 @@ class World:
         words = []
         if not host.is_awake:
             words.append("is paused")
-        cut = [other.name for other, line in self.peer_lines(host).items() if line.cut]
+        cut = [other.name for other, line in self.peer_links(host).items() if line.cut]
         if cut:
             words.append(f"is partitioned from {' and '.join(cut)}")
-        if self.clients_line(host).cut:
+        if self.client_link(host).cut:
             words.append("is unreachable for clients")
         if not host.is_serving:
             words.append("is not serving yet")
