@@ -123,14 +123,14 @@ def test_asynchronous_error_is_sent_as_grpc_status(client, port):
     assert grpc_status(response) == (COMPACTED.status, COMPACTED.text)
 
 
-@pytest.mark.parametrize("end", ["response", "grpc_status", "reset", "deadline"])
+@pytest.mark.parametrize("end", ["response", "error", "reset", "deadline"])
 def test_pending_response_behaves_like_a_deferred(client, port, end):
     pending = port.put_answer = PendingResponse()
     response = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "1S"))
     answered, failed = pending.listener
-    if end == "answer":
+    if end == "response":
         answered(b"")
-    elif end == "refusal":
+    elif end == "error":
         failed(Failure(RequestRejected(COMPACTED)))
     elif end == "reset":
         client.h2.reset_stream(1, 8)
@@ -138,7 +138,7 @@ def test_pending_response_behaves_like_a_deferred(client, port, end):
     port.clock.advance(1.2)
     client.turn()
     assert (pending.listener is None) == (end in {"reset", "deadline"})
-    if end == "answer":
+    if end == "response":
         assert response.trailers
     elif end != "reset":
         assert grpc_status(response)[0] == (
@@ -287,7 +287,7 @@ def test_response_listener_never_raises_into_the_member(
 ):
     pending = port.put_answer = PendingResponse()
     client.call(PUT, b"")
-    for name in ("answer", "reset"):
+    for name in ("send_response", "reset"):
         monkeypatch.setattr(FrameSender, name, lambda *_: 1 / 0)
     pending.listener[0](b"")
     assert len(logged_failures) == 2

@@ -35,7 +35,7 @@ class Store(ServiceHarness):
         service = Keys(self.context, Quota(self.context), self.authorization)
         self.rpcs = service_rpcs("etcdserverpb.KV", service)
         for key in (b"a", b"b"):
-            self.ask("Put", pb.PutRequest(key=key))
+            self.call("Put", pb.PutRequest(key=key))
 
     def take_permit(self):
         return self.context.responses._permits.ask("", 1).result
