@@ -96,12 +96,12 @@ class Counter:
 
     async def _value(self) -> int:
         until = self._client.clock.seconds() + self._retry_seconds
-        return _CounterState.parse((await self._register.parse(until)).value).number
+        return _CounterState.parse((await self._register.read(until)).value).number
 
     async def _add(self, amount: int, operation: str) -> int:
         until = self._client.clock.seconds() + self._retry_seconds
         while True:
-            seen = await self._register.parse(until)
+            seen = await self._register.read(until)
             before = _CounterState.parse(seen.value)
             if operation in before.operations:
                 return before.number
@@ -112,7 +112,7 @@ class Counter:
                 )
             except AmbiguousWrite as ambiguous:
                 try:
-                    now = _CounterState.parse((await self._register.parse(until)).value)
+                    now = _CounterState.parse((await self._register.read(until)).value)
                 except ClientError as problem:
                     raise ambiguous from problem
                 if operation in now.operations:

@@ -165,7 +165,7 @@ class Tree:
         condition = Compare(key, "value", "=", prev_value or "")
         if prev_index is not None:
             condition = Compare(key, "mod_revision", "=", prev_index)
-        return await self._convert_change(condition, Delete(key), CompareFailed)
+        return await self._write_if(condition, Delete(key), CompareFailed)
 
     async def delete(self, key: str) -> Response:
         if not await self._client.delete(key):
@@ -187,7 +187,7 @@ class Tree:
         error_class: type[KeysError],
     ) -> Response:
         if not ttl:
-            return await self._convert_change(condition, Put(key, value), error_class)
+            return await self._write_if(condition, Put(key, value), error_class)
         # A lease that an earlier attempt was granted may be about to expire: renew it
         # first.
         if not (
@@ -197,7 +197,7 @@ class Tree:
             await grant(self._gateway, self._lease_id, ttl)
         put = Put(key, value, lease=self._lease_id)
         try:
-            return await self._convert_change(condition, put, error_class)
+            return await self._write_if(condition, put, error_class)
         except LeaseNotFound:
             late = Attempt(
                 self._client.endpoints[0], "the lease expired before the write arrived"
@@ -212,7 +212,7 @@ class Tree:
             await revoke(self._gateway, self._lease_id)
         self._has_lease = False
 
-    async def _convert_change(
+    async def _write_if(
         self, condition: Compare, operation: Put | Delete, error_class: type[KeysError]
     ) -> Response:
         """Apply a conditional write. Also succeed if an earlier attempt applied it."""
