@@ -255,7 +255,7 @@ class Registration:
         The write is conditional on the preceding read, so a delayed write cannot
         overwrite a newer registration.
         """
-        seen = await Register(self._client, self._key).parse()
+        seen = await Register(self._client, self._key).read()
         if seen.value not in {None, self._value} and not replaces:
             raise Replaced(f"another instance is registered as {self._key}")
         return await self._renewed_key.create(self._key, seen) is not None
