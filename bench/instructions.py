@@ -170,7 +170,7 @@ def main() -> int:
         return 0
     comparison = Comparison(baseline.builds[build], counts)
     print(comparison)
-    return int(bool(comparison.dearer))
+    return int(bool(comparison.regressions))
 
 
 if __name__ == "__main__":

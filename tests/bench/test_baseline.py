@@ -9,7 +9,7 @@ BEFORE = {"GET": 100_000, "PUT": 300_000}
 
 
 @pytest.mark.parametrize(
-    ("now", "dearer"),
+    ("now", "regressions"),
     [
         ({"GET": 103_000, "PUT": 200_000}, []),
         ({"GET": 103_001, "PUT": 300_000}, ["GET"]),
@@ -17,8 +17,8 @@ BEFORE = {"GET": 100_000, "PUT": 300_000}
         ({"event": 900_000}, []),
     ],
 )
-def test_increase_above_three_percent_is_a_regression(now, dearer) -> None:
-    assert Comparison(BEFORE, now).dearer == dearer
+def test_increase_above_three_percent_is_a_regression(now, regressions) -> None:
+    assert Comparison(BEFORE, now).regressions == regressions
 
 
 def test_a_comparison_shows_each_path() -> None:
