@@ -94,8 +94,8 @@ class Bench:
     Runs the selected benchmarks and collects their results.
 
     :param etcds: the etcd binaries to compare with, by version.
-    :ivar longest_iterations: kvd's longest event-loop iteration in seconds, per phase of the
-        large-store benchmark.
+    :ivar longest_iterations: kvd's longest event-loop iteration in seconds, per phase
+        of the large-store benchmark.
     """
 
     def __init__(

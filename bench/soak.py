@@ -108,8 +108,8 @@ class Soak:
     """
     Runs the soak test's rounds on a kvd cluster and an etcd cluster.
 
-    :ivar longest_iteration: an upper bound in seconds on any member's longest event-loop
-        iteration.
+    :ivar longest_iteration: an upper bound in seconds on any member's longest
+        event-loop iteration.
     :ivar memory: (time, resident bytes) samples of the first member, which is never
         killed.
     """

@@ -1,7 +1,8 @@
 """
 Creates the virtual environment in which ``create_environment`` runs kvd and its tests.
 
-``create_environment`` runs this script with any available Python, even one that is too old for kvd::
+``create_environment`` runs this script with any available Python, even one that is too
+old for kvd::
 
     python3 tools/environment.py .venv [--tests]
 
