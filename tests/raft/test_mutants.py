@@ -537,7 +537,7 @@ PLANTED = [
         change_before_a_commit_in_the_term,
         M.test_single_step_change_needs_commit_in_term,
     ),
-    ("M02", changes_overlap, M.test_only_one_config_change_may_be_in_flight),
+    ("M02", changes_overlap, M.test_one_config_change_in_flight),
     (
         "M03",
         new_leader_forgets_the_pending_change,
@@ -554,13 +554,21 @@ PLANTED = [
         removed_leader_leaves_without_quorum_ack,
         M.test_remove_leader_commits_then_steps_down,
     ),
-    ("M05", removed_leader_leaves_before_commit_is_durable, M.slow_disk_answers),
+    (
+        "M05",
+        removed_leader_leaves_before_commit_is_durable,
+        M.check_heartbeat_response_with_slow_disk,
+    ),
     (
         "M05",
         removed_leader_hands_over,
         M.test_leader_being_removed_rejects_leadership_transfers,
     ),
-    ("M05", vote_messages_omit_commit_index, M.longer_log_without_the_news),
+    (
+        "M05",
+        vote_messages_omit_commit_index,
+        M.check_election_when_longest_log_missed_removal,
+    ),
     ("M05", removed_leader_goes_at_once, M.test_remove_leader_commits_then_steps_down),
     (
         "M05",
@@ -572,7 +580,11 @@ PLANTED = [
         removed_leader_counts_itself,
         M.test_removed_leader_does_not_count_itself_for_commits,
     ),
-    ("M05", changes_are_announced_before_durable, M.removal_of_one_of_two),
+    (
+        "M05",
+        changes_are_announced_before_durable,
+        M.check_removal_from_two_member_cluster,
+    ),
     ("M06", non_member_terms_count, M.test_removed_member_cannot_disrupt_or_rejoin),
     ("M10", snapshot_forgets_the_configuration, M.test_snapshot_carries_membership),
     (

@@ -503,7 +503,7 @@ def test_snapshot_preserves_users_roles_and_auth_state(guarded):
     """A member restored from the snapshot enforces the same permissions (T04)."""
     guarded.add_role("empty")
     other, own = guarded.restored().v3, guarded.v3
-    assert finished(other.compute_checksum()) == finished(own.checking())
+    assert finished(other.compute_checksum()) == finished(own.compute_checksum())
     for name in ("enabled", "revision", "since", "users", "roles", "size", "checksum"):
         assert getattr(other.accounts, name) == getattr(own.accounts, name), name
 

@@ -313,7 +313,7 @@ def test_count_and_scan_return_the_live_keys(subject):
     for key in (b"a", b"b", b"c"):
         subject.put(key)
     assert subject.v3.count((b"b", None)) == 2
-    keys, records = subject.v3.some((b"a", b"c"), 1)
+    keys, records = subject.v3.scan((b"a", b"c"), 1)
     assert keys == [b"a"]
     assert pb.KeyValue.FromString(records[0]).key == b"a"
 
