@@ -170,7 +170,7 @@ def test_every_module_listed_for_compilation_exists():
 
 def test_slice_bounds_in_compiled_modules_have_no_side_effects():
     """mypyc may evaluate slice bounds twice (see ``docs/design/compiled.rst``)."""
-    harmless = r"len|min|max|bisect_left|bisect_right|fitting|\w+\.(start|end)"
+    harmless = r"len|min|max|bisect_(left|right)|count_names_that_fit|\w+\.(start|end)"
     found = [
         f"{file}:{call.lineno}"
         for files in compiled_modules().values()
