@@ -76,7 +76,8 @@ class GuardedKey:
             return
         if (self.known.mod_revision, record.value) not in self.unacknowledged:
             raise Violation(
-                f"{self.name!r} is {_format_record(record)}, but {_format_record(self.known)} was "
+                f"{self.name!r} is {_format_record(record)}, but "
+                f"{_format_record(self.known)} was "
                 f"acknowledged; {len(self.unacknowledged)} writes have no answer"
             )
         self._set_known_state(record)
@@ -108,7 +109,8 @@ def check_range_result(
         key, shown = keys[name], listed_records.get(name, ABSENT)
         if shown != record and key.known == record and not key.unacknowledged:
             raise Violation(
-                f"{name!r} is listed as {_format_record(shown)}, not {_format_record(record)}"
+                f"{name!r} is listed as {_format_record(shown)}, not "
+                f"{_format_record(record)}"
             )
 
 
@@ -148,7 +150,8 @@ class WatchChecker:
         if previous != last and not is_forgotten:
             raise Violation(
                 f"{self.name} hears at revision {now.mod_revision} that {now.key!r} "
-                f"was {_format_record(previous)} before, but it has heard of {_format_record(last)}"
+                f"was {_format_record(previous)} before, but "
+                f"it has heard of {_format_record(last)}"
             )
         is_deletion = event.type == pb.Event.DELETE
         self._keys[now.key] = (
